@@ -93,6 +93,12 @@ struct PredecessorSearch<'a> {
     best: Option<(PredecessorRank, Vec<u8>)>,
 }
 
+#[derive(PartialEq, Eq)]
+enum PredecessorKind {
+    DefaultIssuer,
+    Other,
+}
+
 impl<'a> PredecessorSearch<'a> {
     fn new(subject: &DistinguishedName, public_key_der: &'a [u8]) -> Self {
         Self {
@@ -113,7 +119,12 @@ impl<'a> PredecessorSearch<'a> {
         let registry = IssuerKeyRegistry::load(cx).await?;
         for id in registry.issuers.keys() {
             if let Some(issuer) = cx.store.get::<PkiIssuer>(id).await? {
-                self.consider(&issuer.certificate_der()?, *id == registry.default_issuer)?;
+                let kind = if *id == registry.default_issuer {
+                    PredecessorKind::DefaultIssuer
+                } else {
+                    PredecessorKind::Other
+                };
+                self.consider(&issuer.certificate_der()?, kind)?;
             }
         }
         Ok(())
@@ -127,7 +138,7 @@ impl<'a> PredecessorSearch<'a> {
         }
         for serial in serials {
             if let Some(der) = cert_store::get_untracked(cx, &serial).await? {
-                self.consider(&der, false)?;
+                self.consider(&der, PredecessorKind::Other)?;
             }
         }
         Ok(true)
@@ -135,7 +146,7 @@ impl<'a> PredecessorSearch<'a> {
 
     /// Makes the certificate `der` the best candidate, if it is a predecessor and outranks the
     /// current one.
-    fn consider(&mut self, der: &[u8], is_default: bool) -> Result<(), Failure> {
+    fn consider(&mut self, der: &[u8], kind: PredecessorKind) -> Result<(), Failure> {
         let ca = x509::parse_certificate(der)?;
         let has_same_key = ca.public_key().raw == self.public_key_der;
         let is_predecessor = if has_same_key {
@@ -147,7 +158,7 @@ impl<'a> PredecessorSearch<'a> {
         };
         let rank = PredecessorRank {
             has_same_key,
-            is_default,
+            is_default: kind == PredecessorKind::DefaultIssuer,
             not_before: ca.validity().not_before.timestamp(),
         };
         let is_better = self.best.as_ref().is_none_or(|(best, _)| rank > *best);

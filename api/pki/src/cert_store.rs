@@ -15,7 +15,7 @@ pub(crate) const FOLDER: &str = "certs";
 
 /// Stores a certificate that expires at `not_after`.
 pub(crate) fn put(cx: Cx<'_>, serial: &str, der: &[u8], not_after: i64) {
-    expiry_index::add(cx, serial, not_after, false);
+    expiry_index::UNREVOKED.add(cx, serial, not_after);
     let path = format!("{FOLDER}/{serial}");
     cx.store
         .write(path, Some(Zeroizing::new(der.to_vec())), false);

@@ -236,20 +236,28 @@ pub(crate) async fn record_change(
     append_change(cx, crl_id, old, added, removed, scope)
 }
 
-/// Initializes the state of a CRL whose `size` entries were imported. Its number is greater than
-/// `number`, and its time is later than `last_revoked_ms`.
+/// What an import has collected about one CRL.
+#[derive(Default)]
+pub(crate) struct ImportedCrlState {
+    /// The last CRL number that the other server used.
+    pub(crate) number: u64,
+    pub(crate) last_revoked_ms: u64,
+    /// The number of entries.
+    pub(crate) size: u64,
+}
+
+/// Initializes the state of a CRL whose entries were imported. Its number is greater than the
+/// imported one, and its time is later than the last revocation.
 pub(crate) fn start_imported_crl(
     cx: Cx<'_>,
     crl_id: &str,
-    number: u64,
-    UnixMillis(last_revoked_ms): UnixMillis,
-    size: u64,
+    imported: &ImportedCrlState,
 ) -> Result<(), Failure> {
     let old = CrlStateRecord {
         // At number 0, `append_change` would take the CRL for a new one and reset its size.
-        number: number.max(1),
-        changed_at: last_revoked_ms,
-        revocation_count: Some(size),
+        number: imported.number.max(1),
+        changed_at: imported.last_revoked_ms,
+        revocation_count: Some(imported.size),
         ..CrlStateRecord::default()
     };
     let mut state = append_change(cx, crl_id, old, None, Vec::new(), CrlScope::Complete)?;

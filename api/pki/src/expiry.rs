@@ -61,8 +61,14 @@ pub(crate) struct ExpiredCertificateSweep {
     candidate_count: u64,
     /// The candidates of the next step.
     batch: Vec<ExpiryCandidate>,
-    pub(crate) removed_certificates: u64,
-    pub(crate) removed_revocations: u64,
+    pub(crate) removed: SweepRemovals,
+}
+
+/// The counts of what a sweep, or one of its steps, has removed.
+#[derive(Default)]
+pub(crate) struct SweepRemovals {
+    pub(crate) certificates: u64,
+    pub(crate) revocations: u64,
 }
 
 /// A certificate that may be due for removal.
@@ -75,10 +81,10 @@ struct ExpiryCandidate {
 }
 
 impl ExpiredCertificateSweep {
-    pub(crate) fn new(cutoff: Option<i64>, revoked_cutoff: Option<i64>) -> Self {
+    pub(crate) fn new(cutoffs: TidyCutoffs) -> Self {
         Self {
-            cutoff,
-            revoked_cutoff,
+            cutoff: cutoffs.certificates,
+            revoked_cutoff: cutoffs.revoked,
             ..Self::default()
         }
     }
@@ -129,10 +135,11 @@ impl ExpiredCertificateSweep {
 
     /// Like [`ExpiredCertificateSweep::run`], at feature level 1, which has no index.
     async fn run_by_scan(&mut self, cx: Cx<'_>, limit: u64) -> Result<bool, Failure> {
+        let latest_cutoff = self.cutoff.max(self.revoked_cutoff);
         for serial in cert_store::list_serials(cx).await? {
             let candidate = ExpiryCandidate::load(cx, serial, None).await?;
             if let Some(not_after) = candidate.not_after
-                && (self.is_due(not_after, false) || self.is_due(not_after, true))
+                && latest_cutoff.is_some_and(|cutoff| not_after < cutoff)
             {
                 let is_revoked =
                     revocation_store::is_revoked_untracked(cx, &candidate.serial).await?;
@@ -186,11 +193,11 @@ impl ExpiredCertificateSweep {
                 self.batch.clear();
                 return Ok(());
             }
-            let (certificates, revocations) = self.write_batch(cx).await?;
+            let removed = self.write_batch(cx).await?;
             match cx.store.commit_now().await {
                 Ok(()) => {
-                    self.removed_certificates += certificates;
-                    self.removed_revocations += revocations;
+                    self.removed.certificates += removed.certificates;
+                    self.removed.revocations += removed.revocations;
                     self.batch.clear();
                     return Ok(());
                 }
@@ -202,10 +209,9 @@ impl ExpiredCertificateSweep {
     }
 
     /// Removes the candidates that are due, indexes the others again, and records a rebuild of each
-    /// CRL that loses entries. Returns the counts of removed certificates and revocations.
-    async fn write_batch(&self, cx: Cx<'_>) -> Result<(u64, u64), Failure> {
-        let mut removed_certificates = 0;
-        let mut removed_revocations = 0;
+    /// CRL that loses entries.
+    async fn write_batch(&self, cx: Cx<'_>) -> Result<SweepRemovals, Failure> {
+        let mut counts = SweepRemovals::default();
         let mut removed_by_crl = BTreeMap::<String, Vec<CrlLogEntry>>::new();
         for candidate in &self.batch {
             let serial = candidate.serial.as_str();
@@ -227,16 +233,16 @@ impl ExpiredCertificateSweep {
                     .entry(revocation.crl_id)
                     .or_default()
                     .push(entry);
-                removed_revocations += 1;
+                counts.revocations += 1;
             }
             cert_store::remove(cx, serial);
-            removed_certificates += 1;
+            counts.certificates += 1;
         }
 
         for (crl_id, removed) in removed_by_crl {
             crl_log::record_change(cx, &crl_id, None, removed, crl_log::CrlScope::Complete).await?;
         }
-        Ok((removed_certificates, removed_revocations))
+        Ok(counts)
     }
 }
 

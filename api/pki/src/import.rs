@@ -16,7 +16,9 @@ use crate::{
         ISSUER_USAGES, IssuerKeyRegistry, PkiIssuer, compute_crl_id, put_key,
         recompute_issuer_keys_and_chains,
     },
-    cert_store, crl_log, expiry_index,
+    cert_store,
+    crl_log::{self, ImportedCrlState},
+    expiry_index,
     keys::PkiPrivateKey,
     revocation_store,
     settings::PkiUrlsConfig,
@@ -69,15 +71,6 @@ struct ImportedIssuerSummary {
     revoked_ms: u64,
     /// The DER-encoded CA chain, in the order of the other server.
     ca_chain: Vec<Vec<u8>>,
-}
-
-/// The arguments of [`crl_log::start_imported_crl`] for one CRL, as far as they have been
-/// collected.
-#[derive(Default)]
-struct ImportedCrlState {
-    number: u64,
-    last_revoked_ms: u64,
-    size: u64,
 }
 
 /// The import of one mount. Add keys and issuers, defaults, revocations and certificates in this
@@ -234,13 +227,7 @@ impl PkiMountImport {
     pub async fn finish(mut self, cx: Cx<'_>, has_all_revocations: bool) -> Result<(), Failure> {
         self.add_revoked_issuers_to_crls(cx)?;
         for (crl_id, state) in &self.crls {
-            crl_log::start_imported_crl(
-                cx,
-                crl_id,
-                state.number,
-                UnixMillis(state.last_revoked_ms),
-                state.size,
-            )?;
+            crl_log::start_imported_crl(cx, crl_id, state)?;
         }
 
         if !has_all_revocations {

@@ -259,8 +259,8 @@ impl PkiTidyRound {
         } else {
             None
         };
-        let mut sweep = ExpiredCertificateSweep::new(cutoffs.certificates, cutoffs.revoked)
-            .with_bounds(deadline, background_operation);
+        let mut sweep =
+            ExpiredCertificateSweep::new(cutoffs).with_bounds(deadline, background_operation);
         let mut is_complete = Box::pin(sweep.run(cx, limits)).await?;
         let mut acme = acme::AcmeTidyRound {
             background_operation,
@@ -282,11 +282,11 @@ impl PkiTidyStatus {
         for (count, removed) in [
             (
                 &mut self.cert_store_deleted_count,
-                round.sweep.removed_certificates,
+                round.sweep.removed.certificates,
             ),
             (
                 &mut self.revoked_cert_deleted_count,
-                round.sweep.removed_revocations,
+                round.sweep.removed.revocations,
             ),
             (
                 &mut self.acme_orders_deleted_count,

@@ -3,6 +3,7 @@
 
 use std::{
     hash::{DefaultHasher, Hash as _, Hasher as _},
+    ops::RangeInclusive,
     time::Duration,
 };
 
@@ -230,13 +231,14 @@ impl PkiAutoTidyConfig {
     }
 
     /// The shortest and the longest startup backoff, in seconds.
-    fn backoff_range(&self) -> (u64, u64) {
-        (
-            self.min_startup_backoff_duration
-                .map_or(DEFAULT_MIN_BACKOFF_SECS, |min| min.0),
-            self.max_startup_backoff_duration
-                .map_or(DEFAULT_MAX_BACKOFF_SECS, |max| max.0),
-        )
+    fn backoff_range(&self) -> RangeInclusive<u64> {
+        let min = self
+            .min_startup_backoff_duration
+            .map_or(DEFAULT_MIN_BACKOFF_SECS, |min| min.0);
+        let max = self
+            .max_startup_backoff_duration
+            .map_or(DEFAULT_MAX_BACKOFF_SECS, |max| max.0);
+        min..=max
     }
 
     /// How long automatic tidy of a mount waits after the periodic task first ran in this process,
@@ -250,7 +252,7 @@ impl PkiAutoTidyConfig {
         {
             return 0;
         }
-        let (min, max) = self.backoff_range();
+        let (min, max) = self.backoff_range().into_inner();
         let mut hasher = DefaultHasher::new();
         accessor.hash(&mut hasher);
         min + hasher.finish() % max.saturating_sub(min).saturating_add(1)
@@ -265,7 +267,7 @@ impl PkiAutoTidyConfig {
                 "Auto-tidy enabled but {NOTHING_TO_TIDY_MESSAGE}"
             )));
         }
-        let (min, max) = self.backoff_range();
+        let (min, max) = self.backoff_range().into_inner();
         if max < min {
             let [min, max] =
                 [min, max].map(|seconds| duration::format_go(Duration::from_secs(seconds)));

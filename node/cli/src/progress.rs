@@ -9,6 +9,15 @@ use std::{
 /// Minimum time between two lines of a stage when the output is not a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
+/// How far a stage has come, in any unit.
+#[derive(Clone, Copy)]
+pub struct StageProgress {
+    /// The amount that is finished.
+    pub done: u64,
+    /// The amount at which the stage is complete.
+    pub total: u64,
+}
+
 struct PrintedProgress {
     stage: &'static str,
     percent: u64,
@@ -35,7 +44,7 @@ impl<'a> ProgressPrinter<'a> {
 
     /// Reports the progress of a stage. Cheap to call often, because it prints only when the
     /// percentage has changed.
-    pub fn update(&mut self, stage: &'static str, done: u64, total: u64) {
+    pub fn update(&mut self, stage: &'static str, StageProgress { done, total }: StageProgress) {
         let percent = done.saturating_mul(100).checked_div(total);
         let percent = percent.unwrap_or(100).min(100);
         match &self.last_printed {

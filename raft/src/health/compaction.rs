@@ -177,16 +177,6 @@ pub(crate) async fn run(
     }
 }
 
-/// Whether little was written to memtables that had `previous_bytes` [`QUIET_PERIOD`] ago.
-fn is_quiet(previous_bytes: u64, current_bytes: u64) -> bool {
-    current_bytes.abs_diff(previous_bytes) < QUIET_GROWTH_BYTES
-}
-
-/// Whether the memtables are quiet, and large enough to be flushed.
-fn should_flush(previous_bytes: u64, current_bytes: u64) -> bool {
-    current_bytes >= MIN_FLUSH_BYTES && is_quiet(previous_bytes, current_bytes)
-}
-
 /// A random duration between once and twice `interval`.
 fn with_jitter(interval: Duration) -> Duration {
     interval
@@ -195,6 +185,7 @@ fn with_jitter(interval: Duration) -> Duration {
 }
 
 /// The size of the memtables at one time.
+#[derive(Clone, Copy)]
 struct MemtableSample {
     taken_at: Instant,
     bytes: u64,
@@ -206,6 +197,16 @@ impl MemtableSample {
             taken_at: Instant::now(),
             bytes,
         }
+    }
+
+    /// Whether little was written since this sample, which was taken [`QUIET_PERIOD`] ago.
+    fn is_quiet(self, current_bytes: u64) -> bool {
+        current_bytes.abs_diff(self.bytes) < QUIET_GROWTH_BYTES
+    }
+
+    /// Whether the memtables are quiet, and large enough to be flushed.
+    fn should_flush(self, current_bytes: u64) -> bool {
+        current_bytes >= MIN_FLUSH_BYTES && self.is_quiet(current_bytes)
     }
 }
 
@@ -264,11 +265,11 @@ impl CompactionTask {
     /// Flushes the memtables and evicts log entries from memory if a write load has ended.
     async fn release_memory(&mut self) {
         let state = Arc::clone(&self.state);
-        let previous_bytes = self.memtable_sample.bytes;
+        let previous = self.memtable_sample;
         let flushed = snapshot::run_blocking_io(move || {
             state.check_background_errors();
             let memtable_bytes = state.database_size().memory;
-            if should_flush(previous_bytes, memtable_bytes) {
+            if previous.should_flush(memtable_bytes) {
                 state.begin_flush()?;
             }
             Ok(memtable_bytes)
@@ -277,7 +278,7 @@ impl CompactionTask {
             tracing::warn!(error = %error_chain(&error), "flushing the state after a load failed");
             0
         });
-        if is_quiet(previous_bytes, memtable_bytes) {
+        if previous.is_quiet(memtable_bytes) {
             self.log.release_memory();
         }
         self.memtable_sample = MemtableSample::now(memtable_bytes);
@@ -549,7 +550,11 @@ mod tests {
             (4 << 20, 9 << 20, false),
             (30 << 20, 9 << 20, false),
         ] {
-            assert_eq!(should_flush(before, now), want, "{before} {now}");
+            assert_eq!(
+                MemtableSample::now(before).should_flush(now),
+                want,
+                "{before} {now}"
+            );
         }
     }
 }

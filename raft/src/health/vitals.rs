@@ -61,8 +61,15 @@ impl FreeSpace {
     }
 }
 
-/// Classifies `free` bytes against the `reserve`, with hysteresis from the `previous` class.
-pub(crate) fn classify_free_space(previous: FreeSpace, free: u64, reserve: u64) -> FreeSpace {
+/// The bytes that are free on a disk, and those that should stay free.
+pub(crate) struct DiskHeadroom {
+    pub(crate) free: u64,
+    pub(crate) reserve: u64,
+}
+
+/// Classifies `headroom`, with hysteresis from the `previous` class.
+pub(crate) fn classify_free_space(previous: FreeSpace, headroom: DiskHeadroom) -> FreeSpace {
+    let DiskHeadroom { free, reserve } = headroom;
     let is_below = |limit: u64, was_below: bool| {
         let margin = if was_below {
             limit / HYSTERESIS_DIVISOR
@@ -328,13 +335,19 @@ mod tests {
             (Critical, 125, Sufficient),
         ] {
             assert_eq!(
-                classify_free_space(before, free, 100),
+                classify_free_space(before, DiskHeadroom { free, reserve: 100 }),
                 want,
                 "{before:?} {free}"
             );
         }
         assert_eq!(
-            classify_free_space(Sufficient, 0, 0),
+            classify_free_space(
+                Sufficient,
+                DiskHeadroom {
+                    free: 0,
+                    reserve: 0
+                }
+            ),
             Sufficient,
             "a reserve of nothing"
         );

@@ -16,7 +16,7 @@ use crate::{
     health::{
         fetch_health,
         vitals::{
-            FreeSpace, RaftVitals, SuccessorCandidate, UnfitToLead, choose_successor,
+            DiskHeadroom, FreeSpace, RaftVitals, SuccessorCandidate, UnfitToLead, choose_successor,
             classify_free_space, default_reserve, unfit_reason,
         },
     },
@@ -151,7 +151,8 @@ impl Watchdog {
             .unwrap_or_else(|| default_reserve(space.total_bytes));
         let vitals = &self.vitals;
         let previous = vitals.free_space();
-        let current = classify_free_space(vitals.free_space(), space.free_bytes, reserve);
+        let free = space.free_bytes;
+        let current = classify_free_space(vitals.free_space(), DiskHeadroom { free, reserve });
         if previous == current {
             return;
         }

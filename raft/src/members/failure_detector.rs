@@ -70,7 +70,7 @@ impl LeaderFailureDetector {
     /// Call when a connection from member `from` has closed, for whatever reason.
     pub(crate) fn connection_ended(self: &Arc<Self>, from: u64) {
         let vote = self.members.cluster.metrics(|metrics| metrics.vote);
-        if !is_following(&vote, from, self.members.cluster.raft_id)
+        if followed_leader(&vote, self.members.cluster.raft_id) != Some(from)
             || self.is_probing.swap(true, Ordering::Relaxed)
         {
             return;
@@ -182,9 +182,10 @@ impl LeaderFailureDetector {
     }
 }
 
-/// Whether `vote` shows that this node follows `leader`.
-fn is_following(vote: &Vote, leader: u64, own_id: u64) -> bool {
-    vote.committed && vote.leader_id.node_id == leader && leader != own_id
+/// The leader that this node follows, according to `vote`.
+fn followed_leader(vote: &Vote, own_id: u64) -> Option<u64> {
+    let leader = vote.leader_id.node_id;
+    (vote.committed && leader != own_id).then_some(leader)
 }
 
 #[cfg(test)]
@@ -205,7 +206,7 @@ mod tests {
             (vote(2, true), 2, 2, false),
         ] {
             assert_eq!(
-                is_following(&vote, from, own),
+                followed_leader(&vote, own) == Some(from),
                 want,
                 "{vote:?} {from} {own}"
             );

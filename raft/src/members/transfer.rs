@@ -19,8 +19,8 @@ use crate::{
     members::{
         MembershipManager,
         plan::{
-            AutopilotView, TransferTarget, check_transfer_result, choose_transfer_target,
-            has_newer_version,
+            AutopilotView, TransferElection, TransferTarget, check_transfer_result,
+            choose_transfer_target, has_newer_version,
         },
     },
     net::{PeerCall, role::RaftRole},
@@ -82,7 +82,8 @@ pub(crate) async fn transfer_leadership(
         let attempt_deadline = deadline.min(Instant::now() + members.cluster.timing.election_min);
         let new_leader = role.wait_for(|role| role.leader.is_some_and(|leader| leader != own_id));
         if let Ok(Ok(role)) = timeout_at(attempt_deadline, new_leader).await {
-            return check_transfer_result(&view, requested, target, role.leader.unwrap_or(target));
+            let leader = role.leader.unwrap_or(target);
+            return check_transfer_result(&view, requested, TransferElection { target, leader });
         }
         if Instant::now() >= deadline || role.has_changed().is_err() {
             return Err(TransferError::TimedOut);

@@ -429,9 +429,11 @@ impl Raft {
     #[must_use]
     pub fn snapshot_stats(&self) -> SnapshotStats {
         let newest = self.0.state.snapshots.newest();
-        let snapshot_index = newest.map_or(0, |newest| newest.index());
-        let purged_index = self.0.cluster.log.last_purged().map_or(0, |id| id.index);
-        self.0.state.counters.stats(snapshot_index, purged_index)
+        SnapshotStats {
+            last_index: newest.map_or(0, |newest| newest.index()),
+            purged: self.0.cluster.log.last_purged().map_or(0, |id| id.index),
+            ..self.0.state.counters.stats()
+        }
     }
 
     /// This node's view of itself and the cluster. Cheap and never waits.

@@ -29,6 +29,15 @@ const REVOKE_SESSION_PATH: &str = "sys/internal/ui/session/revoke";
 /// How long a page that works without a leader waits for one to confirm the session.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Which state a read may see.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReadFreshness {
+    /// Only a state that the leader has confirmed.
+    Confirmed,
+    /// Also this node's local state, for pages that must work without a leader.
+    AllowStale,
+}
+
 /// Stores a new session on the server, which assigns its ID. Returns it unchanged if the feature
 /// level does not allow that.
 pub(crate) async fn store(
@@ -62,24 +71,29 @@ pub(crate) async fn store(
 }
 
 /// Whether the session has not been closed by a logout. The caller must also check that its token
-/// is valid. With `allow_stale`, this node's local state is enough if no leader responds.
+/// is valid. Even where stale reads are allowed, this node's local state is used only if no leader
+/// responds.
 pub(crate) async fn is_open(
     api: &dyn ConsoleApi,
     session: &ConsoleSession,
-    allow_stale: bool,
+    freshness: ReadFreshness,
 ) -> Result<bool, ApiResponse> {
-    if allow_stale
-        && let Ok(Ok(is_open)) = timeout(LEADER_TIMEOUT, check_open(api, session, false)).await
+    if freshness == ReadFreshness::AllowStale
+        && let Ok(Ok(is_open)) = timeout(
+            LEADER_TIMEOUT,
+            check_open(api, session, ReadFreshness::Confirmed),
+        )
+        .await
     {
         return Ok(is_open);
     }
-    check_open(api, session, allow_stale).await
+    check_open(api, session, freshness).await
 }
 
 async fn check_open(
     api: &dyn ConsoleApi,
     session: &ConsoleSession,
-    allow_stale: bool,
+    freshness: ReadFreshness,
 ) -> Result<bool, ApiResponse> {
     let token = Some(session.token.as_str());
     let marker_path = session.cubbyhole_marker_path();
@@ -99,7 +113,7 @@ async fn check_open(
 
     let response = api
         .ask(ApiCall {
-            stale: allow_stale,
+            stale: freshness == ReadFreshness::AllowStale,
             ..request
         })
         .await;
@@ -129,7 +143,11 @@ pub(crate) async fn close(api: &dyn ConsoleApi, session: &ConsoleSession) -> boo
             .await;
             // An error may mean that the session was already closed, or that a policy denies the
             // request.
-            deleted.is_ok() || matches!(check_open(api, session, false).await, Ok(false))
+            deleted.is_ok()
+                || matches!(
+                    check_open(api, session, ReadFreshness::Confirmed).await,
+                    Ok(false)
+                )
         }
         SessionKind::StoredDedicatedToken | SessionKind::StoredUserSuppliedToken => {
             let body = json!({ "id": session.encoded_id() });
@@ -149,7 +167,7 @@ mod tests {
     async fn a_stored_session_is_open_only_if_the_server_says_so() {
         let session =
             ConsoleSession::new("t", SessionKind::StoredUserSuppliedToken, 1_000).unwrap();
-        for allow_stale in [false, true] {
+        for freshness in [ReadFreshness::Confirmed, ReadFreshness::AllowStale] {
             for (status, want) in [
                 (204, Some(true)),
                 (404, Some(false)),
@@ -162,7 +180,7 @@ mod tests {
                     status,
                 );
                 assert_eq!(
-                    is_open(&api, &session, allow_stale).await.ok(),
+                    is_open(&api, &session, freshness).await.ok(),
                     want,
                     "{status}"
                 );

@@ -8,7 +8,7 @@ use crate::{
         api::ApiMethod,
         calls,
         session::{self, ConsoleSession},
-        session_lifecycle,
+        session_lifecycle::{self, ReadFreshness},
     },
     layout::text::with_query,
     request::{
@@ -28,7 +28,7 @@ pub(crate) async fn show_selector(QueryParams(query): QueryParams, parts: Parts)
     let children = match ConsoleSession::from_headers(&*api, &parts.headers) {
         Some(session)
             if matches!(
-                session_lifecycle::is_open(&*api, &session, false).await,
+                session_lifecycle::is_open(&*api, &session, ReadFreshness::Confirmed).await,
                 Ok(true)
             ) =>
         {

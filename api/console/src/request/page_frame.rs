@@ -98,19 +98,21 @@ pub(crate) fn render_protection_badge(user: &ConsoleUser, mount: &VisibleMount) 
     html! {
         @if mount.is_converting_seal_wrap {
             span.badge.warning { "Rewrapping" }
+        } @else if mount.is_seal_wrapped {
+            (render_seal_wrap_badge(user))
         } @else {
-            (render_encryption_badge(user, mount.is_seal_wrapped))
+            span.badge.success { "Barrier" }
         }
     }
 }
 
-/// A badge that shows the layers of encryption: the barrier alone, or with seal wrap.
-pub(crate) fn render_encryption_badge(user: &ConsoleUser, is_seal_wrapped: bool) -> Markup {
+/// A badge that shows the layers of encryption of seal-wrapped data.
+pub(crate) fn render_seal_wrap_badge(user: &ConsoleUser) -> Markup {
     html! {
-        @match (is_seal_wrapped, user.has_hsm) {
-            (true, true) => span.badge.seal-wrapped { "Barrier and HSM" },
-            (true, false) => span.badge.success { "Barrier and seal key" },
-            (false, _) => span.badge.success { "Barrier" },
+        @if user.has_hsm {
+            span.badge.seal-wrapped { "Barrier and HSM" }
+        } @else {
+            span.badge.success { "Barrier and seal key" }
         }
     }
 }

@@ -25,7 +25,7 @@ use crate::{
             seal::SealStatus,
         },
         session::ConsoleSession,
-        session_lifecycle,
+        session_lifecycle::{self, ReadFreshness},
     },
     layout::{
         page::{self, NavigationArea},
@@ -177,11 +177,14 @@ impl<S: Sync> FromRequestParts<S> for ConsoleUser {
         let return_url = || return_url_after_login(&parts.uri);
         let session = ConsoleSession::from_headers(&*api, &parts.headers)
             .ok_or_else(|| EarlyResponse::RedirectToLogin(return_url()))?;
-        let allow_stale = matches!(parts.uri.path(), "/ui/cluster" | "/ui/cluster/live");
-        match Self::load(api.clone(), session.clone(), &parts.uri, allow_stale).await {
+        let freshness = match parts.uri.path() {
+            "/ui/cluster" | "/ui/cluster/live" => ReadFreshness::AllowStale,
+            _ => ReadFreshness::Confirmed,
+        };
+        match Self::load(api.clone(), session.clone(), &parts.uri, freshness).await {
             // This node may not have applied the login yet.
-            Err(EarlyResponse::RedirectToLogin(_)) if allow_stale => {
-                Self::load(api, session, &parts.uri, false).await
+            Err(EarlyResponse::RedirectToLogin(_)) if freshness == ReadFreshness::AllowStale => {
+                Self::load(api, session, &parts.uri, ReadFreshness::Confirmed).await
             }
             user => user,
         }
@@ -194,7 +197,7 @@ impl ConsoleUser {
         if self.session.expires_at_ms <= self.api.now_ms() {
             return None;
         }
-        Self::load(self.api, self.session, &self.uri, true)
+        Self::load(self.api, self.session, &self.uri, ReadFreshness::AllowStale)
             .await
             .ok()
     }
@@ -203,8 +206,9 @@ impl ConsoleUser {
         api: SharedApi,
         session: ConsoleSession,
         uri: &Uri,
-        allow_stale: bool,
+        freshness: ReadFreshness,
     ) -> Result<Self, EarlyResponse> {
+        let allow_stale = freshness == ReadFreshness::AllowStale;
         let send = |method, path, body| {
             let token = Some(session.token.as_str());
             api.ask(ApiCall {
@@ -231,7 +235,7 @@ impl ConsoleUser {
             ),
             send(ApiMethod::Get, "sys/seal-status", None),
             send(ApiMethod::Get, namespace::CHILD_NAMESPACES_PATH, None),
-            session_lifecycle::is_open(&*api, &session, allow_stale),
+            session_lifecycle::is_open(&*api, &session, freshness),
         );
 
         // On a DR secondary, the login page leads to the replication status.
@@ -403,8 +407,13 @@ mod tests {
                 &session.cubbyhole_marker_path(),
                 status,
             );
-            let user =
-                ConsoleUser::load(Arc::new(api), session.clone(), &Uri::default(), false).await;
+            let user = ConsoleUser::load(
+                Arc::new(api),
+                session.clone(),
+                &Uri::default(),
+                ReadFreshness::Confirmed,
+            )
+            .await;
             assert_eq!(user.is_ok(), is_in, "{status}");
         }
     }

@@ -158,21 +158,26 @@ fn parse_address(text: &str) -> Option<IpAddr> {
     bare.parse().ok().or_else(with_port)
 }
 
-/// Returns the address of the request's client. Always removes [`CLIENT_ADDR_HEADER`] from
-/// `headers`.
+/// Returns the address of a client that sent its request to this node. Removes
+/// [`CLIENT_ADDR_HEADER`] from `headers`.
 pub(super) fn client_address(
-    from_follower: bool,
     connection: &ApiConnection,
     forwarded_for: &ForwardedFor,
     headers: &mut HeaderMap,
 ) -> Result<ClientAddr, ApiError> {
-    let forwarded_client = headers.remove(&CLIENT_ADDR_HEADER);
-    if !from_follower {
-        return forwarded_for.client_address(connection.address, headers);
-    }
-    let forwarded_client =
-        forwarded_client.and_then(|value| value.to_str().ok()?.parse::<IpAddr>().ok());
-    Ok(forwarded_client.map_or(connection.address, ClientAddr::from))
+    headers.remove(&CLIENT_ADDR_HEADER);
+    forwarded_for.client_address(connection.address, headers)
+}
+
+/// Returns the address of the client whose request a follower has forwarded. Removes
+/// [`CLIENT_ADDR_HEADER`] from `headers`.
+pub(super) fn forwarded_client_address(
+    connection: &ApiConnection,
+    headers: &mut HeaderMap,
+) -> ClientAddr {
+    let header = headers.remove(&CLIENT_ADDR_HEADER);
+    let address = header.and_then(|value| value.to_str().ok()?.parse::<IpAddr>().ok());
+    address.map_or(connection.address, ClientAddr::from)
 }
 
 #[cfg(test)]
@@ -244,7 +249,7 @@ mod tests {
             let connection = ApiConnection::new("::ffff:10.0.0.9".parse().unwrap(), None);
             // A client's own word for the nodes' header.
             given.insert(&CLIENT_ADDR_HEADER, "6.6.6.6".parse().unwrap());
-            let got = client_address(false, &connection, &settings, &mut given);
+            let got = client_address(&connection, &settings, &mut given);
             match (got, want) {
                 (Ok(got), Ok(want)) => assert_eq!(got.ip().to_string(), want, "{headers:?}"),
                 (Err(got), Err(want)) => assert!(got.to_string().contains(want), "{got}"),
@@ -258,8 +263,7 @@ mod tests {
         let connection = ApiConnection::new([127, 0, 0, 1].into(), None);
         let mut headers =
             HeaderMap::from_iter([(CLIENT_ADDR_HEADER.clone(), "1.2.3.4".parse().unwrap())]);
-        let got =
-            client_address(true, &connection, &ForwardedFor::default(), &mut headers).unwrap();
+        let got = forwarded_client_address(&connection, &mut headers);
         assert_eq!(got.ip(), IpAddr::from([1, 2, 3, 4]));
     }
 }

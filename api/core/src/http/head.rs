@@ -54,8 +54,11 @@ impl HttpServer {
         let from_follower = self.from_follower;
         let mut headers = parts.headers;
         let forwarded_for = &self.settings.forwarded_for;
-        let client =
-            client::client_address(from_follower, connection, forwarded_for, &mut headers)?;
+        let client = if from_follower {
+            client::forwarded_client_address(connection, &mut headers)
+        } else {
+            client::client_address(connection, forwarded_for, &mut headers)?
+        };
         let certificates = certificate::client_certificates(
             from_follower,
             connection,

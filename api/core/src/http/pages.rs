@@ -76,7 +76,7 @@ pub(super) async fn serve_page<B: RequestBody>(
     let body = if head.method == Method::POST {
         let forwarded_for = &server.settings.forwarded_for;
         let mut headers = head.headers.clone();
-        let client = client::client_address(false, connection, forwarded_for, &mut headers)?;
+        let client = client::client_address(connection, forwarded_for, &mut headers)?;
         let slot = server
             .settings
             .limits

@@ -34,7 +34,7 @@ use crate::{
         },
         rewrap::unreadable::RewrapFailure,
     },
-    storage::{Batch, Layer, StorageError},
+    storage::{Batch, ConversionScope, Layer, StorageError},
 };
 
 /// Maximum number of values that a step checks.
@@ -110,7 +110,11 @@ impl SealWrapConverter {
             };
             if must_toggle_suspension {
                 update_mount_if_unchanged(core, mount, deadline, |mount| {
-                    mount.record_seal_wrap_change(disable_sealwrap)
+                    if disable_sealwrap {
+                        mount.record_seal_wrap_suspension();
+                    } else {
+                        mount.record_seal_wrap_change();
+                    }
                 })
                 .await?;
                 return Ok(true);
@@ -192,12 +196,17 @@ impl SealWrapConverter {
         let started_at = Instant::now();
         let time_budget = deadline.saturating_duration_since(started_at) / 4;
 
+        let scope = if only_mode_changed {
+            ConversionScope::SealWrapped
+        } else {
+            ConversionScope::All
+        };
         for key in storage
             .keys_after(&mount.folder(), self.last_key.as_deref(), limit)
             .await?
         {
             let unconverted = match storage
-                .read_if_in_other_layer(&key, mount.data_layer(), only_mode_changed)
+                .read_if_in_other_layer(&key, mount.data_layer(), scope)
                 .await
             {
                 Ok(unconverted) => unconverted,

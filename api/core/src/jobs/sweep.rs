@@ -14,7 +14,7 @@
 //! - Nothing blocks the remaining cleanup: not its size, not a damaged entry, not a clock that was
 //!   wrong for a while.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
 use metrics::{counter, describe_counter};
 
@@ -146,7 +146,7 @@ impl ExpiryScan {
             first_bucket => first_bucket.unwrap_or(0),
         };
         self.due_buckets
-            .extend(candidate_buckets(storage, first_bucket, current_bucket).await?);
+            .extend(candidate_buckets(storage, first_bucket..current_bucket).await?);
         self.due_buckets.retain(|bucket| *bucket < current_bucket);
         self.next_bucket = Some(current_bucket);
 
@@ -197,8 +197,10 @@ impl ExpiryScan {
 /// were last read.
 async fn candidate_buckets(
     storage: &Storage,
-    first: u64,
-    current: u64,
+    Range {
+        start: first,
+        end: current,
+    }: Range<u64>,
 ) -> Result<BTreeSet<u64>, StorageError> {
     let mut buckets = BTreeSet::new();
     // A larger gap means that no leader has swept for long, or that the clock has jumped. Listing

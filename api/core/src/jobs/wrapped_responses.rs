@@ -13,7 +13,7 @@ use crate::{
         response_wrapping,
         rewrap::unreadable::RewrapFailure,
     },
-    storage::{Batch, Storage, StorageError},
+    storage::{Batch, ConversionScope, Storage, StorageError},
 };
 
 /// Stored keys that are listed at once.
@@ -125,7 +125,8 @@ async fn convert_response(
     }
 
     let layer = response_wrapping::response_layer(storage, mount.data_layer());
-    let Some((path, mut entry)) = storage.read_if_in_other_layer(key, layer, false).await? else {
+    let unconverted = storage.read_if_in_other_layer(key, layer, ConversionScope::All);
+    let Some((path, mut entry)) = unconverted.await? else {
         return Ok(());
     };
     let mut batch = Batch::default();

@@ -58,7 +58,7 @@ pub(crate) use self::{
     batch::{EncryptedBatch, StoredKeyMemo, encrypt},
     cursor::FolderCursor,
     layer::LayerSource,
-    reencrypt::{ReencryptOutcome, ReencryptedValue},
+    reencrypt::{ConversionScope, ReencryptOutcome, ReencryptedValue},
 };
 #[doc(hidden)]
 #[allow(deprecated)]

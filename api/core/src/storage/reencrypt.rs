@@ -61,6 +61,14 @@ pub(crate) struct StoredValueInfo {
     pub(crate) lacks_seal_key: bool,
 }
 
+/// The values that [`Storage::read_if_in_other_layer`] considers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ConversionScope {
+    All,
+    /// Skips the values that only the barrier protects.
+    SealWrapped,
+}
+
 impl Storage {
     /// Re-encrypts the value under a stored key with the current keys, in the same layers, if it is
     /// protected by keys other than `keys_in_use` or was wrapped while one of several seals was
@@ -193,18 +201,18 @@ impl Storage {
     }
 
     /// Returns the path and value under a stored key if the value is not stored in the form of
-    /// `layer`. With `only_seal_wrapped`, values that only the barrier protects are skipped.
+    /// `layer`.
     pub(crate) async fn read_if_in_other_layer(
         &self,
         key: &[u8],
         layer: Layer,
-        only_seal_wrapped: bool,
+        scope: ConversionScope,
     ) -> Result<Option<(String, StorageEntry)>, StorageError> {
         let stored = self.store.get(key).await?;
         let stored_layer = stored.map(|stored| self.layer_of(&stored.value));
         let other_layer = stored_layer.filter(|stored_layer| {
             !stored_layer.has_same_stored_form_as(layer)
-                && (!only_seal_wrapped || *stored_layer != Layer::Barrier)
+                && (scope == ConversionScope::All || *stored_layer != Layer::Barrier)
         });
         let Some(path) = other_layer.and(self.barrier.path(key)?) else {
             return Ok(None);

@@ -140,7 +140,7 @@ pub fn kv_history(cx: Cx<'_>, path: &str, history: KvHistory) -> Result<bool, Fa
         ..KvAttributions::default()
     };
     for (number, imported) in (pruned_count + 1..).zip(history.versions) {
-        let mut version = KvVersionRecord::new(imported.created, None, None);
+        let mut version = KvVersionRecord::new(imported.created, None);
         match imported.deletion {
             Some(deletion_ms) if deletion_ms <= cx.request.now_ms => {
                 version.delete(deletion_ms);

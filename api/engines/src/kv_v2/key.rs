@@ -212,7 +212,7 @@ impl KvKeyMetadata {
         Ok(Some(Self {
             current_version: 1,
             oldest_version: 1,
-            versions: VecDeque::from([KvVersionRecord::new(created, None, None)]),
+            versions: VecDeque::from([KvVersionRecord::new(created, None)]),
             created,
             updated: created,
             left: Some(v1_data),
@@ -330,8 +330,8 @@ impl KvKeyMetadata {
             }
         }
 
-        let deletion = config.deletion_time_ms(now_ms, self.settings.delete_version_after);
-        let version = KvVersionRecord::new(now_ms, deletion, free_slot);
+        let mut version = KvVersionRecord::new(now_ms, free_slot);
+        version.deletion = config.deletion_time_ms(now_ms, self.settings.delete_version_after);
         let version_response = self.version_response(number, &version);
         let data_path = version_data_path(path, version.slot(number));
         let stored = version.encode_slot(number, data);

@@ -102,7 +102,7 @@ impl KvVersionsProto {
         let (mut versions, mut created) = (VecDeque::with_capacity(self.later.len() + 1), 0_u64);
         for (delta_ms, slot) in self.later.into_iter().zip(self.slots) {
             created = created.wrapping_add_signed(delta_ms);
-            versions.push_back(KvVersionRecord::new(created, None, Some(slot)));
+            versions.push_back(KvVersionRecord::new(created, Some(slot)));
         }
         for deletion_state in self.ends {
             let version = versions.get_mut(usize::try_from(deletion_state.position).ok()?)?;
@@ -116,11 +116,10 @@ impl KvVersionsProto {
 
 impl KvVersionRecord {
     /// Creates a live version. `reused_slot` is the slot of a pruned version, if one is free.
-    pub(super) fn new(created: u64, deletion: Option<u64>, reused_slot: Option<u64>) -> Self {
+    pub(super) fn new(created: u64, reused_slot: Option<u64>) -> Self {
         Self {
             created,
             slot: reused_slot.unwrap_or_default(),
-            deletion,
             ..Self::default()
         }
     }

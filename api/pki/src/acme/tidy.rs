@@ -56,8 +56,9 @@ impl AcmeTidyRound {
         limits: TidyLimits,
     ) -> Result<bool, Failure> {
         if !time_index::is_enabled(cx) {
-            (self.removed_orders, self.removed_accounts) =
-                tidy_by_scan(cx, cutoff, limits.max_removals).await?;
+            let removed = tidy_by_scan(cx, cutoff, limits.max_removals).await?;
+            self.removed_orders = removed.orders;
+            self.removed_accounts = removed.accounts;
             return Ok(self.removed_orders.max(self.removed_accounts) < limits.max_removals);
         }
 
@@ -160,22 +161,28 @@ fn remove_account(cx: Cx<'_>, id: &str, account: &AcmeAccountRecord) {
     cx.store.remove::<AcmeAccountRecord>(id);
 }
 
+/// The counts of what a scan has removed.
+#[derive(Default)]
+struct AcmeRemovals {
+    orders: u64,
+    accounts: u64,
+}
+
 /// Tidies at feature level 1, which has no index. Removes up to `max_removals` orders and as many
-/// accounts, each in a command of its own. Returns the counts of removed orders and accounts.
-async fn tidy_by_scan(cx: Cx<'_>, cutoff: i64, max_removals: u64) -> Result<(u64, u64), Failure> {
-    let mut removed_orders = 0;
-    let mut removed_accounts = 0;
+/// accounts, each in a command of its own.
+async fn tidy_by_scan(cx: Cx<'_>, cutoff: i64, max_removals: u64) -> Result<AcmeRemovals, Failure> {
+    let mut removed = AcmeRemovals::default();
     // The accounts that still own certificates. Loaded when first needed.
     let mut certificate_owners = None;
     for id in cx.store.names::<AcmeAccountRecord>("").await? {
         let mut has_orders = false;
         for order_id in cx.store.names::<AcmeOrder>(&id).await? {
-            if removed_orders < max_removals
+            if removed.orders < max_removals
                 && remove_order_if_expired(cx, &id, &order_id, cutoff)
                     .await?
                     .is_some()
             {
-                removed_orders += 1;
+                removed.orders += 1;
             } else {
                 has_orders = true;
             }
@@ -185,7 +192,7 @@ async fn tidy_by_scan(cx: Cx<'_>, cutoff: i64, max_removals: u64) -> Result<(u64
         }
 
         if !has_orders
-            && removed_accounts < max_removals
+            && removed.accounts < max_removals
             && load_account_if_older_than(cx, &id, cutoff).await?.is_some()
         {
             if certificate_owners.is_none() {
@@ -199,12 +206,12 @@ async fn tidy_by_scan(cx: Cx<'_>, cutoff: i64, max_removals: u64) -> Result<(u64
                 && let Some(account) = load_account_if_older_than(cx, &id, cutoff).await?
             {
                 remove_account(cx, &id, &account);
-                removed_accounts += 1;
+                removed.accounts += 1;
             }
         }
         cx.store.commit_now().await?;
     }
-    Ok((removed_orders, removed_accounts))
+    Ok(removed)
 }
 
 /// Removes an expired order, unless its certificate expires after `cutoff`. Returns the removed

@@ -2,7 +2,10 @@
 
 use std::collections::HashMap;
 
-use strongroom_cli::{CliError, progress::ProgressPrinter};
+use strongroom_cli::{
+    CliError,
+    progress::{ProgressPrinter, StageProgress},
+};
 use strongroom_core::import::ImportedCredential;
 use strongroom_import::{
     ConversionOptions, ConversionReport, FindingEffect, ImportError, ImportFinding, ImportItem,
@@ -61,7 +64,11 @@ impl ImportSink for DryRunSink<'_, '_> {
     }
 
     fn progress(&mut self, done: usize) {
-        self.progress.update("Converting", done as u64, self.total);
+        let converted = StageProgress {
+            done: done as u64,
+            total: self.total,
+        };
+        self.progress.update("Converting", converted);
     }
 }
 

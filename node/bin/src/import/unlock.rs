@@ -9,7 +9,10 @@ mod shares;
 use std::{fs::File, path::Path};
 
 use strongroom_base::{environment::Environment, errors::format_chain};
-use strongroom_cli::{CliError, progress::ProgressPrinter};
+use strongroom_cli::{
+    CliError,
+    progress::{ProgressPrinter, StageProgress},
+};
 use strongroom_config::{SealSettings, load_source_seal};
 use strongroom_import::{
     ImportError, SourceSnapshot,
@@ -49,7 +52,10 @@ fn read_and_open(
     let mut file = File::open(path).map_err(|error| ImportError::Io(error.to_string()))?;
     let size = file.metadata().map_or(0, |metadata| metadata.len());
     // A pipe has no size.
-    let mut show_progress = |read| progress.update("Reading the snapshot", read, size.max(read));
+    let mut show_progress = |done| {
+        let total = size.max(done);
+        progress.update("Reading the snapshot", StageProgress { done, total });
+    };
     let snapshot = EncryptedSourceSnapshot::read(&mut file, &mut show_progress)?;
     let sha256 = snapshot.sha256().to_owned();
 

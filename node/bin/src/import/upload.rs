@@ -11,7 +11,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use strongroom_cli::{CliError, progress::ProgressPrinter};
+use strongroom_cli::{
+    CliError,
+    progress::{ProgressPrinter, StageProgress},
+};
 use strongroom_import::{
     ConversionOptions, ConversionReport, FindingEffect, ImportError, ImportFinding, ImportItem,
     ImportSink, SourceSnapshot,
@@ -134,11 +137,8 @@ fn convert_and_upload(
         let converter = converter
             .map_err(|error| CliError::Local(format!("Error starting a thread: {error}")))?;
         let sent = send_all(cluster, &id, &batches, &mut || {
-            progress.update(
-                "Importing",
-                records_done.load(Ordering::Relaxed) as u64,
-                total,
-            );
+            let done = records_done.load(Ordering::Relaxed) as u64;
+            progress.update("Importing", StageProgress { done, total });
         });
 
         // Stops the conversion if sending has failed.
@@ -151,7 +151,7 @@ fn convert_and_upload(
     })?;
 
     let status = cluster.finish(&id, items)?;
-    progress.update("Importing", total, total);
+    progress.update("Importing", StageProgress { done: total, total });
     outcome.id = id;
     outcome.report = report;
     if status.unaudited {

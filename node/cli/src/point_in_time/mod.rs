@@ -46,7 +46,7 @@ use super::{
     CliError, CommandContext,
     api::{self, CliRequestError},
 };
-use crate::progress::ProgressPrinter;
+use crate::progress::{ProgressPrinter, StageProgress};
 
 // The flags that select a point in a continuous backup. A doc comment would become the command's
 // help.
@@ -265,7 +265,7 @@ impl PointInTime {
         let mut progress = ProgressPrinter::new(&mut *cx.err);
         let response = api.upload_stream(target, &|| Arc::clone(&upload).start(), &mut || {
             let sent = upload.sent_bytes.load(Ordering::Relaxed);
-            progress.update("Uploading the backup", sent, total);
+            progress.update("Uploading the backup", StageProgress { done: sent, total });
         });
         match upload.failure.get() {
             Some(error) => Err(backup_error(&format!(

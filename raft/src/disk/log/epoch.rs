@@ -27,7 +27,7 @@ impl LogStore {
     /// is purged, only epochs can be compared: `id` counts as missing if it is from a quorum
     /// recovery other than that of the last purged entry, because it may belong to another history.
     pub(crate) async fn lacks_entry(&self, id: LogId) -> io::Result<bool> {
-        let entries = self.read(id.index, id.index.saturating_add(1), 0).await?;
+        let entries = self.read(id.index..id.index.saturating_add(1), 0).await?;
         if let Some(entry) = entries.first() {
             return Ok(entry.log_id != id);
         }

@@ -20,7 +20,7 @@ impl LogStore {
     pub(crate) async fn hash_through(&self, last: u64) -> io::Result<Option<[u8; 32]>> {
         let mut hash = Sha256::new_with_prefix(b"strongroom log");
         for index in (0..=last).rev().take(MAX_ENTRIES) {
-            let entries = self.read(index, index.saturating_add(1), 0).await?;
+            let entries = self.read(index..index.saturating_add(1), 0).await?;
             let Some(entry) = entries.first() else {
                 return Ok(None);
             };

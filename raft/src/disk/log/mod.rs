@@ -38,6 +38,7 @@ mod witness;
 use std::{
     collections::VecDeque,
     io,
+    ops::Range,
     path::Path,
     sync::{Arc, Mutex, MutexGuard},
 };
@@ -315,7 +316,7 @@ impl LogStore {
             if !(writer.first_index..writer.summary.indexes().end).contains(&index) {
                 return Ok(None);
             }
-            writer.tail.read(index, index + 1, 0)
+            writer.tail.read(index..index + 1, 0)
         };
         let entries = in_memory.map_or_else(|| self.0.segments.read(index..index + 1, 0), Ok)?;
         Ok(entries.first().map(|entry| entry.log_id))
@@ -509,27 +510,26 @@ impl LogStore {
         lock(&self.0.writer).sizes.purge_index_for_size(bytes)
     }
 
-    /// Reads the entries in `start..end` that the log has: as many as fit in `max_bytes` and come
+    /// Reads the entries in `range` that the log has: as many as fit in `max_bytes` and come
     /// from one source, memory or disk, but at least one.
     ///
     /// # Errors
     /// A hole or a damaged record between the log's bounds.
     pub(crate) async fn read(
         &self,
-        start: u64,
-        end: u64,
+        range: Range<u64>,
         max_bytes: usize,
     ) -> io::Result<Vec<RaftEntry>> {
         loop {
             let (indexes, removals) = {
                 let writer = lock(&self.0.writer);
-                let start = start.max(writer.first_index);
-                let end = end.min(writer.summary.indexes().end);
+                let start = range.start.max(writer.first_index);
+                let end = range.end.min(writer.summary.indexes().end);
                 if start >= end {
                     return Ok(Vec::new());
                 }
 
-                if let Some(entries) = writer.tail.read(start, end, max_bytes) {
+                if let Some(entries) = writer.tail.read(start..end, max_bytes) {
                     return Ok(entries);
                 }
                 // Stop where the tail begins: its entries may be newer than those on disk.
@@ -595,7 +595,7 @@ impl LogStore {
 pub(crate) struct ReadOnlyLog {
     segments: Segments,
     /// Indexes of the entries that [`ReadOnlyLog::entries`] returns.
-    indexes: std::ops::Range<u64>,
+    indexes: Range<u64>,
     /// Sequence number of the last change.
     last_change: u64,
 }

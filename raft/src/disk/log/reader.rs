@@ -15,7 +15,7 @@ use std::{
     path::Path,
 };
 
-use super::record::{self, HEADER_BYTES, LogRecordHeader, PAGE_BYTES};
+use super::record::{self, HEADER_BYTES, LogRecordHeader, PAGE_BYTES, RecordLocation};
 use crate::{disk::keys, types::RaftEntry};
 
 /// Bytes read at once while searching.
@@ -81,10 +81,10 @@ impl SegmentReader {
     /// Reads the header at `offset`; `None` if there is no intact one.
     pub(super) fn read_header(&mut self, offset: u64) -> io::Result<Option<LogRecordHeader>> {
         let segment = self.segment;
+        let bytes = self.read_bytes(offset, HEADER_BYTES)?;
         Ok(LogRecordHeader::decode_at(
-            self.read_bytes(offset, HEADER_BYTES)?,
-            segment,
-            offset,
+            bytes,
+            RecordLocation { segment, offset },
         ))
     }
 

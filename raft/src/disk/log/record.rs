@@ -86,6 +86,15 @@ pub(super) struct LogRecordHeader {
     last: Option<LogIdProto>,
 }
 
+/// Where a record begins.
+#[derive(Clone, Copy)]
+pub(super) struct RecordLocation {
+    /// The segment's number.
+    pub(super) segment: u64,
+    /// Bytes from the start of the segment.
+    pub(super) offset: u64,
+}
+
 impl LogRecordHeader {
     /// A stand-in for the header that precedes the first record of `owner`'s log.
     pub(super) fn before_first_record(owner: Vec<u8>) -> Self {
@@ -95,9 +104,9 @@ impl LogRecordHeader {
         }
     }
 
-    /// Decodes the header at the start of `bytes`, if it is intact and was written to this
-    /// `segment` and `offset`.
-    pub(super) fn decode_at(bytes: &[u8], segment: u64, offset: u64) -> Option<Self> {
+    /// Decodes the header at the start of `bytes`, if it is intact and was written to `location`.
+    pub(super) fn decode_at(bytes: &[u8], location: RecordLocation) -> Option<Self> {
+        let RecordLocation { segment, offset } = location;
         let (checksum, rest) = bytes
             .get(..HEADER_BYTES)?
             .strip_prefix(MAGIC)?
@@ -230,7 +239,13 @@ mod tests {
     use crate::types::{log_id, proto::tests::any_entry};
 
     fn decode(bytes: &[u8]) -> Option<(LogSummary, RaftEntry)> {
-        let header = LogRecordHeader::decode_at(bytes, u64::MAX, PAGE_BYTES as u64)?;
+        let header = LogRecordHeader::decode_at(
+            bytes,
+            RecordLocation {
+                segment: u64::MAX,
+                offset: PAGE_BYTES as u64,
+            },
+        )?;
         let body = bytes
             .get(HEADER_BYTES..HEADER_BYTES + header.length as usize)
             .filter(|body| header.matches_body(body))?;
@@ -250,8 +265,10 @@ mod tests {
             let mut record = LogRecord::new(&before, std::slice::from_ref(&entry), &summary).unwrap();
             let mut bytes = record.encode(&mut Vec::new()).unwrap().to_vec();
             prop_assert_eq!(decode(&bytes), Some((summary, entry)));
-            prop_assert!(LogRecordHeader::decode_at(&bytes, 1, PAGE_BYTES as u64).is_none());
-            prop_assert!(LogRecordHeader::decode_at(&bytes, u64::MAX, 0).is_none());
+            for (segment, offset) in [(1, PAGE_BYTES as u64), (u64::MAX, 0)] {
+                let elsewhere = RecordLocation { segment, offset };
+                prop_assert!(LogRecordHeader::decode_at(&bytes, elsewhere).is_none());
+            }
             let bit = bit % ((HEADER_BYTES + record.header.length as usize) * 8);
             bytes[bit / 8] ^= 1 << (bit % 8);
             prop_assert!(decode(&bytes).is_none());

@@ -6,7 +6,7 @@
 use std::{
     fmt::Debug,
     io,
-    ops::{Bound, RangeBounds, RangeInclusive},
+    ops::{Bound, Range, RangeBounds, RangeInclusive},
 };
 
 use futures_util::{Stream, TryStreamExt as _, stream};
@@ -25,7 +25,7 @@ use crate::{
     types::{LogId, RaftEntry, TypeConfig, Vote},
 };
 
-fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
+fn bounds(range: &impl RangeBounds<u64>) -> Range<u64> {
     let start = match range.start_bound() {
         Bound::Included(start) => *start,
         Bound::Excluded(before) => before.saturating_add(1),
@@ -36,7 +36,7 @@ fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
         Bound::Excluded(end) => *end,
         Bound::Unbounded => u64::MAX,
     };
-    (start, end)
+    start..end
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
@@ -44,13 +44,13 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (start, end) = bounds(&range);
-        let mut entries = self.read(start, end, usize::MAX).await?;
+        let Range { start, end } = bounds(&range);
+        let mut entries = self.read(start..end, usize::MAX).await?;
         // The rest may be in memory.
         while let Some(next) = entries.last().map(|last| last.log_id.index + 1)
             && next < end
         {
-            let next_entries = self.read(next, end, usize::MAX).await?;
+            let next_entries = self.read(next..end, usize::MAX).await?;
             if next_entries.is_empty() {
                 break;
             }
@@ -71,7 +71,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         start: u64,
         end: u64,
     ) -> io::Result<Vec<RaftEntry>> {
-        match self.read(start, end, MAX_READ_BYTES).await {
+        match self.read(start..end, MAX_READ_BYTES).await {
             Err(error) if self.record_damage_at(start, &error) => Ok(Vec::new()),
             read => read,
         }
@@ -95,9 +95,9 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (start, end) = bounds(&range);
+        let Range { start, end } = bounds(&range);
         let chunks = stream::try_unfold((self.clone(), start), move |(log, next)| async move {
-            let entries = log.read(next, end, MAX_READ_BYTES).await?;
+            let entries = log.read(next..end, MAX_READ_BYTES).await?;
             let rest = entries.last().map(|last| (log, last.log_id.index + 1));
             io::Result::Ok(rest.map(|rest| (stream::iter(entries.into_iter().map(Ok)), rest)))
         });

@@ -77,12 +77,12 @@ impl LogTail {
         }
     }
 
-    /// Entries `start..end`, as many as fit in `max_bytes`; `None` if the tail does not reach back
-    /// to `start`.
-    pub(super) fn read(&self, start: u64, end: u64, max_bytes: usize) -> Option<Vec<RaftEntry>> {
+    /// The entries in `range`, as many as fit in `max_bytes`; `None` if the tail does not reach
+    /// back to its start.
+    pub(super) fn read(&self, range: Range<u64>, max_bytes: usize) -> Option<Vec<RaftEntry>> {
         let first = self.first_index()?;
-        let skip = usize::try_from(start.checked_sub(first)?).ok()?;
-        let count = usize::try_from(end.saturating_sub(start)).ok()?;
+        let skip = usize::try_from(range.start.checked_sub(first)?).ok()?;
+        let count = usize::try_from(range.end.saturating_sub(range.start)).ok()?;
         let mut bytes = 0;
         let entries = self
             .entries

@@ -110,7 +110,7 @@ async fn reads_are_the_same_from_memory_and_from_disk() {
         let found = log.try_get_log_entries(start..end).await.unwrap();
         let want: Vec<RaftEntry> = (start..end.min(40)).map(entry).collect();
         assert_eq!(found, want, "{start}..{end}");
-        let one = log.read(start, end, 1).await.unwrap();
+        let one = log.read(start..end, 1).await.unwrap();
         assert_eq!(one, want[..want.len().min(1)], "one of {start}..{end}");
     }
     log.close();
@@ -287,7 +287,7 @@ async fn a_disk_that_hangs_fills_memory_up_to_a_bound() {
     let held = log.0.flusher.queued_bytes();
     assert!(held < MAX_QUEUED_BYTES + (2 << 20), "{held}");
     // More than the tail keeps otherwise: it is nowhere else.
-    let entries = log.read(1, 20, usize::MAX).await.unwrap();
+    let entries = log.read(1..20, usize::MAX).await.unwrap();
     assert_eq!(entries.len(), 19);
     drop(permit);
     filling.await.unwrap();
@@ -516,7 +516,7 @@ fn a_read_that_a_truncation_overtakes_finds_no_damage() {
             let log = open(dir.path()).unwrap();
             let (go, wait) = std::sync::mpsc::channel::<()>();
             tokio::task::spawn_blocking(move || wait.recv());
-            let mut read = Box::pin(log.read(10, 20, usize::MAX));
+            let mut read = Box::pin(log.read(10..20, usize::MAX));
             assert!((&mut read).now_or_never().is_none());
             LogStore::truncate_after(&log, Some(log_id(TERM, 1, 9))).unwrap();
             append(log.clone(), 4, 10..11).await.unwrap();

@@ -50,14 +50,15 @@ impl Witness {
         let mut bytes = Vec::with_capacity(WITNESS_BYTES);
         let read = (&file).take(WITNESS_BYTES as u64).read_to_end(&mut bytes);
         read.map_err(unreadable)?;
-        match decode(&bytes) {
-            Some(synced) => check_no_lost_writes(dir, synced, recovered)?,
-            None => tracing::warn!(
+        let synced = decode(&bytes);
+        if synced.is_none() {
+            tracing::warn!(
                 path = %dir.display(),
                 "the log's witness file is damaged; cannot verify that the end of the log is \
                  complete"
-            ),
+            );
         }
+        check_no_lost_writes(dir, synced, recovered)?;
         Ok(Self(file))
     }
 
@@ -74,16 +75,17 @@ pub(super) fn check(dir: &Path, recovered: u64) -> Result<(), OpenError> {
     let file = File::open(dir.join(WITNESS_FILE));
     let read = file.and_then(|file| file.take(WITNESS_BYTES as u64).read_to_end(&mut bytes));
     let synced = read.ok().and_then(|_| decode(&bytes));
-    check_no_lost_writes(dir, synced.unwrap_or(0), recovered)
+    check_no_lost_writes(dir, synced, recovered)
 }
 
-fn check_no_lost_writes(dir: &Path, synced: u64, recovered: u64) -> Result<(), OpenError> {
-    if synced <= recovered {
+fn check_no_lost_writes(dir: &Path, synced: Option<u64>, recovered: u64) -> Result<(), OpenError> {
+    let lost = synced.unwrap_or(0).saturating_sub(recovered);
+    if lost == 0 {
         return Ok(());
     }
     Err(OpenError::damaged(
         dir,
-        format!("{} synced log writes are missing", synced - recovered),
+        format!("{lost} synced log writes are missing"),
     ))
 }
 

@@ -19,7 +19,7 @@
 //! Source: Ongaro's dissertation §3.6.3 (state machine safety), §6.3 (linearizable semantics by
 //! request ids).
 
-use std::io;
+use std::{io, ops::RangeInclusive};
 
 use bytes::Bytes;
 use quick_cache::DefaultHashBuilder;
@@ -148,7 +148,7 @@ impl BatchChanges {
             }
             // All copies of the request are logged after the index `seen_at`. If that is outside
             // the window, a copy may have been applied and its record expired.
-            if is_outside_idempotency_window(command.seen_at, index) {
+            if exceeds_idempotency_window(command.seen_at..=index) {
                 return Ok(non_duplicate_result(index, ApplyOutcome::Expired));
             }
         }
@@ -358,7 +358,7 @@ impl BatchChanges {
             Some(record) => Some(record.clone()),
             None => view.idempotency_record(request_id)?,
         };
-        Ok(record.filter(|original| !is_outside_idempotency_window(original.index, index)))
+        Ok(record.filter(|original| !exceeds_idempotency_window(original.index..=index)))
     }
 }
 
@@ -371,9 +371,9 @@ fn non_duplicate_result(index: u64, outcome: ApplyOutcome) -> Applied {
     }
 }
 
-/// Whether the record of the command at `original_index` has expired for the entry at `index`.
-pub(super) fn is_outside_idempotency_window(original_index: u64, index: u64) -> bool {
-    index.saturating_sub(original_index) >= IDEMPOTENCY_WINDOW_ENTRIES
+/// Whether the record of a command at the first of `indexes` has expired for the entry at the last.
+pub(super) fn exceeds_idempotency_window(indexes: RangeInclusive<u64>) -> bool {
+    indexes.end().saturating_sub(*indexes.start()) >= IDEMPOTENCY_WINDOW_ENTRIES
 }
 
 /// Whether `step` may be executed, given the `staged` restore.

@@ -12,7 +12,7 @@
 //! - Markers are removed in the batch that moves the range's start past them.
 //! - Entries are used only from a log that holds the applied entry, so all of them are committed.
 
-use std::{collections::BTreeMap, fmt::Display, io, sync::Arc};
+use std::{collections::BTreeMap, fmt::Display, io, ops::RangeInclusive, sync::Arc};
 
 use openraft::EntryPayload;
 use prost::Message;
@@ -96,8 +96,9 @@ struct ChangeStreamMarkers {
     put_count: u64,
 }
 
-/// Reads the markers for `(after, through]`. Returns `None` if they may be incomplete.
-fn read_markers(db: &DB, after: u64, through: u64) -> io::Result<Option<ChangeStreamMarkers>> {
+/// Reads the markers of the entries at `indexes`. Returns `None` if they may be incomplete.
+fn read_markers(db: &DB, indexes: RangeInclusive<u64>) -> io::Result<Option<ChangeStreamMarkers>> {
+    let (first, through) = indexes.into_inner();
     let meta = cf(db, CF_META)?;
     let snapshot = db.snapshot();
     let get = |key: &[u8]| snapshot.get_cf(meta, key).map_err(io::Error::other);
@@ -106,7 +107,7 @@ fn read_markers(db: &DB, after: u64, through: u64) -> io::Result<Option<ChangeSt
             let mut options = ReadOptions::default();
             options.set_iterate_upper_bound(key_at(last + 1));
             let mut read_range = snapshot.raw_iterator_cf_opt(meta, options);
-            read_range.seek(key_at(after + 1));
+            read_range.seek(key_at(first));
             let mut by_index = BTreeMap::new();
             while let Some((key, value)) = read_range.item() {
                 let index = key.get(1..).and_then(be_u64);
@@ -122,11 +123,11 @@ fn read_markers(db: &DB, after: u64, through: u64) -> io::Result<Option<ChangeSt
         .map_err(|_| damaged_error("the applied log id"))?
         .index;
     let since = parse_markers_complete_after(get(META_TRACKED)?.as_deref(), applied)?;
-    if after < since.unwrap_or(applied) || through > applied {
+    if first <= since.unwrap_or(applied) || through > applied {
         return Ok(None);
     }
 
-    // A restore's marker holds the ID of the previous restore, which was current at `after`.
+    // A restore's marker holds the ID of the previous restore, which was current before `first`.
     let next_restore = read_range(keys::restore_key, applied)?.pop_first();
     let restore = match &next_restore {
         Some((_, previous)) => <[u8; 16]>::try_from(previous.as_slice())
@@ -178,7 +179,7 @@ impl RaftState {
                 let term = log_id_at(log, after).await?.leader_id.term;
                 (
                     term,
-                    read_entries(log, after, applied.index, max_bytes).await?,
+                    read_entries(log, after + 1..=applied.index, max_bytes).await?,
                 )
             }
             Some(_) | None => return Err(ChangesError::Unavailable),
@@ -202,7 +203,7 @@ impl RaftState {
         let last = entries.last().map_or(after, |entry| entry.log_id.index);
         let generation = self.generation().map_err(to_changes_error)?;
         let markers =
-            generation.read_recording_damage(|| read_markers(&generation.db, after, last));
+            generation.read_recording_damage(|| read_markers(&generation.db, after + 1..=last));
         let markers = markers
             .map_err(to_changes_error)?
             .ok_or(ChangesError::Unavailable)?;
@@ -259,7 +260,7 @@ fn to_effect(op: Op) -> Option<KeyEffect> {
 /// ID of the entry at `index`, which may be the last purged one.
 async fn log_id_at(log: &LogStore, index: u64) -> Result<LogId, ChangesError> {
     let log_entries = log
-        .read(index, index + 1, 0)
+        .read(index..index + 1, 0)
         .await
         .map_err(to_changes_error)?;
     let id = log_entries.first().map(|entry| entry.log_id);
@@ -268,19 +269,18 @@ async fn log_id_at(log: &LogStore, index: u64) -> Result<LogId, ChangesError> {
         .ok_or(ChangesError::Unavailable)
 }
 
-/// Reads the entries in `(after, last]`: as many as fit in about `max_bytes`, but at least one.
+/// Reads the entries at `indexes`: as many as fit in about `max_bytes`, but at least one.
 async fn read_entries(
     log: &LogStore,
-    after: u64,
-    last: u64,
+    indexes: RangeInclusive<u64>,
     max_bytes: usize,
 ) -> Result<Vec<RaftEntry>, ChangesError> {
     let mut entries = Vec::new();
-    let mut next = after + 1;
+    let (mut next, last) = indexes.into_inner();
     let mut remaining_bytes = max_bytes;
     while next <= last {
         let chunk = log
-            .read(next, last + 1, remaining_bytes.min(MAX_READ_BYTES))
+            .read(next..last + 1, remaining_bytes.min(MAX_READ_BYTES))
             .await
             .map_err(to_changes_error)?;
         if chunk.first().is_none_or(|first| first.log_id.index != next) {

@@ -77,7 +77,7 @@ impl RaftState {
         )?;
         let applied_before = applied_index(&old);
         let applied_after = applied_index(&position);
-        idempotency::delete_expired(db, &mut batch, applied_before, applied_after)?;
+        idempotency::delete_expired(db, &mut batch, applied_before..=applied_after)?;
         // Marks the commands without effect and the restores, for the change stream.
         change_stream::write_markers(db, &mut batch, changes, &old, &mut position, purged_index)?;
 

@@ -77,7 +77,7 @@ impl IdempotencyIndex {
         let thread_db = Arc::clone(db);
         let loader = std::thread::Builder::new()
             .name("raft-outcomes".to_owned())
-            .spawn(move || load_index(&thread_db, window_start(applied), applied))?;
+            .spawn(move || load_index(&thread_db, window_start(applied)..=applied))?;
         Ok(Self {
             loader: Some(loader),
             index: Err(io::ErrorKind::WouldBlock.into()),
@@ -116,13 +116,13 @@ impl IdempotencyIndex {
 }
 
 /// Adds the deletion of expired runs to `batch`, once every [`SWEEP_INTERVAL_ENTRIES`] entries. The
-/// batch moves the state from entry `before` to entry `after`.
+/// batch moves the state's applied index from the start of `applied` to its end.
 pub(super) fn delete_expired(
     db: &DB,
     batch: &mut WriteBatch,
-    before: u64,
-    after: u64,
+    applied: RangeInclusive<u64>,
 ) -> io::Result<()> {
+    let (before, after) = applied.into_inner();
     let first_retained = window_start(after);
     if before / SWEEP_INTERVAL_ENTRIES == after / SWEEP_INTERVAL_ENTRIES || first_retained == 0 {
         return Ok(());
@@ -284,11 +284,10 @@ fn nth_response(mut responses: &[u8], position: usize) -> Option<&[u8]> {
     items.nth(position)
 }
 
-/// Indexes the commands from `from` to `applied`: nearly a million once the window is full.
-fn load_index(db: &DB, from: u64, applied: u64) -> io::Result<RequestIndex> {
-    let window = from..=applied;
+/// Indexes the commands in `window`: nearly a million once it is full.
+fn load_index(db: &DB, window: RangeInclusive<u64>) -> io::Result<RequestIndex> {
     let mut request_index = RequestIndex::new(IDEMPOTENCY_WINDOW_ENTRIES);
-    let mut runs = iterate_runs_from(db, from, rocks::uncached_read_options())?;
+    let mut runs = iterate_runs_from(db, *window.start(), rocks::uncached_read_options())?;
     while let Some((key, run)) = runs.item() {
         let (indexes, records) = parse_run(key, run)?;
         let commands = indexes.zip(records);
@@ -373,7 +372,7 @@ mod tests {
     use proptest::{collection::vec, prelude::*};
 
     use super::*;
-    use crate::disk::state::{apply::is_outside_idempotency_window, stored::without_wal};
+    use crate::disk::state::{apply::exceeds_idempotency_window, stored::without_wal};
 
     fn id(index: u64) -> [u8; REQUEST_ID_BYTES] {
         u128::from(index).reverse_bits().to_be_bytes()
@@ -398,7 +397,7 @@ mod tests {
 
     /// The indexes up to 1000 whose commands are found after loading the index.
     fn loaded(db: &DB, from: u64, applied: u64) -> Vec<u64> {
-        let found = load_index(db, from, applied).unwrap();
+        let found = load_index(db, from..=applied).unwrap();
         let is_found = |index: &u64| found.candidates(&id(*index)).any(|at| at == *index);
         let all = (0..=1000).filter(is_found);
         // Any index may be a false positive.
@@ -474,7 +473,7 @@ mod tests {
             &before_the_log,
         ] {
             db.put_cf(meta, keys::request_key(1), row).unwrap();
-            assert!(load_index(&db, 0, 1).is_err(), "{row:?}");
+            assert!(load_index(&db, 0..=1).is_err(), "{row:?}");
         }
         // Two runs that overlap.
         db.put_cf(meta, keys::request_key(1), &record).unwrap();
@@ -496,8 +495,8 @@ mod tests {
         let first = (3 << 32) - 5;
         let last = first + IDEMPOTENCY_WINDOW_ENTRIES - 2;
         assert!(
-            !is_outside_idempotency_window(first, last + 1)
-                && is_outside_idempotency_window(first, last + 2)
+            !exceeds_idempotency_window(first..=last + 1)
+                && exceeds_idempotency_window(first..=last + 2)
         );
         let mut running = IdempotencyIndex::open(&db, first - 1).unwrap();
         for index in [first, last] {
@@ -533,7 +532,7 @@ mod tests {
             (1000, far, 601),
         ] {
             let mut batch = WriteBatch::default();
-            delete_expired(&db, &mut batch, before, after).unwrap();
+            delete_expired(&db, &mut batch, before..=after).unwrap();
             db.write_opt(batch, &without_wal()).unwrap();
             assert_eq!(on_disk(), [left.div_ceil(7); 2]);
             assert_eq!(loaded(&db, 0, far).len(), left);

@@ -116,7 +116,7 @@ impl StateMachine {
                 return Ok(());
             }
 
-            let entries = match self.log.read(next, last + 1, MAX_READ_BYTES).await {
+            let entries = match self.log.read(next..last + 1, MAX_READ_BYTES).await {
                 Ok(entries)
                     if entries
                         .first()

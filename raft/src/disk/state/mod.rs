@@ -245,7 +245,7 @@ impl RaftState {
         // Check expiry after the read: a record that was deleted during the read has expired by
         // then.
         let next = self.readable_index() + 1;
-        Ok(record.filter(|original| !apply::is_outside_idempotency_window(original.index, next)))
+        Ok(record.filter(|original| !apply::exceeds_idempotency_window(original.index..=next)))
     }
 
     /// The log indexes and [responses](crate::Command::answer) of up to `limit` commands after

@@ -48,7 +48,9 @@ use std::{
 
 pub use self::upgrade::AutopilotUpgradeStatus;
 pub(crate) use self::{
-    transfer_target::{TransferTarget, check_transfer_result, choose_transfer_target},
+    transfer_target::{
+        TransferElection, TransferTarget, check_transfer_result, choose_transfer_target,
+    },
     upgrade::{has_newer_version, upgrade_status},
 };
 use crate::types::{Membership, PeerInfo, error::MembershipError};

@@ -648,10 +648,18 @@ fn a_named_successor_that_another_one_forestalled_is_told() {
         (&TransferTarget::BestEligible, 3, false),
         (&TransferTarget::AnyVoter, 3, false),
     ] {
-        let outcome = check_transfer_result(&view, wanted, 2, leader);
+        let outcome = check_transfer_result(&view, wanted, TransferElection { target: 2, leader });
         assert_eq!(outcome.is_err(), told, "{wanted:?} {leader}");
     }
-    let error = check_transfer_result(&view, &named, 2, 3).unwrap_err();
+    let error = check_transfer_result(
+        &view,
+        &named,
+        TransferElection {
+            target: 2,
+            leader: 3,
+        },
+    )
+    .unwrap_err();
     assert!(
         error
             .to_string()

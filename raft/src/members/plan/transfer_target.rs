@@ -28,13 +28,20 @@ enum IneligibleVoters {
     Include,
 }
 
-/// Fails if a node was named and another one, `leader`, was elected: the voters are free to elect
-/// another node than `target`.
+/// The election that followed a leadership transfer.
+pub(crate) struct TransferElection {
+    /// The node that leadership was transferred to.
+    pub(crate) target: u64,
+    /// The node that was elected.
+    pub(crate) leader: u64,
+}
+
+/// Fails if a node was named and another one was elected: the voters are free to elect another node
+/// than the target.
 pub(crate) fn check_transfer_result(
     view: &AutopilotView,
     requested: &TransferTarget,
-    target: u64,
-    leader: u64,
+    TransferElection { target, leader }: TransferElection,
 ) -> Result<(), TransferError> {
     match requested {
         TransferTarget::Named(name) if leader != target => Err(TransferError::Another {

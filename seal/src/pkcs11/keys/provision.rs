@@ -100,7 +100,11 @@ pub(crate) fn plan(
     let id = spec.id.as_slice();
     let aes = find_objects(session, KeyObjectKind::Aes, label, id)?;
     let rsa = find_objects(session, KeyObjectKind::RsaPrivate, label, id)?;
-    let mechanism = choose_mechanism(conn, config, !aes.is_empty(), !rsa.is_empty())?;
+    let found = FoundKeyTypes {
+        has_aes: !aes.is_empty(),
+        has_rsa: !rsa.is_empty(),
+    };
+    let mechanism = choose_mechanism(conn, config, found)?;
     let is_rsa = mechanism == Mechanism::RsaOaep;
     let matching = match config.mechanism {
         // Without a configured mechanism, either an AES or an RSA key may be meant.
@@ -196,11 +200,16 @@ fn generate_id() -> Result<String, HsmFault> {
     Ok(hex::encode(random_array::<ID_LEN>()?.as_slice()))
 }
 
+/// The types of the keys that already have the seal key's label and ID.
+struct FoundKeyTypes {
+    has_aes: bool,
+    has_rsa: bool,
+}
+
 fn choose_mechanism(
     conn: &HsmConnection,
     config: &HsmConfig,
-    has_aes: bool,
-    has_rsa: bool,
+    FoundKeyTypes { has_aes, has_rsa }: FoundKeyTypes,
 ) -> Result<Mechanism, HsmFault> {
     if let Some(mechanism) = config.mechanism {
         return if supports_mechanisms(conn, mechanism.required_types())? {

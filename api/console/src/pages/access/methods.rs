@@ -168,7 +168,7 @@ fn render_engine_settings(user: &ConsoleUser, params: &FormParams) -> Markup {
                 input type="checkbox" name="seal_wrap" value="1" checked[params.has("seal_wrap")];
                 span {
                     "Seal wrap: also encrypt every value with the seal "
-                    (page_frame::render_encryption_badge(user, true))
+                    (page_frame::render_seal_wrap_badge(user))
                 }
             }
             p.hint {

@@ -495,7 +495,7 @@ impl ClusterHealthView {
                     tbody {
                         tr {
                             td { "Keys and root tokens" }
-                            td { (page_frame::render_encryption_badge(user, true)) }
+                            td { (page_frame::render_seal_wrap_badge(user)) }
                         }
                         @for mount in mounts {
                             tr {

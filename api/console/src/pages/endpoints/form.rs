@@ -15,7 +15,7 @@ use serde_json::{Map, Value};
 use super::{
     ExplorerLocation,
     input::{self, NameSuggestions, PARAMETER_PREFIX, field_label},
-    purpose::{self, FormPurpose},
+    purpose::{self, FormPurpose, FormSituation},
     response,
     spec::{EngineSpec, ExplorerFieldKind, FieldSpec, OperationSpec, PathSpec},
     stored::{self, StoredFormValues},
@@ -184,10 +184,13 @@ pub(super) async fn show_form(
         return Ok(page::not_found().await.into_response());
     };
 
-    let purpose =
-        |is_new| FormPurpose::classify(location, path, operation.method, needs_parameters, is_new);
+    let purpose = |situation| FormPurpose::classify(location, path, operation.method, situation);
+    let existing = FormSituation {
+        needs_parameters,
+        is_new: false,
+    };
     let mut stored = None;
-    if purpose(false) == FormPurpose::Edit && rejection.is_none() {
+    if purpose(existing) == FormPurpose::Edit && rejection.is_none() {
         let read = StoredFormValues::read(user, path, &read_path(path, &location.path())).await;
         // An empty form would replace what could not be read.
         if read.response.is_unavailable() {
@@ -208,7 +211,7 @@ pub(super) async fn show_form(
     let submitted = if rejection.is_some() { params } else { &empty };
     let is_new =
         stored.as_ref().is_some_and(StoredFormValues::is_absent) || submitted.has(NEW_ENTRY_INPUT);
-    let purpose = purpose(is_new);
+    let purpose = purpose(FormSituation { is_new, ..existing });
     let parameters = if needs_parameters {
         missing_parameters(location, spec, path, params)
     } else {
@@ -435,13 +438,11 @@ pub(super) async fn submit_form(
         return Ok(page::not_found().await.into_response());
     };
 
-    let purpose = FormPurpose::classify(
-        location,
-        path,
-        method,
+    let situation = FormSituation {
         needs_parameters,
-        params.has(NEW_ENTRY_INPUT),
-    );
+        is_new: params.has(NEW_ENTRY_INPUT),
+    };
+    let purpose = FormPurpose::classify(location, path, method, situation);
     let mut target = target_path(location, spec, path, needs_parameters, params);
     if purpose == FormPurpose::SelectEntry {
         let editor_url = with_query(&super::explorer_url(&target), &[("do", "post")]);

@@ -18,7 +18,7 @@ use serde_json::Value;
 
 pub(crate) use self::response::render_response;
 use self::{
-    purpose::FormPurpose,
+    purpose::{FormPurpose, FormSituation},
     spec::{EngineSpec, OperationSpec, PathSpec},
 };
 use super::access_tabs;
@@ -609,8 +609,11 @@ async fn show_entry(
     let may_write = path.operation(ApiMethod::Post).is_some()
         && capabilities.allows_write(&editor_path)
         && !(exists && purpose::has_immutable_entries(location));
-    let is_new = response.is_some() && !exists;
-    let purpose = FormPurpose::classify(location, path, ApiMethod::Post, false, is_new);
+    let situation = FormSituation {
+        needs_parameters: false,
+        is_new: response.is_some() && !exists,
+    };
+    let purpose = FormPurpose::classify(location, path, ApiMethod::Post, situation);
     let write_label = if purpose == FormPurpose::Edit {
         "Edit"
     } else {

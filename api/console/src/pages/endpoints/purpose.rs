@@ -52,15 +52,24 @@ pub(super) enum FormPurpose {
     Execute,
 }
 
+/// What determines a form's purpose, besides its endpoint.
+#[derive(Clone, Copy)]
+pub(super) struct FormSituation {
+    /// The form has inputs for the path's parameters.
+    pub(super) needs_parameters: bool,
+    /// Nothing was stored when the form was rendered.
+    pub(super) is_new: bool,
+}
+
 impl FormPurpose {
-    /// `needs_parameters`: the form has inputs for the path's parameters. `is_new`: nothing was
-    /// stored when the form was rendered.
     pub(super) fn classify(
         location: &ExplorerLocation,
         path: &PathSpec,
         method: ApiMethod,
-        needs_parameters: bool,
-        is_new: bool,
+        FormSituation {
+            needs_parameters,
+            is_new,
+        }: FormSituation,
     ) -> Self {
         match method {
             ApiMethod::Delete => Self::Delete,

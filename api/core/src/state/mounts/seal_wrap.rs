@@ -165,7 +165,7 @@ impl Mount {
         let new_layer = self.data_layer();
         let previous_change = before.seal_wrap_changed.unwrap_or_default();
         if !new_layer.has_same_stored_form_as(old_layer) {
-            self.record_seal_wrap_change(false);
+            self.record_seal_wrap_change();
         }
         let Some(changed) = &mut self.seal_wrap_changed else {
             return;
@@ -197,18 +197,31 @@ impl Mount {
         }
     }
 
-    /// Records a change of the mount's seal wrap. A suspension starts no conversion, because it may
-    /// be one node's misconfiguration.
-    pub(crate) fn record_seal_wrap_change(&mut self, suspended: bool) {
-        let previous_change = self.seal_wrap_changed.unwrap_or_default();
+    /// Records a change of the mount's seal wrap, which starts a conversion.
+    pub(crate) fn record_seal_wrap_change(&mut self) {
+        self.seal_wrap_changed = Some(self.next_seal_wrap_change());
+    }
+
+    /// Records that seal wrap is suspended. That starts no conversion, because it may be one node's
+    /// misconfiguration.
+    pub(crate) fn record_seal_wrap_suspension(&mut self) {
         self.seal_wrap_changed = Some(SealWrapChange {
+            converting: false,
+            suspended: true,
+            ..self.next_seal_wrap_change()
+        });
+    }
+
+    fn next_seal_wrap_change(&self) -> SealWrapChange {
+        let previous_change = self.seal_wrap_changed.unwrap_or_default();
+        SealWrapChange {
             count: previous_change.count.saturating_add(1),
-            converting: !suspended,
-            suspended,
+            converting: true,
+            suspended: false,
             only_mode_changed: false,
             always_wrapped: false,
             from_direct: previous_change.from_direct,
-        });
+        }
     }
 
     /// Refers to the mount's table entry, which determines the encryption layer of its secrets, for

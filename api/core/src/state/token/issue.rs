@@ -177,10 +177,15 @@ pub(crate) fn allowed_case_form(
         .find(|form| is_allowed(form))
 }
 
-/// Normalizes a token's policies with [`normalize_names`]. `root` replaces all other policies.
+/// Like [`normalize_policy_list`], after adding `default` if `with_default` is set.
 pub(crate) fn normalize_policies(requested: &[String], with_default: bool) -> Vec<String> {
     let default = with_default.then(|| DEFAULT_POLICY.to_owned());
-    let names = normalize_names(&[requested, default.as_slice()].concat());
+    normalize_policy_list(&[requested, default.as_slice()].concat())
+}
+
+/// Normalizes policies with [`normalize_names`]. `root` replaces all other policies.
+pub(crate) fn normalize_policy_list(policies: &[String]) -> Vec<String> {
+    let names = normalize_names(policies);
     if names.iter().any(|name| name == ROOT_POLICY) {
         return vec![ROOT_POLICY.to_owned()];
     }

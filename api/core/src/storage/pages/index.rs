@@ -122,7 +122,7 @@ impl FolderIndex {
             if !child.is_folder {
                 self.record_change(child.name, exists);
             } else if exists {
-                self.record_change(child.name + "/", true);
+                self.record_change(child.name + "/", exists);
             } else {
                 self.maybe_empty_subfolders.insert(child.name);
             }

@@ -11,7 +11,7 @@
 //! The *inventory* is what the leader has found by listing the destination and reading its files
 //! back.
 
-use std::time::Instant;
+use std::{ops::RangeInclusive, time::Instant};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -409,18 +409,18 @@ impl From<&RestorableRange> for RestorableRangeResponse {
 }
 
 /// The first and last time of the current timeline's newest range. 0 stands for none.
-fn newest_range_ms(status: &Status, inventory: Option<&BackupInventory>) -> (u64, u64) {
+fn newest_range_ms(status: &Status, inventory: Option<&BackupInventory>) -> RangeInclusive<u64> {
     let Some(inventory) = inventory else {
         let from_ms = if status.oldest_ms > 0 {
             status.oldest_ms
         } else {
             status.base_ms
         };
-        return (from_ms, status.last_change_ms.max(status.base_ms));
+        return from_ms..=status.last_change_ms.max(status.base_ms);
     };
     let mut ranges = inventory.ranges.iter();
     let newest = ranges.rfind(|range| range.timeline == status.timeline);
-    newest.map_or((0, 0), |range| (range.from_ms, range.until_ms))
+    newest.map_or(0..=0, |range| range.from_ms..=range.until_ms)
 }
 
 /// The status of continuous backup.
@@ -508,7 +508,7 @@ async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<BackupStatus>, F
     let age_ms = health.and_then(|health| health.age_ms);
     let inventory = cx.engine.node.snapshots().backup_inventory();
     let inventory = inventory.filter(|inventory| inventory.revision == status.revision);
-    let (from_ms, until_ms) = newest_range_ms(&status, inventory.as_ref());
+    let newest_ms = newest_range_ms(&status, inventory.as_ref());
     let restorable_ranges = inventory
         .as_ref()
         .map(|inventory| inventory.ranges.iter().map(Into::into).collect());
@@ -518,8 +518,8 @@ async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<BackupStatus>, F
         age_seconds: age_ms.map(|ms| ms.div_ceil(1000)),
         failing: status.consecutive_errors > 0 || health.is_some_and(|health| health.is_failing),
         paused,
-        restorable_from: format_timestamp(from_ms),
-        restorable_until: format_timestamp(until_ms),
+        restorable_from: format_timestamp(*newest_ms.start()),
+        restorable_until: format_timestamp(*newest_ms.end()),
         restorable_ranges,
         verified_index: inventory.verified_index,
         verification_errors: inventory.verification_errors,

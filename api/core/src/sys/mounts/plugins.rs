@@ -65,7 +65,7 @@ async fn reload_plugins(
         (false, false) => Err(Failure::bad_request(
             "plugin and mounts are mutually exclusive",
         )),
-        (false, true) => reload_response(&scope, is_mounted(cx, &plugin, PluginType::Any).await?),
+        (false, true) => reload_response(&scope, find_plugin(cx, &plugin, PluginType::Any).await?),
         (true, false) => {
             let table = cx.engine.mounts().await?;
             let namespace = &cx.engine.namespace;
@@ -80,7 +80,7 @@ async fn reload_plugins(
                     )));
                 }
             }
-            reload_response(&scope, true)
+            reload_response(&scope, PluginLookup::Found)
         }
     }
 }
@@ -90,17 +90,17 @@ async fn reload_plugin_type(
     params: ReloadPluginTypeRequest,
 ) -> Result<Response, Failure> {
     let name = &params.name;
-    let is_found = match params.r#type.as_str() {
-        "auth" => is_mounted(cx, name, PluginType::Auth).await?,
-        "secret" => is_mounted(cx, name, PluginType::Secret).await?,
-        "unknown" => is_mounted(cx, name, PluginType::Any).await?,
+    let lookup = match params.r#type.as_str() {
+        "auth" => find_plugin(cx, name, PluginType::Auth).await?,
+        "secret" => find_plugin(cx, name, PluginType::Secret).await?,
+        "unknown" => find_plugin(cx, name, PluginType::Any).await?,
         "database" => {
             let hint = "to reopen a database connection, write to reset/NAME on its mount";
-            return Ok(reload_response(&params.scope, false)?.with_warning(hint));
+            return Ok(reload_response(&params.scope, PluginLookup::NotFound)?.with_warning(hint));
         }
         _ => return Err(Failure::unsupported_path()),
     };
-    reload_response(&params.scope, is_found)
+    reload_response(&params.scope, lookup)
 }
 
 /// The mounts that a reload applies to.
@@ -111,25 +111,36 @@ enum PluginType {
     Any,
 }
 
-/// Whether the request's namespace has a mount of the plugin with this name and type.
-async fn is_mounted(
+#[derive(PartialEq, Eq)]
+enum PluginLookup {
+    Found,
+    NotFound,
+}
+
+/// Looks for a mount of the plugin with this name and type in the request's namespace.
+async fn find_plugin(
     cx: SysContext<'_>,
     plugin: &str,
     plugin_type: PluginType,
-) -> Result<bool, Failure> {
+) -> Result<PluginLookup, Failure> {
     let table = cx.engine.mounts().await?;
     let mut mounts = table.in_namespace(&cx.engine.namespace).iter();
-    Ok(mounts.any(|mount| {
+    let is_found = mounts.any(|mount| {
         let has_type = match plugin_type {
             PluginType::Auth => mount.is_auth(),
             PluginType::Secret => !mount.is_auth(),
             PluginType::Any => true,
         };
         !mount.tainted && mount.kind == plugin && has_type
-    }))
+    });
+    Ok(if is_found {
+        PluginLookup::Found
+    } else {
+        PluginLookup::NotFound
+    })
 }
 
-fn reload_response(scope: &str, is_found: bool) -> Result<Response, Failure> {
+fn reload_response(scope: &str, lookup: PluginLookup) -> Result<Response, Failure> {
     let status = match scope {
         "" => None,
         "global" => Some(202),
@@ -144,7 +155,7 @@ fn reload_response(scope: &str, is_found: bool) -> Result<Response, Failure> {
         status,
         ..Response::from_data(&ReloadPluginsResponse { reload_id })?
     };
-    if !is_found {
+    if lookup == PluginLookup::NotFound {
         response = response.with_warning("no plugins were reloaded");
     }
     Ok(response)

@@ -10,7 +10,10 @@ use strongroom_kit::{
 use crate::{
     state::token::{
         DEFAULT_POLICY,
-        issue::{allowed_case_form, normalize_names, normalize_policies, parse_cidrs},
+        issue::{
+            allowed_case_form, normalize_names, normalize_policies, normalize_policy_list,
+            parse_cidrs,
+        },
     },
     sys::Sys,
 };
@@ -126,7 +129,7 @@ impl TokenRole {
 
         let with_default = with_default && !is_disallowed(DEFAULT_POLICY);
         let allowed = normalize_policies(&self.allowed_policies, with_default);
-        let globs = normalize_policies(&self.allowed_policies_glob, false);
+        let globs = normalize_policy_list(&self.allowed_policies_glob);
         let mut granted = normalize_policies(requested, with_default);
         if requested.is_empty() || granted.is_empty() {
             granted = if self.has_allow_list() {
@@ -182,7 +185,7 @@ impl TokenRole {
             ("allowed_policies_glob", &mut self.allowed_policies_glob),
         ] {
             if was_sent(field) {
-                *list = normalize_policies(list, false);
+                *list = normalize_policy_list(list);
             }
         }
         self.disallowed_policies = normalize_names(&self.disallowed_policies);

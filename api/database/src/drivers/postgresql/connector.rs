@@ -13,11 +13,7 @@ use std::{
 
 use postgres_protocol::escape::escape_literal;
 use strongroom_kit::{Failure, Feature, Secret};
-use tokio_postgres::{
-    Client, Config,
-    config::{SslMode, SslNegotiation},
-    error::SqlState,
-};
+use tokio_postgres::{Client, Config, config::SslMode, error::SqlState};
 use zeroize::Zeroizing;
 
 use super::{
@@ -140,9 +136,8 @@ impl PostgresqlConnector {
         if let Some(database) = &database {
             base_config.dbname(database.as_str());
         }
-        let is_direct_tls = base_config.get_ssl_negotiation() == SslNegotiation::Direct;
-        let ssl =
-            PostgresqlTls::take_from(&mut parameters, connection, is_direct_tls, may_use_host)?;
+        let negotiation = base_config.get_ssl_negotiation();
+        let ssl = PostgresqlTls::take_from(&mut parameters, connection, negotiation, may_use_host)?;
         base_config.ssl_mode(ssl.mode);
         let hosts = take_host_configs(&mut parameters, &base_config, may_use_host)?;
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use strongroom_kit::{Failure, Secret, tls::ServerVerificationMode};
-use tokio_postgres::config::SslMode;
+use tokio_postgres::config::{SslMode, SslNegotiation};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use zeroize::Zeroizing;
 
@@ -30,13 +30,12 @@ pub(super) struct PostgresqlTls {
 }
 
 impl PostgresqlTls {
-    /// Removes the TLS parameters from `parameters` and applies them. `is_direct_tls` means
-    /// `sslnegotiation=direct`. Parameters can name files only with `may_use_host`, that is, in the
-    /// root namespace.
+    /// Removes the TLS parameters from `parameters` and applies them. Parameters can name files
+    /// only with `may_use_host`, that is, in the root namespace.
     pub(super) fn take_from(
         parameters: &mut ConnectionStringParameters,
         connection: &DatabaseConnection,
-        is_direct_tls: bool,
+        negotiation: SslNegotiation,
         may_use_host: bool,
     ) -> Result<Self, Failure> {
         let mut root_certificate = parameters.take("sslrootcert");
@@ -93,7 +92,7 @@ impl PostgresqlTls {
         config.enable_sni = parameters
             .take("sslsni")
             .is_none_or(|sni| sni.as_str() != "0");
-        if is_direct_tls {
+        if negotiation == SslNegotiation::Direct {
             config.alpn_protocols = vec![b"postgresql".to_vec()];
         }
 

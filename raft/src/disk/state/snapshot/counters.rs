@@ -62,11 +62,10 @@ impl SnapshotCounters {
         self.state_rebuilds.load(Relaxed)
     }
 
-    pub(crate) fn stats(&self, last_index: u64, purged: u64) -> SnapshotStats {
+    /// The counted metrics. The log indexes are left at 0.
+    pub(crate) fn stats(&self) -> SnapshotStats {
         let duration = |us: &AtomicU64| Duration::from_micros(us.load(Relaxed));
         SnapshotStats {
-            last_index,
-            purged,
             last_built_ms: self.last_built_ms.load(Relaxed),
             last_build: duration(&self.last_build_us),
             last_bytes: self.last_bytes.load(Relaxed),
@@ -79,6 +78,7 @@ impl SnapshotCounters {
             receive_failures: self.receive_failures.load(Relaxed),
             received_bytes: self.received_bytes.load(Relaxed),
             last_install: duration(&self.last_install_us),
+            ..SnapshotStats::default()
         }
     }
 }

@@ -3,7 +3,7 @@
 use axum::response::{IntoResponse as _, Redirect};
 use maud::{Markup, html};
 use serde_json::json;
-use strongroom_kit::case::Case as _;
+use strongroom_kit::{case::Case as _, time::UnixMillis};
 
 use super::{
     inventory::{self, CertificateInventory, CertificateInventoryEntry},
@@ -44,7 +44,7 @@ pub(super) async fn list(task: &TaskRequest) -> PageResult {
 
 fn matches_filter(entry: &CertificateInventoryEntry, filter: &str, now_ms: u64) -> bool {
     match (filter, filter.parse()) {
-        (_, Ok(days)) => entry.expires_within(days, now_ms),
+        (_, Ok(days)) => entry.expires_within(days, UnixMillis(now_ms)),
         ("valid", _) => !entry.is_revoked && entry.not_after_ms >= now_ms,
         ("expired", _) => entry.not_after_ms < now_ms,
         ("revoked", _) => entry.is_revoked,
@@ -127,7 +127,7 @@ pub(super) async fn show(task: &TaskRequest) -> PageResult {
     let content = html! {
         dl.properties {
             dt { "Status" }
-            dd { (x509::render_status(certificate.not_after_ms, is_revoked, now_ms)) }
+            dd { (x509::render_status(certificate.not_after_ms, is_revoked, UnixMillis(now_ms))) }
             @if is_revoked { dt { "Revoked" } dd { (text::render_time(revoked_at)) } }
             (certificate.render_fields())
             dt { "Certificate" } dd { (x509::render_pem(pem)) }

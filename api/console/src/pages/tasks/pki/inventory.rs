@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use maud::{Markup, html};
-use strongroom_kit::case::Case as _;
+use strongroom_kit::{case::Case as _, time::UnixMillis};
 
 use super::x509;
 use crate::{
@@ -38,7 +38,7 @@ pub(super) struct CertificateInventoryEntry {
 
 impl CertificateInventoryEntry {
     /// Whether it is valid at `now_ms`, but not `days` later.
-    pub(super) fn expires_within(&self, days: u64, now_ms: u64) -> bool {
+    pub(super) fn expires_within(&self, days: u64, UnixMillis(now_ms): UnixMillis) -> bool {
         let end_ms = now_ms.saturating_add(days.saturating_mul(SECONDS_PER_DAY * 1_000));
         !self.is_revoked && (now_ms..=end_ms).contains(&self.not_after_ms)
     }
@@ -166,7 +166,7 @@ async fn load_revoked_serials(
 
 /// A table of certificates.
 pub(super) fn render_table(task: &TaskRequest, entries: &[&CertificateInventoryEntry]) -> Markup {
-    let now_ms = task.user.api.now_ms();
+    let now = UnixMillis(task.user.api.now_ms());
     let rows = html! {
         @for entry in entries {
             tr {
@@ -189,7 +189,7 @@ pub(super) fn render_table(task: &TaskRequest, entries: &[&CertificateInventoryE
                     (entry.serial.get(..11).unwrap_or(&entry.serial)) "…"
                 }
                 td { (text::render_unix_ms(entry.not_after_ms)) }
-                td { (x509::render_status(entry.not_after_ms, entry.is_revoked, now_ms)) }
+                td { (x509::render_status(entry.not_after_ms, entry.is_revoked, now)) }
             }
         }
     };

@@ -1,6 +1,7 @@
 //! The list of a mount's issuers, for the pages that show or count them.
 
 use maud::{Markup, html};
+use strongroom_kit::time::UnixMillis;
 
 use super::x509::{self, CertificateSummary};
 use crate::{
@@ -29,7 +30,7 @@ pub(super) async fn render_table(
 
     let paths: Vec<_> = ids.iter().map(|id| format!("issuer/{id}/json")).collect();
     let issuers = task.get_concurrently(&paths).await;
-    let now_ms = task.user.api.now_ms();
+    let now = UnixMillis(task.user.api.now_ms());
 
     let rows = html! {
         @for (id, response) in ids.iter().zip(&issuers) {
@@ -47,7 +48,7 @@ pub(super) async fn render_table(
                 td {
                     @if let Some(certificate) = &certificate {
                         (text::render_unix_ms(certificate.not_after_ms)) " "
-                        (x509::render_expiry_warning(certificate.not_after_ms, now_ms))
+                        (x509::render_expiry_warning(certificate.not_after_ms, now))
                     }
                 }
                 td {

@@ -2,6 +2,7 @@
 
 use maud::html;
 use serde_json::json;
+use strongroom_kit::time::UnixMillis;
 
 use super::{
     issuer_list, setup,
@@ -58,7 +59,8 @@ pub(super) async fn show(task: &TaskRequest) -> PageResult {
             dt { "Type" }
             dd {
                 (certificate.ca_type()) " CA "
-                (x509::render_expiry_warning(certificate.not_after_ms, task.user.api.now_ms()))
+                @let now = UnixMillis(task.user.api.now_ms());
+                (x509::render_expiry_warning(certificate.not_after_ms, now))
             }
             dt { "Default issuer" } dd { @if is_default { "Yes" } @else { "No" } }
             dt { "Private key" }

@@ -2,6 +2,7 @@
 //! soon.
 
 use maud::{Markup, html};
+use strongroom_kit::time::UnixMillis;
 
 use super::{
     inventory::{self, CertificateInventory},
@@ -56,10 +57,10 @@ pub(super) async fn show(task: &TaskRequest) -> PageResult {
 }
 
 fn render_expiring_certificates(task: &TaskRequest, inventory: &CertificateInventory) -> Markup {
-    let now_ms = task.user.api.now_ms();
+    let now = UnixMillis(task.user.api.now_ms());
     let expiring_entries = inventory.entries.iter();
     let expiring_entries: Vec<_> = expiring_entries
-        .filter(|entry| entry.expires_within(EXPIRY_WARNING_DAYS, now_ms))
+        .filter(|entry| entry.expires_within(EXPIRY_WARNING_DAYS, now))
         .collect();
     let all_expiring_url = with_query(
         &task.section_url("certificates", ""),

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use maud::{Markup, html};
+use strongroom_kit::time::UnixMillis;
 use x509_parser::{
     extensions::GeneralName, pem::parse_x509_pem, public_key::PublicKey, x509::SubjectPublicKeyInfo,
 };
@@ -97,29 +98,28 @@ impl CertificateSummary {
     }
 }
 
-/// The status of a certificate. Times are milliseconds since the Unix epoch.
-pub(super) fn render_status(not_after_ms: u64, is_revoked: bool, now_ms: u64) -> Markup {
-    let remaining_seconds = not_after_ms.saturating_sub(now_ms) / 1_000;
-    html! {
-        @if is_revoked {
-            span.badge.error { "Revoked" }
-        } @else if not_after_ms < now_ms {
-            span.badge.muted { "Expired" }
-        } @else if remaining_seconds <= EXPIRY_WARNING_DAYS * SECONDS_PER_DAY {
-            span.badge.warning { "Expires in " (text::format_rounded_duration(remaining_seconds)) }
-        } @else {
-            span.badge.success { "Valid" }
-        }
+/// The status of a certificate.
+pub(super) fn render_status(not_after_ms: u64, is_revoked: bool, now: UnixMillis) -> Markup {
+    if is_revoked {
+        html! { span.badge.error { "Revoked" } }
+    } else {
+        expiry_badge(not_after_ms, now).unwrap_or_else(|| html! { span.badge.success { "Valid" } })
     }
 }
 
 /// The [`render_status`] of a certificate that has expired or expires soon, and nothing for others.
-pub(super) fn render_expiry_warning(not_after_ms: u64, now_ms: u64) -> Markup {
-    html! {
-        @if not_after_ms.saturating_sub(now_ms) / 1_000 <= EXPIRY_WARNING_DAYS * SECONDS_PER_DAY {
-            (render_status(not_after_ms, false, now_ms))
-        }
-    }
+pub(super) fn render_expiry_warning(not_after_ms: u64, now: UnixMillis) -> Markup {
+    expiry_badge(not_after_ms, now).unwrap_or_default()
+}
+
+fn expiry_badge(not_after_ms: u64, UnixMillis(now_ms): UnixMillis) -> Option<Markup> {
+    let Some(remaining_ms) = not_after_ms.checked_sub(now_ms) else {
+        return Some(html! { span.badge.muted { "Expired" } });
+    };
+    let seconds = remaining_ms / 1_000;
+    (seconds <= EXPIRY_WARNING_DAYS * SECONDS_PER_DAY).then(|| {
+        html! { span.badge.warning { "Expires in " (text::format_rounded_duration(seconds)) } }
+    })
 }
 
 /// Public PEM text, collapsed.
