@@ -35,6 +35,8 @@ pub mod crypto;
 pub mod duration;
 pub mod encoding;
 pub mod equivalent;
+#[doc(hidden)]
+pub mod errors;
 pub mod failure;
 pub mod feature;
 pub mod fetch_cache;

@@ -17,7 +17,6 @@
 //! [`FetchCache`](super::fetch_cache::FetchCache).
 
 use std::{
-    error::Error as _,
     net::IpAddr,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
@@ -31,6 +30,7 @@ use zeroize::Zeroizing;
 use super::{
     ZeroizingVec,
     backoff::Backoff,
+    errors::format_chain,
     http_client::{self, EnvironmentProxies},
     pem,
     tls::{self, ServerVerificationMode, ServerVerifier},
@@ -319,17 +319,7 @@ fn to_outbound_error(error: reqwest::Error) -> OutboundError {
     if error.is_timeout() {
         return OutboundError::Timeout;
     }
-    let error = error.without_url();
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let cause_text = cause.to_string();
-        if !text.contains(&cause_text) {
-            text = [&text, ": ", &cause_text].concat();
-        }
-        source = cause.source();
-    }
-    OutboundError::Broken(text)
+    OutboundError::Broken(format_chain(&error.without_url()))
 }
 
 struct CachedClient {

@@ -1,10 +1,10 @@
-//! Writes small files so that a crash leaves the old or the new content, never a mix.
+//! Writes files so that a crash leaves the old or the new content, never a mix.
 
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Write as _},
     os::unix::fs::OpenOptionsExt as _,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 /// How [`write_atomically`] treats an existing file and other writers.
@@ -42,11 +42,7 @@ pub fn write_atomically(path: &Path, content: &[u8], mode: WriteMode) -> io::Res
                 // If a leftover cannot be removed, creating the file reports it.
                 let _ = fs::remove_file(temporary);
             }
-            OpenOptions::new()
-                .write(true)
-                .create_new(true)
-                .mode(0o600)
-                .open(temporary)
+            create_private(temporary)
         })?;
     temporary.as_file_mut().write_all(content)?;
     temporary.as_file().sync_all()?;
@@ -56,6 +52,41 @@ pub fn write_atomically(path: &Path, content: &[u8], mode: WriteMode) -> io::Res
         WriteMode::CreateNew => temporary.persist_noclobber(&path)?,
     };
     sync_dir(dir)
+}
+
+/// The temporary name of a file that is written as a stream. Dropping it removes the file.
+pub struct PartialFile(PathBuf);
+
+impl PartialFile {
+    /// Creates a file with mode 0600. Fails if `path` exists, even as a symbolic link.
+    pub fn create(path: PathBuf) -> io::Result<(File, Self)> {
+        Ok((create_private(&path)?, Self(path)))
+    }
+
+    /// The temporary name.
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// Durably renames the file to `path`, which it replaces. The caller syncs the content first.
+    pub fn persist(mut self, path: &Path) -> io::Result<()> {
+        fs::rename(&self.0, path)?;
+        // Another writer may use the temporary name from now on.
+        self.0.clear();
+        let parent = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+        sync_dir(parent.unwrap_or(Path::new(".")))
+    }
+}
+
+impl Drop for PartialFile {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.0);
+    }
+}
+
+fn create_private(path: &Path) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options.write(true).create_new(true).mode(0o600).open(path)
 }
 
 /// Makes creations, renames and removals in `dir` durable.

@@ -6,7 +6,7 @@
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Write as _},
-    os::unix::fs::{FileTypeExt as _, OpenOptionsExt as _},
+    os::unix::fs::FileTypeExt as _,
     path::{Path, PathBuf},
 };
 
@@ -17,7 +17,7 @@ use strongroom_backup::snapshot::{
     archive::{self, ArchiveError, VerifiedArchive},
     needs::{KeyRequirementsCollector, SnapshotKeyRequirements},
 };
-use strongroom_base::errors::format_chain;
+use strongroom_base::{errors::format_chain, files::PartialFile};
 use strongroom_seal::inspect::{StoredKeyName, describe_key};
 
 use super::{
@@ -127,7 +127,7 @@ impl RunCommand for SnapshotSaveCommand {
 /// and renamed when it is complete; a character device, FIFO or socket is written directly.
 pub struct SnapshotOutputFile {
     pub file: File,
-    partial_path: Option<PathBuf>,
+    partial: Option<PartialFile>,
     path: PathBuf,
 }
 
@@ -137,12 +137,10 @@ impl SnapshotOutputFile {
             let kind = metadata.file_type();
             kind.is_char_device() || kind.is_fifo() || kind.is_socket()
         });
-        let mut options = OpenOptions::new();
-        options.read(!is_special).write(true).mode(0o600);
         if is_special {
             return Ok(Self {
-                file: options.open(path)?,
-                partial_path: None,
+                file: OpenOptions::new().write(true).open(path)?,
+                partial: None,
                 path: path.to_owned(),
             });
         }
@@ -160,9 +158,10 @@ impl SnapshotOutputFile {
         {
             return Err(error);
         }
+        let (file, partial) = PartialFile::create(partial_path)?;
         Ok(Self {
-            file: options.create_new(true).open(&partial_path)?,
-            partial_path: Some(partial_path),
+            file,
+            partial: Some(partial),
             path: path.to_owned(),
         })
     }
@@ -171,11 +170,11 @@ impl SnapshotOutputFile {
     /// only flushed.
     pub fn commit(mut self) -> io::Result<()> {
         self.file.flush()?;
-        let Some(partial_path) = self.partial_path.clone() else {
+        let Some(partial) = self.partial else {
             return Ok(());
         };
 
-        let written = File::open(&partial_path)?;
+        let written = File::open(partial.path())?;
         archive::read(written, |_, _| Ok(())).map_err(|error| {
             io::Error::other(format!(
                 "incomplete snapshot, the file was discarded: {}",
@@ -184,20 +183,7 @@ impl SnapshotOutputFile {
         })?;
 
         self.file.sync_all()?;
-        fs::rename(&partial_path, &self.path)?;
-        self.partial_path = None;
-        let parent = self.path.parent().filter(|dir| !dir.as_os_str().is_empty());
-        File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
-    }
-}
-
-impl Drop for SnapshotOutputFile {
-    fn drop(&mut self) {
-        if let Some(partial_path) = &self.partial_path {
-            // An incomplete snapshot is useless. If it cannot be removed, its `.part` suffix
-            // identifies it.
-            let _ = fs::remove_file(partial_path);
-        }
+        partial.persist(&self.path)
     }
 }
 

@@ -1,30 +1,19 @@
 //! Files in a local directory.
 
-use std::{
-    io,
-    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
-    path::{Path, PathBuf},
-};
+use std::{io, os::unix::fs::MetadataExt as _, path::Path};
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use strongroom_base::files::PartialFile;
 use tokio::{
     fs,
     io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
+    task::spawn_blocking,
 };
 
 use super::{DiskReserve, FileStream, ListedFile, MAX_LISTED, too_many};
 
 const PIECE: u64 = 1 << 20;
-
-/// Removes a file that did not get its final name.
-struct PartialFile(PathBuf);
-
-impl Drop for PartialFile {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.0);
-    }
-}
 
 async fn next_piece(content: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Bytes>> {
     let mut piece = Vec::new();
@@ -57,14 +46,10 @@ pub(super) async fn write(
     content: &mut (impl AsyncRead + Unpin),
     mut room: u64,
 ) -> io::Result<()> {
-    let partial = PartialFile(dir.join(format!(".{name}.{:x}.part", rand::random::<u64>())));
+    let partial_path = dir.join(format!(".{name}.{:x}.part", rand::random::<u64>()));
     // The thread owns the guard, so that a write that is canceled meanwhile leaves no file.
-    let create = move || {
-        let mut options = std::fs::OpenOptions::new();
-        options.write(true).create_new(true).mode(0o600);
-        io::Result::Ok((fs::File::from_std(options.open(&partial.0)?), partial))
-    };
-    let (mut file, partial) = tokio::task::spawn_blocking(create).await??;
+    let (file, partial) = spawn_blocking(move || PartialFile::create(partial_path)).await??;
+    let mut file = fs::File::from_std(file);
     while let Some(piece) = next_piece(content).await? {
         room = room.checked_sub(piece.len() as u64).ok_or_else(|| {
             io::Error::other("the file does not fit above the reserve of the data directory's disk (`disk_reserve`)")
@@ -73,8 +58,8 @@ pub(super) async fn write(
     }
     file.flush().await?;
     file.sync_all().await?;
-    fs::rename(&partial.0, dir.join(name)).await?;
-    fs::File::open(dir).await?.sync_all().await
+    let path = dir.join(name);
+    spawn_blocking(move || partial.persist(&path)).await?
 }
 
 pub(super) async fn read(path: &str) -> io::Result<FileStream> {
