@@ -145,6 +145,8 @@ impl std::fmt::Display for CliRequestError {
     }
 }
 
+impl std::error::Error for CliRequestError {}
+
 impl CliRequestError {
     /// Converts this into a command's error, with `context` before the message, as in
     /// `Error reading x: …`.

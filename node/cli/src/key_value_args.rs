@@ -3,7 +3,7 @@
 //! The forms are `k=v`, `k=@file`, `k=-` (standard input), `@file.json`, `-` (JSON from standard
 //! input), and `k=\@v` for a value that starts with an at sign. A repeated key becomes a list.
 
-use std::io::Read;
+use std::io::{self, Read};
 
 use serde_json::{Map, Value};
 use strongroom_base::limited_input::limit_input;
@@ -11,25 +11,44 @@ use strongroom_base::limited_input::limit_input;
 /// Maximum size of a file or of standard input.
 const MAX_INPUT_BYTES: u64 = 64 << 20;
 
+/// An unusable argument. The message includes the cause, in Vault's wording.
+#[derive(Debug, thiserror::Error)]
+#[error("invalid key/value pair {arg:?}: {source}")]
+pub(crate) struct KeyValueError {
+    arg: String,
+    source: ArgumentError,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ArgumentError {
+    #[error("{0}")]
+    Usage(&'static str),
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error(transparent)]
+    Stdin(io::Error),
+    #[error("error reading file: {path}: {source}")]
+    File { path: String, source: io::Error },
+}
+
 /// Builds the JSON object that `args` describe.
 ///
 /// # Errors
-/// An argument is malformed or its input cannot be read. The message uses Vault's wording.
-pub(crate) fn parse(args: &[String], input: &mut dyn Read) -> Result<Map<String, Value>, String> {
+/// An argument is malformed or its input cannot be read.
+pub(crate) fn parse(
+    args: &[String],
+    input: &mut dyn Read,
+) -> Result<Map<String, Value>, KeyValueError> {
     let mut data = Map::new();
     let mut input = SingleUseStdin {
         input,
         is_consumed: false,
     };
     for arg in args {
-        if arg == "-" {
-            merge_json(&mut data, &input.read_once(arg)?, arg)?;
-        } else if let Some(path) = arg.strip_prefix('@') {
-            merge_json(&mut data, &read_file(path, arg)?, arg)?;
-        } else {
-            let (key, value) = parse_pair(arg, &mut input)?;
-            insert_or_append(&mut data, key, value);
-        }
+        add_argument(&mut data, arg, &mut input).map_err(|source| KeyValueError {
+            arg: arg.clone(),
+            source,
+        })?;
     }
     Ok(data)
 }
@@ -40,58 +59,57 @@ struct SingleUseStdin<'a> {
 }
 
 impl SingleUseStdin<'_> {
-    fn read_once(&mut self, arg: &str) -> Result<String, String> {
+    fn read_once(&mut self) -> Result<String, ArgumentError> {
         if std::mem::replace(&mut self.is_consumed, true) {
-            return Err(format!(
-                "invalid key/value pair {arg:?}: standard input can be read only once"
-            ));
+            return Err(ArgumentError::Usage("standard input can be read only once"));
         }
-        let mut text = String::new();
-        let read = limit_input(&mut *self.input, MAX_INPUT_BYTES).read_to_string(&mut text);
-        read.map_err(|error| format!("invalid key/value pair {arg:?}: {error}"))?;
-        Ok(text)
+        io::read_to_string(limit_input(&mut *self.input, MAX_INPUT_BYTES))
+            .map_err(ArgumentError::Stdin)
     }
 }
 
-fn read_file(path: &str, arg: &str) -> Result<String, String> {
-    let mut text = String::new();
+fn read_file(path: &str) -> Result<String, ArgumentError> {
     std::fs::File::open(path)
-        .and_then(|file| limit_input(file, MAX_INPUT_BYTES).read_to_string(&mut text))
-        .map_err(|error| {
-            format!("invalid key/value pair {arg:?}: error reading file: {path}: {error}")
-        })?;
-    Ok(text)
+        .and_then(|file| io::read_to_string(limit_input(file, MAX_INPUT_BYTES)))
+        .map_err(|source| ArgumentError::File {
+            path: path.to_owned(),
+            source,
+        })
 }
 
-fn merge_json(data: &mut Map<String, Value>, text: &str, arg: &str) -> Result<(), String> {
-    match serde_json::from_str(text) {
-        Ok(Value::Object(object)) => {
-            data.extend(object);
-            Ok(())
-        }
-        Ok(_) => Err(format!(
-            "invalid key/value pair {arg:?}: the JSON must be an object"
-        )),
-        Err(error) => Err(format!("invalid key/value pair {arg:?}: {error}")),
+fn merge_json(data: &mut Map<String, Value>, text: &str) -> Result<(), ArgumentError> {
+    let Value::Object(object) = serde_json::from_str::<Value>(text)? else {
+        return Err(ArgumentError::Usage("the JSON must be an object"));
+    };
+    data.extend(object);
+    Ok(())
+}
+
+fn add_argument(
+    data: &mut Map<String, Value>,
+    arg: &str,
+    input: &mut SingleUseStdin<'_>,
+) -> Result<(), ArgumentError> {
+    if arg == "-" {
+        return merge_json(data, &input.read_once()?);
     }
-}
-
-fn parse_pair(arg: &str, input: &mut SingleUseStdin<'_>) -> Result<(String, String), String> {
+    if let Some(path) = arg.strip_prefix('@') {
+        return merge_json(data, &read_file(path)?);
+    }
     let Some((key, value)) = arg.split_once('=') else {
-        return Err(format!(
-            "invalid key/value pair {arg:?}: format must be key=value"
-        ));
+        return Err(ArgumentError::Usage("format must be key=value"));
     };
     let value = if value == "-" {
-        input.read_once(arg)?
+        input.read_once()?
     } else if let Some(path) = value.strip_prefix('@') {
-        read_file(path, arg)?
+        read_file(path)?
     } else {
         value
             .strip_prefix("\\@")
             .map_or_else(|| value.to_owned(), |rest| format!("@{rest}"))
     };
-    Ok((key.to_owned(), value))
+    insert_or_append(data, key.to_owned(), value);
+    Ok(())
 }
 
 fn insert_or_append(data: &mut Map<String, Value>, key: String, value: String) {
@@ -110,7 +128,7 @@ mod tests {
 
     use super::*;
 
-    fn read(args: &[&str], input: &str) -> Result<Value, String> {
+    fn read(args: &[&str], input: &str) -> Result<Value, KeyValueError> {
         let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
         parse(&args, &mut input.as_bytes()).map(Value::Object)
     }
@@ -163,7 +181,7 @@ mod tests {
             (vec!["-"], "{", "invalid key/value pair \"-\""),
             (vec!["a=-", "b=-"], "x", "only once"),
         ] {
-            let error = read(&args, input).unwrap_err();
+            let error = read(&args, input).unwrap_err().to_string();
             assert!(error.contains(want), "{args:?}: {error}");
         }
     }
@@ -174,7 +192,7 @@ mod tests {
         file.as_file().set_len(MAX_INPUT_BYTES + 1).unwrap();
         for arg in ["a=-".to_owned(), format!("a=@{}", file.path().display())] {
             let error = parse(&[arg], &mut file.reopen().unwrap()).err().unwrap();
-            assert!(error.ends_with("limit of 64 MiB"), "{error}");
+            assert!(error.to_string().ends_with("limit of 64 MiB"), "{error}");
         }
     }
 }

@@ -23,7 +23,11 @@ use http::Method;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{CliError, CommandContext, api::CliClient, options::RunCommand};
+use super::{
+    CliError, CommandContext,
+    api::{CliClient, CliRequestError},
+    options::RunCommand,
+};
 use crate::flag_values::parse_key_value;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -56,10 +60,23 @@ struct ReplacementMemberState {
 
 type ReplacementMemberMap = BTreeMap<String, ReplacementMemberState>;
 
+/// Why a step cannot be completed yet.
+#[derive(Debug, thiserror::Error)]
+enum StepError {
+    #[error(transparent)]
+    Request(#[from] CliRequestError),
+    #[error(transparent)]
+    Response(#[from] serde_json::Error),
+    /// The cluster is not in the state that the step requires.
+    #[error("{0}")]
+    NotReady(String),
+}
+
 impl RunCommand for OperatorReplaceCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let api = &mut cx.api()?;
-        let initial_members = read_members(api).map_err(CliError::Remote)?;
+        let initial_members =
+            read_members(api).map_err(|error| CliError::Remote(error.to_string()))?;
         self.validate_pairs(&initial_members)
             .map_err(CliError::Local)?;
 
@@ -118,13 +135,13 @@ impl OperatorReplaceCommand {
         members: &ReplacementMemberMap,
         old: &str,
         new: &str,
-    ) -> Result<(), String> {
+    ) -> Result<(), StepError> {
         let is_staying = |name: &String| self.pairs.iter().all(|(old, _)| old != name);
         if let Some((name, _)) = members
             .iter()
             .find(|(name, member)| is_staying(name) && !member.healthy)
         {
-            return Err(format!("{name} is not healthy"));
+            return Err(StepError::NotReady(format!("{name} is not healthy")));
         }
 
         let successor_is_voter = members
@@ -136,17 +153,17 @@ impl OperatorReplaceCommand {
         if successor_is_voter || is_permanent_non_voter {
             return Ok(());
         }
-        Err(format!(
+        Err(StepError::NotReady(format!(
             "{new} is not a voter yet; see \"operator raft autopilot state\""
-        ))
+        )))
     }
 
     /// Retries `step` until it succeeds or `-wait` has elapsed.
-    fn wait_until(&self, mut step: impl FnMut() -> Result<(), String>) -> Result<(), CliError> {
+    fn wait_until(&self, mut step: impl FnMut() -> Result<(), StepError>) -> Result<(), CliError> {
         let started_at = Instant::now();
-        while let Err(reason) = step() {
+        while let Err(error) = step() {
             if started_at.elapsed() >= self.wait {
-                return Err(CliError::Remote(stopped_message(&reason)));
+                return Err(CliError::Remote(stopped_message(&error.to_string())));
             }
             std::thread::sleep(POLL_INTERVAL);
         }
@@ -176,43 +193,44 @@ fn run_shell_command(command: &str, node: &str) -> Result<(), CliError> {
     ))))
 }
 
-fn read_members(api: &mut CliClient) -> Result<ReplacementMemberMap, String> {
-    let state = api
-        .get("sys/storage/raft/autopilot/state")
-        .map_err(|error| error.to_string())?;
+fn read_members(api: &mut CliClient) -> Result<ReplacementMemberMap, StepError> {
+    let state = api.get("sys/storage/raft/autopilot/state")?;
     let servers = state
         .as_ref()
         .and_then(|state| state.pointer("/data/servers"));
-    ReplacementMemberMap::deserialize(servers.ok_or("the server returned no members")?)
-        .map_err(|error| error.to_string())
+    let no_members = || StepError::NotReady("the server returned no members".to_owned());
+    Ok(ReplacementMemberMap::deserialize(
+        servers.ok_or_else(no_members)?,
+    )?)
 }
 
 /// Fails unless `node` has joined and passes its restart check. A node that is unsealed manually
 /// passes without proving that it can unseal.
-fn check_restart(api: &mut CliClient, node: &str) -> Result<(), String> {
+fn check_restart(api: &mut CliClient, node: &str) -> Result<(), StepError> {
     if !read_members(api)?.contains_key(node) {
-        return Err(format!("{node} has not joined; check its log"));
+        return Err(StepError::NotReady(format!(
+            "{node} has not joined; check its log"
+        )));
     }
     let checked = api.call(
         Method::GET,
         &format!("sys/nodes/{node}/restart-check"),
         None,
-    );
+    )?;
     checked
-        .map_err(|error| error.to_string())?
         .map(drop)
-        .ok_or_else(|| format!("{node} was not checked"))
+        .ok_or_else(|| StepError::NotReady(format!("{node} was not checked")))
 }
 
-fn remove_peer(api: &mut CliClient, node: &str) -> Result<(), String> {
+fn remove_peer(api: &mut CliClient, node: &str) -> Result<(), StepError> {
     // The node may have left by itself, or the response to an earlier removal was lost.
     if !read_members(api)?.contains_key(node) {
         return Ok(());
     }
-    let removed = api.call(
+    api.call(
         Method::PUT,
         "sys/storage/raft/remove-peer",
         Some(&json!({ "server_id": node })),
-    );
-    removed.map(drop).map_err(|error| error.to_string())
+    )?;
+    Ok(())
 }

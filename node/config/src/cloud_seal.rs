@@ -76,7 +76,8 @@ impl<'a> CloudSealReader<'a> {
         let key = setting.key;
         let trimmed = |text: &str| Secret::from(encoding::trimmed(text).to_owned());
         let secret = if let Some(path) = configured.value.strip_prefix("file://") {
-            let bytes = read_secret_file(key, Path::new(path));
+            let bytes =
+                read_secret_file(key, Path::new(path), Ok).map_err(|error| error.to_string());
             bytes.map(|bytes| trimmed(&String::from_utf8_lossy(&bytes)))
         } else if let Some(name) = configured.value.strip_prefix("env://") {
             let value = self.reader.section.environment.get(name).map(Secret::from);

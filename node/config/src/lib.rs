@@ -61,9 +61,11 @@ mod tests;
 pub use self::{
     addresses::without_path,
     config::ServerConfig,
+    limited_file::FileError,
     load::{LoadedConfig, load, load_development},
     model::*,
     report::{ConfigDiagnostic, ServerConfigError},
+    seal_reader::SecretFileError,
     seals::{NamedSealSettings, SealStanzas},
     source_seal::load_source_seal,
     telemetry::TelemetryConfig,

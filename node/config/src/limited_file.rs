@@ -2,7 +2,7 @@
 
 use std::{
     fs::File,
-    io::{ErrorKind, Read as _},
+    io::{self, ErrorKind, Read as _},
     path::Path,
 };
 
@@ -12,16 +12,32 @@ use zeroize::Zeroizing;
 /// Large enough for any key: growing the buffer would leave copies that are not zeroized.
 const INITIAL_CAPACITY: usize = 64 << 10;
 
-/// Reads the file at `path`, which may have up to `max_bytes`, a whole number of KiB. The error
-/// continues a sentence that starts with the file's name.
-pub(crate) fn read_limited_file(path: &Path, max_bytes: u64) -> Result<Zeroizing<Vec<u8>>, String> {
+/// Why a file is unusable. The message continues a sentence that starts with the file's name, and
+/// includes the cause, because a diagnostic is a single message.
+#[derive(Debug, thiserror::Error)]
+pub enum FileError {
+    #[error("cannot be read: {0}")]
+    Read(#[source] io::Error),
+    #[error("is larger than {}", format_limit(*max_bytes))]
+    TooLarge { max_bytes: u64 },
+    #[error("is not UTF-8 text")]
+    NotText,
+    #[error("contains no {0}")]
+    Lacks(&'static str),
+}
+
+/// Reads the file at `path`, which may have up to `max_bytes`, a whole number of KiB.
+pub(crate) fn read_limited_file(
+    path: &Path,
+    max_bytes: u64,
+) -> Result<Zeroizing<Vec<u8>>, FileError> {
     let mut bytes = Zeroizing::new(Vec::with_capacity(INITIAL_CAPACITY));
     match File::open(path).and_then(|file| limit_input(file, max_bytes).read_to_end(&mut bytes)) {
         Ok(_) => Ok(bytes),
         Err(error) if error.kind() == ErrorKind::FileTooLarge => {
-            Err(format!("is larger than {}", format_limit(max_bytes)))
+            Err(FileError::TooLarge { max_bytes })
         }
-        Err(error) => Err(format!("cannot be read: {error}")),
+        Err(error) => Err(FileError::Read(error)),
     }
 }
 
@@ -40,7 +56,8 @@ mod tests {
             let bytes = read_limited_file(file.path(), limit).unwrap();
             assert_eq!(bytes.len() as u64, limit);
             file.as_file().set_len(limit + 1).unwrap();
-            assert_eq!(read_limited_file(file.path(), limit).err().unwrap(), want);
+            let error = read_limited_file(file.path(), limit).err().unwrap();
+            assert_eq!(error.to_string(), want);
         }
     }
 }

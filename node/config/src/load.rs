@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 use super::{
     ServerConfig, ServerConfigError,
     check::build_config,
-    limited_file::read_limited_file,
+    limited_file::{FileError, read_limited_file},
     report::{ConfigDiagnostic, ConfigReport, ConfigWarning, SettingOrigin},
     syntax::{self, ConfigEntry, ConfigSource},
 };
@@ -204,8 +204,8 @@ fn parse_file(
     let origin = file_origin(file_index, path);
     let text = match read_text(path) {
         Ok(text) => text,
-        Err(reason) => {
-            report.add_error(&origin, reason);
+        Err(error) => {
+            report.add_error(&origin, error.to_string());
             return None;
         }
     };
@@ -218,14 +218,12 @@ fn parse_file(
     Some(syntax::parse(&source, report))
 }
 
-fn read_text(path: &Path) -> Result<Zeroizing<String>, String> {
+fn read_text(path: &Path) -> Result<Zeroizing<String>, FileError> {
     let bytes = read_limited_file(path, MAX_FILE_BYTES)?;
-    match std::str::from_utf8(&bytes) {
-        Ok(text) => Ok(Zeroizing::new(
-            text.trim_start_matches('\u{feff}').to_owned(),
-        )),
-        Err(_) => Err("is not UTF-8 text".to_owned()),
-    }
+    let text = std::str::from_utf8(&bytes).map_err(|_| FileError::NotText)?;
+    Ok(Zeroizing::new(
+        text.trim_start_matches('\u{feff}').to_owned(),
+    ))
 }
 
 /// Merges a file's entries, which replace earlier entries of the same name except for

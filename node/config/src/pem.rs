@@ -1,6 +1,6 @@
 //! Reads the PEM files of a listener: during validation, at startup, and on SIGHUP.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -10,17 +10,33 @@ use strongroom_kit::{
 };
 use zeroize::Zeroizing;
 
-use crate::limited_file::read_limited_file;
+use crate::limited_file::{FileError, read_limited_file};
 
 /// Far more than a bundle of all public CAs.
 const MAX_FILE_BYTES: u64 = 16 << 20;
+
+/// Why a PEM file is unusable. As with [`FileError`], the message includes the cause.
+#[derive(Debug, thiserror::Error)]
+pub enum PemFileError {
+    #[error("{} {source}", path.display())]
+    File { path: PathBuf, source: FileError },
+    #[error("{}: {source}", path.display())]
+    Syntax { path: PathBuf, source: PemError },
+    #[error("{}: {source}", path.display())]
+    Tls {
+        path: PathBuf,
+        source: TlsSetupError,
+    },
+    #[error("{} is not the key of the certificate in {}", key.display(), cert.display())]
+    KeyMismatch { cert: PathBuf, key: PathBuf },
+}
 
 /// Errors in a certificate and its key, separated so that each is reported at the setting that
 /// specifies its file.
 #[derive(Default)]
 pub struct KeyPairErrors {
-    pub cert: Option<String>,
-    pub key: Option<String>,
+    pub cert: Option<PemFileError>,
+    pub key: Option<PemFileError>,
 }
 
 /// Loads a certificate chain and its private key, and checks that they match.
@@ -35,51 +51,54 @@ pub fn load_key_pair(cert_file: &Path, key_file: &Path) -> Result<CertifiedKey, 
         }
     };
 
-    let cert_file = cert_file.display();
-    let key_file = key_file.display();
-    tls::identity(chain, key).map_err(|error| {
+    tls::identity(chain, key).map_err(|source| {
+        let (cert, key) = (cert_file.to_owned(), key_file.to_owned());
         let mut errors = KeyPairErrors::default();
-        if error == TlsSetupError::KeyMismatch {
-            let message = format!("{key_file} is not the key of the certificate in {cert_file}");
-            errors.key = Some(message);
-        } else if error == TlsSetupError::KeyType {
-            errors.key = Some(format!("{key_file}: {error}"));
+        if source == TlsSetupError::KeyMismatch {
+            errors.key = Some(PemFileError::KeyMismatch { cert, key });
+        } else if source == TlsSetupError::KeyType {
+            errors.key = Some(PemFileError::Tls { path: key, source });
         } else {
-            errors.cert = Some(format!("{cert_file}: {error}"));
+            errors.cert = Some(PemFileError::Tls { path: cert, source });
         }
         errors
     })
 }
 
 /// Builds a verifier that requires client certificates issued by a CA in `ca_file`.
-pub fn load_client_verifier(ca_file: &Path) -> Result<ClientVerifier, String> {
-    ClientVerifier::issued_by(read_certificates(ca_file)?)
-        .map_err(|error| format!("{}: {error}", ca_file.display()))
+pub fn load_client_verifier(ca_file: &Path) -> Result<ClientVerifier, PemFileError> {
+    ClientVerifier::issued_by(read_certificates(ca_file)?).map_err(|source| PemFileError::Tls {
+        path: ca_file.to_owned(),
+        source,
+    })
 }
 
-fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    pem::certificates(&read_pem_file(path)?).map_err(|error| describe_pem_error(path, error))
+fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, PemFileError> {
+    pem::certificates(&read_pem_file(path)?).map_err(|error| to_file_error(path, error))
 }
 
-fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
-    pem::private_key(&read_pem_file(path)?).map_err(|error| describe_pem_error(path, error))
+fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, PemFileError> {
+    pem::private_key(&read_pem_file(path)?).map_err(|error| to_file_error(path, error))
 }
 
-fn describe_pem_error(path: &Path, error: PemError) -> String {
-    let path = path.display();
-    if error == PemError::NoCertificate {
-        format!("{path} contains no PEM certificate")
-    } else if error == PemError::NoPrivateKey {
-        format!("{path} contains no unencrypted PEM private key")
+fn to_file_error(path: &Path, source: PemError) -> PemFileError {
+    let path = path.to_owned();
+    let source = if source == PemError::NoCertificate {
+        FileError::Lacks("PEM certificate")
+    } else if source == PemError::NoPrivateKey {
+        FileError::Lacks("unencrypted PEM private key")
     } else {
-        format!("{path}: {error}")
-    }
+        return PemFileError::Syntax { path, source };
+    };
+    PemFileError::File { path, source }
 }
 
 /// Decodes lossily, because text between PEM blocks, such as bag attributes, may be in any
 /// encoding.
-fn read_pem_file(path: &Path) -> Result<Zeroizing<String>, String> {
-    let bytes = read_limited_file(path, MAX_FILE_BYTES)
-        .map_err(|reason| format!("{} {reason}", path.display()))?;
+fn read_pem_file(path: &Path) -> Result<Zeroizing<String>, PemFileError> {
+    let bytes = read_limited_file(path, MAX_FILE_BYTES).map_err(|source| PemFileError::File {
+        path: path.to_owned(),
+        source,
+    })?;
     Ok(Zeroizing::new(String::from_utf8_lossy(&bytes).into_owned()))
 }

@@ -16,9 +16,11 @@ use strongroom_seal::hsm::TokenFilter;
 use zeroize::Zeroizing;
 
 use super::pkcs11_settings::*;
-use crate::seal_reader::{SealStanzaReader, read_secret_file};
+use crate::seal_reader::{SealStanzaReader, SecretFileError, read_secret_file};
 use crate::{
-    ConfiguredMechanism, ConfiguredOaepHash, HsmSeal, SealSettings, ignored_settings, pkcs11_uri,
+    ConfiguredMechanism, ConfiguredOaepHash, HsmSeal, SealSettings, ignored_settings,
+    limited_file::FileError,
+    pkcs11_uri,
     setting::Setting,
     values::{parse_duration, parse_hex, parse_number},
 };
@@ -192,7 +194,7 @@ fn take_pin(reader: &mut SealStanzaReader<'_>) -> Option<Zeroizing<String>> {
             .map(Zeroizing::new)
             .ok_or_else(|| format!("pin: the environment variable {name} is not set"))
     } else if let Some(path) = configured.value.strip_prefix("file://") {
-        read_pin_file(Path::new(path))
+        read_pin_file(Path::new(path)).map_err(|error| error.to_string())
     } else if let Some(literal) = configured.value.strip_prefix("string://") {
         Ok(Zeroizing::new(literal.to_owned()))
     } else {
@@ -238,12 +240,12 @@ fn pin_format_warning(pin: &str) -> Option<&'static str> {
 
 /// Strips trailing line breaks, which editors add and which are never part of a PIN. Sending them
 /// would cost a login attempt.
-fn read_pin_file(path: &Path) -> Result<Zeroizing<String>, String> {
-    let bytes = read_secret_file(PIN.key, path)?;
-    let text = std::str::from_utf8(&bytes)
-        .map_err(|_| format!("pin: {} is not UTF-8 text", path.display()))?;
-    let trimmed = text.trim_end_matches(['\n', '\r']);
-    Ok(Zeroizing::new(trimmed.to_owned()))
+fn read_pin_file(path: &Path) -> Result<Zeroizing<String>, SecretFileError> {
+    read_secret_file(PIN.key, path, |bytes| {
+        let text = std::str::from_utf8(&bytes).map_err(|_| FileError::NotText)?;
+        let trimmed = text.trim_end_matches(['\n', '\r']);
+        Ok(Zeroizing::new(trimmed.to_owned()))
+    })
 }
 
 /// Accepts the mechanism's number, as Vault does, or its PKCS#11 name.

@@ -1,12 +1,12 @@
 //! Helpers that the parsers of all seal types share.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use strongroom_base::environment::parse_bool;
 use zeroize::Zeroizing;
 
 use crate::{
-    limited_file::read_limited_file,
+    limited_file::{FileError, read_limited_file},
     report::{ConfigReport, SettingOrigin},
     section::{ConfigSection, WithOrigin},
     setting::Setting,
@@ -83,8 +83,26 @@ impl SealStanzaReader<'_> {
     }
 }
 
-/// Reads a file that contains a secret. `key` is the setting's name, for error messages.
-pub(super) fn read_secret_file(key: &str, path: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
-    read_limited_file(path, MAX_SECRET_FILE_BYTES)
-        .map_err(|reason| format!("{key}: {} {reason}", path.display()))
+/// Why the file that a setting specifies provides no secret.
+#[derive(Debug, thiserror::Error)]
+#[error("{key}: {} {source}", path.display())]
+pub struct SecretFileError {
+    key: String,
+    path: PathBuf,
+    source: FileError,
+}
+
+/// Reads a file that contains a secret, and decodes it. `key` is the setting's name, for error
+/// messages.
+pub(super) fn read_secret_file<T>(
+    key: &str,
+    path: &Path,
+    decode: impl FnOnce(Zeroizing<Vec<u8>>) -> Result<T, FileError>,
+) -> Result<T, SecretFileError> {
+    let secret = read_limited_file(path, MAX_SECRET_FILE_BYTES).and_then(decode);
+    secret.map_err(|source| SecretFileError {
+        key: key.to_owned(),
+        path: path.to_owned(),
+        source,
+    })
 }

@@ -100,7 +100,7 @@ fn take_key(
             .map(|value| Zeroizing::new(value.into_bytes()))
             .ok_or_else(|| format!("{key_name}: the environment variable {name} is not set"))
     } else if let Some(path) = text.value.strip_prefix("file://") {
-        read_secret_file(key_name, Path::new(path))
+        read_secret_file(key_name, Path::new(path), Ok).map_err(|error| error.to_string())
     } else {
         Ok(Zeroizing::new(text.value.as_bytes().to_vec()))
     };

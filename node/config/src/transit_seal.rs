@@ -16,7 +16,10 @@ use super::{
     section::WithOrigin,
     setting::{Setting, settings},
 };
-use crate::seal_reader::{SealStanzaReader, read_secret_file};
+use crate::{
+    limited_file::FileError,
+    seal_reader::{SealStanzaReader, SecretFileError, read_secret_file},
+};
 
 settings! {
     table:
@@ -85,17 +88,16 @@ impl TransitSealToken {
     }
 
     /// Returns the current token, rereading its file if it has one.
-    pub fn read(&self) -> Result<Zeroizing<String>, String> {
+    pub fn read(&self) -> Result<Zeroizing<String>, SecretFileError> {
         match self {
             Self::Inline(token) => Ok(token.clone()),
-            Self::File(path) => {
-                let bytes = read_secret_file(TOKEN.key, path)?;
+            Self::File(path) => read_secret_file(TOKEN.key, path, |bytes| {
                 let text = std::str::from_utf8(&bytes).map(encoding::trimmed);
                 match text {
                     Ok(token) if !token.is_empty() => Ok(Zeroizing::new(token.to_owned())),
-                    Ok(_) | Err(_) => Err(format!("token: {} contains no token", path.display())),
+                    Ok(_) | Err(_) => Err(FileError::Lacks("token")),
                 }
-            }
+            }),
         }
     }
 }
@@ -221,6 +223,6 @@ mod tests {
         file.as_file().set_len(4097).unwrap();
         let token = TransitSealToken::File(file.path().to_owned());
         let want = format!("token: {} is larger than 4 KiB", file.path().display());
-        assert_eq!(token.read().err().unwrap(), want);
+        assert_eq!(token.read().err().unwrap().to_string(), want);
     }
 }

@@ -51,20 +51,30 @@ struct ProviderErrorResponse {
     error_description: Option<String>,
 }
 
+/// Why a request to the provider did not succeed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ProviderRequestError {
+    /// The provider responded with an OAuth error code.
+    #[error("{code}")]
+    Rejected { code: String },
+    /// An outage.
+    #[error(transparent)]
+    Unavailable(#[from] OutboundError),
+}
+
 pub(super) fn encode_form(pairs: &[(&str, &str)]) -> String {
     form_urlencoded::Serializer::new(String::new())
         .extend_pairs(pairs)
         .finish()
 }
 
-/// Posts `fields` to an endpoint of the provider. The inner error is the provider's error code; the
-/// outer one is an outage.
+/// Posts `fields` to an endpoint of the provider.
 pub(super) async fn post_as_client<T: DeserializeOwned>(
     config: &JwtAuthConfig,
     provider: &OidcProviderMetadata,
     url: &str,
     fields: &[(&str, &str)],
-) -> Result<Result<T, String>, OutboundError> {
+) -> Result<T, ProviderRequestError> {
     let cache_key = [url, " ", &config.oidc_client_id].concat();
     let supported = &provider.token_endpoint_auth_methods_supported;
     let methods: &[OidcClientAuthMethod] = if !supported.is_empty()
@@ -92,7 +102,9 @@ pub(super) async fn post_as_client<T: DeserializeOwned>(
             .is_none_or(|rejection| GRANT_ERRORS.contains(&rejection.error.as_str()));
         if is_client_authenticated {
             AUTH_METHOD_CACHE.insert(&cache_key, &Arc::new(*method));
-            return Ok(outcome.map_err(|rejection| log_rejection(&rejection, config, fields)));
+            return outcome.map_err(|rejection| ProviderRequestError::Rejected {
+                code: log_rejection(&rejection, config, fields),
+            });
         }
         rejections.extend(outcome.err());
     }
@@ -103,7 +115,8 @@ pub(super) async fn post_as_client<T: DeserializeOwned>(
         .iter()
         .map(|rejection| log_rejection(rejection, config, fields))
         .collect();
-    Ok(Err(errors.into_iter().next().unwrap_or_default()))
+    let code = errors.into_iter().next().unwrap_or_default();
+    Err(ProviderRequestError::Rejected { code })
 }
 
 async fn post_with_method<T: DeserializeOwned>(

@@ -33,7 +33,7 @@ use strongroom_kit::{
 use url::Url;
 
 use super::{
-    client::{self, encode_form},
+    client::{self, ProviderRequestError, encode_form},
     form_post::{self, ProviderAuthorizationResponse},
     keys::{self, OidcProviderMetadata},
     login, role,
@@ -329,12 +329,14 @@ async fn exchange_code(
     query: &[(&str, &str)],
 ) -> Result<Arc<ProviderTokenResponse>, OutboundError> {
     let fetch = async {
-        let outcome =
-            client::post_as_client(config, provider, &provider.token_endpoint, query).await?;
-        Ok(outcome.unwrap_or_else(|error| ProviderTokenResponse {
-            error,
-            ..ProviderTokenResponse::default()
-        }))
+        match client::post_as_client(config, provider, &provider.token_endpoint, query).await {
+            Ok(tokens) => Ok(tokens),
+            Err(ProviderRequestError::Rejected { code }) => Ok(ProviderTokenResponse {
+                error: code,
+                ..ProviderTokenResponse::default()
+            }),
+            Err(ProviderRequestError::Unavailable(error)) => Err(error),
+        }
     };
 
     if !pending_login.device_code.is_empty() {
@@ -551,11 +553,12 @@ async fn start_device_flow(
         ("client_id", config.oidc_client_id.as_str()),
         ("scope", &scopes),
     ];
-    let outcome = client::post_as_client(config, provider, endpoint, &query)
-        .await
-        .map_err(provider_unavailable)?;
+    let outcome = client::post_as_client(config, provider, endpoint, &query).await;
     let rejected = |reason: &str| login_failed(format!("Error authorizing device: {reason}."));
-    let authorization: DeviceAuthorizationResponse = outcome.map_err(|error| rejected(&error))?;
+    let authorization: DeviceAuthorizationResponse = outcome.map_err(|error| match error {
+        ProviderRequestError::Rejected { code } => rejected(&code),
+        ProviderRequestError::Unavailable(error) => provider_unavailable(error),
+    })?;
     if authorization.device_code.is_empty() {
         return Err(rejected("the response has no device_code"));
     }

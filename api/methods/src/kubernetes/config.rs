@@ -107,7 +107,10 @@ pub(super) async fn write_config(
     mut config: KubernetesAuthConfig,
 ) -> Result<Response, Failure> {
     normalize_config(cx, &mut config)?;
-    let trust = config.trust().await.map_err(Failure::BadRequest)?;
+    let trust = config
+        .trust()
+        .await
+        .map_err(|error| Failure::BadRequest(error.to_string()))?;
     let mut response = Response::default();
     if let Err(error) = trust.check() {
         // Only a warning, because Vault accepts such a value. Every login will fail.
@@ -168,15 +171,18 @@ pub fn import_config(cx: Cx<'_>, fields: &RequestFields) -> Result<(), Failure> 
     cx.store.put("", &config)
 }
 
+/// The pod's CA certificate cannot be read. The message is the same for every cause.
+#[derive(Debug, thiserror::Error)]
+#[error("open {}: no such file or directory", POD_CA_PATH)]
+pub(super) struct PodCaError(#[from] std::io::Error);
+
 impl KubernetesAuthConfig {
     /// The TLS trust settings for the Kubernetes API.
-    pub(super) async fn trust(&self) -> Result<ServerTrust, String> {
+    pub(super) async fn trust(&self) -> Result<ServerTrust, PodCaError> {
         if self.disable_local_ca_jwt || !self.kubernetes_ca_cert.is_empty() {
             return Ok(ServerTrust::from_ca_pem(&self.kubernetes_ca_cert));
         }
-        let pod_ca = tokio::fs::read_to_string(POD_CA_PATH).await;
-        let pod_ca =
-            pod_ca.map_err(|_| format!("open {POD_CA_PATH}: no such file or directory"))?;
+        let pod_ca = tokio::fs::read_to_string(POD_CA_PATH).await?;
         Ok(ServerTrust::from_ca_pem(&pod_ca))
     }
 

@@ -68,7 +68,10 @@ pub(super) async fn login(
 
     let api = KubernetesAuthApi {
         host: &config.kubernetes_host,
-        trust: config.trust().await.map_err(Failure::Unavailable)?,
+        trust: config
+            .trust()
+            .await
+            .map_err(|error| Failure::Unavailable(error.to_string()))?,
         bearer_token: config.reviewer_token(&jwt).await,
     };
     check_namespace(&api, &stored_role, &claimed.namespace).await?;

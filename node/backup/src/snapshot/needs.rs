@@ -8,7 +8,7 @@
 use strongroom_core::restore::SnapshotKey;
 use strongroom_seal::{
     barrier::core_key,
-    config::SealConfig,
+    config::{SealConfig, SealConfigError},
     needs::{NeededKey, SealKeyRequirements},
 };
 
@@ -26,6 +26,17 @@ pub struct SnapshotKeyRequirements {
     /// The snapshot's own seal configuration.
     pub config: SealConfig,
     pub needs: SealKeyRequirements,
+}
+
+/// Why the keys that a snapshot needs are unknown. The message includes the cause.
+#[derive(Debug, thiserror::Error)]
+pub enum KeyRequirementsError {
+    /// The snapshot has no seal configuration.
+    #[error("the snapshot contains no {}", SEAL_CONFIG)]
+    MissingConfig,
+    /// Its seal configuration is damaged, or from a newer version.
+    #[error("the snapshot's seal configuration: {0}")]
+    InvalidConfig(#[from] SealConfigError),
 }
 
 impl Default for KeyRequirementsCollector {
@@ -51,14 +62,10 @@ impl KeyRequirementsCollector {
     }
 
     /// Fails if the rows had no seal configuration that this version can read.
-    pub fn finish(self) -> Result<SnapshotKeyRequirements, String> {
-        let json = self
-            .config
-            .ok_or_else(|| format!("the snapshot contains no {SEAL_CONFIG}"))?;
-        let config = SealConfig::from_json(&json)
-            .map_err(|error| format!("the snapshot's seal configuration: {error}"))?;
+    pub fn finish(self) -> Result<SnapshotKeyRequirements, KeyRequirementsError> {
+        let json = self.config.ok_or(KeyRequirementsError::MissingConfig)?;
         Ok(SnapshotKeyRequirements {
-            config,
+            config: SealConfig::from_json(&json)?,
             needs: self.needs,
         })
     }

@@ -26,10 +26,8 @@ pub(super) async fn check(config: &ServerConfig, report: &mut DiagnoseReport) {
     }
     let mut peers = Vec::new();
     for join in &config.storage.retry_join {
-        match resolve_peer_urls(&join.target).await {
-            Ok(urls) => peers.extend(urls.into_iter().map(|url| (url, &join.tls))),
-            Err(reason) => report.add(CHECK_NAME, CheckStatus::Warn, reason),
-        }
+        let urls = resolve_peer_urls(&join.target, report).await;
+        peers.extend(urls.into_iter().map(|url| (url, &join.tls)));
     }
     peers.retain(|(url, _)| *url != config.api_addr);
     let identity = RaftIdentity::load(&config.storage.path).ok().flatten();
@@ -42,20 +40,23 @@ pub(super) async fn check(config: &ServerConfig, report: &mut DiagnoseReport) {
     }
 }
 
-async fn resolve_peer_urls(target: &RetryJoinTarget) -> Result<Vec<String>, String> {
+/// Adds a warning to `report` if discovery fails or finds no node.
+async fn resolve_peer_urls(target: &RetryJoinTarget, report: &mut DiagnoseReport) -> Vec<String> {
     match target {
-        RetryJoinTarget::LeaderApiAddr(url) => Ok(vec![url.clone()]),
+        RetryJoinTarget::LeaderApiAddr(url) => vec![url.clone()],
         RetryJoinTarget::AutoJoin {
             provider,
             scheme,
             port,
         } => {
-            let addresses = provider.addresses().await?;
-            if addresses.is_empty() {
-                return Err(format!("auto_join {provider:?} found no nodes"));
-            }
             let url = |ip| format!("{scheme}://{}", SocketAddr::new(ip, *port));
-            Ok(addresses.into_iter().map(url).collect())
+            let warning = match provider.addresses().await {
+                Ok(found) if found.is_empty() => format!("auto_join {provider:?} found no nodes"),
+                Ok(found) => return found.into_iter().map(url).collect(),
+                Err(error) => format_chain(&error),
+            };
+            report.add(CHECK_NAME, CheckStatus::Warn, warning);
+            Vec::new()
         }
     }
 }

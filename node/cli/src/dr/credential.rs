@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
-use strongroom_kit::random;
+use strongroom_kit::random::{self, RandomError};
 use zeroize::Zeroizing;
 
 use super::site::{self, ELECTION_TIMEOUT, SiteClient, SiteError, retry, text};
@@ -34,8 +34,8 @@ const RULES: &[(&str, &[&str])] = &[
 ];
 
 /// A new name for the policy.
-pub(super) fn policy_name() -> Result<String, String> {
-    let id = random::uuid().map_err(|error| error.to_string())?;
+pub(super) fn policy_name() -> Result<String, RandomError> {
+    let id = random::uuid()?;
     Ok(format!("{PREFIX}{id}"))
 }
 

@@ -37,7 +37,7 @@ use super::{
     site::{self, ELECTION_TIMEOUT, SiteClient, SiteError, retry},
     steps,
 };
-use crate::CommandContext;
+use crate::{CliError, CommandContext};
 
 /// The most waits in one switchover that can each last `-timeout`. Tokens must stay valid for all
 /// of them.
@@ -92,7 +92,12 @@ fn two_primaries_advice(own_ids: Option<(String, String)>) -> String {
     }
 }
 
-/// One run. Errors are complete messages for the operator.
+/// Ends the run with a complete message for the operator.
+fn fail<T>(message: String) -> Result<T, CliError> {
+    Err(CliError::Remote(message))
+}
+
+/// One run.
 pub(super) struct SwitchoverSession<'s, 'c> {
     pub(super) cx: &'s mut CommandContext<'c>,
     pub(super) flags: Switchover,
@@ -109,17 +114,17 @@ pub(super) struct SwitchoverSession<'s, 'c> {
 }
 
 impl SwitchoverSession<'_, '_> {
-    pub(super) fn run(&mut self) -> Result<(), String> {
+    pub(super) fn run(&mut self) -> Result<(), CliError> {
         let (old, new) = self.statuses()?;
         self.set_id.clone_from(&old.cluster_id);
         match phase(&old, &new) {
             SwitchoverPhase::NotStarted => self.start(&old, &new),
-            SwitchoverPhase::Demoted if self.flags.check => Err(format!(
+            SwitchoverPhase::Demoted if self.flags.check => fail(format!(
                 "A switchover is incomplete, and no cluster serves clients. {}",
                 self.how_to_continue()
             )),
             SwitchoverPhase::Promoted | SwitchoverPhase::Attached if self.flags.check => {
-                Err(format!(
+                fail(format!(
                     "{} is not the primary: {} is, and serves clients.",
                     self.old.address, self.new.address
                 ))
@@ -155,7 +160,7 @@ impl SwitchoverSession<'_, '_> {
         }
     }
 
-    fn statuses(&mut self) -> Result<(DrStatus, DrStatus), String> {
+    fn statuses(&mut self) -> Result<(DrStatus, DrStatus), CliError> {
         let old = retry(ELECTION_TIMEOUT, || self.old.status());
         let new = retry(ELECTION_TIMEOUT, || self.new.status());
         let serving = match (&old, &new) {
@@ -172,7 +177,7 @@ impl SwitchoverSession<'_, '_> {
             (old, new) => {
                 let errors = [old.err(), new.err()].into_iter().flatten();
                 let errors: Vec<_> = errors.map(|error| error.to_string()).collect();
-                Err(format!(
+                fail(format!(
                     "Error reading the DR replication status:\n  * {}\n{serving} A switchover needs the address of a node of each \
                      cluster, not of a load balancer. Run this command again when both respond.",
                     errors.join("\n  * ")
@@ -181,7 +186,7 @@ impl SwitchoverSession<'_, '_> {
         }
     }
 
-    fn start(&mut self, old: &DrStatus, new: &DrStatus) -> Result<(), String> {
+    fn start(&mut self, old: &DrStatus, new: &DrStatus) -> Result<(), CliError> {
         let SwitchoverChecks {
             problems,
             warnings,
@@ -209,7 +214,7 @@ impl SwitchoverSession<'_, '_> {
             None
         };
         let Some(operator) = operator else {
-            return Err(format!(
+            return fail(format!(
                 "The checks failed:\n  * {}\n{unchanged} Correct this, and run the command again.",
                 problems.join("\n  * ")
             ));
@@ -224,7 +229,7 @@ impl SwitchoverSession<'_, '_> {
         if self.flags.check {
             return Ok(());
         } else if self.interrupted.load(Ordering::Relaxed) {
-            return Err(format!("Interrupted. {unchanged}"));
+            return fail(format!("Interrupted. {unchanged}"));
         }
 
         self.print_line(&format!("Demoting {}.", self.old.address));
@@ -238,16 +243,16 @@ impl SwitchoverSession<'_, '_> {
         );
         match demoted {
             Ok(_) => self.promote(&operator, Some(demoted_at)),
-            Err(failed) if self.old.status().is_ok_and(|status| status.fenced) => Err(format!(
+            Err(failed) if self.old.status().is_ok_and(|status| status.fenced) => fail(format!(
                 "Error demoting the primary: {}\n{} is fenced, so no cluster serves clients. To \
                  have it serve again, write to sys/replication/dr/primary/resume there.",
                 failed.error, self.old.address
             )),
-            Err(failed) if failed.is_certain => Err(format!(
+            Err(failed) if failed.is_certain => fail(format!(
                 "Error demoting the primary: {}\n{unchanged} Correct this, and run the command again.",
                 failed.error
             )),
-            Err(failed) => Err(format!(
+            Err(failed) => fail(format!(
                 "Error demoting the primary: {}\nIt is unknown whether {} still serves clients; \"strongroom operator dr status\" shows \
                  it. The secondary was not promoted. {}",
                 failed.error,
@@ -344,7 +349,9 @@ impl SwitchoverSession<'_, '_> {
         ttl: Duration,
     ) -> Option<Zeroizing<String>> {
         let name = credential::policy_name();
-        let name = name.map_err(|why| findings.problems.push(why)).ok()?;
+        let name = name
+            .map_err(|error| findings.problems.push(error.to_string()))
+            .ok()?;
         let path = credential::policy_path(&name);
         let needed: [(&str, &[&str]); 2] = [
             (path.as_str(), &["update", "delete"]),
@@ -366,13 +373,13 @@ impl SwitchoverSession<'_, '_> {
     /// Continues a switchover whose primary is already demoted. A DR operation token is valid on
     /// one cluster only: if `-dr-token` is that of `old`, this promotes `old` again and starts
     /// over, to create a batch token that both accept.
-    fn resume_after_demotion(&mut self) -> Result<(), String> {
+    fn resume_after_demotion(&mut self) -> Result<(), CliError> {
         let stuck = |why: &str, how: String| {
             format!("The primary has been demoted, and no cluster serves clients. {why}\n{how}")
         };
         let Some(operator) = self.operator.clone() else {
             let why = "Your token is not valid on a secondary.";
-            return Err(stuck(why, self.how_to_continue()));
+            return fail(stuck(why, self.how_to_continue()));
         };
         self.print_line("Continuing a switchover: the primary has been demoted.");
         if retry(ELECTION_TIMEOUT, || checks::probe(&mut self.new, &operator)).is_ok() {
@@ -380,16 +387,18 @@ impl SwitchoverSession<'_, '_> {
         }
         if let Err(error) = retry(ELECTION_TIMEOUT, || checks::probe(&mut self.old, &operator)) {
             let why = format!("Neither cluster accepts -dr-token: {error}");
-            return Err(stuck(&why, self.how_to_continue()));
+            return fail(stuck(&why, self.how_to_continue()));
         }
         if !self.is_unpromoted() {
             let why = "The secondary may have been promoted meanwhile.";
-            return Err(stuck(why, self.how_to_continue()));
+            return fail(stuck(why, self.how_to_continue()));
         }
         self.print_line(
             "The token is valid only on the demoted cluster, so the switchover starts over.",
         );
-        self.roll_back(&operator)?;
+        if let Err(error) = self.roll_back(&operator) {
+            return fail(self.not_rolled_back(&error));
+        }
         self.operator = None;
         // The checks report a secondary that does not reconnect.
         let _ = steps::stream((&mut self.old, &mut self.new), self.flags.timeout);
@@ -404,7 +413,7 @@ impl SwitchoverSession<'_, '_> {
 
     /// Drains and promotes. `demoted_at` is set if this run has demoted the primary, so no earlier
     /// run can have sent a promotion.
-    fn promote(&mut self, operator: &str, demoted_at: Option<Instant>) -> Result<(), String> {
+    fn promote(&mut self, operator: &str, demoted_at: Option<Instant>) -> Result<(), CliError> {
         self.print_line("Waiting until the secondary has every write.");
         let sites = (&mut self.old, &mut self.new);
         if let Err(error) = steps::drain(sites, self.flags.timeout, &self.interrupted) {
@@ -414,7 +423,7 @@ impl SwitchoverSession<'_, '_> {
             } else {
                 format!("The secondary was not drained: {error}")
             };
-            return Err(self.abort(&why, operator, is_certain, demoted_at));
+            return fail(self.abort(&why, operator, is_certain, demoted_at));
         }
 
         self.print_line(&format!("Promoting {}.", self.new.address));
@@ -429,7 +438,7 @@ impl SwitchoverSession<'_, '_> {
         );
         let warnings = promoted.map_err(|failed| {
             let why = format!("Error promoting the secondary: {}", failed.error);
-            self.abort(&why, operator, failed.is_certain, demoted_at)
+            CliError::Remote(self.abort(&why, operator, failed.is_certain, demoted_at))
         })?;
 
         for warning in &warnings {
@@ -467,11 +476,11 @@ impl SwitchoverSession<'_, '_> {
                     self.old.address
                 )
             }
-            Err(failed) => format!("{why}\n{failed}"),
+            Err(error) => format!("{why}\n{}", self.not_rolled_back(&error)),
         }
     }
 
-    fn roll_back(&mut self, operator: &str) -> Result<(), String> {
+    fn roll_back(&mut self, operator: &str) -> Result<(), SiteError> {
         self.print_line(&format!("Promoting {} again.", self.old.address));
         // A promotion without the address would remove it.
         let body = match retry(ELECTION_TIMEOUT, || self.old.status()) {
@@ -495,19 +504,20 @@ impl SwitchoverSession<'_, '_> {
         for warning in promoted.iter().flatten() {
             self.warn(warning);
         }
-        promoted.map(drop).map_err(|failed| {
-            format!(
-                "Error promoting {} again: {}\nNo cluster is known to serve clients. {}",
-                self.old.address,
-                failed.error,
-                self.how_to_continue()
-            )
-        })
+        promoted.map(drop).map_err(|failed| failed.error)
     }
 
-    fn attach(&mut self) -> Result<(), String> {
+    fn not_rolled_back(&self, error: &SiteError) -> String {
+        format!(
+            "Error promoting {} again: {error}\nNo cluster is known to serve clients. {}",
+            self.old.address,
+            self.how_to_continue()
+        )
+    }
+
+    fn attach(&mut self) -> Result<(), CliError> {
         let Some(operator) = self.operator.clone() else {
-            return Err(self.unprotected("your token is not valid on a secondary"));
+            return fail(self.unprotected("your token is not valid on a secondary"));
         };
         self.print_line(&format!("Making {} its secondary.", self.old.address));
         let attached = steps::attach(
@@ -517,9 +527,9 @@ impl SwitchoverSession<'_, '_> {
             self.flags.timeout,
         );
         attached.map_err(|error| {
-            self.unprotected(&format!(
+            CliError::Remote(self.unprotected(&format!(
                 "{error}\nIts nodes must be able to reach the cluster port of the new primary's nodes."
-            ))
+            )))
         })?;
 
         self.wait_until_following()?;
@@ -539,14 +549,14 @@ impl SwitchoverSession<'_, '_> {
         Ok(())
     }
 
-    fn wait_until_following(&mut self) -> Result<(), String> {
+    fn wait_until_following(&mut self) -> Result<(), CliError> {
         let streaming = steps::stream((&mut self.new, &mut self.old), self.flags.timeout);
         streaming.map_err(|error| {
-            format!(
+            CliError::Remote(format!(
                 "{} is the primary and serves clients. {} is its secondary, but does not receive changes yet: {error}\nRun this command \
                  again to keep waiting.",
                 self.new.address, self.old.address
-            )
+            ))
         })
     }
 

@@ -61,7 +61,7 @@ impl RunCommand for Switchover {
 
         let outcome = session.run();
         session.delete_policies();
-        outcome.map_err(CliError::Remote)
+        outcome
     }
 }
 

@@ -11,10 +11,11 @@ use strongroom_cloud::aws::xml::is_shallow;
 use strongroom_cloud::aws::{
     credentials::{AwsCredentials, instance_region},
     partition as aws_partition,
+    sigv4::RETRY,
 };
 use url::form_urlencoded::Serializer;
 
-use super::{AutoJoinArguments, MAX_RESPONSE_BYTES};
+use super::{AutoJoinArguments, MAX_RESPONSE_BYTES, error::QueryError};
 
 /// `provider=aws`.
 pub struct Ec2Discovery {
@@ -63,43 +64,46 @@ impl Ec2Discovery {
         })
     }
 
-    pub async fn addresses(&self, environment: &Environment) -> Result<BTreeSet<IpAddr>, String> {
+    pub(super) async fn addresses(
+        &self,
+        environment: &Environment,
+    ) -> Result<BTreeSet<IpAddr>, QueryError> {
         let variable = |name: &str| environment.get(name);
         let region = match self.region.clone().or_else(|| variable("AWS_REGION")) {
             Some(region) => region,
             None => instance_region(&variable).await.or_else(|error| {
-                variable("AWS_DEFAULT_REGION")
-                    .ok_or_else(|| format!("no region is set, and {error}"))
+                variable("AWS_DEFAULT_REGION").ok_or(QueryError::NoRegion(error))
             })?,
         };
-        let default_endpoint = aws_partition::endpoint("ec2", &region)?;
+        let default_endpoint =
+            aws_partition::endpoint("ec2", &region).map_err(QueryError::Misconfigured)?;
         let credentials = match self.credentials.clone() {
             Some(credentials) => credentials,
-            None => AwsCredentials::from_host(&variable)
-                .await
-                .map_err(|error| error.to_string())?,
+            None => AwsCredentials::from_host(&variable).await?,
         };
 
         let signer = credentials.signer(&region, "ec2");
         let url = self.endpoint.as_ref().unwrap_or(&default_endpoint);
         let response = signer
-            .post(
+            .post_retrying(
                 url,
                 self.request_body(),
                 clock::now_ms() / 1000,
                 MAX_RESPONSE_BYTES,
+                RETRY,
             )
             .await?;
 
         if !response.is_success() {
-            return Err(format!(
+            return Err(QueryError::Response(format!(
                 "EC2 returned {}; check that the credentials are valid and allow \
                  ec2:DescribeInstances",
                 response.status
-            ));
+            )));
         }
-        parse_addresses(&response.body, self.address_element)
-            .ok_or_else(|| "the response is not a list of instances".to_owned())
+        parse_addresses(&response.body, self.address_element).ok_or_else(|| {
+            QueryError::Response("the response is not a list of instances".to_owned())
+        })
     }
 
     /// Omits `MaxResults`, so that the response is not paginated.

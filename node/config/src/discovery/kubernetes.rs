@@ -11,7 +11,7 @@ use strongroom_kit::remote::{OutboundRequest, ServerTrust};
 use url::Url;
 use zeroize::Zeroizing;
 
-use super::{AutoJoinArguments, MAX_RESPONSE_BYTES};
+use super::{AutoJoinArguments, MAX_RESPONSE_BYTES, error::QueryError};
 
 const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
@@ -42,26 +42,30 @@ impl KubernetesDiscovery {
         })
     }
 
-    pub async fn addresses(&self, environment: &Environment) -> Result<BTreeSet<IpAddr>, String> {
-        let url = self.list_pods_url(environment).ok_or(
-            "KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT do not specify a server; the k8s \
-             provider works only inside a pod",
-        )?;
+    pub(super) async fn addresses(
+        &self,
+        environment: &Environment,
+    ) -> Result<BTreeSet<IpAddr>, QueryError> {
+        let Some(url) = self.list_pods_url(environment) else {
+            let reason = "KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT do not specify a \
+                server; the k8s provider works only inside a pod";
+            return Err(QueryError::Misconfigured(reason.to_owned()));
+        };
         // Reread every time, because Kubernetes rotates the token.
         let token = self.read_service_account_file("token").await?;
         let trust = ServerTrust::from_ca_pem(&self.read_service_account_file("ca.crt").await?);
         let request = OutboundRequest::get(url.as_str(), &trust)
             .bearer(token.trim())
             .max_response_bytes(MAX_RESPONSE_BYTES);
-        let response = request.send().await.map_err(|error| error.to_string())?;
+        let response = request.send().await?;
         if !response.is_success() {
-            return Err(format!(
+            return Err(QueryError::Response(format!(
                 "Kubernetes returned {}; check that the service account can list pods in {}",
                 response.status, self.namespace
-            ));
+            )));
         }
         self.running_pod_addresses(&response.body)
-            .ok_or_else(|| "the response is not a list of pods".to_owned())
+            .ok_or_else(|| QueryError::Response("the response is not a list of pods".to_owned()))
     }
 
     fn list_pods_url(&self, environment: &Environment) -> Option<Url> {
@@ -83,11 +87,13 @@ impl KubernetesDiscovery {
         Url::parse_with_params(&url, selectors).ok()
     }
 
-    async fn read_service_account_file(&self, name: &str) -> Result<Zeroizing<String>, String> {
+    async fn read_service_account_file(&self, name: &str) -> Result<Zeroizing<String>, QueryError> {
         let path = self.service_account_dir.join(name);
         let text = tokio::fs::read_to_string(&path).await;
-        text.map(Zeroizing::new)
-            .map_err(|error| format!("{}: {error}", path.display()))
+        text.map(Zeroizing::new).map_err(|source| QueryError::Io {
+            name: path.display().to_string(),
+            source,
+        })
     }
 
     fn running_pod_addresses(&self, body: &[u8]) -> Option<BTreeSet<IpAddr>> {

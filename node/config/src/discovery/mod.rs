@@ -12,6 +12,7 @@
 //! - No message contains a value from the setting that may be a secret.
 
 pub(crate) mod aws;
+mod error;
 mod kubernetes;
 
 use std::{
@@ -22,6 +23,9 @@ use std::{
 
 use strongroom_base::environment::Environment;
 use strongroom_kit::Secret;
+
+pub use self::error::DiscoveryError;
+use self::error::QueryError;
 
 /// No cluster has more nodes, and each unresponsive address costs seconds.
 const MAX_ADDRESSES: usize = 64;
@@ -74,25 +78,27 @@ impl AutoJoinProvider {
     ///
     /// # Errors
     /// The provider times out, returns an error, or lists more than [`MAX_ADDRESSES`] addresses.
-    pub async fn addresses(&self) -> Result<BTreeSet<IpAddr>, String> {
-        let reason = match tokio::time::timeout(DISCOVERY_TIMEOUT, Box::pin(self.query())).await {
+    pub async fn addresses(&self) -> Result<BTreeSet<IpAddr>, DiscoveryError> {
+        let source = match tokio::time::timeout(DISCOVERY_TIMEOUT, Box::pin(self.query())).await {
             Ok(Ok(discovered)) if discovered.len() <= MAX_ADDRESSES => return Ok(discovered),
-            Ok(Ok(_)) => {
-                format!(
-                    "more than {MAX_ADDRESSES} addresses; select the nodes of this cluster only"
-                )
-            }
-            Ok(Err(reason)) => reason,
-            Err(_elapsed) => "the request timed out".to_owned(),
+            Ok(Ok(_)) => QueryError::Misconfigured(format!(
+                "more than {MAX_ADDRESSES} addresses; select the nodes of this cluster only"
+            )),
+            Ok(Err(error)) => error,
+            Err(_elapsed) => QueryError::Timeout,
         };
-        Err(format!("auto_join {self:?}: {reason}"))
+        let provider = format!("{self:?}");
+        Err(DiscoveryError { provider, source })
     }
 
-    async fn query(&self) -> Result<BTreeSet<IpAddr>, String> {
+    async fn query(&self) -> Result<BTreeSet<IpAddr>, QueryError> {
         match self {
             Self::Dns(name) => match tokio::net::lookup_host((name.as_str(), 0)).await {
                 Ok(resolved) => Ok(resolved.map(|address| address.ip()).collect()),
-                Err(error) => Err(format!("{name}: {error}")),
+                Err(source) => Err(QueryError::Io {
+                    name: name.clone(),
+                    source,
+                }),
             },
             Self::Kubernetes(pods) => pods.addresses(&Environment::from_process()).await,
             Self::Aws(instances) => instances.addresses(&Environment::from_process()).await,

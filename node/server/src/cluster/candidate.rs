@@ -107,7 +107,9 @@ impl RestoreCandidate {
                 .get(name)
                 .ok_or_else(|| bad_snapshot(format!("the snapshot contains no {name}")))
         };
-        let required_keys = collector.finish().map_err(bad_snapshot)?;
+        let required_keys = collector
+            .finish()
+            .map_err(|error| bad_snapshot(error.to_string()))?;
         let config = required_keys.config.clone();
         let bundle = SealBundle::new(
             BundlePosition::default(),

@@ -176,7 +176,10 @@ pub(crate) async fn resolve_targets(stanza: &RetryJoin) -> Result<Vec<JoinTarget
             port,
         } => {
             let url = |ip| format!("{scheme}://{}", SocketAddr::new(ip, *port));
-            let addresses = provider.addresses().await.map_err(JoinError::Unavailable)?;
+            let addresses = provider
+                .addresses()
+                .await
+                .map_err(|error| JoinError::Unavailable(format_chain(&error)))?;
             Ok(addresses.into_iter().map(url).map(target).collect())
         }
     }

@@ -17,7 +17,7 @@ use serde::Deserialize;
 use serde_json::json;
 use strongroom_base::errors::format_chain;
 use strongroom_client::{HttpClient, HttpClientError, HttpClientSettings, OutboundProxies};
-use strongroom_config::TransitSealConfig;
+use strongroom_config::{SecretFileError, TransitSealConfig};
 use strongroom_kit::Secret;
 use strongroom_seal::{
     hsm::{HsmError, RemoteKey},
@@ -157,7 +157,10 @@ struct TransitAuth {
 enum TransitRequestError {
     /// With the reason that the configuration has reported.
     #[error("{address}: {reason}")]
-    ReadToken { address: String, reason: String },
+    ReadToken {
+        address: String,
+        reason: SecretFileError,
+    },
     #[error("{address}: the {setting} contains characters that are invalid in an HTTP header")]
     InvalidHeader {
         address: String,

@@ -78,7 +78,9 @@ impl ReloadableCert {
                 (TlsVersion::Tls12, TlsVersion::Tls12) => &[&TLS12],
             };
         let builder = ServerConfig::builder_with_protocol_versions(versions);
-        let verifier = |ca_file| pem::load_client_verifier(ca_file).map_err(ListenTlsError);
+        let verifier = |ca_file| {
+            pem::load_client_verifier(ca_file).map_err(|error| ListenTlsError(error.to_string()))
+        };
         let verifier = match &self.settings.client_auth {
             TlsClientAuth::Off => None,
             TlsClientAuth::Requested => Some(ClientVerifier::any()),
@@ -103,8 +105,10 @@ impl ResolvesServerCert for ReloadableCert {
 }
 
 fn read_certified_key(settings: &ListenerTls) -> Result<CertifiedKey, ListenTlsError> {
-    pem::load_key_pair(&settings.cert_file, &settings.key_file)
-        .map_err(|problems| ListenTlsError(problems.cert.or(problems.key).unwrap_or_default()))
+    pem::load_key_pair(&settings.cert_file, &settings.key_file).map_err(|problems| {
+        let first = problems.cert.or(problems.key);
+        ListenTlsError(first.map(|error| error.to_string()).unwrap_or_default())
+    })
 }
 
 /// A listening socket.
