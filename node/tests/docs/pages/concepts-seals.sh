@@ -11,6 +11,7 @@ seal "pkcs11" {
 HCL
 initialise
 strongroom secrets enable kv
-enter 'read sys/mounts/kv'; prints seal_wrap_state
+enter 'read sys/mounts/kv'
+[ "$(value 'seal_wrap ')" = true ]
 rest
 succeeds 'strongroom read -field=seal_wrap_mode sys/mounts/card-keys'; prints direct-uncached
