@@ -17,3 +17,5 @@ pub mod maintenance;
 pub mod retention;
 pub mod snapshot;
 pub mod timeline;
+
+pub use strongroom_raft::LogIndex;

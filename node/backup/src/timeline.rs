@@ -49,8 +49,20 @@ impl fmt::Display for TimelineId {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScheduleTimeline(String);
 
+/// How often a cluster has begun a new timeline, by cause.
+#[derive(Clone, Copy)]
+pub struct TimelineCounts {
+    pub restores: u64,
+    /// Quorum recoveries.
+    pub recoveries: u64,
+}
+
 impl ScheduleTimeline {
-    pub fn new(cluster_id: &[u8; 16], restores: u64, recoveries: u64) -> Self {
+    pub fn new(cluster_id: &[u8; 16], counts: TimelineCounts) -> Self {
+        let TimelineCounts {
+            restores,
+            recoveries,
+        } = counts;
         let cluster = hex::encode(cluster_id);
         Self(match recoveries {
             0 => format!("{cluster}/{restores}"),
@@ -85,7 +97,11 @@ mod tests {
         assert_eq!(serde_json::to_string(&id).unwrap(), format!("\"{hex}\""));
 
         for (restores, recoveries, suffix) in [(0, 0, "0"), (2, 0, "2"), (0, 1, "0/1")] {
-            let timeline = ScheduleTimeline::new(&[0xab; 16], restores, recoveries);
+            let counts = TimelineCounts {
+                restores,
+                recoveries,
+            };
+            let timeline = ScheduleTimeline::new(&[0xab; 16], counts);
             assert_eq!(timeline.as_str(), format!("{hex}/{suffix}"));
             assert_eq!(timeline.is_first(), suffix == "0");
         }

@@ -5,7 +5,13 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use strongroom_kit::time::UnixMillis;
 pub use strongroom_kit::time::rfc3339;
+
+/// The current time; the Unix epoch for a clock set before it.
+pub fn now() -> UnixMillis {
+    UnixMillis(now_ms())
+}
 
 /// Milliseconds since the Unix epoch; 0 for a clock set before it.
 #[expect(

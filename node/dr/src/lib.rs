@@ -29,6 +29,7 @@ pub use self::{
     },
     response::Response,
     role::{
-        Call, Confirmation, Effect, Event, Issuer, LocalCopy, Mode, Role, RoleError, Transition,
+        Announcement, Call, Confirmation, Effect, Event, Issuer, LocalCopy, Mode, Role, RoleError,
+        TakeoverStage, Transition,
     },
 };

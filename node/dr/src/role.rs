@@ -96,6 +96,24 @@ pub enum Call {
     Probe,
 }
 
+/// What a primary tells its secondaries about its role.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Announcement {
+    /// The primary's [`Role::epoch`].
+    pub epoch: u64,
+    /// The primary's [`Role::superseded_by`].
+    pub superseded_by: u64,
+}
+
+/// How far a secondary's promotion has come when its primary learns of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TakeoverStage {
+    /// The secondary asks the primary to step aside.
+    Requested,
+    /// The secondary has been promoted.
+    Completed,
+}
+
 /// An operator's command, or a message from another site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
@@ -139,12 +157,7 @@ pub enum Event {
         epoch: u64,
     },
     /// The primary has sent its role, and this site continues with its data.
-    PrimaryAnnounced {
-        /// The primary's [`Role::epoch`].
-        epoch: u64,
-        /// The primary's [`Role::superseded_by`].
-        superseded_by: u64,
-    },
+    PrimaryAnnounced(Announcement),
     /// The former primary has stopped serving clients.
     FormerPrimaryStopped {
         /// Whether to keep probing it. The feature level may not allow that, and it ends after a
@@ -299,10 +312,7 @@ impl Role {
                 }
                 Ok(self.promote(false))
             }
-            Event::PrimaryAnnounced {
-                epoch,
-                superseded_by,
-            } => self.follow(epoch, superseded_by),
+            Event::PrimaryAnnounced(announcement) => self.follow(announcement),
             Event::FormerPrimaryStopped { keep_probing } => {
                 let is_kept = keep_probing && self.former_primary.is_some();
                 Ok(self.with_former_primary(is_kept.then_some(Confirmation::Received)))
@@ -344,12 +354,13 @@ impl Role {
         self.superseded_by > 0 || (awaits_data && Safeguard::StaySupersededUntilCopied.is_enabled())
     }
 
-    /// The epoch for [`Event::Superseded`] when a secondary at `epoch` reports its promotion or,
-    /// with `is_request`, asks this site to step aside.
+    /// The epoch for [`Event::Superseded`] when a secondary at `epoch` takes over.
     #[must_use]
-    pub fn superseding_epoch(self, epoch: u64, is_request: bool) -> u64 {
+    pub fn superseding_epoch(self, epoch: u64, stage: TakeoverStage) -> u64 {
         // This site's own epoch stands for a promotion that has not happened yet.
-        epoch.saturating_add(u64::from(epoch == self.epoch && !is_request))
+        epoch.saturating_add(u64::from(
+            epoch == self.epoch && stage == TakeoverStage::Completed,
+        ))
     }
 
     /// What to send to the former primary, if anything.
@@ -466,7 +477,11 @@ impl Role {
         Ok(role.with(&[Effect::AdoptActivationToken]))
     }
 
-    fn follow(mut self, epoch: u64, superseded_by: u64) -> Result<Transition, RoleError> {
+    fn follow(mut self, announcement: Announcement) -> Result<Transition, RoleError> {
+        let Announcement {
+            epoch,
+            superseded_by,
+        } = announcement;
         self.require(Mode::Secondary)?;
         if epoch < self.epoch {
             return Err(RoleError::EarlierPrimary {

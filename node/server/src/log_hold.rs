@@ -6,7 +6,7 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use strongroom_raft::Raft;
+use strongroom_raft::{LogIndex, Raft};
 
 /// A reader of the change stream.
 #[derive(Clone, Copy)]
@@ -24,7 +24,7 @@ pub(crate) struct LogHold(Mutex<ConsumerHolds>);
 enum LogNeed {
     #[default]
     Unknown,
-    After(u64),
+    After(LogIndex),
     Nothing,
 }
 
@@ -36,7 +36,7 @@ struct ConsumerHolds {
 
 impl ConsumerHolds {
     /// Returns the combined need.
-    fn set(&mut self, consumer: ChangeStreamConsumer, after: Option<u64>) -> LogNeed {
+    fn set(&mut self, consumer: ChangeStreamConsumer, after: Option<LogIndex>) -> LogNeed {
         let need = after.map_or(LogNeed::Nothing, LogNeed::After);
         match consumer {
             ChangeStreamConsumer::Backup => self.backup = need,
@@ -48,11 +48,11 @@ impl ConsumerHolds {
 
 impl LogHold {
     /// Keeps the entries after index `after` for `consumer`. `None` releases its hold.
-    pub(crate) fn set(&self, raft: &Raft, consumer: ChangeStreamConsumer, after: Option<u64>) {
+    pub(crate) fn set(&self, raft: &Raft, consumer: ChangeStreamConsumer, after: Option<LogIndex>) {
         let mut holds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match holds.set(consumer, after) {
             LogNeed::Unknown => raft.hold_all_changes(),
-            LogNeed::After(index) => raft.hold_changes(Some(index)),
+            LogNeed::After(index) => raft.hold_changes(Some(index.0)),
             LogNeed::Nothing => raft.hold_changes(None),
         }
     }
@@ -70,9 +70,9 @@ mod tests {
         let mut holds = ConsumerHolds::default();
         for (consumer, after, want) in [
             (Replication, None, LogNeed::Unknown),
-            (Backup, Some(7), LogNeed::After(7)),
-            (Replication, Some(3), LogNeed::After(3)),
-            (Backup, None, LogNeed::After(3)),
+            (Backup, Some(LogIndex(7)), LogNeed::After(LogIndex(7))),
+            (Replication, Some(LogIndex(3)), LogNeed::After(LogIndex(3))),
+            (Backup, None, LogNeed::After(LogIndex(3))),
             (Replication, None, LogNeed::Nothing),
         ] {
             assert_eq!(holds.set(consumer, after), want);

@@ -13,6 +13,17 @@ use serde::{Deserialize, Serialize};
 #[serde(transparent)]
 pub struct LogIndex(pub u64);
 
+impl LogIndex {
+    /// The index that stands for "none" or "before the first command".
+    pub const ZERO: Self = Self(0);
+
+    /// The index before this one, or [`Self::ZERO`].
+    #[must_use]
+    pub const fn previous(self) -> Self {
+        Self(self.0.saturating_sub(1))
+    }
+}
+
 impl fmt::Display for LogIndex {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)

@@ -18,7 +18,8 @@ use std::{
 use bytes::{Buf as _, Bytes};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use strongroom_raft::{AppliedChange, KeyEffect};
+use strongroom_kit::time::UnixMillis;
+use strongroom_raft::{AppliedChange, KeyEffect, LogIndex};
 use strongroom_seal::{
     config::SealConfig,
     needs::SealKeyRequirements,
@@ -41,13 +42,13 @@ pub struct Header {
     pub timeline: TimelineId,
     pub chain: String,
     /// The file holds all changes in `(after, through]`.
-    pub after: u64,
-    pub through: u64,
+    pub after: LogIndex,
+    pub through: LogIndex,
     pub term: u64,
     pub put_count: u64,
     /// The time range that the file covers. Times never decrease along a chain.
-    pub first_ms: u64,
-    pub last_ms: u64,
+    pub first_ms: UnixMillis,
+    pub last_ms: UnixMillis,
     /// The SHA-256 of the file before it, or of the base.
     pub previous: String,
     /// The seal keys that are needed to decrypt this file, the change files before it, and their
@@ -219,7 +220,7 @@ impl ChangeFile {
         let mut changes = Vec::new();
         let mut last = self.header.after;
         while !body.is_empty() {
-            let index = number(&mut body)?;
+            let index = LogIndex(number(&mut body)?);
             let time_ms = number(&mut body)?;
             if index <= last || index > self.header.through {
                 return Err(invalid("a change is out of order"));
@@ -239,7 +240,7 @@ impl ChangeFile {
                 });
             }
             changes.push(AppliedChange {
-                index,
+                index: index.0,
                 time_ms,
                 effects,
             });
@@ -279,12 +280,12 @@ mod tests {
             cluster: "c".to_owned(),
             timeline: [2; 16].into(),
             chain: "chain-1".to_owned(),
-            after: 1,
-            through: 3,
+            after: LogIndex(1),
+            through: LogIndex(3),
             term: 1,
             put_count: 1,
-            first_ms: 4,
-            last_ms: 4,
+            first_ms: UnixMillis(4),
+            last_ms: UnixMillis(4),
             previous: String::new(),
             keys: Vec::new(),
             seal,

@@ -2,6 +2,8 @@
 #![allow(clippy::unwrap_used, reason = "a panic is how a target reports")]
 
 use bytes::{BufMut as _, Bytes};
+use strongroom_kit::time::UnixMillis;
+use strongroom_raft::LogIndex;
 use strongroom_seal::config::{SealConfig, ShareConfig};
 
 use super::{
@@ -21,16 +23,16 @@ pub const PARSERS: &[Parser] = &[
 
 fn valid_listing() -> Vec<u8> {
     let base = BaseSnapshot {
-        time_ms: 5,
+        time_ms: UnixMillis(5),
         cluster: "1".repeat(32),
         timeline: [2; 16].into(),
-        index: 1,
+        index: LogIndex(1),
         sha256: "0".repeat(64),
     };
     let link = |after| ChainLink {
-        after,
-        through: after + 1,
-        last_ms: 7,
+        after: LogIndex(after),
+        through: LogIndex(after + 1),
+        last_ms: UnixMillis(7),
         previous: short_digest(&base.sha256),
         own: short_digest(&base.sha256),
     };
@@ -76,12 +78,12 @@ fn valid_change_file() -> Vec<u8> {
         cluster: "c".to_owned(),
         timeline: [2; 16].into(),
         chain: "n".to_owned(),
-        after: 1,
-        through: 9,
+        after: LogIndex(1),
+        through: LogIndex(9),
         term: 1,
         put_count: 1,
-        first_ms: 4,
-        last_ms: 5,
+        first_ms: UnixMillis(4),
+        last_ms: UnixMillis(5),
         previous: String::new(),
         keys: Vec::new(),
         seal: SealConfig::new(shares, vec![serde_json::from_value(key).unwrap()]),
@@ -121,7 +123,7 @@ fn changes(input: &[u8]) -> bool {
     let Ok(changes) = file.parse_changes(Bytes::copy_from_slice(input)) else {
         return false;
     };
-    let range = file.header.after + 1..=file.header.through;
+    let range = file.header.after.0 + 1..=file.header.through.0;
     assert!(changes.is_sorted_by(|a, b| a.index < b.index));
     assert!(changes.iter().all(|change| range.contains(&change.index)));
     true

@@ -3,38 +3,42 @@
 //! A *link* is the parsed name of a change file, which holds the changes with log indexes in
 //! `(after, through]`, the last of them at `last_ms`.
 
-use std::collections::{HashMap, HashSet};
+use std::{
+    collections::{HashMap, HashSet},
+    time::Duration,
+};
 
 use strongroom_kit::time::UnixMillis;
+use strongroom_raft::LogIndex;
 
 use crate::timeline::TimelineId;
 
 /// Hex digits of a SHA-256 in the name of a change file.
 const SHORT_DIGEST_LEN: usize = 16;
 /// How far the clocks of two machines may differ before a time counts as wrong.
-const MAX_CLOCK_SKEW_MS: u64 = 5000;
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(5);
 
 /// Whether a time in a backup is in the future, and so does not tell when its change was made.
-pub fn is_future_dated(time_ms: u64, now: UnixMillis) -> bool {
-    time_ms > now.0.saturating_add(MAX_CLOCK_SKEW_MS)
+pub fn is_future_dated(time: UnixMillis, now: UnixMillis) -> bool {
+    time > now + MAX_CLOCK_SKEW
 }
 
 /// The snapshot that a chain starts with. Sorts by age. IDs and digests are in hex.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BaseSnapshot {
-    pub time_ms: u64,
+    pub time_ms: UnixMillis,
     pub cluster: String,
     pub timeline: TimelineId,
-    pub index: u64,
+    pub index: LogIndex,
     pub sha256: String,
 }
 
 /// What the name of a change file says.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChainLink {
-    pub after: u64,
-    pub through: u64,
-    pub last_ms: u64,
+    pub after: LogIndex,
+    pub through: LogIndex,
+    pub last_ms: UnixMillis,
     /// The start of its predecessor's SHA-256.
     pub previous: String,
     /// The start of its own SHA-256. It is in the name, so that no leader overwrites another's
@@ -60,8 +64,8 @@ impl BaseSnapshot {
 
     /// The time for a new base, given that of the cluster's newest. Chains must sort in the order
     /// of their creation, whatever the leaders' clocks say.
-    pub fn next_time_ms(now_ms: u64, newest_ms: Option<u64>) -> u64 {
-        now_ms.max(newest_ms.map_or(0, |ms| ms.saturating_add(1)))
+    pub fn next_time(now: UnixMillis, newest: Option<UnixMillis>) -> UnixMillis {
+        newest.map_or(now, |newest| now.max(newest + Duration::from_millis(1)))
     }
 
     /// The chain's ID.
@@ -90,9 +94,9 @@ impl BaseSnapshot {
             .split('-');
         let base = Self {
             cluster: parse_hex_part(parts.next(), 32)?,
-            time_ms: parts.next()?.parse().ok()?,
+            time_ms: UnixMillis(parts.next()?.parse().ok()?),
             timeline: TimelineId::from_stored(parse_hex_part(parts.next(), 32)?),
-            index: parts.next()?.parse().ok()?,
+            index: LogIndex(parts.next()?.parse().ok()?),
             sha256: parse_hex_part(parts.next(), 64)?,
         };
         (base.name() == name).then_some(base)
@@ -104,9 +108,9 @@ impl BaseSnapshot {
         let mut parts = name.strip_prefix("backup-changes-")?.split('-');
         let base = Self {
             cluster: parse_hex_part(parts.next(), 32)?,
-            time_ms: parts.next()?.parse().ok()?,
+            time_ms: UnixMillis(parts.next()?.parse().ok()?),
             timeline: TimelineId::default(),
-            index: 0,
+            index: LogIndex::ZERO,
             sha256: parse_hex_part(parts.next(), SHORT_DIGEST_LEN)?,
         };
         let link = base.parse_link(name)?;
@@ -128,7 +132,7 @@ impl BaseSnapshot {
         let rest = name.strip_prefix(self.all_changes_prefix().as_str());
         let rest = rest.and_then(|rest| rest.strip_suffix(".changes"));
         let time_ms = rest.and_then(|rest| rest.split('-').next()?.parse::<u64>().ok());
-        time_ms.is_some_and(|time_ms| time_ms < self.time_ms)
+        time_ms.is_some_and(|time_ms| UnixMillis(time_ms) < self.time_ms)
     }
 
     pub fn name_of(&self, link: &ChainLink) -> String {
@@ -150,9 +154,9 @@ impl BaseSnapshot {
         let rest = name.strip_prefix(self.changes_prefix().as_str())?;
         let mut parts = rest.strip_suffix(".changes")?.split('-');
         let link = ChainLink {
-            after: parts.next()?.parse().ok()?,
-            through: parts.next()?.parse().ok()?,
-            last_ms: parts.next()?.parse().ok()?,
+            after: LogIndex(parts.next()?.parse().ok()?),
+            through: LogIndex(parts.next()?.parse().ok()?),
+            last_ms: UnixMillis(parts.next()?.parse().ok()?),
             previous: parse_hex_part(parts.next(), SHORT_DIGEST_LEN)?,
             own: parse_hex_part(parts.next(), SHORT_DIGEST_LEN)?,
         };
@@ -198,19 +202,19 @@ mod tests {
 
     fn base() -> BaseSnapshot {
         BaseSnapshot {
-            time_ms: 5,
+            time_ms: UnixMillis(5),
             cluster: "1".repeat(32),
             timeline: [2; 16].into(),
-            index: 10,
+            index: LogIndex(10),
             sha256: "0".repeat(64),
         }
     }
 
     fn link(after: u64, through: u64, previous: &str, own: &str) -> ChainLink {
         ChainLink {
-            after,
-            through,
-            last_ms: 7,
+            after: LogIndex(after),
+            through: LogIndex(through),
+            last_ms: UnixMillis(7),
             previous: previous.repeat(SHORT_DIGEST_LEN),
             own: own.repeat(SHORT_DIGEST_LEN),
         }
@@ -228,7 +232,14 @@ mod tests {
         let (partial, _) = BaseSnapshot::parse_change(&name).unwrap();
         assert_eq!(partial.changes_prefix(), base.changes_prefix());
         assert_eq!(base.parse_link(&name), Some(link));
-        assert_eq!(BaseSnapshot { time_ms: 6, ..base }.parse_link(&name), None);
+        assert_eq!(
+            BaseSnapshot {
+                time_ms: UnixMillis(6),
+                ..base
+            }
+            .parse_link(&name),
+            None
+        );
     }
 
     #[test]
@@ -236,7 +247,7 @@ mod tests {
         let name = base().name_of(&link(10, 12, "0", "a"));
         let mut other = base();
         assert!(!other.is_newer_than(&name));
-        other.time_ms += 1;
+        other.time_ms.0 += 1;
         assert!(other.is_newer_than(&name));
         other.cluster = "3".repeat(32);
         assert!(!other.is_newer_than(&name));

@@ -20,6 +20,7 @@ use object_store::{
     path::Path,
 };
 use strongroom_core::destination::Destination;
+use strongroom_kit::time::UnixMillis;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use super::{
@@ -220,12 +221,12 @@ impl Bucket {
                     name.filter(|name| name.starts_with(prefix) && !name.contains('/'))
                 {
                     let version = format!("{} {}", object.size, object.last_modified);
+                    let modified_ms = u64::try_from(object.last_modified.timestamp_millis());
                     found.push(ListedFile {
                         name: name.to_owned(),
                         size: object.size,
                         version,
-                        modified_ms: u64::try_from(object.last_modified.timestamp_millis())
-                            .unwrap_or(0),
+                        modified_at: UnixMillis(modified_ms.unwrap_or(0)),
                         is_regular: true,
                     });
                 }

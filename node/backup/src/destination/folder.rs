@@ -8,12 +8,13 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use strongroom_kit::time::UnixMillis;
 use tokio::{
     fs,
     io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
 };
 
-use super::{DiskReserve, FileStream, ListedFile, MAX_LISTED, too_many};
+use super::{DiskReserve, FileStream, FreeBytes, ListedFile, MAX_LISTED, too_many};
 
 const PIECE: u64 = 1 << 20;
 
@@ -33,13 +34,14 @@ async fn next_piece(content: &mut (impl AsyncRead + Unpin)) -> io::Result<Option
 }
 
 /// The bytes that a new file in `dir` may take.
-pub(super) async fn room(dir: &Path, reserve: Option<&DiskReserve>) -> io::Result<u64> {
+pub(super) async fn room(dir: &Path, reserve: Option<&DiskReserve>) -> io::Result<FreeBytes> {
     if let Some(reserve) = reserve
         && fs::metadata(dir).await?.dev() == fs::metadata(&reserve.data_dir).await?.dev()
     {
-        return strongroom_raft::free_bytes_above_reserve(&reserve.data_dir, reserve.bytes);
+        let free = strongroom_raft::free_bytes_above_reserve(&reserve.data_dir, reserve.bytes);
+        return free.map(FreeBytes);
     }
-    Ok(u64::MAX)
+    Ok(FreeBytes(u64::MAX))
 }
 
 /// The name that a partial file was to get. Schedules of version 0.2.0 only appended `.part`.
@@ -55,7 +57,7 @@ pub(super) async fn write(
     dir: &Path,
     name: &str,
     content: &mut (impl AsyncRead + Unpin),
-    mut room: u64,
+    FreeBytes(mut room): FreeBytes,
 ) -> io::Result<()> {
     let partial = PartialFile(dir.join(format!(".{name}.{:x}.part", rand::random::<u64>())));
     // The thread owns the guard, so that a write that is canceled meanwhile leaves no file.
@@ -102,13 +104,12 @@ pub(super) async fn list(dir: &str, prefix: &str) -> io::Result<Vec<ListedFile>>
             return Err(too_many());
         }
         let version = format!("{} {}.{}", meta.len(), meta.ctime(), meta.ctime_nsec());
+        let modified_secs = u64::try_from(meta.mtime()).unwrap_or(0);
         found.push(ListedFile {
             name,
             size: meta.len(),
             version,
-            modified_ms: u64::try_from(meta.mtime())
-                .unwrap_or(0)
-                .saturating_mul(1000),
+            modified_at: UnixMillis(modified_secs.saturating_mul(1000)),
             is_regular: meta.is_file(),
         });
     }

@@ -21,6 +21,7 @@ use std::{
 use bytes::{Buf as _, Bytes};
 use futures_util::{TryStreamExt as _, future::try_join, stream::BoxStream};
 use strongroom_core::destination::{Destination, StorageType};
+use strongroom_kit::time::UnixMillis;
 use tokio::{
     io::{AsyncRead, AsyncWriteExt as _, DuplexStream},
     runtime::Handle,
@@ -43,8 +44,8 @@ pub struct ListedFile {
     pub size: u64,
     /// Changes when the file is replaced.
     pub version: String,
-    /// When it was stored, by the destination's clock, in milliseconds since the Unix epoch.
-    pub modified_ms: u64,
+    /// When it was stored, by the destination's clock.
+    pub modified_at: UnixMillis,
     /// False for a link, a directory or a device.
     pub is_regular: bool,
 }
@@ -55,6 +56,10 @@ pub struct DiskReserve {
     pub data_dir: PathBuf,
     pub bytes: Option<u64>,
 }
+
+/// The bytes that may be written without using the [`DiskReserve`].
+#[derive(Clone, Copy)]
+pub struct FreeBytes(pub u64);
 
 /// The client for one destination. File names contain no slash.
 pub struct DestinationClient {
@@ -120,10 +125,10 @@ impl DestinationClient {
         Ok(())
     }
 
-    /// The bytes that a new file may take without using the [`DiskReserve`].
-    pub async fn room(&self) -> io::Result<u64> {
+    /// The space that a new file may take.
+    pub async fn room(&self) -> io::Result<FreeBytes> {
         match &self.bucket {
-            Some(_) => Ok(u64::MAX),
+            Some(_) => Ok(FreeBytes(u64::MAX)),
             None => folder::room(Path::new(&self.to.path_prefix), self.reserve.as_ref()).await,
         }
     }

@@ -26,6 +26,7 @@ use std::{
 };
 
 use strongroom_base::errors::format_chain;
+use strongroom_raft::LogIndex;
 
 pub use self::ranges::{ChainDamage, ChainPoint, ChainSummary, restorable_ranges};
 use self::verifier::{ChainVerifier, ExpectedEnd, MAX_READING_TIME};
@@ -53,7 +54,7 @@ pub enum MaintenanceError {
 pub struct CurrentChain {
     pub base: BaseSnapshot,
     /// Its files through this log index have been written.
-    pub through: u64,
+    pub through: LogIndex,
     /// It has every change that the chain before it has.
     pub has_caught_up: bool,
 }
@@ -145,7 +146,7 @@ impl ChainMaintenance {
             Some(current) if *base < current.base => ExpectedEnd::LastFile,
             None if has_successor => ExpectedEnd::LastFile,
             // It may become the current chain during this pass.
-            Some(_) | None => ExpectedEnd::AtLeast(0),
+            Some(_) | None => ExpectedEnd::AtLeast(LogIndex::ZERO),
         };
         match self.chains.get_mut(base) {
             Some(chain) => {

@@ -1,14 +1,16 @@
 //! Joins chains into the ranges that can be restored. Does no I/O.
 
 use strongroom_core::backup::RestorableRange;
+use strongroom_kit::time::UnixMillis;
+use strongroom_raft::LogIndex;
 
 use crate::chain::names::BaseSnapshot;
 
 /// A state in a chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChainPoint {
-    pub index: u64,
-    pub time_ms: u64,
+    pub index: LogIndex,
+    pub time_ms: UnixMillis,
 }
 
 /// Why a chain cannot be restored in full.
@@ -17,7 +19,7 @@ pub enum ChainDamage {
     #[error("{0} is damaged")]
     File(String),
     #[error("the change file after index {after} of chain {chain} is missing")]
-    MissingFile { chain: String, after: u64 },
+    MissingFile { chain: String, after: LogIndex },
     #[error("the base snapshot of chain {0} is missing")]
     MissingBase(String),
 }
@@ -32,7 +34,7 @@ pub struct ChainSummary {
     /// Why the last attempt to read it back failed.
     pub read_error: Option<String>,
     /// Its files have been read back and are intact through this log index. 0 if none are.
-    pub verified_index: u64,
+    pub verified_index: LogIndex,
     /// Every file of its last listing has been read back, up to any damage.
     pub is_verified: bool,
 }
@@ -44,31 +46,31 @@ pub fn restorable_ranges<'c>(
     let mut ranges: Vec<RestorableRange> = Vec::new();
     for (base, summary) in chains {
         let continued = ranges.last_mut().filter(|range| {
-            range.timeline == base.timeline.as_str() && range.until_index >= base.index
+            range.timeline == base.timeline.as_str() && range.until_index >= base.index.0
         });
         let has_damaged_file = matches!(summary.damage, Some(ChainDamage::File(_)));
         match (continued, summary.end) {
             // A restore selects files by name, so it would not fall back to the earlier chain.
             (Some(range), Some(end)) if has_damaged_file => {
-                (range.until_index, range.until_ms) = (end.index, end.time_ms);
+                (range.until_index, range.until_ms) = (end.index.0, end.time_ms.0);
                 range.is_verified &= summary.is_verified;
             }
             (Some(range), Some(end)) => {
-                range.until_index = range.until_index.max(end.index);
-                range.until_ms = range.until_ms.max(end.time_ms);
+                range.until_index = range.until_index.max(end.index.0);
+                range.until_ms = range.until_ms.max(end.time_ms.0);
                 range.is_verified &= summary.is_verified;
             }
             // From its start on, a restore would select the damaged base.
             (Some(range), None) => {
-                range.until_index = range.from_index.max(base.index.saturating_sub(1));
-                range.until_ms = range.until_ms.min(base.time_ms.saturating_sub(1));
+                range.until_index = range.from_index.max(base.index.previous().0);
+                range.until_ms = range.until_ms.min(base.time_ms.0.saturating_sub(1));
             }
             (None, Some(end)) => ranges.push(RestorableRange {
                 timeline: base.timeline.to_string(),
-                from_index: base.index,
-                from_ms: base.time_ms,
-                until_index: end.index,
-                until_ms: end.time_ms,
+                from_index: base.index.0,
+                from_ms: base.time_ms.0,
+                until_index: end.index.0,
+                until_ms: end.time_ms.0,
                 is_verified: summary.is_verified,
             }),
             (None, None) => {}
@@ -94,15 +96,15 @@ mod tests {
         ];
         let chains = chains.map(|(timeline, index, end)| {
             let base = BaseSnapshot {
-                time_ms: index * 10,
+                time_ms: UnixMillis(index * 10),
                 cluster: String::new(),
                 timeline: TimelineId::from_stored(timeline),
-                index,
+                index: LogIndex(index),
                 sha256: String::new(),
             };
             let end = end.map(|index| ChainPoint {
-                index,
-                time_ms: index * 10,
+                index: LogIndex(index),
+                time_ms: UnixMillis(index * 10),
             });
             (
                 base,

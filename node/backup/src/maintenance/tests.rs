@@ -4,6 +4,7 @@
 use std::{fs, path::PathBuf, time::Duration};
 
 use strongroom_core::destination::Destination;
+use strongroom_kit::time::UnixMillis;
 
 use super::*;
 use crate::{
@@ -42,18 +43,18 @@ impl Fixture {
         };
         let chain = |index: u64| {
             let base = BaseSnapshot {
-                time_ms: index,
+                time_ms: UnixMillis(index),
                 cluster: "1".repeat(32),
                 timeline: [2; 16].into(),
-                index,
+                index: LogIndex(index),
                 sha256: sha256(b"content"),
             };
             let mut paths = vec![write(base.name(), "content")];
             for after in [index, index + 5] {
                 let link = ChainLink {
-                    after,
-                    through: after + 5,
-                    last_ms: after + 5,
+                    after: LogIndex(after),
+                    through: LogIndex(after + 5),
+                    last_ms: UnixMillis(after + 5),
                     previous: short_digest(&base.sha256),
                     own: short_digest(&base.sha256),
                 };
@@ -77,7 +78,7 @@ impl Fixture {
     fn current(&self, has_caught_up: bool) -> Option<CurrentChain> {
         self.chains.last().map(|(base, _)| CurrentChain {
             base: base.clone(),
-            through: base.index + 10,
+            through: LogIndex(base.index.0 + 10),
             has_caught_up,
         })
     }
@@ -137,7 +138,7 @@ async fn damage_to_the_current_chain_is_found_and_supersedes_nothing() {
         let mut fixture = Fixture::new(2).await;
         fixture.run(2).await;
         assert_eq!(fixture.ranges(), [(0, 20)]);
-        assert_eq!(fixture.summary(1).verified_index, 20);
+        assert_eq!(fixture.summary(1).verified_index.0, 20);
 
         let path = fixture.path(1, file).clone();
         if is_deleted {
@@ -162,9 +163,9 @@ async fn an_overlap_bridges_a_missing_file_but_not_a_damaged_one() {
     let mut fixture = Fixture::new(2).await;
     let older = &fixture.chains[0].0;
     let overlap = older.name_of(&ChainLink {
-        after: 10,
-        through: 12,
-        last_ms: 12,
+        after: LogIndex(10),
+        through: LogIndex(12),
+        last_ms: UnixMillis(12),
         previous: short_digest(&older.sha256),
         own: short_digest(&older.sha256),
     });
@@ -196,8 +197,8 @@ async fn older_chains_are_read_one_in_each_pass() {
     fixture.run(9).await;
     assert_eq!(
         (
-            fixture.summary(0).verified_index,
-            fixture.summary(1).verified_index
+            fixture.summary(0).verified_index.0,
+            fixture.summary(1).verified_index.0
         ),
         (0, 20)
     );
@@ -277,24 +278,24 @@ async fn a_deletion_waits_for_a_chain_that_one_pass_cannot_read() {
     let base = &fixture.chains[1].0;
     for after in (20..).take(MAX_FILES_PER_CHAIN) {
         let name = base.name_of(&ChainLink {
-            after,
-            through: after + 1,
-            last_ms: after + 1,
+            after: LogIndex(after),
+            through: LogIndex(after + 1),
+            last_ms: UnixMillis(after + 1),
             previous: short_digest(&base.sha256),
             own: short_digest(&base.sha256),
         });
         fs::write(fixture.path(1, 0).with_file_name(name), "content").unwrap();
     }
     let newest = BaseSnapshot {
-        time_ms: 5000,
-        index: 5000,
+        time_ms: UnixMillis(5000),
+        index: LogIndex(5000),
         ..base.clone()
     };
     fs::write(fixture.path(1, 0).with_file_name(newest.name()), "content").unwrap();
     // It takes the turn of the older chains, so only the retention reads the long one.
     let short_chain = BaseSnapshot {
-        time_ms: 4000,
-        index: 4000,
+        time_ms: UnixMillis(4000),
+        index: LogIndex(4000),
         ..base.clone()
     };
     fs::write(

@@ -12,6 +12,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use strongroom_raft::LogIndex;
+
 use super::ranges::{ChainDamage, ChainPoint, ChainSummary};
 use crate::{
     chain::{
@@ -32,7 +34,7 @@ pub(super) const MAX_READING_TIME: Duration = Duration::from_secs(60);
 pub(super) enum ExpectedEnd {
     /// It is being extended, and had reached this index before the listing. A listing can miss a
     /// later file and include its successor.
-    AtLeast(u64),
+    AtLeast(LogIndex),
     /// It has a successor, so each of its files must be reachable from the base.
     LastFile,
 }
@@ -109,7 +111,7 @@ impl ChainVerifier {
         &self,
         client: &DestinationClient,
         base: &BaseSnapshot,
-    ) -> io::Result<(Vec<ChainFile>, u64)> {
+    ) -> io::Result<(Vec<ChainFile>, LogIndex)> {
         let mut versions = store::links(client, base).await?;
         let last_listed = versions.keys().map(|link| link.through).max();
         let mut files = vec![ChainFile {
@@ -165,7 +167,7 @@ impl ChainVerifier {
         Ok(())
     }
 
-    fn summarize(&mut self, base: &BaseSnapshot, files: &[ChainFile], expected_index: u64) {
+    fn summarize(&mut self, base: &BaseSnapshot, files: &[ChainFile], expected_index: LogIndex) {
         let is_damaged = |file: &ChainFile| {
             file.version.is_empty || self.damaged_file.as_ref() == Some(&file.name)
         };
@@ -180,7 +182,7 @@ impl ChainVerifier {
             (None, _) => None,
         };
         let verified = files.iter().take(self.verified_files).next_back();
-        self.summary.verified_index = verified.map_or(0, |file| file.end.index);
+        self.summary.verified_index = verified.map_or(LogIndex::ZERO, |file| file.end.index);
         self.summary.is_verified = files.get(self.verified_files).is_none_or(is_damaged);
         self.summary.end = end;
         self.summary.damage = damage;

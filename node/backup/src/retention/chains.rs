@@ -61,6 +61,9 @@ impl ChainRetention {
 
 #[cfg(test)]
 mod tests {
+    use strongroom_kit::time::UnixMillis;
+    use strongroom_raft::LogIndex;
+
     use super::{
         EarlierTimelines::{Counted, Kept},
         *,
@@ -68,10 +71,10 @@ mod tests {
 
     fn base(time_ms: u64, timeline: char) -> BaseSnapshot {
         BaseSnapshot {
-            time_ms,
+            time_ms: UnixMillis(time_ms),
             cluster: String::new(),
             timeline: TimelineId::from_stored(timeline),
-            index: 0,
+            index: LogIndex::ZERO,
             sha256: String::new(),
         }
     }
@@ -99,7 +102,7 @@ mod tests {
                 earlier_timelines: earlier,
             };
             let found = retention.superseded(&all, &current, |_| false);
-            let found: Vec<_> = found.iter().map(|base| base.time_ms).collect();
+            let found: Vec<_> = found.iter().map(|base| base.time_ms.0).collect();
             assert_eq!(found, want, "{chains} {retain} {earlier:?}");
         }
     }

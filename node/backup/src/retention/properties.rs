@@ -5,10 +5,12 @@ use proptest::{
     prelude::*,
     test_runner::{Config, RngSeed},
 };
+use strongroom_kit::time::UnixMillis;
+use strongroom_raft::LogIndex;
 
 use super::{
     chains::{ChainRetention, EarlierTimelines},
-    snapshots::{ScheduleRetention, SnapshotContent, SnapshotFile},
+    snapshots::{ScheduleRetention, SnapshotContent, SnapshotFile, UnixNanos},
 };
 use crate::{
     chain::names::BaseSnapshot,
@@ -79,7 +81,7 @@ impl World {
             meta.strongroom.schedule_timeline = file.timeline.to_string();
             SnapshotFile {
                 name: file.serial.to_string(),
-                name_time_ns: file.name_time_ms * 1_000_000,
+                name_time: UnixNanos(file.name_time_ms * 1_000_000),
                 content: if file.is_damaged {
                     SnapshotContent::Unreadable(String::new())
                 } else {
@@ -92,9 +94,9 @@ impl World {
             schedule: "daily".to_owned(),
             timeline: ScheduleTimeline::from_stored(self.timeline.to_string()),
             retain: self.retain,
-            restored_ms: self.restored_ms,
+            restored_at: self.restored_ms.map(UnixMillis),
             is_location_shared: false,
-            now_ms: self.now_ms,
+            now: UnixMillis(self.now_ms),
         };
         let files: Vec<_> = self.files.iter().map(snapshot).collect();
         let expired = retention.superseded(&files, &files.last().unwrap().name);
@@ -103,10 +105,10 @@ impl World {
 
     fn expired_chains(&self) -> Vec<u64> {
         let base = |file: &StoredFile| BaseSnapshot {
-            time_ms: file.name_time_ms,
+            time_ms: UnixMillis(file.name_time_ms),
             cluster: file.cluster.to_owned(),
             timeline: TimelineId::from_stored(file.timeline.to_string()),
-            index: file.serial,
+            index: LogIndex(file.serial),
             sha256: String::new(),
         };
         let retention = ChainRetention {
@@ -122,10 +124,10 @@ impl World {
         let is_damaged = |base: &BaseSnapshot| {
             self.files
                 .iter()
-                .any(|file| file.serial == base.index && file.is_damaged)
+                .any(|file| file.serial == base.index.0 && file.is_damaged)
         };
         let expired = retention.superseded(&bases, bases.last().unwrap(), is_damaged);
-        expired.iter().map(|base| base.index).collect()
+        expired.iter().map(|base| base.index.0).collect()
     }
 
     fn is_subject_to_retention(&self, file: &StoredFile) -> bool {
@@ -194,8 +196,8 @@ fn simulate(kind: FileKind, events: &[Event]) {
             Event::Save { failures } => {
                 if kind == FileKind::Chain {
                     let own = world.files.iter().filter(|file| file.cluster == "own");
-                    let newest_ms = own.map(|file| file.name_time_ms).max();
-                    file.name_time_ms = BaseSnapshot::next_time_ms(world.now_ms, newest_ms);
+                    let newest = own.map(|file| UnixMillis(file.name_time_ms)).max();
+                    file.name_time_ms = BaseSnapshot::next_time(UnixMillis(world.now_ms), newest).0;
                 }
                 world.files.push(file);
                 let expired = match kind {

@@ -3,18 +3,31 @@
 //! Invariant: age is the position in the Raft log, not the time in a name, which is only as good as
 //! the leader's clock.
 
+use strongroom_kit::time::UnixMillis;
+use strongroom_raft::LogIndex;
+
 use super::{Ownership, RetentionCandidate};
 use crate::{snapshot::archive::Meta, timeline::ScheduleTimeline};
 
 /// The number of digits of the time in a file name, which is in nanoseconds.
 const TIME_DIGITS: usize = 19;
 
+/// The time in a snapshot's name, in nanoseconds since the Unix epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct UnixNanos(pub u64);
+
+impl UnixNanos {
+    /// Rounds down.
+    pub fn to_millis(self) -> UnixMillis {
+        UnixMillis(self.0 / 1_000_000)
+    }
+}
+
 /// A file that is named like the schedule's snapshots.
 #[derive(Clone, Debug)]
 pub struct SnapshotFile {
     pub name: String,
-    /// The time in its name, in nanoseconds since the Unix epoch.
-    pub name_time_ns: u64,
+    pub name_time: UnixNanos,
     pub content: SnapshotContent,
 }
 
@@ -28,12 +41,18 @@ pub enum SnapshotContent {
     Unreadable(String),
 }
 
+/// The last log entry in a snapshot. A greater value is a later state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct SnapshotPosition {
+    term: u64,
+    index: LogIndex,
+}
+
 /// Who wrote a snapshot, and of which state.
 #[derive(Clone, Debug)]
 pub struct SnapshotOrigin {
     cluster_id: String,
-    /// Raft term and log index.
-    position: (u64, u64),
+    position: SnapshotPosition,
     /// Empty if the snapshot was saved manually, or below feature level 3. So is `timeline`.
     schedule: String,
     timeline: ScheduleTimeline,
@@ -43,7 +62,10 @@ impl From<Meta> for SnapshotOrigin {
     fn from(meta: Meta) -> Self {
         Self {
             cluster_id: meta.strongroom.cluster_id,
-            position: (meta.term, meta.index),
+            position: SnapshotPosition {
+                term: meta.term,
+                index: LogIndex(meta.index),
+            },
             schedule: meta.strongroom.schedule,
             timeline: ScheduleTimeline::from_stored(meta.strongroom.schedule_timeline),
         }
@@ -59,10 +81,10 @@ pub struct ScheduleRetention {
     pub retain: u32,
     /// When the schedule noticed a restore, unless it has been written with
     /// `delete_earlier_timelines` since.
-    pub restored_ms: Option<u64>,
+    pub restored_at: Option<UnixMillis>,
     /// Whether another schedule may write files with the same names.
     pub is_location_shared: bool,
-    pub now_ms: u64,
+    pub now: UnixMillis,
 }
 
 impl ScheduleRetention {
@@ -78,7 +100,7 @@ impl ScheduleRetention {
             self.ownership_by_name(file)
         } else if origin.schedule != self.schedule {
             Ownership::Foreign
-        } else if self.restored_ms.is_some() && origin.timeline != self.timeline {
+        } else if self.restored_at.is_some() && origin.timeline != self.timeline {
             Ownership::History
         } else {
             Ownership::Own
@@ -86,14 +108,14 @@ impl ScheduleRetention {
     }
 
     fn ownership_by_name(&self, file: &SnapshotFile) -> Ownership {
-        let name_time_ms = file.name_time_ns / 1_000_000;
+        let name_time = file.name_time.to_millis();
         // A time in the future does not show on which side of the restore the file was written.
-        let may_predate = |restored_ms| !(restored_ms..=self.now_ms).contains(&name_time_ms);
-        if file.name_time_ns.to_string().len() != TIME_DIGITS {
+        let may_predate = |restored_at| !(restored_at..=self.now).contains(&name_time);
+        if file.name_time.0.to_string().len() != TIME_DIGITS {
             Ownership::Foreign
         } else if self.is_location_shared {
             Ownership::Ambiguous
-        } else if self.restored_ms.is_some_and(may_predate) {
+        } else if self.restored_at.is_some_and(may_predate) {
             Ownership::History
         } else {
             Ownership::Own
@@ -105,7 +127,7 @@ impl ScheduleRetention {
     pub fn superseded<'f>(&self, files: &'f [SnapshotFile], newest: &str) -> Vec<&'f str> {
         let candidate = |file: &'f SnapshotFile| {
             // Of files with the same state, the one that was just saved is the newest.
-            let order = (file.name == newest, file.name_time_ns);
+            let order = (file.name == newest, file.name_time);
             Some(RetentionCandidate {
                 file,
                 ownership: self.ownership(file),
@@ -124,11 +146,11 @@ impl ScheduleRetention {
     /// snapshot takes the place of `newest`. A wrong time in a name can only keep more files,
     /// because snapshots of a later state are never deleted.
     pub fn superseded_without_new<'f>(&self, files: &'f [SnapshotFile]) -> Vec<&'f str> {
-        let is_past = |file: &SnapshotFile| file.name_time_ns / 1_000_000 <= self.now_ms;
+        let is_past = |file: &SnapshotFile| file.name_time.to_millis() <= self.now;
         files
             .iter()
             .filter(|file| self.ownership(file) == Ownership::Own)
-            .max_by_key(|file| (is_past(file), file.name_time_ns))
+            .max_by_key(|file| (is_past(file), file.name_time))
             .map_or_else(Vec::new, |last| self.superseded(files, &last.name))
     }
 }
@@ -138,7 +160,7 @@ impl SnapshotFile {
         matches!(&self.content, SnapshotContent::Snapshot(origin) if origin.cluster_id != own)
     }
 
-    fn position(&self) -> Option<(u64, u64)> {
+    fn position(&self) -> Option<SnapshotPosition> {
         match &self.content {
             SnapshotContent::Snapshot(origin) => Some(origin.position),
             SnapshotContent::Foreign | SnapshotContent::Unreadable(_) => None,
@@ -156,7 +178,7 @@ mod tests {
     fn file(name: &str, ms: u64, content: SnapshotContent) -> SnapshotFile {
         SnapshotFile {
             name: name.to_owned(),
-            name_time_ns: (START_MS + ms) * 1_000_000,
+            name_time: UnixNanos((START_MS + ms) * 1_000_000),
             content,
         }
     }
@@ -166,7 +188,10 @@ mod tests {
         let mut words = owner.split(' ').map(str::to_owned);
         SnapshotContent::Snapshot(SnapshotOrigin {
             cluster_id: words.next().unwrap(),
-            position: (1, index),
+            position: SnapshotPosition {
+                term: 1,
+                index: LogIndex(index),
+            },
             schedule: words.next().unwrap_or_default(),
             timeline: ScheduleTimeline::from_stored(words.next().unwrap_or_default()),
         })
@@ -178,7 +203,7 @@ mod tests {
             schedule: "s".to_owned(),
             timeline: ScheduleTimeline::from_stored("now"),
             retain,
-            now_ms: START_MS + 100,
+            now: UnixMillis(START_MS + 100),
             ..ScheduleRetention::default()
         }
     }
@@ -187,7 +212,7 @@ mod tests {
     fn ownership_needs_evidence() {
         use Ownership::{Ambiguous, Foreign, History, Own, Unknown};
         let restored = ScheduleRetention {
-            restored_ms: Some(START_MS + 50),
+            restored_at: Some(UnixMillis(START_MS + 50)),
             ..retention(1)
         };
         let shared = ScheduleRetention {
@@ -211,7 +236,7 @@ mod tests {
             assert_eq!(found, want, "{file:?}");
         }
         let named_by_date = SnapshotFile {
-            name_time_ns: 20_260_131,
+            name_time: UnixNanos(20_260_131),
             ..file("a", 0, snapshot("c", 1))
         };
         assert_eq!(retention(1).ownership(&named_by_date), Foreign);
@@ -238,7 +263,7 @@ mod tests {
             (0, 1, false, ""),
         ] {
             let schedule = ScheduleRetention {
-                restored_ms: keeps_history.then_some(START_MS + 50),
+                restored_at: keeps_history.then_some(UnixMillis(START_MS + 50)),
                 ..retention(retain)
             };
             let found = schedule.superseded_without_new(&files[..count]);

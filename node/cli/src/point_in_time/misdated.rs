@@ -4,22 +4,24 @@
 //! time, until the real time catches up. A restore to a time in that interval would omit changes
 //! that were made before the requested time.
 
-use strongroom_backup::chain::names::is_future_dated;
+use std::time::Duration;
+
+use strongroom_backup::{LogIndex, chain::names::is_future_dated};
 use strongroom_base::clock::rfc3339;
 use strongroom_kit::time::UnixMillis;
 
 /// How far a destination's clock may be behind the cluster's.
-const MAX_STORAGE_SKEW_MS: u64 = 60_000;
+const MAX_STORAGE_SKEW: Duration = Duration::from_secs(60);
 
-/// A base snapshot or a change file. Times are milliseconds since the Unix epoch.
+/// A base snapshot or a change file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct DatedFile {
     /// The time of its last change, from its name.
-    pub(super) recorded_ms: u64,
+    pub(super) recorded_at: UnixMillis,
     /// The log index of that change.
-    pub(super) index: u64,
+    pub(super) index: LogIndex,
     /// When the destination stored it.
-    pub(super) stored_ms: u64,
+    pub(super) stored_at: UnixMillis,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -27,50 +29,55 @@ pub(super) struct DatedFile {
     "a clock was wrong: the change at index {} is dated {}, but it may have been made before the requested time. \
      Give -until a log index instead; the times are correct through index {last_correct}",
     .file.index,
-    rfc3339(.file.recorded_ms)
+    rfc3339(.file.recorded_at.0)
 )]
 pub(super) struct MisdatedError {
     file: DatedFile,
-    last_correct: u64,
+    last_correct: LogIndex,
+}
+
+/// The time to restore, and the time at which that is requested.
+#[derive(Clone, Copy)]
+pub(super) struct RestoreTimes {
+    pub(super) until: UnixMillis,
+    pub(super) now: UnixMillis,
 }
 
 /// `files`: those of the timeline to restore. Returns a warning if the wrong clock may be the
 /// destination's, which does no harm.
 pub(super) fn check(
     mut files: Vec<DatedFile>,
-    until_ms: u64,
-    now_ms: u64,
+    RestoreTimes { until, now }: RestoreTimes,
 ) -> Result<Option<MisdatedError>, MisdatedError> {
     files.sort();
-    let (earlier, later) =
-        files.split_at(files.partition_point(|file| file.recorded_ms <= until_ms));
+    let (earlier, later) = files.split_at(files.partition_point(|file| file.recorded_at <= until));
     let in_the_future = later
         .first()
-        .filter(|next| is_future_dated(next.recorded_ms, UnixMillis(now_ms)));
+        .filter(|next| is_future_dated(next.recorded_at, now));
 
     // Once the wrong time is no longer in the future, one sign of it remains: a file has the same
     // time as its predecessor, and the destination stored it well before that time.
-    let oldest_ms = files.first().map_or(0, |file| file.recorded_ms);
+    let oldest = files.first().map_or(UnixMillis(0), |file| file.recorded_at);
     let stored_early = || {
         let mut pairs = later.iter().zip(later.iter().skip(1));
         pairs.find_map(|(before, file)| {
-            let is_misdated = file.recorded_ms == before.recorded_ms
-                && (oldest_ms..=until_ms).contains(&file.stored_ms)
-                && file.recorded_ms > file.stored_ms.saturating_add(MAX_STORAGE_SKEW_MS);
+            let is_misdated = file.recorded_at == before.recorded_at
+                && (oldest..=until).contains(&file.stored_at)
+                && file.recorded_at > file.stored_at + MAX_STORAGE_SKEW;
             is_misdated.then_some(file)
         })
     };
 
     // A change from before the requested time can be in a file that was stored after it.
-    let stored_in_time = oldest_ms..=until_ms.saturating_add(MAX_STORAGE_SKEW_MS);
+    let stored_in_time = oldest..=until + MAX_STORAGE_SKEW;
     let suspect = later.iter().find(|file| {
-        stored_in_time.contains(&file.stored_ms)
-            && is_future_dated(file.recorded_ms, UnixMillis(file.stored_ms))
+        stored_in_time.contains(&file.stored_at)
+            && is_future_dated(file.recorded_at, file.stored_at)
     });
 
     let misdated = |file: &DatedFile| MisdatedError {
         file: *file,
-        last_correct: earlier.last().map_or(0, |file| file.index),
+        last_correct: earlier.last().map_or(LogIndex::ZERO, |file| file.index),
     };
     match in_the_future.or_else(stored_early) {
         Some(file) => Err(misdated(file)),
@@ -97,11 +104,15 @@ mod tests {
             let files = (1..)
                 .zip(times)
                 .map(|(index, (recorded, stored))| DatedFile {
-                    recorded_ms: recorded * 1000,
-                    index,
-                    stored_ms: stored * 1000,
+                    recorded_at: UnixMillis(recorded * 1000),
+                    index: LogIndex(index),
+                    stored_at: UnixMillis(stored * 1000),
                 });
-            let warning = check(files.collect(), until * 1000, 200_000).unwrap();
+            let request = RestoreTimes {
+                until: UnixMillis(until * 1000),
+                now: UnixMillis(200_000),
+            };
+            let warning = check(files.collect(), request).unwrap();
             assert_eq!(warning.is_some(), is_warned_of, "{times:?} {until}");
         }
     }
@@ -127,11 +138,15 @@ mod tests {
             let files = (1..)
                 .zip(times)
                 .map(|(index, (recorded, stored))| DatedFile {
-                    recorded_ms: recorded * 60_000,
-                    index,
-                    stored_ms: stored * 60_000,
+                    recorded_at: UnixMillis(recorded * 60_000),
+                    index: LogIndex(index),
+                    stored_at: UnixMillis(stored * 60_000),
                 });
-            let checked = check(files.collect(), until * 60_000, now * 60_000);
+            let request = RestoreTimes {
+                until: UnixMillis(until * 60_000),
+                now: UnixMillis(now * 60_000),
+            };
+            let checked = check(files.collect(), request);
             assert_eq!(checked.is_ok(), is_allowed, "{times:?} {until} {now}");
         }
     }

@@ -38,7 +38,7 @@ use strongroom_core::destination::Destination;
 use strongroom_kit::time::UnixMillis;
 
 use self::{
-    misdated::DatedFile,
+    misdated::{DatedFile, RestoreTimes},
     select::ListedChain,
     upload::{ChainUpload, UploadFile},
 };
@@ -108,10 +108,13 @@ struct BackupListing {
 
 impl BackupListing {
     fn dated_files(&self, timeline: &TimelineId) -> Vec<DatedFile> {
-        let dated = |name: String, index, recorded_ms| DatedFile {
-            recorded_ms,
+        let dated = |name: String, index, recorded_at| DatedFile {
+            recorded_at,
             index,
-            stored_ms: self.files.get(&name).map_or(0, |file| file.modified_ms),
+            stored_at: self
+                .files
+                .get(&name)
+                .map_or(UnixMillis(0), |file| file.modified_at),
         };
         let mut found = Vec::new();
         for ListedChain { base, links, .. } in &self.chains {
@@ -188,9 +191,9 @@ impl PointInTime {
                 "timeline": chain.base.timeline,
                 "chain": chain.base.chain(),
                 "from_index": chain.base.index,
-                "from_time": rfc3339(chain.base.time_ms),
+                "from_time": rfc3339(chain.base.time_ms.0),
                 "until_index": chain.has_base.then(|| chain.end_index()),
-                "until_time": chain.has_base.then(|| rfc3339(chain.end_ms())),
+                "until_time": chain.has_base.then(|| rfc3339(chain.end_time().0)),
                 "gap": chain.has_gap(),
             })
         };
@@ -212,7 +215,7 @@ impl PointInTime {
 
         let until = self.until.unwrap_or(RestoreTarget::End);
         if let RestoreTarget::TimeMs(ms) = until
-            && is_future_dated(ms, UnixMillis(clock::now_ms()))
+            && is_future_dated(UnixMillis(ms), clock::now())
         {
             return Err(CliError::Local(format!(
                 "-until is {}, which is in the future: it is now {}. Check the time zone, or omit \
@@ -226,7 +229,11 @@ impl PointInTime {
         let (base, links) = select::select(&listing.chains, until)
             .map_err(|error| backup_error(&format!("{error}. Use -list to see the chains.")))?;
         if let RestoreTarget::TimeMs(ms) = until {
-            let warning = misdated::check(listing.dated_files(&base.timeline), ms, clock::now_ms())
+            let times = RestoreTimes {
+                until: UnixMillis(ms),
+                now: clock::now(),
+            };
+            let warning = misdated::check(listing.dated_files(&base.timeline), times)
                 .map_err(|error| backup_error(&format!("{error}. Nothing was changed.")))?;
             if let Some(warning) = warning {
                 cx.print_stderr(&format!("WARNING! {warning}."));
@@ -234,7 +241,7 @@ impl PointInTime {
         }
         cx.print_stderr(&format!(
             "Using the base snapshot of {} on timeline {}. Change files: {}",
-            rfc3339(base.time_ms),
+            rfc3339(base.time_ms.0),
             base.timeline,
             links.len()
         ));

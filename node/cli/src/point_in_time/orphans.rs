@@ -104,15 +104,18 @@ pub(super) async fn find(client: &DestinationClient) -> io::Result<Vec<ListedCha
 
 #[cfg(test)]
 mod tests {
+    use strongroom_backup::LogIndex;
+    use strongroom_kit::time::UnixMillis;
+
     use super::*;
 
     #[test]
     fn later_prefixes_match_only_later_chains() {
         let base = |time_ms: u64| BaseSnapshot {
-            time_ms,
+            time_ms: UnixMillis(time_ms),
             cluster: "1".repeat(32),
             timeline: TimelineId::default(),
-            index: 0,
+            index: LogIndex::ZERO,
             sha256: "0".repeat(64),
         };
         let prefixes = later_prefixes(&base(1095));

@@ -10,6 +10,7 @@
 use std::collections::BTreeSet;
 
 use strongroom_backup::{
+    LogIndex,
     chain::{
         bundle::RestoreTarget,
         names::{BaseSnapshot, ChainLink},
@@ -17,6 +18,7 @@ use strongroom_backup::{
     timeline::TimelineId,
 };
 use strongroom_base::clock::rfc3339;
+use strongroom_kit::time::UnixMillis;
 
 /// Why no files can be selected for a point.
 #[derive(Debug, thiserror::Error)]
@@ -40,12 +42,12 @@ pub(super) enum SelectError {
         "no timeline contains that point: timeline {timeline} ends before it, at {}, and the \
          backup cannot tell what the cluster held afterwards; to restore the end of that \
          timeline, repeat the command with -timeline={timeline} -until={index}",
-        rfc3339(*.time_ms)
+        rfc3339(.time_ms.0)
     )]
     BetweenTimelines {
         timeline: TimelineId,
-        index: u64,
-        time_ms: u64,
+        index: LogIndex,
+        time_ms: UnixMillis,
     },
     #[error(
         "the base snapshot of timeline {timeline} is missing; to use another timeline, select it \
@@ -55,12 +57,12 @@ pub(super) enum SelectError {
     #[error(
         "that point is before the oldest base snapshot of timeline {timeline}; its first \
          restorable point is index {index} at {}",
-        rfc3339(*.time_ms)
+        rfc3339(.time_ms.0)
     )]
     BeforeOldestBase {
         timeline: TimelineId,
-        index: u64,
-        time_ms: u64,
+        index: LogIndex,
+        time_ms: UnixMillis,
     },
     /// Suggests no index: a date or a Unix time also ends up here, and the end of the backup
     /// contains the mistake that the operator wants to undo.
@@ -77,12 +79,12 @@ pub(super) enum SelectError {
         } else {
             "and changes before that point may be missing"
         },
-        rfc3339(*.time_ms)
+        rfc3339(.time_ms.0)
     )]
     Gap {
         lacks_base: bool,
-        index: u64,
-        time_ms: u64,
+        index: LogIndex,
+        time_ms: UnixMillis,
     },
 }
 
@@ -94,9 +96,9 @@ pub(super) struct ListedChain {
     /// If it is `false`, nothing can be restored, and `base` is derived from the change files.
     pub(super) has_base: bool,
     /// The highest index in any of the chain's files, also beyond a gap.
-    max_index: u64,
+    max_index: LogIndex,
     /// The latest time in any of those files.
-    max_time_ms: u64,
+    max_time: UnixMillis,
 }
 
 impl ListedChain {
@@ -104,8 +106,8 @@ impl ListedChain {
         let indexes = links.iter().map(|link| link.through);
         let times = links.iter().map(|link| link.last_ms);
         Self {
-            max_index: indexes.fold(base.index, u64::max),
-            max_time_ms: times.fold(base.time_ms, u64::max),
+            max_index: indexes.fold(base.index, LogIndex::max),
+            max_time: times.fold(base.time_ms, UnixMillis::max),
             links: base.select(links),
             base,
             has_base: true,
@@ -138,13 +140,13 @@ impl ListedChain {
         }
     }
 
-    pub(super) fn end_index(&self) -> u64 {
+    pub(super) fn end_index(&self) -> LogIndex {
         self.links
             .last()
             .map_or(self.base.index, |link| link.through)
     }
 
-    pub(super) fn end_ms(&self) -> u64 {
+    pub(super) fn end_time(&self) -> UnixMillis {
         self.links
             .last()
             .map_or(self.base.time_ms, |link| link.last_ms)
@@ -158,8 +160,8 @@ impl ListedChain {
     fn starts_at_or_before(&self, until: RestoreTarget) -> bool {
         match until {
             RestoreTarget::End => true,
-            RestoreTarget::Index(index) => self.base.index <= index,
-            RestoreTarget::TimeMs(ms) => self.base.time_ms <= ms,
+            RestoreTarget::Index(index) => self.base.index <= LogIndex(index),
+            RestoreTarget::TimeMs(ms) => self.base.time_ms <= UnixMillis(ms),
         }
     }
 
@@ -167,8 +169,14 @@ impl ListedChain {
     fn through(&self, until: RestoreTarget) -> &[ChainLink] {
         let count = match until {
             RestoreTarget::End => self.links.len(),
-            RestoreTarget::Index(index) => self.links.partition_point(|link| link.after < index),
-            RestoreTarget::TimeMs(ms) => self.links.partition_point(|link| link.last_ms <= ms) + 1,
+            RestoreTarget::Index(index) => self
+                .links
+                .partition_point(|link| link.after < LogIndex(index)),
+            RestoreTarget::TimeMs(ms) => {
+                self.links
+                    .partition_point(|link| link.last_ms <= UnixMillis(ms))
+                    + 1
+            }
         };
         self.links.get(..count).unwrap_or(&self.links)
     }
@@ -206,13 +214,13 @@ pub(super) fn select(
 
 /// The last index on the timeline of `base` that can be restored without that base snapshot, and
 /// that precedes it.
-pub(super) fn last_index_before(chains: &[ListedChain], base: &BaseSnapshot) -> Option<u64> {
+pub(super) fn last_index_before(chains: &[ListedChain], base: &BaseSnapshot) -> Option<LogIndex> {
     let earlier = chains.iter().filter(|chain| {
         chain.has_base && chain.base.timeline == base.timeline && chain.base.index < base.index
     });
     // From the base's own index on, `select` would prefer it again.
     let end = earlier.map(ListedChain::end_index).max()?;
-    Some(end.min(base.index.saturating_sub(1)))
+    Some(end.min(base.index.previous()))
 }
 
 /// `chains` are sorted from oldest to newest.
@@ -230,8 +238,8 @@ fn select_timeline<'a>(
         }
         let reaches_point = match until {
             RestoreTarget::End => timeline == newest,
-            RestoreTarget::Index(index) => index <= chain.max_index,
-            RestoreTarget::TimeMs(ms) => ms <= chain.max_time_ms || timeline == newest,
+            RestoreTarget::Index(index) => LogIndex(index) <= chain.max_index,
+            RestoreTarget::TimeMs(ms) => UnixMillis(ms) <= chain.max_time || timeline == newest,
         };
         if reaches_point {
             not_ended.insert(timeline);
@@ -269,7 +277,7 @@ fn between_timelines(chains: &[&ListedChain], timeline: &TimelineId) -> SelectEr
         Some(chain) => SelectError::BetweenTimelines {
             timeline,
             index: chain.end_index(),
-            time_ms: chain.end_ms(),
+            time_ms: chain.end_time(),
         },
         None => SelectError::MissingBase { timeline },
     }
@@ -306,13 +314,13 @@ fn select_chain<'a>(
     };
 
     let max_index = chains.iter().map(|chain| chain.max_index).max();
-    let max_index = max_index.unwrap_or(0);
+    let max_index = max_index.unwrap_or_default();
     let reaches_point = |chain: &ListedChain| match until {
         RestoreTarget::End => chain.end_index() >= max_index,
-        RestoreTarget::Index(index) => chain.end_index() >= index,
+        RestoreTarget::Index(index) => chain.end_index() >= LogIndex(index),
         // The chain suffices if every change that it lacks is later than `ms`.
         RestoreTarget::TimeMs(ms) => {
-            chain.end_ms() > ms
+            chain.end_time() > UnixMillis(ms)
                 || chain.end_index() >= max_index
                 || later
                     .iter()
@@ -322,13 +330,13 @@ fn select_chain<'a>(
     if let Some(chain) = started.iter().copied().rfind(|chain| reaches_point(chain)) {
         return Ok(chain);
     }
-    if matches!(until, RestoreTarget::Index(index) if index > max_index) {
+    if matches!(until, RestoreTarget::Index(index) if LogIndex(index) > max_index) {
         return Err(SelectError::BeyondEnd);
     }
     Err(SelectError::Gap {
         lacks_base: orphan.is_some_and(|orphan| orphan.max_index > furthest.end_index()),
         index: furthest.end_index(),
-        time_ms: furthest.end_ms(),
+        time_ms: furthest.end_time(),
     })
 }
 
@@ -342,16 +350,16 @@ mod tests {
     fn chain(timeline: &str, index: u64, files: &[(u64, u64)]) -> ListedChain {
         let digest = |index: u64| format!("{index:016x}").repeat(4);
         let base = BaseSnapshot {
-            time_ms: index * 10,
+            time_ms: UnixMillis(index * 10),
             cluster: "c".to_owned(),
             timeline: TimelineId::from_stored(timeline),
-            index,
+            index: LogIndex(index),
             sha256: digest(index),
         };
         let links = files.iter().map(|&(after, through)| ChainLink {
-            after,
-            through,
-            last_ms: through * 10,
+            after: LogIndex(after),
+            through: LogIndex(through),
+            last_ms: UnixMillis(through * 10),
             previous: short_digest(&digest(after)),
             own: short_digest(&digest(through)),
         });
@@ -361,7 +369,7 @@ mod tests {
     /// The base's index and the number of change files.
     fn picked(chains: &[ListedChain], until: RestoreTarget) -> (u64, usize) {
         let (base, links) = select(chains, until).unwrap();
-        (base.index, links.len())
+        (base.index.0, links.len())
     }
 
     fn refused(chains: &[ListedChain], until: RestoreTarget, text: &str) {
@@ -427,7 +435,7 @@ mod tests {
     #[test]
     fn an_idle_time_before_the_next_base_is_no_gap() {
         let mut chains = [chain("a", 10, &[(10, 20)]), chain("a", 20, &[(20, 90)])];
-        chains[1].base.time_ms = 800;
+        chains[1].base.time_ms = UnixMillis(800);
         assert_eq!(picked(&chains, RestoreTarget::TimeMs(500)), (10, 1));
     }
 
@@ -489,7 +497,7 @@ mod tests {
         assert!(!sized(0, [1, 1, 1]).has_base);
         for (sizes, end) in [([1, 0, 1], 20), ([1, 1, 0], 30)] {
             let chain = sized(1, sizes);
-            assert_eq!((chain.has_gap(), chain.end_index()), (true, end));
+            assert_eq!((chain.has_gap(), chain.end_index().0), (true, end));
             refused(&[chain], RestoreTarget::End, "gap");
         }
     }
@@ -508,7 +516,7 @@ mod tests {
     fn the_point_before_a_base_does_not_need_it() {
         let chains = [chain("a", 10, &[(10, 30)]), chain("a", 20, &[(20, 40)])];
         assert_eq!(last_index_before(&chains, &chains[0].base), None);
-        let index = last_index_before(&chains, &chains[1].base).unwrap();
+        let LogIndex(index) = last_index_before(&chains, &chains[1].base).unwrap();
         assert_eq!(
             (index, picked(&chains, RestoreTarget::Index(index))),
             (19, (10, 1))

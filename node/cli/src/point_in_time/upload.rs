@@ -18,6 +18,7 @@ use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use sha2::{Digest as _, Sha256};
 use strongroom_backup::{
+    LogIndex,
     chain::bundle::{self, RestoreTarget},
     destination::DestinationClient,
 };
@@ -37,7 +38,7 @@ pub(super) struct UploadFile {
     pub(super) digest: String,
     /// The latest index that can be restored if this file is damaged and the earlier ones are
     /// intact. `None`: the timeline has no earlier base snapshot.
-    pub(super) fallback_index: Option<u64>,
+    pub(super) fallback_index: Option<LogIndex>,
 }
 
 /// Why an upload was aborted.
@@ -62,7 +63,7 @@ pub(super) enum UploadError {
     )]
     Damaged {
         name: String,
-        fallback_index: Option<u64>,
+        fallback_index: Option<LogIndex>,
     },
     /// The request has failed, and has an error of its own.
     #[error("the request has ended")]
@@ -164,7 +165,7 @@ mod tests {
                 .map(|name| UploadFile {
                     name: name.to_owned(),
                     digest: sha256(b"one"),
-                    fallback_index: Some(7),
+                    fallback_index: Some(LogIndex(7)),
                 })
                 .into(),
             sent_bytes: AtomicU64::new(0),

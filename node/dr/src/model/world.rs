@@ -6,9 +6,9 @@
 use std::ops::Range;
 
 use crate::{
-    Call, Effect, Event, Fence, FenceEvent, Health, HistoryPoint, Issuer, LocalCopy, Mode,
-    Observation, PrimaryLink, Problem, Progress, Promotion, PromotionPlan, PromotionStep, Response,
-    Role, SecondaryLink, Stream,
+    Announcement, Call, Effect, Event, Fence, FenceEvent, Health, HistoryPoint, Issuer, LocalCopy,
+    Mode, Observation, PrimaryLink, Problem, Progress, Promotion, PromotionPlan, PromotionStep,
+    Response, Role, SecondaryLink, Stream, TakeoverStage,
 };
 
 pub(super) type SiteId = usize;
@@ -29,6 +29,27 @@ struct Credential {
     issuer: SiteId,
     /// Which of the issuer's CAs has signed it.
     ca: u8,
+}
+
+/// What happens to the response to a call.
+#[derive(Clone, Copy, PartialEq)]
+enum Delivery {
+    Delivered,
+    Lost,
+}
+
+/// Whether the time limit of a wait has passed.
+#[derive(Clone, Copy, PartialEq)]
+enum TimeLimit {
+    Pending,
+    Passed,
+}
+
+/// Whether an operator has accepted that a site's takeover loses writes.
+#[derive(Clone, Copy, PartialEq)]
+enum WriteLoss {
+    Accepted,
+    Forbidden,
 }
 
 /// What survives a restart.
@@ -219,9 +240,14 @@ impl World {
             Action::Write(id) => next.write(id)?,
             Action::Connect(id) => next.connect(id)?,
             Action::Receive(id) => next.receive(id)?,
-            Action::CallFormerPrimary(id) => next.call_former_primary(id, true)?,
+            Action::CallFormerPrimary(id) => next.call_former_primary(id, Delivery::Delivered)?,
             Action::ContinuePromotion { site, is_overdue } => {
-                next.continue_promotion(site, is_overdue)?;
+                let limit = if is_overdue {
+                    TimeLimit::Passed
+                } else {
+                    TimeLimit::Pending
+                };
+                next.continue_promotion(site, limit)?;
             }
             Action::EndStartupWait(id) => next.end_startup_wait(id)?,
             Action::Reconnect(id) => next.sites[id].is_isolated = false,
@@ -229,7 +255,7 @@ impl World {
             Action::Isolate(id) => next.incident().sites[id].is_isolated = true,
             Action::Restart(id) => next.incident().restart(id),
             Action::LoseSeal(id) => next.incident().lose_seal(id)?,
-            Action::LoseResponse(id) => next.incident().call_former_primary(id, false)?,
+            Action::LoseResponse(id) => next.incident().call_former_primary(id, Delivery::Lost)?,
             Action::Restore(id) => next.incident().restore(id)?,
             Action::Recover {
                 site,
@@ -479,7 +505,7 @@ impl World {
     }
 
     /// `caller`: the secondary that is connecting.
-    fn check_fence(&mut self, id: SiteId, caller: Option<SiteId>, is_overdue: bool) {
+    fn check_fence(&mut self, id: SiteId, caller: Option<SiteId>, limit: TimeLimit) {
         if self.sites[id].fence == Fence::Lifted {
             return;
         }
@@ -490,14 +516,14 @@ impl World {
             connected: self.secondaries(id).filter(is_connected).count(),
             // The worst case: its calls were lost.
             promoted: 0,
-            is_overdue,
+            is_overdue: limit == TimeLimit::Passed,
         };
         self.fence(id, event);
         if self.sites[id].fence != Fence::Lifted {
             return;
         }
         if self.is_only_primary(id) {
-            self.take_over(id, false);
+            self.take_over(id, WriteLoss::Forbidden);
         } else if self.mode(id) == Mode::Primary {
             // The fence was lifted too early if a promoted site can reach this one: that site's
             // report will demote it, and its next write is lost.
@@ -520,12 +546,12 @@ impl World {
             if self.mode(id) != Mode::Secondary {
                 self.sites[id].promotion = None;
             }
-            self.check_fence(id, None, false);
+            self.check_fence(id, None, TimeLimit::Pending);
         }
     }
 
     /// `id` starts to serve, so the writes that it lacks leave service.
-    fn take_over(&mut self, id: SiteId, is_forced: bool) {
+    fn take_over(&mut self, id: SiteId, loss: WriteLoss) {
         if self.disk(id).set != 0 {
             return;
         }
@@ -546,7 +572,7 @@ impl World {
             let disk = self.disk(*other);
             disk.data & missing != 0 && !(disk.is_deposed && disk.role.has_primary)
         });
-        self.has_lost_write |= !is_forced && holders.any(is_reachable);
+        self.has_lost_write |= loss == WriteLoss::Forbidden && holders.any(is_reachable);
         self.protected &= !missing;
     }
 
@@ -607,7 +633,7 @@ impl World {
                 return Some(());
             }
         }
-        self.check_fence(primary, Some(id), false);
+        self.check_fence(primary, Some(id), TimeLimit::Pending);
         if has_diverged || position.is_none() {
             self.sites[id].session = Session::Copying;
         } else if self.store(id, self.announcement(primary), None).is_some() {
@@ -618,10 +644,10 @@ impl World {
 
     fn announcement(&self, primary: SiteId) -> Event {
         let role = self.disk(primary).role;
-        Event::PrimaryAnnounced {
+        Event::PrimaryAnnounced(Announcement {
             epoch: role.epoch,
             superseded_by: role.superseded_by,
-        }
+        })
     }
 
     fn receive(&mut self, id: SiteId) -> Option<()> {
@@ -636,7 +662,7 @@ impl World {
         Some(())
     }
 
-    fn call_former_primary(&mut self, id: SiteId, is_response_delivered: bool) -> Option<()> {
+    fn call_former_primary(&mut self, id: SiteId, delivery: Delivery) -> Option<()> {
         let role = self.disk(id).role;
         let call = role.call_to_former_primary()?;
         let former = self.former_primary_of(id);
@@ -648,7 +674,9 @@ impl World {
         if call == Call::Probe {
             response = self.probe(id, former);
         }
-        if is_response_delivered && let Some(event) = call.outcome(&response, true) {
+        if delivery == Delivery::Delivered
+            && let Some(event) = call.outcome(&response, true)
+        {
             // A failure is retried by the next call.
             let _ = self.store(id, event, None);
         }
@@ -657,7 +685,7 @@ impl World {
 
     fn report(&mut self, id: SiteId, former: SiteId) -> Option<()> {
         let role = self.disk(former).role;
-        let epoch = role.superseding_epoch(self.disk(id).role.epoch, false);
+        let epoch = role.superseding_epoch(self.disk(id).role.epoch, TakeoverStage::Completed);
         let was_only_primary = self.is_only_primary(former);
         self.demote(former, Event::Superseded { epoch })?;
         self.sites[former].disk.is_deposed = true;
@@ -690,7 +718,7 @@ impl World {
                 self.disk(id).role.require(Mode::Primary).ok()?;
                 self.fence(id, FenceEvent::Lift);
                 if self.is_only_primary(id) {
-                    self.take_over(id, true);
+                    self.take_over(id, WriteLoss::Accepted);
                 }
                 Some(())
             }
@@ -742,7 +770,7 @@ impl World {
             self.store(issuer, Event::FormerPrimaryActivated, None)?;
         }
         if force != Some(false) && self.is_only_primary(issuer) {
-            self.take_over(issuer, true);
+            self.take_over(issuer, WriteLoss::Accepted);
         }
         Some(())
     }
@@ -766,7 +794,7 @@ impl World {
     fn wait_for_secondaries(&mut self, id: SiteId) {
         for other in self.others(id) {
             if self.former_primary_of(other) == Some(id) {
-                let _ = self.call_former_primary(other, true);
+                let _ = self.call_former_primary(other, Delivery::Delivered);
             }
         }
     }
@@ -778,13 +806,18 @@ impl World {
             self.sites[id].disk.rival = Some(replaced).filter(|it| self.mode(*it) == Mode::Primary);
         }
         if self.serves(id) {
-            self.take_over(id, event == Event::Promote { force: true });
+            let loss = if event == (Event::Promote { force: true }) {
+                WriteLoss::Accepted
+            } else {
+                WriteLoss::Forbidden
+            };
+            self.take_over(id, loss);
         }
         self.withdrawn = None;
         Some(())
     }
 
-    fn continue_promotion(&mut self, id: SiteId, is_overdue: bool) -> Option<()> {
+    fn continue_promotion(&mut self, id: SiteId, limit: TimeLimit) -> Option<()> {
         let mut promotion = self.sites[id].promotion.take()?;
         let disk = *self.disk(id);
         let primary = self.primary_of(id);
@@ -803,7 +836,7 @@ impl World {
             },
             began_ms: 0,
             now_ms: 1,
-            is_overdue,
+            is_overdue: limit == TimeLimit::Passed,
         };
         let epoch = disk.role.epoch;
         let proceeds = match promotion.step(self.probe(id, primary), &progress) {
@@ -815,7 +848,10 @@ impl World {
             }
             PromotionStep::RequestStepAside => {
                 promotion.record_step_aside(self.request(id, primary, |world, primary| {
-                    let epoch = world.disk(primary).role.superseding_epoch(epoch, true);
+                    let epoch = world
+                        .disk(primary)
+                        .role
+                        .superseding_epoch(epoch, TakeoverStage::Requested);
                     world.store(primary, Event::Superseded { epoch }, None)
                 }));
                 self.sites[id].promotion = Some(promotion);
@@ -845,7 +881,7 @@ impl World {
                 let _ = self.connect(other);
             }
         }
-        self.check_fence(id, None, true);
+        self.check_fence(id, None, TimeLimit::Passed);
         Some(())
     }
 
@@ -884,7 +920,7 @@ impl World {
         let disk = &mut self.sites[id].disk;
         (disk.data, disk.position, disk.restores) = (0, None, disk.restores + 1);
         self.close_sessions_to(id);
-        self.take_over(id, true);
+        self.take_over(id, WriteLoss::Accepted);
         Some(())
     }
 
@@ -918,10 +954,10 @@ impl World {
             for id in self.ids() {
                 self.supervise();
                 // Each does nothing where it does not apply.
-                let _ = self.call_former_primary(id, true);
+                let _ = self.call_former_primary(id, Delivery::Delivered);
                 let _ = self.connect(id);
                 let _ = self.receive(id);
-                let _ = self.continue_promotion(id, false);
+                let _ = self.continue_promotion(id, TimeLimit::Pending);
             }
             if self.sites != before {
                 continue;
@@ -930,7 +966,7 @@ impl World {
             let Some(id) = waiting else {
                 return;
             };
-            let _ = self.continue_promotion(id, true);
+            let _ = self.continue_promotion(id, TimeLimit::Passed);
         }
         panic!("the protocol does not come to rest: {self:#?}");
     }

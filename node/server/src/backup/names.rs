@@ -5,10 +5,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use strongroom_backup::retention::snapshots::UnixNanos;
+use strongroom_kit::time::UnixMillis;
+
 const SUFFIX: &str = ".snap";
 
-/// The time in a snapshot's name, in nanoseconds. `None` if the name does not have this prefix.
-pub(super) fn taken_at(name: &str, prefix: &str) -> Option<u64> {
+/// The time in a snapshot's name. `None` if the name does not have this prefix.
+pub(super) fn taken_at(name: &str, prefix: &str) -> Option<UnixNanos> {
     let digits = name
         .strip_prefix(prefix)?
         .strip_prefix('-')?
@@ -16,13 +19,13 @@ pub(super) fn taken_at(name: &str, prefix: &str) -> Option<u64> {
     digits
         .bytes()
         .all(|byte| byte.is_ascii_digit())
-        .then(|| digits.parse().ok())?
+        .then(|| digits.parse().ok().map(UnixNanos))?
 }
 
-/// The name for a snapshot at `now_ms`. After a clock was set back, that of the exact time can
-/// exist already.
-pub(super) fn unused_name(prefix: &str, now_ms: u64, is_used: impl Fn(&str) -> bool) -> String {
-    let mut names = (now_ms..u64::MAX).map(|ms| format!("{prefix}-{ms}000000{SUFFIX}"));
+/// The name for a snapshot at `now`. After a clock was set back, that of the exact time can exist
+/// already.
+pub(super) fn unused_name(prefix: &str, now: UnixMillis, is_used: impl Fn(&str) -> bool) -> String {
+    let mut names = (now.0..u64::MAX).map(|ms| format!("{prefix}-{ms}000000{SUFFIX}"));
     names.find(|name| !is_used(name)).unwrap_or_default()
 }
 
@@ -49,7 +52,7 @@ mod tests {
     #[test]
     fn a_name_must_match_exactly() {
         for (name, want) in [
-            ("auto-17.snap", Some(17)),
+            ("auto-17.snap", Some(UnixNanos(17))),
             ("auto-.snap", None),
             ("auto-1.snap.part", None),
             ("auto-1", None),
@@ -66,7 +69,7 @@ mod tests {
 
     #[test]
     fn a_new_snapshot_replaces_no_file() {
-        let name = unused_name("a", 7, |name| name == "a-7000000.snap");
+        let name = unused_name("a", UnixMillis(7), |name| name == "a-7000000.snap");
         assert_eq!(name, "a-8000000.snap");
     }
 }

@@ -34,7 +34,7 @@ use strongroom_backup::{
 };
 use strongroom_base::{VERSION, clock, errors::format_chain};
 use strongroom_core::ports::{BodyStream, SnapshotError};
-use strongroom_raft::{Checkpoint, OfflineState, PeerInfo};
+use strongroom_raft::{Checkpoint, LogIndex, OfflineState, PeerInfo};
 use strongroom_seal::{barrier::core_key, config::SealConfig, hsm::Hsm};
 use tokio::{
     runtime::Handle,
@@ -218,10 +218,20 @@ impl Throttle {
     }
 }
 
+/// How far the log has been applied to a [`Source`].
+pub struct SourcePosition {
+    /// The index of the last entry.
+    pub index: LogIndex,
+    /// The term of that entry.
+    pub term: u64,
+    /// The number of puts ever applied.
+    pub puts: u64,
+}
+
 /// The data that a snapshot is made of.
 pub trait Source {
-    /// Index and term of the last entry, and the number of puts ever applied.
-    fn position(&self) -> (u64, u64, u64);
+    /// The state that the rows are of.
+    fn position(&self) -> SourcePosition;
 
     /// The members, whether each votes, and the log index of that membership.
     fn membership(&self) -> (Vec<(PeerInfo, bool)>, u64);
@@ -231,8 +241,12 @@ pub trait Source {
 }
 
 impl Source for Checkpoint {
-    fn position(&self) -> (u64, u64, u64) {
-        (self.index(), self.term(), self.put_count())
+    fn position(&self) -> SourcePosition {
+        SourcePosition {
+            index: LogIndex(self.index()),
+            term: self.term(),
+            puts: self.put_count(),
+        }
     }
 
     fn membership(&self) -> (Vec<(PeerInfo, bool)>, u64) {
@@ -251,8 +265,12 @@ impl Source for Checkpoint {
 }
 
 impl Source for OfflineState {
-    fn position(&self) -> (u64, u64, u64) {
-        (self.index(), self.term(), self.put_count())
+    fn position(&self) -> SourcePosition {
+        SourcePosition {
+            index: LogIndex(self.index()),
+            term: self.term(),
+            puts: self.put_count(),
+        }
     }
 
     fn membership(&self) -> (Vec<(PeerInfo, bool)>, u64) {
@@ -291,10 +309,10 @@ pub fn snapshot_meta(source: &impl Source, facts: StrongroomMeta) -> io::Result<
         id: info.name,
         address: info.cluster_addr,
     };
-    let (index, term, puts) = source.position();
+    let SourcePosition { index, term, puts } = source.position();
     let meta = Meta {
         id: format!("{term}-{index}-{}", clock::now_ms()),
-        index,
+        index: index.0,
         term,
         configuration: Configuration {
             servers: members.into_iter().map(server).collect(),

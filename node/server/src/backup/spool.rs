@@ -6,8 +6,10 @@ use std::{
     os::unix::fs::OpenOptionsExt as _,
 };
 
+use strongroom_backup::destination::FreeBytes;
 use strongroom_base::clock;
 use strongroom_kit::time::UnixMillis;
+use strongroom_raft::LogIndex;
 use tokio::runtime::Handle;
 
 use super::{
@@ -18,7 +20,7 @@ use super::{
 /// A snapshot in an unnamed file.
 pub(super) struct SpooledSnapshot {
     pub(super) file: File,
-    pub(super) index: u64,
+    pub(super) index: LogIndex,
     /// None of its changes is later than this.
     pub(super) taken_at: UnixMillis,
 }
@@ -29,8 +31,8 @@ pub(super) async fn spool(
 ) -> io::Result<SpooledSnapshot> {
     let snapshot = Snapshot::take(snapshots).await;
     let snapshot = snapshot.map_err(io::Error::other)?.stamped(stamp);
-    let index = snapshot.meta().index;
-    let taken_at = UnixMillis(clock::now_ms());
+    let index = LogIndex(snapshot.meta().index);
+    let taken_at = clock::now();
     let storage = &snapshots.host.config.storage;
     let data = storage.path.clone();
     let reserve = storage.disk_reserve_bytes;
@@ -38,7 +40,7 @@ pub(super) async fn spool(
 
     let write = move || -> io::Result<File> {
         check_disk_reserve(
-            strongroom_raft::free_bytes_above_reserve(&data, reserve)?,
+            FreeBytes(strongroom_raft::free_bytes_above_reserve(&data, reserve)?),
             snapshot.meta().size,
         )?;
         let path = data.join(format!("snapshot-upload-{:x}", rand::random::<u64>()));
@@ -68,7 +70,7 @@ pub(super) async fn spool(
 }
 
 /// On the disk of the data directory: a snapshot must not take the room that the node itself needs.
-pub(super) fn check_disk_reserve(room: u64, size: u64) -> io::Result<()> {
+pub(super) fn check_disk_reserve(FreeBytes(room): FreeBytes, size: u64) -> io::Result<()> {
     if size > room {
         return Err(io::Error::other(format!(
             "the snapshot needs about {size} bytes, but the data directory's disk has only {room} free above its reserve (`disk_reserve`)"

@@ -20,12 +20,13 @@ use strongroom_backup::{
         merge::Overlay,
         names::is_future_dated,
     },
+    destination::FreeBytes,
     snapshot::{archive, rows::Length},
 };
 use strongroom_base::clock;
 use strongroom_core::{ports::SnapshotError, restore::RestoredPointInTime};
 use strongroom_kit::time::UnixMillis;
-use strongroom_raft::AppliedChange;
+use strongroom_raft::{AppliedChange, LogIndex};
 use strongroom_seal::{config::SealConfig, needs::Wrapping};
 
 use super::{
@@ -51,7 +52,7 @@ impl SpoolDirectory {
     /// Creates an unlinked file, if `bytes` fit above the reserve.
     pub(crate) fn create_file(&self, bytes: u64) -> Result<File, SnapshotError> {
         let free_bytes = strongroom_raft::free_bytes_above_reserve(&self.dir, self.reserve);
-        require_free_space(free_bytes.map_err(spool_error)?, bytes)?;
+        require_free_space(FreeBytes(free_bytes.map_err(spool_error)?), bytes)?;
         create_unlinked_file(&self.dir).map_err(spool_error)
     }
 }
@@ -75,7 +76,7 @@ pub(crate) fn position(number: u64, header: &Header) -> String {
 }
 
 /// Adds to the rejection of a change file that the chain can be restored through `index`.
-pub(crate) fn with_restorable_index(error: SnapshotError, index: u64) -> SnapshotError {
+pub(crate) fn with_restorable_index(error: SnapshotError, index: LogIndex) -> SnapshotError {
     let SnapshotError::BadSnapshot(reason) = error else {
         return error;
     };
@@ -137,7 +138,7 @@ pub(crate) struct Chain {
     overlay: Overlay,
     /// The point in time that `overlay` has reached.
     point: RestoredPointInTime,
-    time_ms: u64,
+    time: UnixMillis,
     term: u64,
     /// The cluster's count of written values, from which the use of the barrier key is computed.
     puts: u64,
@@ -155,10 +156,11 @@ impl Chain {
         let meta = &base.verified_archive.meta;
         let cluster = meta.strongroom.cluster_id.replace('-', "");
 
+        let start = LogIndex(meta.index);
         let mut last: Option<Header> = None;
         let mut wrappings = BTreeSet::new();
         for number in 1..=reader.change_files {
-            let end = last.as_ref().map_or(meta.index, |last| last.through);
+            let end = last.as_ref().map_or(start, |last| last.through);
             let (file, bytes) = read_change_file(&mut reader, number)
                 .map_err(|error| with_restorable_index(error, end))?;
             let header = &file.header;
@@ -196,10 +198,10 @@ impl Chain {
         let time_ms = created.and_then(|time| u64::try_from(time.as_millisecond()).ok());
         let time_ms =
             time_ms.ok_or_else(|| refused("the base snapshot", "its creation time is invalid"))?;
-        let end = last.as_ref().map_or(meta.index, |last| last.through);
+        let end = last.as_ref().map_or(start, |last| last.through);
         match until {
-            RestoreTarget::Index(index) if !(meta.index..=end).contains(&index) => {
-                let reason = format!("the backup covers indexes {} to {end}", meta.index);
+            RestoreTarget::Index(index) if !(start..=end).contains(&LogIndex(index)) => {
+                let reason = format!("the backup covers indexes {start} to {end}");
                 return Err(refused(
                     &format!("index {index} cannot be restored"),
                     reason,
@@ -210,7 +212,7 @@ impl Chain {
                 let subject = format!("{} cannot be restored", clock::rfc3339(ms));
                 return Err(refused(&subject, reason));
             }
-            RestoreTarget::TimeMs(ms) if is_future_dated(ms, UnixMillis(clock::now_ms())) => {
+            RestoreTarget::TimeMs(ms) if is_future_dated(UnixMillis(ms), clock::now()) => {
                 let subject = format!("{} cannot be restored", clock::rfc3339(ms));
                 return Err(refused(&subject, "it is in the future"));
             }
@@ -231,7 +233,7 @@ impl Chain {
                 index: meta.index,
                 ..RestoredPointInTime::default()
             },
-            time_ms,
+            time: UnixMillis(time_ms),
             term: meta.term,
             puts: meta.strongroom.puts,
             is_past_target: false,
@@ -270,7 +272,7 @@ impl Chain {
         for change in changes {
             if !self.is_past_target
                 && matches!(until, RestoreTarget::TimeMs(ms) if change.time_ms > ms)
-                && is_future_dated(change.time_ms, UnixMillis(clock::now_ms()))
+                && is_future_dated(UnixMillis(change.time_ms), clock::now())
             {
                 let subject = format!(
                     "the change at index {} is dated in the future",
@@ -292,16 +294,16 @@ impl Chain {
             self.overlay.add(change);
             self.point.changes += 1;
             self.point.index = change.index;
-            self.time_ms = change.time_ms;
+            self.time = UnixMillis(change.time_ms);
             if self.overlay.pending_bytes() >= SPILL_THRESHOLD_BYTES {
                 self.spill()?;
             }
         }
 
         if let RestoreTarget::Index(index) = until {
-            self.point.index = index.min(header.through);
+            self.point.index = index.min(header.through.0);
         } else if !self.is_past_target {
-            self.point.index = header.through;
+            self.point.index = header.through.0;
         }
         if self.point.index > index_before {
             self.point.files += 1;
@@ -338,9 +340,9 @@ impl Chain {
         counted.map_err(spool_error)?;
 
         let mut point = self.point;
-        point.time = clock::rfc3339(self.time_ms);
+        point.time = clock::rfc3339(self.time.0);
         let mut meta = self.base.verified_archive.meta.clone();
-        meta.id = format!("{}-{}-{}", self.term, point.index, self.time_ms);
+        meta.id = format!("{}-{}-{}", self.term, point.index, self.time);
         meta.index = point.index;
         meta.term = self.term;
         meta.size = length.0;
@@ -369,7 +371,7 @@ impl Chain {
             }
             verified => verified?,
         };
-        if !self.is_past_target && matches!(until, RestoreTarget::TimeMs(ms) if ms > self.time_ms) {
+        if !self.is_past_target && matches!(until, RestoreTarget::TimeMs(ms) if ms > self.time.0) {
             candidate.warnings.push(format!(
                 "the backup ends before the requested time, at index {} ({}): either the cluster \
                  was idle, or later changes are missing",

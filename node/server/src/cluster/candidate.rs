@@ -15,10 +15,13 @@ use std::{
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
-use strongroom_backup::snapshot::{
-    SEAL_CONFIG,
-    archive::{self, SUMS_PATH, VerifiedArchive},
-    needs::{KeyRequirementsCollector, SnapshotKeyRequirements},
+use strongroom_backup::{
+    destination::FreeBytes,
+    snapshot::{
+        SEAL_CONFIG,
+        archive::{self, SUMS_PATH, VerifiedArchive},
+        needs::{KeyRequirementsCollector, SnapshotKeyRequirements},
+    },
 };
 use strongroom_base::errors::format_chain;
 use strongroom_config::RaftStorageConfig;
@@ -319,11 +322,11 @@ async fn check_free_space(
         .await
         .map_err(|error| unavailable(error.to_string()))?
         .map_err(spool_error)?;
-    require_free_space(free_bytes, required_bytes)
+    require_free_space(FreeBytes(free_bytes), required_bytes)
 }
 
 pub(super) fn require_free_space(
-    free_bytes: u64,
+    FreeBytes(free_bytes): FreeBytes,
     required_bytes: u64,
 ) -> Result<(), SnapshotError> {
     if free_bytes >= required_bytes {

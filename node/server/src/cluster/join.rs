@@ -24,6 +24,7 @@ use strongroom_config::{RetryJoin, RetryJoinTarget, ServerConfig};
 use strongroom_core::ports::{
     ChallengeRequest, JoinAnswerRequest, JoinChallenge, JoinError, JoinGrant,
 };
+use strongroom_kit::time::UnixMillis;
 use strongroom_raft::{PeerInfo, Raft, RaftIdentity, RaftNodeStatus, create_log, fail_point};
 use strongroom_seal::{
     config::SealConfig,
@@ -41,7 +42,7 @@ use crate::{
 /// nodes were given the same name.
 const MEMBER_ALIVE_WINDOW: Duration = Duration::from_secs(60);
 /// For this long after its election, a leader assumes that members it has not heard from are alive.
-const NEW_LEADER_GRACE_MS: u64 = 60_000;
+const NEW_LEADER_GRACE: Duration = Duration::from_secs(60);
 /// Written by `raft`. Its presence marks the directory as a cluster member's.
 const IDENTITY_FILE: &str = "node.json";
 /// The maximum length of `node_id`, the upgrade version and the redundancy zone.
@@ -101,7 +102,7 @@ fn ensure_name_unused(
         // A new leader has not heard from any member yet, which does not mean that they are dead.
         let just_elected = status
             .leader_since_ms
-            .is_none_or(|since| clock::now_ms() < since.saturating_add(NEW_LEADER_GRACE_MS));
+            .is_none_or(|since| clock::now() < UnixMillis(since) + NEW_LEADER_GRACE);
         let alive = member.raft_id == status.raft_id
             || member
                 .last_ack

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use strongroom_raft::Raft;
+use strongroom_raft::{LogIndex, Raft, RaftId};
 use tokio::sync::RwLock;
 
 use crate::net::forward::Forwarder;
@@ -11,7 +11,7 @@ use crate::net::forward::Forwarder;
 pub(crate) struct NodeClusterHandle {
     pub(crate) raft: Raft,
     /// This node's Raft ID.
-    pub(crate) raft_id: u64,
+    pub(crate) raft_id: RaftId,
     /// The cluster ID.
     pub(crate) id: [u8; 16],
     /// The cluster's name.
@@ -21,4 +21,11 @@ pub(crate) struct NodeClusterHandle {
     /// checked for a higher feature level, while that level is committed, and while a restore is
     /// committed.
     pub(crate) join_lock: RwLock<()>,
+}
+
+impl NodeClusterHandle {
+    /// The last log index that this node has applied.
+    pub(crate) fn applied(&self) -> LogIndex {
+        LogIndex(self.raft.state().applied())
+    }
 }

@@ -19,7 +19,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use serde::{Deserialize, Serialize};
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_base::errors::format_chain;
-use strongroom_raft::{RaftState, StateError};
+use strongroom_raft::{LogIndex, RaftState, StateError};
 use strongroom_seal::{
     barrier::core_key,
     config::SealConfig,
@@ -46,11 +46,11 @@ pub struct SealBundle {
     format: u32,
     /// The highest log index at which the seal configuration, the root key or the keyring was
     /// written.
-    pub index: u64,
-    /// The log index (not a time) at which the keyring was written; 0 in a file from a build that
-    /// did not store it.
+    pub index: LogIndex,
+    /// The log index at which the keyring was written; 0 in a file from a build that did not store
+    /// it.
     #[serde(default)]
-    pub(crate) keyring_at: u64,
+    pub(crate) keyring_at: LogIndex,
     /// The restore count: how many restores had replaced the state. Keys and data with different
     /// counts do not belong together.
     pub(crate) restores: u64,
@@ -67,8 +67,8 @@ pub struct SealBundle {
 /// is for values that are not in this node's log, such as a snapshot's.
 #[derive(Clone, Copy, Default)]
 pub struct BundlePosition {
-    pub index: u64,
-    pub keyring_index: u64,
+    pub index: LogIndex,
+    pub keyring_index: LogIndex,
     pub restores: u64,
 }
 
@@ -185,8 +185,8 @@ impl SealBundle {
         let parsed = SealConfig::from_json(&config)
             .map_err(|error| BundleError::Damaged(error.to_string()))?;
         let position = BundlePosition {
-            index: config_index.max(root_key_index).max(keyring_index),
-            keyring_index,
+            index: LogIndex(config_index.max(root_key_index).max(keyring_index)),
+            keyring_index: LogIndex(keyring_index),
             restores,
         };
         Ok(Some(Self::new(position, parsed, &root_key, &keyring)))

@@ -155,7 +155,7 @@ fn keys_in_use(keyring: &Keyring, bundle: &SealBundle) -> KeysInUse {
     KeysInUse {
         term: keyring.active_term(),
         seal_key: bundle.config.active().map_or(0, |key| key.version),
-        since: bundle.keyring_at,
+        since: bundle.keyring_at.0,
         restores: bundle.restores,
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use strongroom_core::{ports::replication::DrMode, storage::StorageError};
 use strongroom_dr::{Confirmation, Mode, Role};
-use strongroom_kit::Secret;
+use strongroom_kit::{Secret, time::UnixMillis};
 use strongroom_seal::keyring::Keyring;
 use zeroize::Zeroizing;
 
@@ -37,10 +37,9 @@ pub(crate) struct ReplicationState {
     pub(crate) former: Option<FormerPrimary>,
     /// SHA-256 of each DR operation token, the oldest first.
     pub(crate) operation_tokens: Vec<String>,
-    /// When each of them expires, in milliseconds since the Unix epoch. Empty below feature level
-    /// 3.
+    /// When each of them expires. Empty below feature level 3.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) operation_token_expiries: BTreeMap<String, u64>,
+    pub(crate) operation_token_expiries: BTreeMap<String, UnixMillis>,
     /// The private key for the next activation, as PKCS#8 in base64, or empty.
     pub(crate) pending_key: Secret,
 }
@@ -65,8 +64,8 @@ pub(crate) struct KnownSecondary {
     pub(crate) certificate: String,
     /// SHA-256 of the secret that it chose at its activation; empty before that.
     pub(crate) secret: String,
-    /// When the activation token expires, in milliseconds since the Unix epoch.
-    pub(crate) expires_ms: u64,
+    /// When the activation token expires.
+    pub(crate) expires_ms: UnixMillis,
     pub(crate) allow_without_hsm: bool,
 }
 
@@ -99,9 +98,8 @@ pub(crate) struct Upstream {
 #[serde(deny_unknown_fields)]
 pub(crate) struct FormerPrimary {
     pub(crate) upstream: Upstream,
-    /// Once it has confirmed: until when this cluster keeps checking that it is still demoted, in
-    /// milliseconds since the Unix epoch.
-    pub(crate) until_ms: u64,
+    /// Once it has confirmed: until when this cluster keeps checking that it is still demoted.
+    pub(crate) until_ms: UnixMillis,
     /// It has confirmed that it has stopped serving. Below feature level 3, it is forgotten then.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_confirmed: bool,

@@ -16,7 +16,7 @@ use arc_swap::ArcSwap;
 use strongroom_base::errors::format_chain;
 use strongroom_config::ServerConfig;
 use strongroom_core::Service;
-use strongroom_raft::{PeerInfo, Raft, RaftIdentity, RaftTransport, Stores};
+use strongroom_raft::{PeerInfo, Raft, RaftId, RaftIdentity, RaftTransport, Stores};
 use strongroom_seal::keyring::Keyring;
 use tokio::{
     net::TcpListener,
@@ -71,7 +71,7 @@ async fn bind_cluster_port(
     let tls = cluster_tls::node_tls(
         keyring,
         &identity.cluster_id,
-        identity.raft_id,
+        RaftId(identity.raft_id),
         &[strongroom_raft::ALPN, forward::ALPN],
     )?;
     let mut listeners = Vec::new();
@@ -130,7 +130,7 @@ pub(super) async fn start_unsealed_node(
     let host = Arc::new(shared.host());
     let cluster = NodeClusterHandle {
         raft: raft.clone(),
-        raft_id: identity.raft_id,
+        raft_id: RaftId(identity.raft_id),
         id: identity.cluster_id,
         name: cluster_identity(config, &identity.cluster_id).name,
         forwarder: Arc::new(Forwarder::new(raft.clone())),

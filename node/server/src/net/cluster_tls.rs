@@ -37,6 +37,7 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use sha2::{Digest as _, Sha256};
+use strongroom_raft::RaftId;
 use strongroom_seal::keyring::Keyring;
 use zeroize::Zeroizing;
 
@@ -118,7 +119,7 @@ pub(crate) fn generate_named_ca(name: &str) -> Result<ClusterCa, ClusterTlsError
 pub(crate) fn node_tls(
     keyring: &Keyring,
     cluster_id: &[u8; 16],
-    raft_id: u64,
+    raft_id: RaftId,
     alpn: &[&str],
 ) -> Result<ClusterTls, ClusterTlsError> {
     let name = node_dns_name(cluster_id, raft_id);
@@ -349,7 +350,7 @@ impl ServerCertVerifier for NodeTlsIdentity {
 }
 
 /// The only DNS name in the certificate of node `raft_id`.
-pub(crate) fn node_dns_name(cluster_id: &[u8; 16], raft_id: u64) -> String {
+pub(crate) fn node_dns_name(cluster_id: &[u8; 16], raft_id: RaftId) -> String {
     format!("n{raft_id}.{}.strongroom", hex::encode(cluster_id))
 }
 
@@ -376,7 +377,7 @@ mod tests {
 
     /// Whether `client` and `server` come to terms.
     fn meet(client: &ClusterTls, server: &ClusterTls) -> bool {
-        let name = node_dns_name(&ID, 2).try_into().unwrap();
+        let name = node_dns_name(&ID, RaftId(2)).try_into().unwrap();
         let client = Arc::clone(&client.client);
         let mut client = rustls::ClientConnection::new(client, name).unwrap();
         let mut server = rustls::ServerConnection::new(Arc::clone(&server.server)).unwrap();
@@ -400,8 +401,8 @@ mod tests {
     #[test]
     fn nodes_know_one_another_through_every_step_of_a_change_of_the_ca() {
         let mut keyring = keyring();
-        let one = node_tls(&keyring, &ID, 1, &["x/1"]).unwrap();
-        let other = node_tls(&keyring, &ID, 2, &["x/1"]).unwrap();
+        let one = node_tls(&keyring, &ID, RaftId(1), &["x/1"]).unwrap();
+        let other = node_tls(&keyring, &ID, RaftId(2), &["x/1"]).unwrap();
         assert_eq!(one.server.alpn_protocols, vec![b"x/1".to_vec()]);
         assert!(meet(&one, &other));
         let before = one.identity.ca_state().digest;
@@ -418,7 +419,7 @@ mod tests {
             keyring.advance_ca();
         }
         assert_ne!(one.identity.ca_state().digest, before);
-        let foreign = node_tls(&super::tests::keyring(), &ID, 1, &["x/1"]).unwrap();
+        let foreign = node_tls(&super::tests::keyring(), &ID, RaftId(1), &["x/1"]).unwrap();
         assert!(!meet(&foreign, &other) && !meet(&other, &foreign));
     }
 
@@ -431,7 +432,7 @@ mod tests {
             (&ca.certificate[..20], &ca.key[..]),
         ] {
             let keyring = Keyring::generate(0, cert, key).unwrap();
-            assert!(node_tls(&keyring, &ID, 3, &["x/1"]).is_err());
+            assert!(node_tls(&keyring, &ID, RaftId(3), &["x/1"]).is_err());
         }
     }
 }

@@ -32,7 +32,7 @@ use metrics::{
 };
 use strongroom_base::errors::format_chain;
 use strongroom_core::ports::{BodyStream, ForwardError};
-use strongroom_raft::{DialError, PeerStream, Raft, RaftRole};
+use strongroom_raft::{DialError, PeerStream, Raft, RaftId, RaftRole};
 use tokio::sync::watch;
 
 /// ALPN name of forwarded requests; the number is the protocol version.
@@ -70,7 +70,7 @@ enum ConnectError {
 /// Sends requests to the current leader.
 pub(crate) struct Forwarder {
     raft: Raft,
-    local_raft_id: u64,
+    local_raft_id: RaftId,
     pool: ForwardConnectionPool,
     next_slot: AtomicUsize,
     metrics: ForwardMetrics,
@@ -79,7 +79,7 @@ pub(crate) struct Forwarder {
 impl Forwarder {
     pub(crate) fn new(raft: Raft) -> Self {
         Self {
-            local_raft_id: raft.status().raft_id,
+            local_raft_id: RaftId(raft.status().raft_id),
             raft,
             pool: ForwardConnectionPool::default(),
             next_slot: AtomicUsize::new(0),
@@ -173,7 +173,7 @@ impl Forwarder {
     /// Sends `request` to the member with this Raft ID, whether or not it leads.
     pub(crate) async fn send_to_member(
         &self,
-        member: u64,
+        member: RaftId,
         request: http::Request<Bytes>,
         deadline: Instant,
     ) -> Result<http::Response<Bytes>, ForwardError> {
@@ -188,7 +188,7 @@ impl Forwarder {
             number: CONNECTIONS_PER_LEADER,
         };
         let connecting = self.pool.get_or_connect(slot, async move {
-            http2_handshake(raft.dial_member(member, ALPN).await?).await
+            http2_handshake(raft.dial_member(member.0, ALPN).await?).await
         });
 
         let exchange = async {
@@ -210,12 +210,12 @@ impl Forwarder {
             })
     }
 
-    async fn wait_for_leader(&self, deadline: Instant) -> Result<u64, ForwardError> {
+    async fn wait_for_leader(&self, deadline: Instant) -> Result<RaftId, ForwardError> {
         let mut changes = self.raft.watch();
         let mut has_waited = false;
         loop {
             let role = *changes.borrow_and_update();
-            match role.leader {
+            match role.leader.map(RaftId) {
                 Some(leader) if leader != self.local_raft_id => return Ok(leader),
                 Some(_) if role.is_ready_leader => {
                     return Err(ForwardError::NotSent(
@@ -240,7 +240,7 @@ impl Forwarder {
 
     async fn send(
         &self,
-        leader: u64,
+        leader: RaftId,
         request: http::Request<Full<Bytes>>,
         connect_deadline: Instant,
         deadline: Instant,
@@ -307,7 +307,7 @@ impl Forwarder {
 /// One of the connections to a member.
 #[derive(PartialEq, Eq, Hash)]
 struct ConnectionSlot {
-    raft_id: u64,
+    raft_id: RaftId,
     number: usize,
 }
 
@@ -340,8 +340,8 @@ impl ForwardConnectionPool {
 }
 
 /// Resolves when another node has led in `leader`'s place for [`FORMER_LEADER_GRACE`].
-async fn wait_for_successor(mut role: watch::Receiver<RaftRole>, leader: u64) {
-    let has_other_leader = |role: &RaftRole| role.leader.is_some_and(|id| id != leader);
+async fn wait_for_successor(mut role: watch::Receiver<RaftRole>, leader: RaftId) {
+    let has_other_leader = |role: &RaftRole| role.leader.is_some_and(|id| RaftId(id) != leader);
     if role.wait_for(has_other_leader).await.is_err() {
         // This node is stopping, so it will never see another leader.
         std::future::pending().await
@@ -350,14 +350,14 @@ async fn wait_for_successor(mut role: watch::Receiver<RaftRole>, leader: u64) {
 }
 
 /// Connects to `leader`. The connection lasts only while that node leads.
-async fn connect_to_leader<B>(raft: &Raft, leader: u64) -> Result<SendRequest<B>, ConnectError>
+async fn connect_to_leader<B>(raft: &Raft, leader: RaftId) -> Result<SendRequest<B>, ConnectError>
 where
     B: Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>>
         + Send
         + Unpin
         + 'static,
 {
-    http2_handshake(raft.dial_leader(leader, ALPN).await?).await
+    http2_handshake(raft.dial_leader(leader.0, ALPN).await?).await
 }
 
 /// Starts HTTP/2 on a connection between nodes.
@@ -504,7 +504,7 @@ mod tests {
             let attempts = Arc::clone(&attempts);
             let mut fail = fail.subscribe();
             let slot = ConnectionSlot {
-                raft_id: 1,
+                raft_id: RaftId(1),
                 number: 0,
             };
             pool.get_or_connect(slot, async move {

@@ -16,6 +16,7 @@ use hyper::body::Incoming;
 use serde::{Serialize, de::DeserializeOwned};
 use strongroom_base::errors::format_chain;
 use strongroom_core::HttpResponseBody;
+use strongroom_raft::RaftId;
 
 use super::forward::Forwarder;
 
@@ -41,7 +42,7 @@ pub(crate) type MemberCallHandler = Arc<
 /// Calls `name` on the member with this Raft ID.
 pub(crate) async fn call<Req: Serialize, Resp: DeserializeOwned>(
     forwarder: &Forwarder,
-    member: u64,
+    member: RaftId,
     name: &str,
     request: &Req,
     deadline: Instant,

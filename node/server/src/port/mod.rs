@@ -42,6 +42,7 @@ use strongroom_core::{
     storage::StorageError,
     upgrade::FeatureLevels,
 };
+use strongroom_raft::RaftId;
 use strongroom_telemetry as telemetry;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{Instrument as _, Level};
@@ -110,7 +111,7 @@ impl LocalNode for NodePort {
         }
         let leader = role
             .leader
-            .filter(|leader| *leader != unsealed.cluster.raft_id);
+            .filter(|leader| RaftId(*leader) != unsealed.cluster.raft_id);
         match leader.and_then(|leader| unsealed.raft.api_addr(leader)) {
             // As in Vault, a redirect omits the path of `api_addr`.
             Some(url) => NodeRole::Follower {
@@ -303,7 +304,7 @@ impl NodeCluster for NodePort {
         let member = member.ok_or_else(|| not_sent("there is no such node"))?;
         let forwarder = &unsealed.cluster.forwarder;
         forwarder
-            .send_to_member(member.raft_id, request, deadline)
+            .send_to_member(RaftId(member.raft_id), request, deadline)
             .await
     }
 
@@ -324,7 +325,7 @@ impl NodeCluster for NodePort {
 
     fn autopilot(&self) -> Option<AutopilotState> {
         let status = self.0.unsealed()?.raft.autopilot()?;
-        Some(autopilot::to_api_state(status, clock::now_ms()))
+        Some(autopilot::to_api_state(status, clock::now()))
     }
 
     fn autopilot_changed(&self, config: &AutopilotConfig) {

@@ -182,7 +182,7 @@ impl DrReplication for NodePort {
 
     fn operation_token_accessor(&self, token: &str) -> Option<String> {
         let state = self.0.unsealed()?.serving.active_core()?.keys.replication();
-        operation_tokens::look_up(&state, token, clock::now_ms())
+        operation_tokens::look_up(&state, token, clock::now())
     }
 
     async fn operation_tokens(

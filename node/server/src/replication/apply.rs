@@ -12,7 +12,9 @@
 use std::{sync::Arc, time::Instant};
 
 use strongroom_core::rewrap;
-use strongroom_raft::{Command, KeyEffect, KeyPrecondition, Op, ProposeError, fail_point};
+use strongroom_raft::{
+    Command, KeyEffect, KeyPrecondition, LogIndex, Op, ProposeError, fail_point,
+};
 use strongroom_seal::barrier::core_key;
 
 use super::{
@@ -215,7 +217,7 @@ impl<'a> ChangeApplier<'a> {
 
         self.position = Position {
             point,
-            mod_index: applied.index,
+            mod_index: LogIndex(applied.index),
             is_own: false,
         };
         Ok(())

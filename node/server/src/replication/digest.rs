@@ -16,7 +16,7 @@ use std::{io, sync::Arc};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use strongroom_core::storage::StorageError;
 use strongroom_kit::crypto::Sha256;
-use strongroom_raft::{Checkpoint, StateError};
+use strongroom_raft::{Checkpoint, LogIndex, StateError};
 use tokio::{
     task::{JoinError, JoinSet, spawn_blocking},
     time::Instant,
@@ -54,7 +54,7 @@ pub(super) enum ScanError {
 /// A scan in progress. Dropping it stops the scan and removes its checkpoint.
 pub(super) struct DigestScan {
     /// The checkpoint's index in this cluster's log.
-    pub(super) index: u64,
+    pub(super) index: LogIndex,
     task: JoinSet<Result<DataDigest, ScanError>>,
 }
 
@@ -66,7 +66,7 @@ impl DigestScan {
     ) -> Result<Self, ScanError> {
         let state = dr.cluster.raft.state();
         let checkpoint = spawn_blocking(move || state.checkpoint()).await??;
-        let index = checkpoint.index();
+        let index = LogIndex(checkpoint.index());
         let mut task = JoinSet::new();
         let cluster = Arc::clone(&dr.cluster);
         let host = Arc::clone(&dr.host);

@@ -17,6 +17,7 @@ use strongroom_base::{
     files::{self, WriteMode},
 };
 use strongroom_dr::{Fence, FenceCause, FenceEvent, Mode, VersionedFence};
+use strongroom_raft::RaftId;
 
 use super::state::Replication;
 use crate::net::member_call::{self, MemberCallError};
@@ -145,8 +146,8 @@ async fn exchange_with_members(dr: &Replication) {
         }
     };
     let members = dr.cluster.raft.status().members.into_iter();
-    let others = members.map(|member| member.raft_id);
-    let others: Vec<u64> = others.filter(|id| *id != dr.cluster.raft_id).collect();
+    let others = members.map(|member| RaftId(member.raft_id));
+    let others: Vec<RaftId> = others.filter(|id| *id != dr.cluster.raft_id).collect();
     let calls: Vec<_> = others.into_iter().map(exchange_with).collect();
     join_all(calls).await;
 }

@@ -11,6 +11,7 @@ use std::{
 
 use strongroom_base::{clock, errors::format_chain};
 use strongroom_kit::{Feature, backoff::backoff_delay};
+use strongroom_raft::LogIndex;
 
 use super::{
     apply::ChangeApplier,
@@ -175,7 +176,7 @@ impl Follower<'_> {
         mut applier: ChangeApplier<'_>,
         mut verifier: SecondaryVerifier<'_>,
     ) -> Result<(), ReplicationError> {
-        let mut index = 0;
+        let mut index = LogIndex::ZERO;
         loop {
             let mut wants_verification = false;
             match self.next(connection, index).await? {
@@ -187,7 +188,7 @@ impl Follower<'_> {
                     wants_verification = changes.wants_verification;
                     let clock_offset_ms = changes.clock_offset_ms;
                     let reached = Box::pin(applier.apply_changes(changes)).await?;
-                    index = reached.index;
+                    index = LogIndex(reached.index);
                     let mut link = self.dr.links.primary();
                     if !std::mem::take(&mut link.error).is_empty() {
                         tracing::info!("DR replication has resumed");
@@ -216,23 +217,23 @@ impl Follower<'_> {
         }
     }
 
-    fn ack(&self, index: u64) -> Ack {
+    fn ack(&self, index: LogIndex) -> Ack {
         let report = self.dr.links.primary().verification.report.clone();
         Ack {
-            index,
+            index: index.0,
             verification: Some(report),
             time_ms: clock::now_ms(),
         }
     }
 
     async fn copy(&self, connection: &mut Connection) -> Result<(), ReplicationError> {
-        let PrimaryMessage::Keys(keys) = self.next(connection, 0).await? else {
+        let PrimaryMessage::Keys(keys) = self.next(connection, LogIndex::ZERO).await? else {
             return Err(ProtocolError::UnexpectedMessage.into());
         };
         let keys = self.open(keys, connection)?;
         let mut copy = FullCopy::begin(self.dr, self.upstream, keys).await?;
         loop {
-            let message = self.next(connection, 0).await?;
+            let message = self.next(connection, LogIndex::ZERO).await?;
             if let PrimaryMessage::Copied(copied) = message {
                 return Box::pin(copy.commit(copied)).await;
             }
@@ -248,7 +249,7 @@ impl Follower<'_> {
     async fn next(
         &self,
         connection: &mut Connection,
-        index: u64,
+        index: LogIndex,
     ) -> Result<PrimaryMessage, ReplicationError> {
         self.dr.links.primary().waiting_since = Some(Instant::now());
         loop {

@@ -114,7 +114,7 @@ fn check_hellos(input: &[u8]) -> bool {
         let head = point();
         // A primary never continues from a point that it has not reached.
         if let HistoryRelation::At(index) = position::relate(hello.position.as_ref(), &head, None) {
-            assert!(index <= head.index && hello.position.unwrap().timeline == head.timeline);
+            assert!(index.0 <= head.index && hello.position.unwrap().timeline == head.timeline);
         }
     })
 }

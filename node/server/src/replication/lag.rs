@@ -14,17 +14,18 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use strongroom_backup::timeline::TimelineId;
+use strongroom_base::clock;
 use strongroom_core::{
     request_id::RequestId,
     storage::{Batch, Layer, Storage},
 };
 use strongroom_kit::{Feature, time::UnixMillis};
-use strongroom_raft::Raft;
+use strongroom_raft::{LogIndex, Raft};
 use strongroom_seal::barrier::core_key;
 
 use super::{
     error::{ReplicationError, internal},
-    links::{Age, Backlog, LinkToSecondary, Moment, wall_time},
+    links::{Age, Backlog, LinkToSecondary, Moment},
     position::Position,
     state::Replication,
 };
@@ -46,7 +47,7 @@ const PEEK_BYTES: usize = 4 << 10;
 #[derive(Default, Serialize, Deserialize)]
 struct Confirmed {
     timeline: TimelineId,
-    indexes: BTreeMap<String, u64>,
+    indexes: BTreeMap<String, LogIndex>,
     /// Those whose index is that of an incomplete full copy. `None` below feature level 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     copying: Option<Vec<String>>,
@@ -54,7 +55,7 @@ struct Confirmed {
 
 impl Confirmed {
     /// 0 if there is none.
-    fn index(&self, certificate: &str) -> u64 {
+    fn index(&self, certificate: &str) -> LogIndex {
         self.indexes.get(certificate).copied().unwrap_or_default()
     }
 
@@ -64,7 +65,7 @@ impl Confirmed {
 
     fn insert(&mut self, certificate: &str, link: &LinkToSecondary) {
         let index = link.confirmed.max(link.full_copy_index);
-        if index > 0 {
+        if index > LogIndex::ZERO {
             self.indexes.insert(certificate.to_owned(), index);
         }
         if let Some(copying) = &mut self.copying
@@ -91,11 +92,11 @@ impl Confirmed {
     }
 
     /// Whether the next leader would hold too much log with `stored`, or report a wrong status.
-    fn must_replace(&self, stored: &Self, recovery_key_index: u64) -> bool {
+    fn must_replace(&self, stored: &Self, recovery_key_index: LogIndex) -> bool {
         self.indexes.iter().any(|(certificate, &index)| {
             let old = stored.index(certificate);
-            old == 0
-                || index >= old.saturating_add(STORE_INTERVAL_ENTRIES)
+            old == LogIndex::ZERO
+                || index.0 >= old.0.saturating_add(STORE_INTERVAL_ENTRIES)
                 || (old < recovery_key_index && recovery_key_index <= index)
                 || self.is_copying(certificate) != stored.is_copying(certificate)
         })
@@ -118,9 +119,9 @@ async fn load(raft: &Raft, storage: &Storage) -> Result<Confirmed, ReplicationEr
 }
 
 /// The log index that a secondary must have confirmed to have the current recovery key.
-pub(super) async fn recovery_key_index(raft: &Raft) -> Result<u64, ReplicationError> {
+pub(super) async fn recovery_key_index(raft: &Raft) -> Result<LogIndex, ReplicationError> {
     let index = raft.mod_index(&core_key(RECOVERY_KEY)).await;
-    Ok(index.map_err(internal)?.unwrap_or_default())
+    Ok(LogIndex(index.map_err(internal)?.unwrap_or_default()))
 }
 
 /// Gives the links to disconnected secondaries their stored positions.
@@ -149,7 +150,7 @@ pub(super) async fn has_replicated(
 pub(super) async fn update(
     dr: &Replication,
     active: &ActiveCore,
-) -> Result<Option<u64>, ReplicationError> {
+) -> Result<Option<LogIndex>, ReplicationError> {
     let raft = &dr.cluster.raft;
     let state = active.keys.replication();
     let certificates: Vec<_> = state.activated().map(|(_, it)| &it.certificate).collect();
@@ -160,7 +161,7 @@ pub(super) async fn update(
         return Ok(None);
     }
     let position = Position::load(raft).await?;
-    let is_recent = |fork: &&Position| wall_time() < UnixMillis(fork.point.time_ms) + FORK_HOLD;
+    let is_recent = |fork: &&Position| clock::now() < UnixMillis(fork.point.time_ms) + FORK_HOLD;
     let fork = position
         .as_ref()
         .filter(is_recent)
@@ -169,7 +170,7 @@ pub(super) async fn update(
     let stored = load(raft, storage).await?;
     let last = match position {
         Some(demotion) if state.is_secondary() => demotion.mod_index,
-        Some(_) | None => raft.state().applied(),
+        Some(_) | None => dr.cluster.applied(),
     };
 
     let is_leader = raft.role().is_ready_leader;
@@ -214,15 +215,17 @@ pub(super) async fn update(
 }
 
 /// The time of the first change after `index`, or now if that is unknown; `None`: there is none.
-async fn oldest_change(raft: &Raft, index: u64) -> Option<UnixMillis> {
-    let now = wall_time();
-    match raft.changes(index, PEEK_BYTES).await {
+async fn oldest_change(raft: &Raft, index: LogIndex) -> Option<UnixMillis> {
+    let now = clock::now();
+    match raft.changes(index.0, PEEK_BYTES).await {
         Ok(found)
-            if index > 0 && found.changes.is_empty() && found.through >= raft.state().applied() =>
+            if index > LogIndex::ZERO
+                && found.changes.is_empty()
+                && found.through >= raft.state().applied() =>
         {
             None
         }
-        Ok(found) if index > 0 => {
+        Ok(found) if index > LogIndex::ZERO => {
             let first = found.changes.first().map(|change| change.time_ms);
             Some(
                 first
@@ -244,8 +247,8 @@ mod tests {
             ..Confirmed::default()
         };
         let link = LinkToSecondary {
-            confirmed,
-            full_copy_index,
+            confirmed: LogIndex(confirmed),
+            full_copy_index: LogIndex(full_copy_index),
             ..LinkToSecondary::default()
         };
         record.insert("b", &link);
@@ -254,7 +257,7 @@ mod tests {
 
     #[test]
     fn a_position_is_stored_once_it_has_passed_a_rekey() {
-        let rekey_index = 20;
+        let rekey_index = LogIndex(20);
         for (stored, current, expected) in [(10, 19, false), (10, 20, true), (20, 30, false)] {
             let actual = record(current, 0).must_replace(&record(stored, 0), rekey_index);
             assert_eq!(actual, expected, "{stored} to {current}");
@@ -266,11 +269,11 @@ mod tests {
         let mut link = LinkToSecondary::default();
         let incomplete = record(0, 10);
         incomplete.restore("b", &mut link);
-        assert_eq!((link.confirmed, link.full_copy_index), (0, 10));
+        assert_eq!((link.confirmed.0, link.full_copy_index.0), (0, 10));
 
         let complete = record(10, 10);
-        assert!(complete.must_replace(&incomplete, 1));
+        assert!(complete.must_replace(&incomplete, LogIndex(1)));
         complete.restore("b", &mut link);
-        assert_eq!(link.confirmed, 10);
+        assert_eq!(link.confirmed, LogIndex(10));
     }
 }

@@ -13,6 +13,7 @@ use strongroom_base::clock;
 use strongroom_core::ports::replication::DrSealProtection;
 use strongroom_dr::{Stream, VersionedFence};
 use strongroom_kit::time::{UnixMillis, saturating_millis};
+use strongroom_raft::LogIndex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -23,10 +24,6 @@ use super::{
 
 /// How long a secondary's request counts as current: several of its retries.
 const RECENT: Duration = Duration::from_secs(10);
-
-pub(super) fn wall_time() -> UnixMillis {
-    UnixMillis(clock::now_ms())
-}
 
 /// A reading of both clocks.
 #[derive(Clone, Copy)]
@@ -39,7 +36,7 @@ pub(super) struct Moment {
 impl Moment {
     pub(super) fn now() -> Self {
         Self {
-            wall: wall_time(),
+            wall: clock::now(),
             instant: Instant::now(),
         }
     }
@@ -109,9 +106,9 @@ pub(super) struct LinkToSecondary {
     /// The timeline that `confirmed` and `full_copy_index` belong to.
     pub(super) timeline: TimelineId,
     /// It has all changes through this index; 0: unknown.
-    pub(super) confirmed: u64,
+    pub(super) confirmed: LogIndex,
     /// The index of the last full copy that it was sent.
-    pub(super) full_copy_index: u64,
+    pub(super) full_copy_index: LogIndex,
     pub(super) backlog: Option<Backlog>,
     /// Its clock minus this node's. The network delay lowers it, so the lag is never understated.
     pub(super) clock_offset_ms: i64,
@@ -125,7 +122,7 @@ pub(super) struct LinkToSecondary {
 #[derive(Clone, Copy)]
 pub(super) struct Backlog {
     /// They follow this log index.
-    pub(super) after_index: u64,
+    pub(super) after_index: LogIndex,
     /// The age of the oldest of these changes.
     pub(super) age: Age,
 }
@@ -159,7 +156,7 @@ impl LinkToSecondary {
             0 => 0,
             theirs => theirs.wrapping_sub(now.wall.0).cast_signed(),
         };
-        self.confirmed = self.confirmed.max(ack.index);
+        self.confirmed = self.confirmed.max(LogIndex(ack.index));
         self.verification = ack.verification.unwrap_or_default();
         self.wants_verification &= !self.verification.is_verifying;
     }
@@ -168,7 +165,7 @@ impl LinkToSecondary {
     pub(super) fn set_timeline(&mut self, timeline: &TimelineId) {
         if self.timeline != *timeline {
             self.timeline.clone_from(timeline);
-            (self.confirmed, self.full_copy_index) = (0, 0);
+            (self.confirmed, self.full_copy_index) = (LogIndex::ZERO, LogIndex::ZERO);
         }
     }
 }

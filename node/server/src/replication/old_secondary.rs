@@ -31,7 +31,7 @@ impl Operation {
     ) -> Result<TimelinePoint, ReplicationError> {
         let raft = &self.dr.cluster.raft;
         let links = &self.dr.links;
-        let applied = raft.state().applied();
+        let applied = self.dr.cluster.applied();
         let until = Instant::now() + CATCH_UP;
         while !links.secondary(certificate, |it| {
             it.is_connected() && it.confirmed >= applied

@@ -1,14 +1,14 @@
 //! A secondary's DR operation tokens, which the replication state holds as hashes.
 //!
 //! Below feature level 3, no expiry can be stored. A token from then, or from version 0.2.0, gets
-//! its [`TTL_MS`] when the cluster reaches that level, so that it outlasts the upgrade.
+//! its [`TTL`] when the cluster reaches that level, so that it outlasts the upgrade.
 
 use std::time::{Duration, Instant};
 
 use strongroom_base::clock;
 use strongroom_core::ports::{ClusterError, replication::DrOperationToken};
 use strongroom_dr::Mode;
-use strongroom_kit::Feature;
+use strongroom_kit::{Feature, time::UnixMillis};
 
 use super::{
     credentials::fingerprint, error::Refusal, links::Moment, operations::Operation,
@@ -19,15 +19,15 @@ use crate::{
     keys::{core_parameters::COMMIT_TIMEOUT, replication::ReplicationState},
 };
 
-const TTL_MS: u64 = 24 * 3600 * 1000;
+const TTL: Duration = Duration::from_secs(24 * 3600);
 const MAX_TOKENS: usize = 16;
 /// The same length as the accessors of ordinary tokens.
 const ACCESSOR_LEN: usize = 24;
 const TIDY_INTERVAL: Duration = Duration::from_secs(1);
 /// Long, because each attempt to change the replication state calls the HSM.
 const TIDY_RETRY_DELAY: Duration = Duration::from_secs(60);
-/// How long an expiry must have been more than [`TTL_MS`] ahead before it is capped. The clock may
-/// be behind for a moment instead, and its correction would then end every token.
+/// How long an expiry must have been more than [`TTL`] ahead before it is capped. The clock may be
+/// behind for a moment instead, and its correction would then end every token.
 const CAP_DELAY: Duration = Duration::from_secs(15 * 60);
 
 /// Derived from the stored hash, so that every token has one.
@@ -42,27 +42,27 @@ fn can_store_expiry(active: &ActiveCore) -> bool {
 }
 
 /// The valid tokens, the oldest first.
-pub(super) fn list(state: &ReplicationState, now_ms: u64) -> Vec<DrOperationToken> {
+pub(super) fn list(state: &ReplicationState, now: UnixMillis) -> Vec<DrOperationToken> {
     let hashes = state.operation_tokens.iter();
     hashes
-        .filter(|hash| is_unexpired(state, hash, now_ms))
+        .filter(|hash| is_unexpired(state, hash, now))
         .map(|hash| {
-            let expires_ms = state.operation_token_expiries.get(hash).copied();
-            DrOperationToken::new(accessor(hash), expires_ms)
+            let expires_at = state.operation_token_expiries.get(hash);
+            DrOperationToken::new(accessor(hash), expires_at.map(|at| at.0))
         })
         .collect()
 }
 
 /// The accessor of `token`, if it is valid.
-pub(crate) fn look_up(state: &ReplicationState, token: &str, now_ms: u64) -> Option<String> {
+pub(crate) fn look_up(state: &ReplicationState, token: &str, now: UnixMillis) -> Option<String> {
     let hash = state.is_secondary().then(|| fingerprint(token))?;
-    let is_valid = state.operation_tokens.contains(&hash) && is_unexpired(state, &hash, now_ms);
+    let is_valid = state.operation_tokens.contains(&hash) && is_unexpired(state, &hash, now);
     is_valid.then(|| accessor(&hash))
 }
 
-fn is_unexpired(state: &ReplicationState, hash: &str, now_ms: u64) -> bool {
-    let expires_ms = state.operation_token_expiries.get(hash);
-    expires_ms.is_none_or(|expires_ms| now_ms < *expires_ms)
+fn is_unexpired(state: &ReplicationState, hash: &str, now: UnixMillis) -> bool {
+    let expires_at = state.operation_token_expiries.get(hash);
+    expires_at.is_none_or(|expires_at| now < *expires_at)
 }
 
 /// Removes the tokens whose hash `is_revoked`, and returns their number.
@@ -79,11 +79,10 @@ pub(super) fn revoke_all(state: &mut ReplicationState) {
     revoke(state, |_| true);
 }
 
-/// The stored expiry, but at most [`TTL_MS`] from now: the clock may have been ahead when it was
-/// set.
-fn capped_expiry(stored_ms: Option<u64>, now_ms: u64) -> u64 {
-    let latest_ms = now_ms.saturating_add(TTL_MS);
-    stored_ms.map_or(latest_ms, |stored_ms| stored_ms.min(latest_ms))
+/// The stored expiry, but at most [`TTL`] from now: the clock may have been ahead when it was set.
+fn capped_expiry(stored: Option<UnixMillis>, now: UnixMillis) -> UnixMillis {
+    let latest = now + TTL;
+    stored.map_or(latest, |stored| stored.min(latest))
 }
 
 /// Whether tidying must wait for [`CAP_DELAY`]. `ahead_since` tracks when that wait began.
@@ -93,7 +92,7 @@ fn must_delay_cap(
     ahead_since: &mut Option<Instant>,
 ) -> bool {
     let mut expiries = state.operation_token_expiries.values();
-    if expiries.any(|&stored_ms| capped_expiry(Some(stored_ms), now.wall.0) != stored_ms) {
+    if expiries.any(|&stored| capped_expiry(Some(stored), now.wall) != stored) {
         now.instant < *ahead_since.get_or_insert(now.instant) + CAP_DELAY
     } else {
         *ahead_since = None;
@@ -101,32 +100,32 @@ fn must_delay_cap(
     }
 }
 
-fn needs_tidy(state: &ReplicationState, now_ms: u64) -> bool {
+fn needs_tidy(state: &ReplicationState, now: UnixMillis) -> bool {
     state.operation_tokens.iter().any(|hash| {
-        let stored_ms = state.operation_token_expiries.get(hash).copied();
-        let expires_ms = capped_expiry(stored_ms, now_ms);
-        stored_ms != Some(expires_ms) || now_ms >= expires_ms
+        let stored = state.operation_token_expiries.get(hash).copied();
+        let expires_at = capped_expiry(stored, now);
+        stored != Some(expires_at) || now >= expires_at
     })
 }
 
 /// Gives every token an expiry, and removes those that have expired, so that a clock that steps
 /// back does not revive them. Needs feature level 3.
-fn tidy(state: &mut ReplicationState, now_ms: u64) {
+fn tidy(state: &mut ReplicationState, now: UnixMillis) {
     let mut expiries = std::mem::take(&mut state.operation_token_expiries);
     state.operation_tokens.retain(|hash| {
-        let expires_ms = capped_expiry(expiries.remove(hash), now_ms);
-        if now_ms < expires_ms {
+        let expires_at = capped_expiry(expiries.remove(hash), now);
+        if now < expires_at {
             let kept = &mut state.operation_token_expiries;
-            kept.insert(hash.clone(), expires_ms);
+            kept.insert(hash.clone(), expires_at);
         }
-        now_ms < expires_ms
+        now < expires_at
     });
 }
 
-fn add(state: &mut ReplicationState, token: &str, now_ms: u64, can_store_expiry: bool) {
+fn add(state: &mut ReplicationState, token: &str, now: UnixMillis, can_store_expiry: bool) {
     state.operation_tokens.push(fingerprint(token));
     if can_store_expiry {
-        tidy(state, now_ms);
+        tidy(state, now);
     }
     let excess = state.operation_tokens.len().saturating_sub(MAX_TOKENS);
     for hash in state.operation_tokens.drain(..excess) {
@@ -143,13 +142,13 @@ pub(super) async fn expire(dr: &Replication) {
             let state = active.keys.replication();
             can_store_expiry(&active)
                 && !must_delay_cap(&state, Moment::now(), &mut ahead_since)
-                && needs_tidy(&state, clock::now_ms())
+                && needs_tidy(&state, clock::now())
         });
         if !is_due || !dr.cluster.raft.role().is_ready_leader {
             continue;
         }
         let changed = change(dr, Instant::now() + COMMIT_TIMEOUT, |state, _| {
-            tidy(state, clock::now_ms());
+            tidy(state, clock::now());
             Ok(Vec::new())
         });
         if let Err(error) = Box::pin(changed).await {
@@ -166,17 +165,12 @@ impl Operation {
             .role()
             .require(Mode::Secondary)
             .map_err(Refusal::from)?;
-        Ok(list(&state, clock::now_ms()))
+        Ok(list(&state, clock::now()))
     }
 
     pub(crate) async fn add_operation_token(&self, token: &str) -> Result<(), ClusterError> {
         self.change(Mode::Secondary, |state, _| {
-            add(
-                state,
-                token,
-                clock::now_ms(),
-                can_store_expiry(&self.active),
-            );
+            add(state, token, clock::now(), can_store_expiry(&self.active));
             Ok(Vec::new())
         })
         .await?;
@@ -210,9 +204,11 @@ impl Operation {
 #[cfg(test)]
 mod tests {
     use strongroom_core::ports::replication::DrMode;
-    use strongroom_kit::time::UnixMillis;
 
     use super::*;
+
+    const START: UnixMillis = UnixMillis(5);
+    const MS: Duration = Duration::from_millis(1);
 
     fn secondary() -> ReplicationState {
         ReplicationState {
@@ -224,18 +220,18 @@ mod tests {
     #[test]
     fn a_clock_that_is_briefly_behind_shortens_no_token() {
         let mut state = secondary();
-        add(&mut state, "token", 10 * TTL_MS, true);
+        add(&mut state, "token", START + 10 * TTL, true);
         let start = Instant::now();
         let mut ahead_since = None;
-        for (elapsed, wall_ms, is_delayed) in [
-            (Duration::ZERO, 0, true),
-            (CAP_DELAY / 2, 10 * TTL_MS, false),
-            (CAP_DELAY, 0, true),
-            (CAP_DELAY * 2, 0, false),
+        for (elapsed, wall, is_delayed) in [
+            (Duration::ZERO, START, true),
+            (CAP_DELAY / 2, START + 10 * TTL, false),
+            (CAP_DELAY, START, true),
+            (CAP_DELAY * 2, START, false),
         ] {
             let now = Moment {
                 instant: start + elapsed,
-                wall: UnixMillis(wall_ms),
+                wall,
             };
             assert_eq!(must_delay_cap(&state, now, &mut ahead_since), is_delayed);
         }
@@ -244,54 +240,54 @@ mod tests {
     #[test]
     fn a_token_expires_after_a_day_and_an_earlier_clock_does_not_revive_it() {
         let mut state = secondary();
-        add(&mut state, "token", 5, true);
-        let accessor = look_up(&state, "token", 4 + TTL_MS).unwrap();
-        assert_eq!(look_up(&state, &accessor, 5), None);
-        let listed = DrOperationToken::new(accessor, Some(5 + TTL_MS));
-        assert_eq!(list(&state, 5), [listed]);
-        assert!(!needs_tidy(&state, 4 + TTL_MS));
+        add(&mut state, "token", START, true);
+        let accessor = look_up(&state, "token", START + TTL - MS).unwrap();
+        assert_eq!(look_up(&state, &accessor, START), None);
+        let listed = DrOperationToken::new(accessor, Some((START + TTL).0));
+        assert_eq!(list(&state, START), [listed]);
+        assert!(!needs_tidy(&state, START + TTL - MS));
 
-        assert_eq!(look_up(&state, "token", 5 + TTL_MS), None);
-        assert_eq!(list(&state, 5 + TTL_MS), []);
-        assert!(needs_tidy(&state, 5 + TTL_MS));
-        tidy(&mut state, 5 + TTL_MS);
-        assert_eq!(look_up(&state, "token", 5), None);
+        assert_eq!(look_up(&state, "token", START + TTL), None);
+        assert_eq!(list(&state, START + TTL), []);
+        assert!(needs_tidy(&state, START + TTL));
+        tidy(&mut state, START + TTL);
+        assert_eq!(look_up(&state, "token", START), None);
         assert!(state.operation_token_expiries.is_empty());
     }
 
     #[test]
     fn a_token_from_a_clock_that_was_ahead_expires_a_day_after_the_correction() {
         let mut state = secondary();
-        add(&mut state, "token", 365 * TTL_MS, true);
-        assert!(needs_tidy(&state, 5));
-        tidy(&mut state, 5);
-        assert!(!needs_tidy(&state, 5));
-        assert!(look_up(&state, "token", 4 + TTL_MS).is_some());
-        assert_eq!(look_up(&state, "token", 5 + TTL_MS), None);
+        add(&mut state, "token", START + 365 * TTL, true);
+        assert!(needs_tidy(&state, START));
+        tidy(&mut state, START);
+        assert!(!needs_tidy(&state, START));
+        assert!(look_up(&state, "token", START + TTL - MS).is_some());
+        assert_eq!(look_up(&state, "token", START + TTL), None);
     }
 
     #[test]
     fn a_token_from_level_2_keeps_its_format_and_expires_a_day_after_finalizing() {
         let mut state = secondary();
-        add(&mut state, "token", 5, false);
+        add(&mut state, "token", START, false);
         let json = serde_json::to_string(&state).unwrap();
         assert!(!json.contains("expiries"), "{json}");
-        let finalized_ms = 100 * TTL_MS;
-        let accessor = look_up(&state, "token", finalized_ms);
-        assert!(accessor.is_some() && needs_tidy(&state, finalized_ms));
-        tidy(&mut state, finalized_ms);
-        tidy(&mut state, finalized_ms + 1);
-        let after = |ms| look_up(&state, "token", finalized_ms + ms);
-        assert_eq!((after(TTL_MS - 1), after(TTL_MS)), (accessor, None));
+        let finalized_at = START + 100 * TTL;
+        let accessor = look_up(&state, "token", finalized_at);
+        assert!(accessor.is_some() && needs_tidy(&state, finalized_at));
+        tidy(&mut state, finalized_at);
+        tidy(&mut state, finalized_at + MS);
+        let after = |span: Duration| look_up(&state, "token", finalized_at + span);
+        assert_eq!((after(TTL - MS), after(TTL)), (accessor, None));
     }
 
     #[test]
     fn the_oldest_token_gives_way_and_leaves_no_expiry_behind() {
         let mut state = secondary();
         for number in 0..=MAX_TOKENS {
-            add(&mut state, &number.to_string(), 5, true);
+            add(&mut state, &number.to_string(), START, true);
         }
-        assert!(look_up(&state, "0", 5).is_none() && look_up(&state, "1", 5).is_some());
+        assert!(look_up(&state, "0", START).is_none() && look_up(&state, "1", START).is_some());
         assert_eq!(state.operation_token_expiries.len(), MAX_TOKENS);
         revoke_all(&mut state);
         assert!(state.operation_tokens.is_empty() && state.operation_token_expiries.is_empty());

@@ -4,7 +4,10 @@
 //! A secondary's [`activation`](super::activation) and [`promotion`](super::promotion) have their
 //! own modules.
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use strongroom_base::{clock, errors::format_chain};
 use strongroom_client::address::host_and_port;
@@ -24,7 +27,7 @@ use super::{
     fence, primary_keys,
     state::Replication,
     takeover,
-    transition::{self, EventContext},
+    transition::{self, EventContext, EventOutcome},
 };
 use crate::{
     handles::ActiveCore,
@@ -107,7 +110,7 @@ impl Operation {
         &self,
         event: Event,
         context: EventContext<'_>,
-    ) -> Result<bool, ReplicationError> {
+    ) -> Result<EventOutcome, ReplicationError> {
         Box::pin(transition::commit(&self.dr, self.deadline, event, context)).await
     }
 
@@ -153,11 +156,11 @@ impl Operation {
         let role = self.active.keys.replication().role();
         let committed = self.commit(Event::Demote, EventContext::default()).await;
         match committed.map_err(ClusterError::from) {
-            Ok(true) => {
+            Ok(EventOutcome::Stored) => {
                 tracing::warn!("this cluster was demoted to a DR secondary and serves no clients");
                 Ok(())
             }
-            Ok(false) => Ok(()),
+            Ok(EventOutcome::Unchanged) => Ok(()),
             // After `NotLeader`, the new leader executes the request.
             Err(error @ (ClusterError::Refused(_) | ClusterError::NotLeader)) => Err(error),
             Err(error) => {
@@ -220,10 +223,10 @@ impl Operation {
         self.change(Mode::Primary, |state, _| {
             let set_id = state.set_id.clone();
             let epoch = state.epoch;
-            let now_ms = clock::now_ms();
+            let now = clock::now();
             let authority = authority(state)?;
             let secondaries = &mut authority.secondaries;
-            secondaries.retain(|_, known| known.is_active() || now_ms < known.expires_ms);
+            secondaries.retain(|_, known| known.is_active() || now < known.expires_ms);
             if secondaries.contains_key(id) {
                 return Err(Refusal::SecondaryExists(id.clone()).into());
             } else if secondaries.len() >= MAX_SECONDARIES {
@@ -239,7 +242,7 @@ impl Operation {
             let known = KnownSecondary {
                 certificate: certificate_hash,
                 secret: String::new(),
-                expires_ms: now_ms.saturating_add(request.ttl.saturating_mul(1000)),
+                expires_ms: now + Duration::from_secs(request.ttl),
                 allow_without_hsm: request.allow_without_hsm,
             };
             authority.secondaries.insert(id.clone(), known);

@@ -11,7 +11,7 @@ use strongroom_backup::timeline::TimelineId;
 use strongroom_base::clock;
 use strongroom_dr::LocalCopy;
 use strongroom_kit::Feature;
-use strongroom_raft::{KeyPrecondition, Op, Raft};
+use strongroom_raft::{KeyPrecondition, LogIndex, Op, Raft};
 use strongroom_seal::barrier::core_key;
 
 use super::{
@@ -44,7 +44,7 @@ struct StoredPosition {
 pub(super) struct Position {
     pub(super) point: TimelinePoint,
     /// The index in this cluster's log.
-    pub(super) mod_index: u64,
+    pub(super) mod_index: LogIndex,
     /// The point is this cluster's own demotion.
     pub(super) is_own: bool,
 }
@@ -70,7 +70,7 @@ impl Position {
             serde_json::from_slice(&json).map_err(ReplicationError::DamagedPosition)?;
         Ok((stored.restore == restore).then(|| Self {
             is_own: stored.index.is_none(),
-            mod_index,
+            mod_index: LogIndex(mod_index),
             point: TimelinePoint {
                 timeline: stored.timeline,
                 index: stored.index.unwrap_or(mod_index),
@@ -85,7 +85,7 @@ impl Position {
     pub(super) fn unchanged(&self) -> Op {
         Op::Check {
             key: key(),
-            expect: KeyPrecondition::ModIndex(self.mod_index),
+            expect: KeyPrecondition::ModIndex(self.mod_index.0),
         }
     }
 }
@@ -161,7 +161,7 @@ pub(super) fn delete() -> Op {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum HistoryRelation {
     /// It equals the data at this index of this cluster's log.
-    At(u64),
+    At(LogIndex),
     /// It is an earlier state that this cluster's log does not have.
     Behind,
     /// It may have writes that this cluster lacks.
@@ -179,7 +179,7 @@ pub(super) fn relate(
         return HistoryRelation::Diverged;
     };
     if theirs.timeline == head.timeline && theirs.index <= head.index {
-        return HistoryRelation::At(theirs.index);
+        return HistoryRelation::At(LogIndex(theirs.index));
     }
     match fork.filter(|fork| fork.point.timeline == theirs.timeline) {
         Some(fork) if theirs.index == fork.point.index => {
@@ -228,16 +228,16 @@ mod tests {
         };
         let fork = Position {
             point: hashed("01"),
-            mod_index: 7,
+            mod_index: LogIndex(7),
             is_own: false,
         };
         for (theirs, relation) in [
             (None, HistoryRelation::Diverged),
-            (Some(point("new", 20)), HistoryRelation::At(20)),
+            (Some(point("new", 20)), HistoryRelation::At(LogIndex(20))),
             (Some(point("new", 21)), HistoryRelation::Diverged),
             (Some(point("old", 49)), HistoryRelation::Behind),
-            (Some(point("old", 50)), HistoryRelation::At(7)),
-            (Some(hashed("01")), HistoryRelation::At(7)),
+            (Some(point("old", 50)), HistoryRelation::At(LogIndex(7))),
+            (Some(hashed("01")), HistoryRelation::At(LogIndex(7))),
             (Some(hashed("02")), HistoryRelation::Diverged),
             (Some(point("old", 51)), HistoryRelation::Diverged),
             (Some(point("other", 7)), HistoryRelation::Diverged),

@@ -11,7 +11,7 @@
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_client::address::host_and_port;
 use strongroom_core::ports::RECOVERY_KEY_LEN;
-use strongroom_dr::Event;
+use strongroom_dr::{Announcement, Event};
 use strongroom_raft::{Op, Raft};
 use strongroom_seal::{
     config::{KeyProtectorKind, SealConfig, SealKey, ShareConfig},
@@ -87,7 +87,7 @@ pub(super) async fn export(
         epoch: state.epoch,
         superseded_by: state.superseded_by,
         addresses: addresses.to_vec(),
-        index: bundle.keyring_at,
+        index: bundle.keyring_at.0,
         is_demoted: state.is_secondary(),
         set_id: state.set_id,
     };
@@ -107,10 +107,10 @@ fn is_unsealed_by_shares(config: &SealConfig) -> bool {
 }
 
 fn announcement(keys: &KeysMessage) -> Event {
-    Event::PrimaryAnnounced {
+    Event::PrimaryAnnounced(Announcement {
         epoch: keys.epoch,
         superseded_by: keys.superseded_by,
-    }
+    })
 }
 
 /// The keys of a primary, on a secondary.

@@ -18,7 +18,8 @@ use std::{
 
 use strongroom_backup::{snapshot::SEAL_CONFIG, timeline::TimelineId};
 use strongroom_base::clock;
-use strongroom_raft::{AppliedChange, ChangesError};
+use strongroom_kit::time::UnixMillis;
+use strongroom_raft::{AppliedChange, ChangesError, LogIndex};
 use strongroom_seal::{
     barrier::{core_key, term_of},
     keyring::RootKey,
@@ -47,10 +48,10 @@ use crate::{
 const BATCH_DELAY: Duration = Duration::from_millis(50);
 
 /// The point at `index`, which is the last one as of now.
-pub(super) fn head(timeline: &TimelineId, index: u64) -> TimelinePoint {
+pub(super) fn head(timeline: &TimelineId, index: LogIndex) -> TimelinePoint {
     TimelinePoint {
         timeline: timeline.to_string(),
-        index,
+        index: index.0,
         time_ms: clock::now_ms(),
         ..TimelinePoint::default()
     }
@@ -106,7 +107,7 @@ impl<'s> Sender<'s> {
     }
 
     /// Sends the changes `after` a log index until that fails, or else a full copy.
-    pub(super) async fn run(mut self, after: Option<u64>) {
+    pub(super) async fn run(mut self, after: Option<LogIndex>) {
         let ended = match after {
             Some(after) => self.stream_changes(after).await,
             None => self.full_copy().await,
@@ -182,19 +183,19 @@ impl<'s> Sender<'s> {
         self.send(PrimaryMessage::Keys(keys)).await
     }
 
-    async fn stream_changes(&mut self, mut after: u64) -> Result<(), ReplicationError> {
+    async fn stream_changes(&mut self, mut after: LogIndex) -> Result<(), ReplicationError> {
         let raft = &self.dr.cluster.raft;
         let mut sent_at: Option<Instant> = None;
         let mut verifier = PrimaryVerifier::default();
         loop {
-            let now_ms = clock::now_ms();
-            let applied = raft.state().applied();
+            let now = clock::now();
+            let applied = self.dr.cluster.applied();
             // When idle, send empty changes before the connection would send a `Busy` heartbeat.
             if applied == after && sent_at.is_some_and(|at| at.elapsed() < HEARTBEAT / 2) {
                 tokio::time::sleep(BATCH_DELAY).await;
                 continue;
             }
-            let read = raft.changes(after, BATCH_BYTES).await;
+            let read = raft.changes(after.0, BATCH_BYTES).await;
             let demotion = self.check().await?;
             let mut read = match read {
                 Ok(read) if TimelineId::from(read.timeline) == self.timeline => read,
@@ -203,7 +204,7 @@ impl<'s> Sender<'s> {
                     // The secondary has everything through the demotion, so it needs no log.
                     Some(demotion) if after >= demotion.mod_index => {
                         self.send_keys().await?;
-                        self.send_changes(Vec::new(), final_point(demotion, now_ms))
+                        self.send_changes(Vec::new(), final_point(demotion, now))
                             .await?;
                         tokio::time::sleep(HEARTBEAT / 2).await;
                         continue;
@@ -212,21 +213,22 @@ impl<'s> Sender<'s> {
                 },
             };
 
-            if let Some(boundary) = verifier.boundary().filter(|index| *index < read.through) {
+            if let Some(LogIndex(boundary)) = verifier.boundary().filter(|it| it.0 < read.through) {
                 read.changes.retain(|change| change.index <= boundary);
                 read.through = boundary;
             }
+            let end = LogIndex(read.through);
             let mut through = TimelinePoint {
                 time_ms: match read.changes.last() {
-                    Some(last) if read.through < applied => last.time_ms,
-                    Some(_) | None => now_ms,
+                    Some(last) if end < applied => last.time_ms,
+                    Some(_) | None => now.0,
                 },
-                ..head(&self.timeline, read.through)
+                ..head(&self.timeline, end)
             };
-            if let Some(demotion) = demotion.filter(|it| it.mod_index <= read.through) {
+            if let Some(demotion) = demotion.filter(|it| it.mod_index <= end) {
                 read.changes
-                    .retain(|change| change.index <= demotion.mod_index);
-                through = final_point(&demotion, now_ms);
+                    .retain(|change| change.index <= demotion.mod_index.0);
+                through = final_point(&demotion, now);
             }
             if let Some(last) = read.changes.last() {
                 through.time_ms = through.time_ms.max(last.time_ms);
@@ -234,13 +236,13 @@ impl<'s> Sender<'s> {
 
             self.send_keys().await?;
             self.send_changes(read.changes, through.clone()).await?;
-            (after, sent_at) = (read.through, Some(Instant::now()));
+            (after, sent_at) = (end, Some(Instant::now()));
 
             let request_id = self
                 .dr
                 .links
                 .secondary(self.certificate, |link| link.verification.request_id);
-            let next = verifier.next_message(self.dr, &self.active, request_id, (after, through));
+            let next = verifier.next_message(self.dr, &self.active, request_id, after, through);
             if let Some(message) = Box::pin(next).await {
                 self.send(message).await?;
             }
@@ -312,19 +314,19 @@ impl<'s> Sender<'s> {
     async fn full_copy(&mut self) -> Result<(), ReplicationError> {
         self.send_keys().await?;
         let state = self.dr.cluster.raft.state();
-        let applied = state.applied();
+        let applied = LogIndex(state.applied());
         let links = &self.dr.links;
         links.secondary(self.certificate, |link| link.full_copy_index = applied);
         let checkpoint = tokio::task::spawn_blocking(move || state.checkpoint()).await;
         let checkpoint = checkpoint.map_err(internal)?.map_err(internal)?;
 
-        let mut at = head(&self.timeline, checkpoint.index());
+        let mut at = head(&self.timeline, LogIndex(checkpoint.index()));
         let demotion = self.check().await?;
         if self.current_keys().await? != self.sent {
             return Err(ReplicationError::KeysChanging);
         }
         if let Some(demotion) = demotion {
-            at = final_point(&demotion, at.time_ms);
+            at = final_point(&demotion, UnixMillis(at.time_ms));
         }
         let puts = checkpoint.put_count();
         self.add_hash(&mut at).await?;
@@ -357,9 +359,9 @@ impl<'s> Sender<'s> {
     }
 }
 
-fn final_point(demotion: &Position, now_ms: u64) -> TimelinePoint {
+fn final_point(demotion: &Position, now: UnixMillis) -> TimelinePoint {
     TimelinePoint {
-        time_ms: now_ms,
+        time_ms: now.0,
         ..demotion.point.clone()
     }
 }

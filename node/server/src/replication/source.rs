@@ -13,9 +13,9 @@ use std::{
 use futures_util::StreamExt as _;
 use strongroom_backup::timeline::TimelineId;
 use strongroom_base::{clock, errors::format_chain};
-use strongroom_dr::{Event, Fence, FenceEvent};
+use strongroom_dr::{Event, Fence, FenceEvent, TakeoverStage};
 use strongroom_kit::Feature;
-use strongroom_raft::PeerStream;
+use strongroom_raft::{LogIndex, PeerStream};
 use strongroom_seal::{constant_time_eq, keyring::RootKey};
 use tokio::{sync::mpsc, time::timeout};
 use tokio_util::sync::CancellationToken;
@@ -113,7 +113,9 @@ async fn respond(
     if let Err(error) = refreshed {
         // A node without a quorum or a seal must not serve when it gets them back.
         if is_report && authenticated.is_ok() {
-            let epoch = state.role().superseding_epoch(hello.epoch, false);
+            let epoch = state
+                .role()
+                .superseding_epoch(hello.epoch, TakeoverStage::Completed);
             takeover::fence_if_demoted_by(dr, state.role(), Event::Superseded { epoch }).await;
         }
         return Err(error);
@@ -139,7 +141,7 @@ async fn respond(
             .await
             .map_err(internal)?,
         Purpose::Promoted => {
-            let epoch = role.superseding_epoch(hello.epoch, true);
+            let epoch = role.superseding_epoch(hello.epoch, TakeoverStage::Requested);
             let stepped_aside = takeover::supersede_on_leader(dr, epoch, deadline).await;
             stepped_aside.map_err(internal)?;
         }
@@ -240,7 +242,7 @@ async fn activate(
         let known = known.ok_or(Refusal::TokenRevoked)?;
         if known.is_active() && known.secret != secret {
             return Err(Refusal::TokenUsed.into());
-        } else if clock::now_ms() >= known.expires_ms {
+        } else if clock::now() >= known.expires_ms {
             return Err(Refusal::TokenExpired.into());
         }
         known.secret.clone_from(&secret);
@@ -264,7 +266,7 @@ async fn replicate(
     let active = active_core(&dr.serving)?;
     let timeline = TimelineId::of(&dr.cluster.raft.state());
     let fork = Position::load(&dr.cluster.raft).await?;
-    let head = send::head(&timeline, dr.cluster.raft.state().applied());
+    let head = send::head(&timeline, dr.cluster.applied());
     let mut relation = position::relate(hello.position.as_ref(), &head, fork.as_ref());
     if let Some(theirs) = &hello.position
         && theirs.timeline == head.timeline
@@ -364,7 +366,9 @@ async fn is_ahead(
     lag::restore_positions(dr, active).await?;
     let level = dr.key_store.bundle.load().config.level();
     let has_left_timeline = level >= Feature::ReplicationGuards.level()
-        && dr.links.secondary(certificate, |link| link.confirmed > 0);
+        && dr
+            .links
+            .secondary(certificate, |link| link.confirmed > LogIndex::ZERO);
     let is_newly_recovered =
         raft.state().recoveries() > 0 && !lag::has_replicated(raft, active.core.storage()).await?;
     Ok((has_left_timeline || is_newly_recovered)

@@ -9,6 +9,7 @@ use strongroom_base::{clock, errors::format_chain};
 use strongroom_core::ports::replication::{DrConnection, DrMode, DrPeer, DrState, DrStatus};
 use strongroom_dr::{Health, Observation, PrimaryLink, Problem, SecondaryLink};
 use strongroom_kit::time::{format_timestamp, saturating_millis};
+use strongroom_raft::{LogIndex, RaftId};
 use strongroom_seal::hsm::SealHealth;
 
 use super::{
@@ -42,7 +43,10 @@ pub(crate) async fn current(dr: &Replication) -> Option<DrStatus> {
     if !role.is_ready_leader {
         let deadline = Instant::now() + LEADER_TIMEOUT;
         let request = async {
-            let leader = role.leader.filter(|leader| *leader != dr.cluster.raft_id)?;
+            let leader = role
+                .leader
+                .map(RaftId)
+                .filter(|leader| *leader != dr.cluster.raft_id)?;
             let _guard = dr.links.status_request.lock().await;
             member_call::call(&dr.cluster.forwarder, leader, CALL, &(), deadline)
                 .await
@@ -221,13 +225,13 @@ fn add_own_copy(
     link: LinkToPrimary,
     position: Option<&Position>,
 ) {
-    status.operation_tokens = operation_tokens::list(state, clock::now_ms()).len() as u64;
+    status.operation_tokens = operation_tokens::list(state, clock::now()).len() as u64;
     if let Some(position) = position {
         status.last_remote_wal = position.point.index;
         status.drained =
             position.point.is_final && !position.is_own && !link.verification.needs_full_copy;
         if position.is_own {
-            status.last_wal = position.mod_index;
+            status.last_wal = position.mod_index.0;
         }
     }
     "idle".clone_into(&mut status.connection_state);
@@ -277,7 +281,7 @@ fn add_secondaries(
     status: &mut DrStatus,
     dr: &Replication,
     authority: &Authority,
-    recovery_key_index: u64,
+    recovery_key_index: LogIndex,
 ) {
     let now = Moment::now();
     status
@@ -294,7 +298,7 @@ fn add_secondaries(
         peer.node_id.clone_from(id);
         peer.seal_protection = link.seal;
         peer.has_weaker_seal = seal_strength::is_weaker(link.seal, status.seal_protection);
-        peer.last_remote_wal = link.confirmed;
+        peer.last_remote_wal = link.confirmed.0;
         if let Some(backlog) = link.backlog {
             peer.lag_ms = saturating_millis(backlog.age.at(now.instant));
         }
@@ -302,7 +306,7 @@ fn add_secondaries(
         if known.is_active() {
             peer.recovery_keys_unconfirmed = link.confirmed < recovery_key_index;
             status.known_secondaries.push(id.clone());
-        } else if now.wall.0 < known.expires_ms {
+        } else if now.wall < known.expires_ms {
             peer.connection_status = DrConnection::Pending;
         } else {
             continue;

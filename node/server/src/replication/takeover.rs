@@ -9,15 +9,16 @@ use std::{
 };
 
 use strongroom_base::{clock, errors::format_chain};
-use strongroom_dr::{Call, Event, FenceEvent, Mode, Response, Role};
+use strongroom_dr::{Call, Event, FenceEvent, Mode, Response, Role, TakeoverStage};
 use strongroom_kit::Feature;
+use strongroom_raft::RaftId;
 
 use super::{
     dial,
     error::{ReplicationError, internal},
     fence, probe,
     state::Replication,
-    transition::{self, EventContext, active_core},
+    transition::{self, EventContext, EventOutcome, active_core},
     wire::{Hello, Purpose},
 };
 use crate::{
@@ -78,7 +79,7 @@ async fn call_once(
 
     let level = active.core.storage().feature_level();
     let keep_probing =
-        level >= Feature::ReplicationGuards.level() && clock::now_ms() < former.until_ms;
+        level >= Feature::ReplicationGuards.level() && clock::now() < former.until_ms;
     let Some(event) = call.outcome(&response, keep_probing) else {
         return Ok(Some(match response {
             Response::Refusing(why) | Response::Failing(why) => why,
@@ -112,7 +113,7 @@ pub(super) async fn handle_report(
     epoch: u64,
     deadline: Instant,
 ) -> Result<(), ReplicationError> {
-    let epoch = role.superseding_epoch(epoch, false);
+    let epoch = role.superseding_epoch(epoch, TakeoverStage::Completed);
     let stored = supersede_on_leader(dr, epoch, deadline).await;
     if stored.is_err() {
         fence_if_demoted_by(dr, role, Event::Superseded { epoch }).await;
@@ -134,7 +135,7 @@ pub(super) async fn supersede_on_leader(
     epoch: u64,
     deadline: Instant,
 ) -> Result<(), ReplicationError> {
-    let leader = dr.cluster.raft.role().leader;
+    let leader = dr.cluster.raft.role().leader.map(RaftId);
     match leader.filter(|leader| *leader != dr.cluster.raft_id) {
         Some(leader) => member_call::call(&dr.cluster.forwarder, leader, CALL, &epoch, deadline)
             .await
@@ -147,7 +148,8 @@ pub(super) async fn supersede_on_leader(
 pub(crate) async fn supersede(dr: &Replication, epoch: u64) -> Result<(), ReplicationError> {
     let event = Event::Superseded { epoch };
     let deadline = Instant::now() + COMMIT_TIMEOUT;
-    if transition::commit(dr, deadline, event, EventContext::default()).await? {
+    let outcome = transition::commit(dr, deadline, event, EventContext::default()).await?;
+    if outcome == EventOutcome::Stored {
         tracing::error!(
             epoch,
             "a DR secondary is taking over; this cluster is demoted and serves no clients"

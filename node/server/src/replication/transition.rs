@@ -1,7 +1,10 @@
 //! Commits changes of the replication state. A change of the role is decided by
 //! [`Role::apply`](strongroom_dr::Role::apply), and its effects are part of the same command.
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use strongroom_base::clock;
 use strongroom_core::{ports::StoreError, request_id::RequestId, storage::StorageError};
@@ -25,7 +28,7 @@ use crate::{
 /// Attempts while others keep changing the keyring.
 const ATTEMPTS: usize = 8;
 /// How long after a promotion a former primary is still probed once it has confirmed.
-const PROBE_PERIOD_MS: u64 = 90 * 24 * 3600 * 1000;
+const PROBE_PERIOD: Duration = Duration::from_secs(90 * 24 * 3600);
 
 type Precondition<'a> =
     &'a (dyn Fn(&ReplicationState, &Keyring) -> Result<(), ReplicationError> + Sync);
@@ -46,14 +49,21 @@ pub(super) fn active_core(serving: &ServingHandle) -> Result<Arc<ActiveCore>, Re
     serving.active_core().ok_or(ReplicationError::DataReplaced)
 }
 
-/// Applies `event` to the stored role. Only the leader can. Returns false if there was nothing to
-/// store.
+/// The result of [`commit`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum EventOutcome {
+    Stored,
+    /// The event changes nothing, so nothing was stored.
+    Unchanged,
+}
+
+/// Applies `event` to the stored role. Only the leader can.
 pub(super) async fn commit(
     dr: &Replication,
     deadline: Instant,
     event: Event,
     context: EventContext<'_>,
-) -> Result<bool, ReplicationError> {
+) -> Result<EventOutcome, ReplicationError> {
     // Store nothing if nothing changes: reports of a promotion are repeated, and each change of the
     // keyring fails every write in flight.
     if dr.cluster.raft.role().is_ready_leader {
@@ -62,7 +72,7 @@ pub(super) async fn commit(
         let role = active.keys.replication().role();
         let transition = role.apply(event)?;
         if transition.role == role && transition.effects.is_empty() {
-            return Ok(false);
+            return Ok(EventOutcome::Unchanged);
         }
     }
     let mut lifts_fence = false;
@@ -77,7 +87,7 @@ pub(super) async fn commit(
     } else {
         fence::check(dr).await;
     }
-    Ok(true)
+    Ok(EventOutcome::Stored)
 }
 
 /// Applies `event` to `state` and `keyring`. Returns the other operations of the command.
@@ -106,7 +116,7 @@ pub(super) fn apply(
             Effect::KeepPrimaryAsFormer => {
                 state.former = state.upstream.take().map(|upstream| FormerPrimary {
                     upstream,
-                    until_ms: clock::now_ms().saturating_add(PROBE_PERIOD_MS),
+                    until_ms: clock::now() + PROBE_PERIOD,
                     is_confirmed: false,
                 });
             }

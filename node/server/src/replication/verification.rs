@@ -28,6 +28,7 @@ use strongroom_core::{
     storage::{Batch, Layer, StorageError},
 };
 use strongroom_kit::Feature;
+use strongroom_raft::LogIndex;
 
 use super::{
     credentials::fingerprint,
@@ -105,7 +106,7 @@ pub(super) struct PrimaryVerifier {
 
 impl PrimaryVerifier {
     /// The log index at which the next message of changes must end.
-    pub(super) fn boundary(&self) -> Option<u64> {
+    pub(super) fn boundary(&self) -> Option<LogIndex> {
         if self.has_sent_point {
             return None;
         }
@@ -118,7 +119,8 @@ impl PrimaryVerifier {
         dr: &Replication,
         active: &Arc<ActiveCore>,
         request_id: u64,
-        (sent, point): (u64, TimelinePoint),
+        sent: LogIndex,
+        point: TimelinePoint,
     ) -> Option<PrimaryMessage> {
         if request_id != 0 && request_id != self.request_id {
             (self.request_id, self.scan, self.has_sent_point) = (request_id, None, false);
@@ -179,10 +181,10 @@ impl<'v> SecondaryVerifier<'v> {
 
     /// Whether the data at `index` of this cluster's log is known to be the copy of `point`.
     /// Another leader may have stored more changes, or have been promoted.
-    async fn is_copy_at(&self, point: &TimelinePoint, index: u64) -> bool {
+    async fn is_copy_at(&self, point: &TimelinePoint, index: LogIndex) -> bool {
         let raft = &self.dr.cluster.raft;
         let keys = &self.active.keys;
-        let applied = raft.wait_applied(index, Instant::now() + COMMIT_TIMEOUT);
+        let applied = raft.wait_applied(index.0, Instant::now() + COMMIT_TIMEOUT);
         if applied.await.is_err() || keys.catch_up().await.is_err() {
             return false;
         }
@@ -233,14 +235,11 @@ impl<'v> SecondaryVerifier<'v> {
             }
         }
 
-        let now_ms = clock::now_ms();
+        let wall = clock::now();
         let now = Instant::now();
         let links = &self.dr.links;
         let concluded = comparison.clone();
-        links
-            .primary()
-            .verification
-            .conclude(concluded, now_ms, now);
+        links.primary().verification.conclude(concluded, wall, now);
         // The next leader verifies again if it finds no recent record.
         if let Err(error) = self.store().await {
             tracing::warn!(%error, "storing the result of a DR verification failed");
@@ -253,7 +252,7 @@ impl<'v> SecondaryVerifier<'v> {
         if link.is_demoted || !link.verification.is_supported {
             return;
         }
-        let is_due = link.verification.is_due(clock::now_ms(), Instant::now());
+        let is_due = link.verification.is_due(clock::now(), Instant::now());
         let report = &mut link.verification.report;
         report.is_verifying |= is_due || is_requested;
         if report.is_verifying && report.request_id == 0 {
@@ -417,7 +416,7 @@ impl Operation {
         }
         active.retain(|(_, known)| {
             self.dr.links.secondary(&known.certificate, |link| {
-                let is_streaming = link.is_connected() && link.confirmed > 0;
+                let is_streaming = link.is_connected() && link.confirmed > LogIndex::ZERO;
                 link.wants_verification |= is_streaming;
                 is_streaming
             })

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use strongroom_kit::backoff::backoff_delay;
+use strongroom_kit::{backoff::backoff_delay, time::UnixMillis};
 
 use super::wire::{DataDigest, VerificationReport};
 
@@ -77,14 +77,14 @@ pub(super) struct VerificationState {
 impl VerificationState {
     /// Whether the schedule calls for a verification. A clock that has stepped back does not
     /// postpone it by more than another interval.
-    pub(super) fn is_due(&self, now_ms: u64, now: Instant) -> bool {
+    pub(super) fn is_due(&self, wall: UnixMillis, now: Instant) -> bool {
         let report = &self.report;
-        let age = Duration::from_millis(now_ms.abs_diff(report.verified_ms));
+        let age = Duration::from_millis(wall.0.abs_diff(report.verified_ms));
         let is_delayed = self.ended_at.is_some_and(|at| now < at + self.delay);
         !is_delayed && (report.verified_ms == 0 || age >= INTERVAL || !report.error.is_empty())
     }
 
-    pub(super) fn conclude(&mut self, comparison: Comparison, now_ms: u64, now: Instant) {
+    pub(super) fn conclude(&mut self, comparison: Comparison, wall: UnixMillis, now: Instant) {
         let report = &mut self.report;
         (report.is_verifying, report.request_id) = (false, 0);
         report.error.clear();
@@ -93,11 +93,11 @@ impl VerificationState {
         let earlier_failures = std::mem::take(&mut self.failures);
         self.delay = match comparison {
             Comparison::Equal => {
-                (report.verified_ms, report.is_different) = (now_ms, false);
+                (report.verified_ms, report.is_different) = (wall.0, false);
                 Duration::ZERO
             }
             Comparison::Different => {
-                (report.mismatch_ms, self.needs_full_copy) = (now_ms, true);
+                (report.mismatch_ms, self.needs_full_copy) = (wall.0, true);
                 // If a full copy has not removed the difference, repeating it at once would only
                 // fill `replaced/` with snapshots.
                 if std::mem::replace(&mut report.is_different, true) {
@@ -125,8 +125,9 @@ impl VerificationState {
 mod tests {
     use super::{Comparison::*, *};
 
-    const NOW_MS: u64 = 1_800_000_000_000;
-    const DAY_MS: u64 = 24 * 3600 * 1000;
+    const WALL: UnixMillis = UnixMillis(1_800_000_000_000);
+    const DAY: Duration = Duration::from_secs(24 * 3600);
+    const MS: Duration = Duration::from_millis(1);
 
     #[test]
     fn only_complete_digests_are_equal_or_different() {
@@ -151,25 +152,25 @@ mod tests {
     #[test]
     fn new_data_is_verified_at_once_and_then_daily() {
         let (mut state, now) = (VerificationState::default(), Instant::now());
-        assert!(state.is_due(NOW_MS, now));
-        state.conclude(Equal, NOW_MS, now);
-        assert!(!state.is_due(NOW_MS + DAY_MS - 1, now));
-        assert!(state.is_due(NOW_MS + DAY_MS, now));
-        assert!(state.is_due(NOW_MS - DAY_MS, now));
+        assert!(state.is_due(WALL, now));
+        state.conclude(Equal, WALL, now);
+        assert!(!state.is_due(WALL + DAY - MS, now));
+        assert!(state.is_due(WALL + DAY, now));
+        assert!(state.is_due(WALL - DAY, now));
         state.note_full_copy();
-        assert!(state.is_due(NOW_MS, now));
+        assert!(state.is_due(WALL, now));
     }
 
     #[test]
     fn a_failure_is_retried_later_and_neither_verifies_nor_replaces_the_data() {
         let (mut state, now) = (VerificationState::default(), Instant::now());
-        state.conclude(Equal, NOW_MS, now);
+        state.conclude(Equal, WALL, now);
         for delay in [30, 60, 120].map(Duration::from_secs) {
-            state.conclude(Failed("unreadable".to_owned()), NOW_MS + 1, now);
-            assert_eq!(state.report.verified_ms, NOW_MS);
+            state.conclude(Failed("unreadable".to_owned()), WALL + MS, now);
+            assert_eq!(state.report.verified_ms, WALL.0);
             assert!(!state.needs_full_copy && !state.report.is_different);
-            assert!(!state.is_due(NOW_MS, now + delay - Duration::from_secs(1)));
-            assert!(state.is_due(NOW_MS, now + delay));
+            assert!(!state.is_due(WALL, now + delay - Duration::from_secs(1)));
+            assert!(state.is_due(WALL, now + delay));
         }
     }
 
@@ -177,22 +178,22 @@ mod tests {
     fn a_mismatch_lasts_until_the_data_is_equal_and_causes_no_series_of_copies() {
         let (mut state, now) = (VerificationState::default(), Instant::now());
         for is_first in [true, false] {
-            state.conclude(Different, NOW_MS, now);
+            state.conclude(Different, WALL, now);
             assert!(state.needs_full_copy);
             state.note_full_copy();
             assert!(state.report.is_different && !state.needs_full_copy);
-            assert_eq!(state.is_due(NOW_MS, now), is_first);
+            assert_eq!(state.is_due(WALL, now), is_first);
         }
-        assert!(state.is_due(NOW_MS, now + INTERVAL));
-        state.conclude(Equal, NOW_MS + 1, now);
+        assert!(state.is_due(WALL, now + INTERVAL));
+        state.conclude(Equal, WALL + MS, now);
         assert!(!state.report.is_different);
-        assert_eq!(state.report.mismatch_ms, NOW_MS);
+        assert_eq!(state.report.mismatch_ms, WALL.0);
     }
 
     #[test]
     fn a_request_never_gets_the_result_of_an_earlier_verification() {
         let (mut state, now) = (VerificationState::default(), Instant::now());
-        state.conclude(Equal, NOW_MS, now);
+        state.conclude(Equal, WALL, now);
         let before = state.report.clone();
         for forgotten in [&before, &VerificationReport::default()] {
             let result = Comparison::since(&before, forgotten);
@@ -202,7 +203,7 @@ mod tests {
         assert_eq!(Comparison::since(&before, &state.report), None);
         for comparison in [Equal, Different, Failed("unreadable".to_owned())] {
             let mut state = state.clone();
-            state.conclude(comparison.clone(), NOW_MS + 1, now);
+            state.conclude(comparison.clone(), WALL + MS, now);
             assert_eq!(Comparison::since(&before, &state.report), Some(comparison));
         }
     }
@@ -210,10 +211,10 @@ mod tests {
     #[test]
     fn a_failure_does_not_replace_an_unread_result_and_a_result_resets_the_backoff() {
         let (mut state, now) = (VerificationState::default(), Instant::now());
-        state.conclude(Failed("unreadable".to_owned()), NOW_MS, now);
+        state.conclude(Failed("unreadable".to_owned()), WALL, now);
         assert!(!state.is_result_known);
-        state.conclude(Equal, NOW_MS, now);
-        state.conclude(Failed("unreadable".to_owned()), NOW_MS, now);
-        assert!(state.is_result_known && state.is_due(NOW_MS, now + FIRST_RETRY_DELAY));
+        state.conclude(Equal, WALL, now);
+        state.conclude(Failed("unreadable".to_owned()), WALL, now);
+        assert!(state.is_result_known && state.is_due(WALL, now + FIRST_RETRY_DELAY));
     }
 }

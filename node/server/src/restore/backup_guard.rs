@@ -32,7 +32,7 @@ pub(super) async fn require_backed_up(
 
 /// Like [`require_backed_up`], for a forced restore. It waits once, and only warns.
 pub(super) async fn warn_of_lost_changes(backup: &ContinuousBackup) -> Option<String> {
-    let warning = "the continuous backup lacks the latest changes, so they are lost for good";
+    let warning = "the continuous backup lacks the latest changes, so they are permanently lost";
     (!is_backed_up(backup, 1).await).then(|| warning.to_owned())
 }
 

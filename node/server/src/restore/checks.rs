@@ -14,7 +14,7 @@ use strongroom_core::{
     restore_plan,
 };
 use strongroom_kit::Feature;
-use strongroom_raft::{KeyPrecondition, Op};
+use strongroom_raft::{KeyPrecondition, Op, RaftId};
 use strongroom_seal::{barrier::core_key, config::SealConfig, hsm::Hsm, keyring::Keyring};
 
 use super::{
@@ -43,8 +43,8 @@ pub(crate) struct CheckedRestore {
     /// Preconditions that hold while the cluster's seal configuration and its keyring, which the CA
     /// was copied from, are unchanged.
     pub(crate) conditions: Vec<Op>,
-    /// Raft IDs of the members at the time of the proof.
-    pub(crate) proven_members: Vec<u64>,
+    /// The members at the time of the proof.
+    pub(crate) proven_members: Vec<RaftId>,
     pub(crate) report: SnapshotReport,
 }
 

@@ -15,7 +15,7 @@ use strongroom_core::{
     ports::SnapshotError,
     restore::{NodeProof, ProofStatus},
 };
-use strongroom_raft::RaftMemberStatus;
+use strongroom_raft::{RaftId, RaftMemberStatus};
 
 use super::key_proof::{self, KeyProofFailure, KeyProofRequest, KeyProofResponse};
 use crate::{
@@ -31,7 +31,7 @@ const MAX_LISTED_FAILURES: usize = 8;
 
 /// The outcome of one member's proof.
 pub(crate) struct MemberProof {
-    pub(crate) raft_id: u64,
+    pub(crate) raft_id: RaftId,
     name: String,
     voter: bool,
     /// The keys that the member cannot open, or why the call failed.
@@ -50,7 +50,7 @@ impl MemberProof {
     /// The proof of a node that is in no cluster.
     pub(crate) fn standalone(name: &str, failures: Vec<KeyProofFailure>) -> Self {
         Self {
-            raft_id: 0,
+            raft_id: RaftId(0),
             name: name.to_owned(),
             voter: true,
             outcome: Ok(failures),
@@ -95,7 +95,7 @@ pub(crate) async fn collect_proofs(
     let deadline = Instant::now() + key_proof::PROOF_TIMEOUT + NETWORK_MARGIN;
     let request_proof = |member: RaftMemberStatus| async move {
         let forwarder = &cluster.forwarder;
-        let raft_id = member.raft_id;
+        let raft_id = RaftId(member.raft_id);
         let outcome = if raft_id == cluster.raft_id {
             Ok(local_failures.to_vec())
         } else if key_proof::is_disabled() {
@@ -198,7 +198,7 @@ mod tests {
             is_transient,
         };
         MemberProof {
-            raft_id: 1,
+            raft_id: RaftId(1),
             name: code.to_string(),
             voter: code != 'l',
             outcome: match code {

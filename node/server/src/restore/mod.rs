@@ -43,7 +43,7 @@ use strongroom_core::{
     ports::{BodyStream, ClusterError, SnapshotError},
     restore::{RestoreOptions, RestoreOutcome, RestoreRequest, SnapshotReport},
 };
-use strongroom_raft::{Raft, RestoreEnd};
+use strongroom_raft::{Raft, RaftId, RestoreEnd};
 
 use self::{
     backup_guard::{FLUSHES_BEFORE_COMMIT, FLUSHES_BEFORE_STAGING},
@@ -214,7 +214,7 @@ async fn commit(
                 return Err(leadership_lost());
             }
             let has_proven = |member: &strongroom_raft::RaftMemberStatus| {
-                proven_members.contains(&member.raft_id)
+                proven_members.contains(&RaftId(member.raft_id))
             };
             if !status.members.iter().all(has_proven) {
                 return Err(retryable_error("a node has joined during the restore"));

@@ -18,6 +18,7 @@ use strongroom_core::{
     request_id::RequestId,
     storage::{Batch, Layer, ReadSetGuard, StorageError},
 };
+use strongroom_raft::RaftId;
 
 use super::{change_keyring, change_keyring_with_retry, fatal_error};
 use crate::{
@@ -94,7 +95,7 @@ async fn run_next_step(
 ) -> Result<String, StorageError> {
     let storage = active_core.core.storage();
     let deadline = Instant::now() + STEP_TIMEOUT;
-    let has_confirmed = async |raft_id: u64| {
+    let has_confirmed = async |raft_id: RaftId| {
         let path = format!("{CA_DIGEST_FOLDER}/{raft_id}");
         let stored = storage.get(&path, Layer::Barrier).await?;
         Ok::<_, StorageError>(stored.is_some_and(|stored| *stored.value == digest.as_bytes()))
@@ -117,7 +118,7 @@ async fn run_next_step(
     }
     let mut unconfirmed = Vec::new();
     for member in cluster.raft.status().members {
-        if !has_confirmed(member.raft_id).await? {
+        if !has_confirmed(RaftId(member.raft_id)).await? {
             unconfirmed.push(member.info.name.clone());
         }
     }

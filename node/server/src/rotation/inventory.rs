@@ -24,7 +24,7 @@ use strongroom_core::{
     seal_keys::{KeyPurpose, KeyRetentionReason, PhysicalKey, PhysicalKeyState, ReasonCode},
     storage::StorageError,
 };
-use strongroom_raft::{Raft, is_safeguard_disabled};
+use strongroom_raft::{LogIndex, Raft, RaftId, is_safeguard_disabled};
 use strongroom_seal::{
     barrier::core_key,
     config::{self, SealConfig, SealKey},
@@ -74,7 +74,7 @@ pub(crate) async fn physical_keys(
     }
     if inventory.has_retired_key() {
         let query = KeyReportQuery {
-            details_at_index: Some(reporter.cluster.raft.state().applied()),
+            details_at_index: Some(reporter.cluster.applied()),
             ..KeyReportQuery::default()
         };
         inventory = build_inventory(&collect_reports(reporter, &query).await);
@@ -97,7 +97,7 @@ pub(crate) async fn physical_keys(
 struct ClusterKeyView {
     config: SealConfig,
     /// Log index of `config`.
-    config_index: u64,
+    config_index: LogIndex,
     restores: u64,
     /// The record of a seal key that a rotation is about to create.
     intent: Option<SealKey>,
@@ -105,7 +105,7 @@ struct ClusterKeyView {
     core_parameter_versions: Vec<u32>,
     /// Whether a restore is staged and not committed yet.
     is_restoring: bool,
-    members: Vec<u64>,
+    members: Vec<RaftId>,
 }
 
 impl ClusterKeyView {
@@ -119,14 +119,14 @@ impl ClusterKeyView {
         let members = raft.status().members.into_iter();
         Ok(Self {
             config: parameters.config()?,
-            config_index: index.map_err(adapters::state_error)?.unwrap_or_default(),
+            config_index: LogIndex(index.map_err(adapters::state_error)?.unwrap_or_default()),
             restores,
             intent: parameters.intent()?,
             core_parameter_versions: core_parameter_names
                 .filter_map(|name| wrapped_by(parameters.require(name).ok()?))
                 .collect(),
             is_restoring,
-            members: members.map(|member| member.raft_id).collect(),
+            members: members.map(|member| RaftId(member.raft_id)).collect(),
         })
     }
 }
@@ -324,8 +324,9 @@ impl PhysicalKeyInventory {
                 self.add_seal_file_keys(view, name, report);
                 if let Some(details) = &report.details {
                     self.add_details(name, details);
-                    self.add_snapshots(name, details, view.config_index.max(counts.since));
-                    self.add_backups(name, details, view.config_index.max(counts.since));
+                    let settled_index = view.config_index.max(LogIndex(counts.since));
+                    self.add_snapshots(name, details, settled_index);
+                    self.add_backups(name, details, settled_index);
                 }
             }
             Err(MemberCallError::Unsupported) => self.add_global_keep_reason(
@@ -381,7 +382,7 @@ impl PhysicalKeyInventory {
 
     /// Keeps the keys that `node`'s snapshots need. A snapshot at `settled_index` or later needs no
     /// keys beyond those of the stored values.
-    fn add_snapshots(&mut self, node: &str, details: &KeyReportDetails, settled_index: u64) {
+    fn add_snapshots(&mut self, node: &str, details: &KeyReportDetails, settled_index: LogIndex) {
         if details
             .in_flight_snapshot_index
             .is_some_and(|since| since < settled_index)
@@ -420,7 +421,7 @@ impl PhysicalKeyInventory {
 
     /// Keeps the keys that `node`'s backup chains need. Changes after `settled_index` need no keys
     /// beyond those of the stored values.
-    fn add_backups(&mut self, node: &str, details: &KeyReportDetails, settled_index: u64) {
+    fn add_backups(&mut self, node: &str, details: &KeyReportDetails, settled_index: LogIndex) {
         if details
             .backed_up_through_index
             .is_some_and(|through| through < settled_index)

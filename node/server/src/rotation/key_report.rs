@@ -15,7 +15,7 @@ use futures_util::future::{join, join_all, join3};
 use serde::{Deserialize, Serialize};
 use strongroom_base::errors::format_chain;
 use strongroom_core::snapshot_auto;
-use strongroom_raft::RaftMemberStatus;
+use strongroom_raft::{LogIndex, RaftId, RaftMemberStatus};
 use strongroom_seal::{
     config::SealKey,
     hsm::{Hsm, HsmError},
@@ -56,7 +56,7 @@ pub(crate) struct KeyReportQuery {
     pub(super) parts_to_prove: Vec<SealKey>,
     /// Requests [`KeyReportDetails`], once this log index is applied.
     #[serde(rename = "details_at")]
-    pub(super) details_at_index: Option<u64>,
+    pub(super) details_at_index: Option<LogIndex>,
 }
 
 /// A member's response to a [`KeyReportQuery`].
@@ -79,7 +79,7 @@ pub(crate) struct KeyReport {
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct SealFileKeys {
     /// The log index of the bundle in the file.
-    pub(super) index: u64,
+    pub(super) index: LogIndex,
     /// The restore count of that bundle.
     pub(super) restores: u64,
     /// The keys that unseal the node.
@@ -97,7 +97,7 @@ pub(super) struct KeyReportDetails {
     pub(super) is_restoring: bool,
     /// The log index at which a scheduled snapshot that is still being written was started.
     #[serde(rename = "writing_since")]
-    pub(super) in_flight_snapshot_index: Option<u64>,
+    pub(super) in_flight_snapshot_index: Option<LogIndex>,
     /// The snapshots that the member retains, with the keys that each needs.
     pub(super) snapshots: Vec<RetainedSnapshot>,
     /// Why `snapshots` is unknown.
@@ -107,7 +107,7 @@ pub(super) struct KeyReportDetails {
     pub(super) backups: Vec<RetainedSnapshot>,
     /// Changes after this log index may still be added to the chains.
     #[serde(default, rename = "backups_through")]
-    pub(super) backed_up_through_index: Option<u64>,
+    pub(super) backed_up_through_index: Option<LogIndex>,
     /// Why `backups` is unknown.
     #[serde(default)]
     pub(super) backups_error: Option<String>,
@@ -147,12 +147,13 @@ async fn request_report(
     query: &KeyReportQuery,
     deadline: Instant,
 ) -> MemberKeyReport {
-    let report = if member.raft_id == reporter.cluster.raft_id {
+    let raft_id = RaftId(member.raft_id);
+    let report = if raft_id == reporter.cluster.raft_id {
         Ok(local_report(reporter, query.clone()).await)
     } else {
         member_call::call(
             &reporter.cluster.forwarder,
-            member.raft_id,
+            raft_id,
             CALL_NAME,
             query,
             deadline,
@@ -169,17 +170,19 @@ async fn request_report(
 /// on that member's disk, or 0 if it is unknown.
 pub(crate) async fn prove_on_member(
     cluster: &NodeClusterHandle,
-    member: u64,
+    member: RaftId,
     part: &SealKey,
     deadline: Instant,
-) -> Option<u64> {
+) -> Option<LogIndex> {
     let query = KeyReportQuery {
         parts_to_prove: vec![part.clone()],
         details_at_index: None,
     };
     let report = member_call::call(&cluster.forwarder, member, CALL_NAME, &query, deadline).await;
     let report: KeyReport = report.ok()?;
-    let index = report.seal_file.map_or(0, |stored| stored.index);
+    let index = report
+        .seal_file
+        .map_or(LogIndex::ZERO, |stored| stored.index);
     report.proof_error.is_none().then_some(index)
 }
 
@@ -284,11 +287,11 @@ fn read_seal_file_keys(reporter: &KeyReporter) -> Option<SealFileKeys> {
     })
 }
 
-async fn collect_details(reporter: &KeyReporter, index: u64) -> KeyReportDetails {
+async fn collect_details(reporter: &KeyReporter, index: LogIndex) -> KeyReportDetails {
     let applied = reporter
         .cluster
         .raft
-        .wait_applied(index, Instant::now() + CATCH_UP_TIMEOUT);
+        .wait_applied(index.0, Instant::now() + CATCH_UP_TIMEOUT);
     let has_caught_up = applied.await.is_ok();
     let is_restoring = reporter
         .restore_coordinator
@@ -317,10 +320,10 @@ async fn collect_details(reporter: &KeyReporter, index: u64) -> KeyReportDetails
     .await;
 
     let backups_error = backups.as_ref().err().map(|error| format_chain(error));
-    let (backups, backed_up_through_index) = backups.unwrap_or_default();
+    let backups = backups.unwrap_or_default();
     KeyReportDetails {
-        backups,
-        backed_up_through_index,
+        backups: backups.chains,
+        backed_up_through_index: backups.through,
         backups_error,
         has_caught_up,
         unseal_error,

@@ -174,7 +174,7 @@ pub(crate) async fn change_keyring_with_ops<E: From<StorageError>>(
     let key = Bytes::from(core_key(KEYRING));
     ops.push(Op::Check {
         key: key.clone(),
-        expect: KeyPrecondition::ModIndex(stored.keyring_at),
+        expect: KeyPrecondition::ModIndex(stored.keyring_at.0),
     });
     ops.push(Op::Put {
         key,

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 use sha2::{Digest as _, Sha256};
-use strongroom_raft::{Raft, RaftMemberStatus, StateError};
+use strongroom_raft::{Raft, RaftId, RaftMemberStatus, StateError};
 use strongroom_seal::hsm::Hsm;
 
 use crate::{
@@ -63,7 +63,7 @@ pub(crate) async fn confirm_unreadable(
         let name = member.info.name;
         let report = member_call::call::<_, StoredValueReport>(
             &cluster.forwarder,
-            member.raft_id,
+            RaftId(member.raft_id),
             CALL_NAME,
             &key,
             deadline,
@@ -82,7 +82,7 @@ pub(crate) async fn confirm_unreadable(
     };
 
     let members = cluster.raft.status().members.into_iter();
-    let others = members.filter(|member| member.raft_id != cluster.raft_id);
+    let others = members.filter(|member| RaftId(member.raft_id) != cluster.raft_id);
     join_all(others.map(check_member))
         .await
         .into_iter()

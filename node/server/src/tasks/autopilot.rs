@@ -10,8 +10,9 @@ use strongroom_core::{
     autopilot::AutopilotConfig,
     ports::{AutopilotServer, AutopilotState, AutopilotUpgrade, ClusterError, PeerChange},
 };
+use strongroom_kit::time::UnixMillis;
 use strongroom_raft::{
-    AutopilotStatus, MembershipError, NextLeader, PeerInfo, Raft, RaftAutopilotSettings,
+    AutopilotStatus, MembershipError, NextLeader, PeerInfo, Raft, RaftAutopilotSettings, RaftId,
     ServerHealth, TransferError,
 };
 
@@ -122,7 +123,7 @@ pub(crate) async fn follow_leadership(
         let current_role = *role.borrow_and_update();
         let has_other_leader = current_role
             .leader
-            .is_some_and(|leader| leader != cluster.raft_id);
+            .is_some_and(|leader| RaftId(leader) != cluster.raft_id);
         if has_other_leader && let Some(core) = serving.core() {
             core.attempts().cancel_all().await;
         }
@@ -163,7 +164,7 @@ pub(crate) fn upgrade_version(info: &PeerInfo) -> String {
 }
 
 /// Converts the leader's autopilot status for the API.
-pub(crate) fn to_api_state(status: AutopilotStatus, now_ms: u64) -> AutopilotState {
+pub(crate) fn to_api_state(status: AutopilotStatus, now: UnixMillis) -> AutopilotState {
     let names = |ids: &[u64]| -> Vec<String> {
         let name_of = |id: &u64| {
             let server = status.servers.iter().find(|server| server.raft_id == *id);
@@ -184,14 +185,13 @@ pub(crate) fn to_api_state(status: AutopilotStatus, now_ms: u64) -> AutopilotSta
         servers: status
             .servers
             .iter()
-            .map(|health| to_api_server(health, now_ms))
+            .map(|health| to_api_server(health, now))
             .collect(),
         failure_tolerance: status.failure_tolerance,
     }
 }
 
-fn to_api_server(server: &ServerHealth, now_ms: u64) -> AutopilotServer {
-    let stable_ms = u64::try_from(server.stable_for.as_millis()).unwrap_or(u64::MAX);
+fn to_api_server(server: &ServerHealth, now: UnixMillis) -> AutopilotServer {
     AutopilotServer {
         name: server.info.name.clone(),
         cluster_addr: server.info.cluster_addr.clone(),
@@ -206,6 +206,6 @@ fn to_api_server(server: &ServerHealth, now_ms: u64) -> AutopilotServer {
         last_contact: server.last_contact,
         last_term: server.last_term,
         last_index: server.last_index,
-        stable_since: clock::rfc3339(now_ms.saturating_sub(stable_ms)),
+        stable_since: clock::rfc3339((now - server.stable_for).0),
     }
 }

@@ -101,7 +101,7 @@ async fn load_newer_keys(
     };
     let is_newer = |stored: &SealBundle| {
         stored.restores == current.restores
-            && (stored.index > current.index || stored.keyring_at > keys.in_use().since)
+            && (stored.index > current.index || stored.keyring_at.0 > keys.in_use().since)
     };
     let Some(newer) = stored.filter(is_newer) else {
         return Ok(());

@@ -21,6 +21,7 @@ use std::{
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use strongroom_base::errors::format_chain;
 use strongroom_core::ports::SealFailover;
+use strongroom_raft::{LogIndex, RaftId};
 use strongroom_seal::hsm::{HsmError, SealHealth};
 use tokio::{
     sync::{Notify, watch},
@@ -193,7 +194,7 @@ async fn can_prove_active_key(key_store: &KeyStore) -> bool {
 }
 
 /// Whether the member is healthy, and one of its seals proves the active key now.
-async fn can_lead(cluster: &NodeClusterHandle, key_store: &KeyStore, member: u64) -> bool {
+async fn can_lead(cluster: &NodeClusterHandle, key_store: &KeyStore, member: RaftId) -> bool {
     let deadline = Instant::now() + PROBE_TIMEOUT;
     let keys_are_stale = key_store.keys_are_stale.load(Ordering::Relaxed);
     let Ok(Some(newest)) = SealBundle::from_state(&cluster.raft.state()) else {
@@ -201,7 +202,11 @@ async fn can_lead(cluster: &NodeClusterHandle, key_store: &KeyStore, member: u64
     };
     // A member may briefly lag behind a rotation. That matters only if this node's failure is that
     // it cannot decrypt the rotated keys.
-    let min_index = if keys_are_stale { newest.index } else { 0 };
+    let min_index = if keys_are_stale {
+        newest.index
+    } else {
+        LogIndex::ZERO
+    };
     if !transfer::is_healthy(cluster, member, HEALTH_PATH, deadline).await {
         return false;
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use http::{Request, StatusCode};
-use strongroom_raft::{NextLeader, Raft, TransferError};
+use strongroom_raft::{NextLeader, Raft, RaftId, TransferError};
 
 use crate::handles::NodeClusterHandle;
 
@@ -15,7 +15,7 @@ pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Another member that may lead.
 #[derive(Clone)]
 pub(super) struct TransferCandidate {
-    raft_id: u64,
+    raft_id: RaftId,
     name: String,
 }
 
@@ -23,10 +23,12 @@ pub(super) fn candidates(cluster: &NodeClusterHandle) -> Vec<TransferCandidate> 
     let members = cluster.raft.status().members.into_iter();
     members
         .filter(|member| {
-            member.voter && member.raft_id != cluster.raft_id && !member.info.leader_ineligible
+            member.voter
+                && RaftId(member.raft_id) != cluster.raft_id
+                && !member.info.leader_ineligible
         })
         .map(|member| TransferCandidate {
-            raft_id: member.raft_id,
+            raft_id: RaftId(member.raft_id),
             name: member.info.name,
         })
         .collect()
@@ -39,7 +41,7 @@ pub(super) async fn to_first_eligible<F: Future<Output = bool>>(
     raft: &Raft,
     candidates: Vec<TransferCandidate>,
     concurrency: usize,
-    check: impl Fn(u64) -> F,
+    check: impl Fn(RaftId) -> F,
     mut on_failure: impl FnMut(String, TransferError),
 ) -> Option<String> {
     let checks = stream::iter(candidates).map(|TransferCandidate { raft_id, name }| {
@@ -65,7 +67,7 @@ pub(super) async fn to_first_eligible<F: Future<Output = bool>>(
 /// Whether `member` responds with 200 to the health check at `path`.
 pub(super) async fn is_healthy(
     cluster: &NodeClusterHandle,
-    member: u64,
+    member: RaftId,
     path: &str,
     deadline: Instant,
 ) -> bool {

@@ -19,6 +19,7 @@ use std::{
 use arc_swap::ArcSwapOption;
 use strongroom_base::{clock, errors::format_chain};
 use strongroom_core::ports::{SealCheck, UnsealCheck};
+use strongroom_raft::LogIndex;
 use strongroom_seal::hsm::{Hsm, SealHealth};
 
 use crate::{
@@ -43,7 +44,7 @@ pub(crate) type LastUnsealTrial = ArcSwapOption<UnsealCheck>;
 struct HealthyTrial {
     finished_at: Instant,
     /// Log index of the keys that were tested.
-    index: u64,
+    index: LogIndex,
 }
 
 /// Opens the keys of unavailable seals as soon as they are available again. Never returns.

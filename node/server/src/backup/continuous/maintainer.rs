@@ -21,6 +21,7 @@ use strongroom_backup::{
 };
 use strongroom_core::backup::BackupInventory;
 use strongroom_kit::backoff::backoff_delay;
+use strongroom_raft::LogIndex;
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
@@ -178,7 +179,7 @@ impl ChainMaintainer {
     fn track_damage(&mut self, current: BaseSnapshot, summary: &ChainSummary) {
         if let Some(damage) = &summary.damage {
             self.record_damage(current, damage.clone());
-        } else if summary.verified_index > 0 {
+        } else if summary.verified_index > LogIndex::ZERO {
             self.damaged = None;
             // Only a change file that was read back shows that the destination works again.
             if summary.verified_index > current.index {
@@ -222,7 +223,7 @@ impl ChainMaintainer {
                     time_ms: tail.last_ms,
                 });
             }
-            verified_index = summary.verified_index;
+            verified_index = summary.verified_index.0;
         }
         let error = |summary: &ChainSummary| {
             let damage = summary.damage.as_ref().map(ToString::to_string);

@@ -32,11 +32,11 @@ use strongroom_kit::{
     Feature,
     time::{UnixMillis, saturating_millis},
 };
-use strongroom_raft::{AppliedChange, KeyEffect, Raft};
+use strongroom_raft::{AppliedChange, KeyEffect, LogIndex, Raft};
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
-use self::state::ContinuousBackup;
+use self::state::{AtomicLogIndex, ContinuousBackup};
 use crate::{
     handles::{NodeClusterHandle, ServingHandle},
     log_hold::ChangeStreamConsumer,
@@ -53,9 +53,9 @@ const PEEK_BYTES: usize = 64 << 10;
 #[derive(Default)]
 struct WriterProgress {
     /// The last index in the current chain.
-    uploaded: AtomicU64,
+    uploaded: AtomicLogIndex,
     /// The next chain starts at this index or later.
-    next_base: AtomicU64,
+    next_base: AtomicLogIndex,
     errors: AtomicU64,
 }
 
@@ -71,8 +71,7 @@ pub(crate) async fn flush(backup: &ContinuousBackup) {
     drop(core);
     let state = &backup.flush;
     let deadline = Instant::now() + FLUSH_TIMEOUT;
-    let applied = backup.cluster.raft.state().applied();
-    state.wanted.store(applied, Ordering::Relaxed);
+    state.wanted.set(backup.cluster.applied());
     while state.is_awaited() {
         if Instant::now() >= deadline {
             tracing::warn!("the continuous backup may lack the last changes before this restore");
@@ -95,7 +94,7 @@ struct ActiveWriter {
 #[derive(Clone, Copy)]
 struct BackupLag {
     /// The last index in the backup when the change was first seen.
-    uploaded_through: u64,
+    uploaded_through: LogIndex,
     changed_at: UnixMillis,
 }
 
@@ -194,9 +193,12 @@ async fn reconcile(
     let recorded = recorded_index(&backup.cluster.raft, &core).await?;
     let next_base = active
         .as_ref()
-        .map(|active| active.progress.next_base.load(Ordering::Relaxed));
+        .map(|active| active.progress.next_base.get());
     let held = [recorded, next_base.unwrap_or_default()];
-    let held = held.into_iter().filter(|index| *index > 0).min();
+    let held = held
+        .into_iter()
+        .filter(|index| *index > LogIndex::ZERO)
+        .min();
     backup
         .log_hold
         .set(&backup.cluster.raft, ChangeStreamConsumer::Backup, held);
@@ -207,7 +209,7 @@ async fn reconcile(
     {
         let status = backup::status(&core).await?;
         let progress = Arc::new(WriterProgress::default());
-        progress.uploaded.store(recorded, Ordering::Relaxed);
+        progress.uploaded.set(recorded);
         let writer = writer::ChainWriter::new(
             Arc::clone(backup),
             config,
@@ -231,10 +233,10 @@ async fn reconcile(
 
 /// The backup of this timeline has all changes through this index, according to the replicated
 /// status.
-async fn recorded_index(raft: &Raft, core: &Core) -> Result<u64, StorageError> {
+async fn recorded_index(raft: &Raft, core: &Core) -> Result<LogIndex, StorageError> {
     let status = Box::pin(backup::status(core)).await?;
     let is_current = status.timeline == TimelineId::of(&raft.state()).as_str();
-    Ok(if is_current { status.last_index } else { 0 })
+    Ok(LogIndex(if is_current { status.last_index } else { 0 }))
 }
 
 fn is_own(cluster: &NodeClusterHandle, config: &Config) -> bool {
@@ -257,18 +259,19 @@ fn first_data_change<'c>(
 impl ActiveWriter {
     /// The age of the oldest change that is not in the backup.
     async fn age(&mut self, serving: &ServingHandle) -> Duration {
-        let uploaded = self.progress.uploaded.load(Ordering::Relaxed);
-        let now = UnixMillis(clock::now_ms());
+        let uploaded = self.progress.uploaded.get();
+        let now = clock::now();
         if self.lag.is_none_or(|lag| lag.uploaded_through != uploaded) {
             let key = serving
                 .core()
                 .and_then(|core| backup::status_key(&core).ok());
-            let changed_at = match (serving.raft.changes(uploaded, PEEK_BYTES).await, key) {
-                (Ok(found), Some(key)) if uploaded > 0 => first_data_change(&found.changes, &key)
-                    .map(|change| match change.time_ms {
+            let changed_at = match (serving.raft.changes(uploaded.0, PEEK_BYTES).await, key) {
+                (Ok(found), Some(key)) if uploaded > LogIndex::ZERO => {
+                    first_data_change(&found.changes, &key).map(|change| match change.time_ms {
                         0 => now,
                         ms => UnixMillis(ms),
-                    }),
+                    })
+                }
                 _ => Some(now),
             };
             self.lag = changed_at.map(|changed_at| BackupLag {

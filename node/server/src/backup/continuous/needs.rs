@@ -24,6 +24,7 @@ use strongroom_core::{
     core::Core,
     destination::{Destination, StorageType},
 };
+use strongroom_raft::LogIndex;
 use tokio::sync::Mutex;
 use tracing::Instrument as _;
 
@@ -37,9 +38,14 @@ use crate::backup::{
     state::Snapshots,
 };
 
-/// One entry for each chain, oldest first, and the index after which changes may be missing from
-/// those entries.
-type ChainSealKeys = (Vec<RetainedSnapshot>, Option<u64>);
+/// The seal keys that the backup chains need.
+#[derive(Default)]
+pub(crate) struct ChainSealKeys {
+    /// Oldest first.
+    pub(crate) chains: Vec<RetainedSnapshot>,
+    /// Changes after this index may be missing from `chains`.
+    pub(crate) through: Option<LogIndex>,
+}
 
 #[derive(Default)]
 struct ChainScanState {
@@ -83,7 +89,7 @@ impl RetainedChains {
         let mut since = snapshots.retained.writing_since();
         if config.is_some_and(|config| is_own(&snapshots.cluster, &config)) {
             let uploaded = recorded_index(&snapshots.cluster.raft, core).await?;
-            since = Some(uploaded.min(since.unwrap_or(u64::MAX)));
+            since = Some(since.map_or(uploaded, |since| since.min(uploaded)));
         }
 
         let destinations = Box::pin(backup::destinations(core)).await?;
@@ -104,7 +110,11 @@ impl RetainedChains {
                 &mut state.cache,
             ))
             .await;
-            state.unclaimed = Some((Instant::now(), found.map(|chains| (chains, since))));
+            let keys = found.map(|chains| ChainSealKeys {
+                chains,
+                through: since,
+            });
+            state.unclaimed = Some((Instant::now(), keys));
             state
         };
         let task = tokio::spawn(scan.in_current_span());

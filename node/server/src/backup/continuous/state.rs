@@ -9,6 +9,7 @@ use std::sync::{
 };
 
 use arc_swap::ArcSwapOption;
+use strongroom_raft::LogIndex;
 
 use crate::{
     backup::state::Snapshots,
@@ -33,13 +34,27 @@ pub(crate) struct ContinuousBackup {
 /// Lets a restore wait for the writer.
 #[derive(Default)]
 pub(crate) struct Flush {
-    pub(super) wanted: AtomicU64,
+    pub(super) wanted: AtomicLogIndex,
     /// The backup lacks no change through this log index.
-    pub(super) reached: AtomicU64,
+    pub(super) reached: AtomicLogIndex,
 }
 
 impl Flush {
     pub(crate) fn is_awaited(&self) -> bool {
-        self.reached.load(Ordering::Relaxed) < self.wanted.load(Ordering::Relaxed)
+        self.reached.get() < self.wanted.get()
+    }
+}
+
+/// A log index that tasks share. It orders no other memory access.
+#[derive(Default)]
+pub(super) struct AtomicLogIndex(AtomicU64);
+
+impl AtomicLogIndex {
+    pub(super) fn get(&self) -> LogIndex {
+        LogIndex(self.0.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn set(&self, index: LogIndex) {
+        self.0.store(index.0, Ordering::Relaxed);
     }
 }

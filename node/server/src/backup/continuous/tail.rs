@@ -20,7 +20,7 @@ use strongroom_backup::{
 };
 use strongroom_base::clock;
 use strongroom_kit::time::UnixMillis;
-use strongroom_raft::ChangeStreamBatch;
+use strongroom_raft::{ChangeStreamBatch, LogIndex};
 use strongroom_seal::physical::PhysicalKeyName;
 
 use crate::{
@@ -39,8 +39,8 @@ const RESUME_CANDIDATES: usize = 3;
 /// The last file of a chain.
 pub(super) struct ChainTail {
     pub(super) base: BaseSnapshot,
-    pub(super) through: u64,
-    pub(super) last_ms: u64,
+    pub(super) through: LogIndex,
+    pub(super) last_ms: UnixMillis,
     pub(super) files: usize,
     sha256: String,
     keys: Vec<PhysicalKeyName>,
@@ -66,7 +66,7 @@ impl ChainTail {
     pub(super) async fn find_resumable(
         client: &DestinationClient,
         mut bases: Vec<BaseSnapshot>,
-        usable: RangeInclusive<u64>,
+        usable: RangeInclusive<LogIndex>,
     ) -> io::Result<(Option<Self>, Option<Self>)> {
         let mut newest = None;
         for _ in 0..RESUME_CANDIDATES {
@@ -125,7 +125,7 @@ impl ChainTail {
         let newest = store::bases(client, &cluster).await?.pop_last();
         let _writing = snapshots
             .retained
-            .begin_writing(snapshots.cluster.raft.state().applied());
+            .begin_writing(snapshots.cluster.applied());
         let SpooledSnapshot {
             mut file,
             index,
@@ -142,8 +142,8 @@ impl ChainTail {
         let (file, sha256) = tokio::task::spawn_blocking(digest).await??;
         let base = BaseSnapshot {
             // A restore to a time must not select a base that contains later changes.
-            time_ms: BaseSnapshot::next_time_ms(
-                taken_at.max(last_change_at).0,
+            time_ms: BaseSnapshot::next_time(
+                taken_at.max(last_change_at),
                 newest.map(|(base, _)| base.time_ms),
             ),
             cluster,
@@ -181,7 +181,8 @@ impl ChainTail {
                 && TimelineId::of(&serving.raft.state()) == self.base.timeline
         });
         let bundle = bundle.ok_or_else(|| io::Error::other("a restore has replaced the data"))?;
-        let now = clock::now_ms();
+        let now = clock::now();
+        let through = LogIndex(batch.through);
         let mut last_ms = self.last_ms;
         for change in &mut batch.changes {
             // An unknown time counts as late, so that a restore to a time never includes a later
@@ -189,24 +190,24 @@ impl ChainTail {
             last_ms = last_ms.max(if change.time_ms == 0 {
                 now
             } else {
-                change.time_ms
+                UnixMillis(change.time_ms)
             });
-            change.time_ms = last_ms;
+            change.time_ms = last_ms.0;
         }
-        last_ms = last_ms.max(complete_at.unwrap_or_default().0);
+        last_ms = last_ms.max(complete_at.unwrap_or_default());
 
         let mut header = Header {
             cluster: self.base.cluster.clone(),
             timeline: self.base.timeline.clone(),
             chain: self.base.chain(),
             after: self.through,
-            through: batch.through,
+            through,
             term: batch.term,
             put_count: batch.put_count,
             first_ms: batch
                 .changes
                 .first()
-                .map_or(last_ms, |change| change.time_ms),
+                .map_or(last_ms, |change| UnixMillis(change.time_ms)),
             last_ms,
             previous: self.sha256.clone(),
             keys: self.keys.clone(),
@@ -224,7 +225,7 @@ impl ChainTail {
         let sha256 = file::sha256(&bytes);
         let name = self.base.name_of(&ChainLink {
             after: self.through,
-            through: batch.through,
+            through,
             last_ms,
             previous: short_digest(&self.sha256),
             own: short_digest(&sha256),
@@ -232,7 +233,7 @@ impl ChainTail {
         // A failed upload may have left a file too.
         self.files += 1;
         with_timeout(TIMEOUT, Box::pin(client.write(&name, bytes.as_slice()))).await?;
-        (self.through, self.last_ms) = (batch.through, last_ms);
+        (self.through, self.last_ms) = (through, last_ms);
         (self.sha256, self.keys) = (sha256, header.keys);
         Ok(())
     }
@@ -253,10 +254,10 @@ mod tests {
         };
         let client = DestinationClient::open(&destination, None).await.unwrap();
         let bases = [10, 20].map(|index| BaseSnapshot {
-            time_ms: index,
+            time_ms: UnixMillis(index),
             cluster: "1".repeat(32),
             timeline: [2; 16].into(),
-            index,
+            index: LogIndex(index),
             sha256: "3".repeat(64),
         });
         for (recorded, want) in [
@@ -266,9 +267,13 @@ mod tests {
             (20, (Some(20), None)),
             (25, (None, None)),
         ] {
-            let found = ChainTail::find_resumable(&client, bases.to_vec(), recorded..=30);
+            let usable = LogIndex(recorded)..=LogIndex(30);
+            let found = ChainTail::find_resumable(&client, bases.to_vec(), usable);
             let (tail, next) = Box::pin(found).await.unwrap();
-            let ends = (tail.map(|tail| tail.through), next.map(|next| next.through));
+            let ends = (
+                tail.map(|tail| tail.through.0),
+                next.map(|next| next.through.0),
+            );
             assert_eq!(ends, want, "{recorded}");
         }
     }

@@ -36,7 +36,7 @@ use strongroom_core::{
     rewrap,
 };
 use strongroom_kit::time::UnixMillis;
-use strongroom_raft::ChangesError;
+use strongroom_raft::{ChangesError, LogIndex};
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
@@ -89,7 +89,7 @@ pub(super) struct ChainWriter {
     next: Option<ChainTail>,
     /// The applied index when `tail` became the current chain, which has caught up once it reaches
     /// this index. 0 after the backlog was drained.
-    caught_up_index: u64,
+    caught_up_index: LogIndex,
     uploads: JoinSet<io::Result<ChainTail>>,
     change_attempts: RetryState,
     base_attempts: RetryState,
@@ -105,10 +105,10 @@ fn clear_chain_status(status: &mut Status) {
     (status.oldest_ms, status.chains) = (0, 0);
 }
 
-fn report_gap(after: u64, next: &ChainTail) {
+fn report_gap(after: LogIndex, next: &ChainTail) {
     tracing::warn!(
-        after,
-        next_base = next.base.index,
+        after = after.0,
+        next_base = next.base.index.0,
         "the backup chain cannot be extended to the next one; the states between them cannot be restored"
     );
     metrics::counter!("strongroom.backup.gaps_total").increment(1);
@@ -156,7 +156,7 @@ impl ChainWriter {
             tail: None,
             adopted: Instant::now(),
             next: None,
-            caught_up_index: 0,
+            caught_up_index: LogIndex::ZERO,
             uploads: JoinSet::new(),
             change_attempts: RetryState::new(&location),
             base_attempts: RetryState::new(&location),
@@ -175,15 +175,14 @@ impl ChainWriter {
                 if self.change_attempts.is_due() || (is_awaited && self.change_attempts.errors == 0)
                 {
                     let began = Instant::now();
-                    let applied = self.backup.cluster.raft.state().applied();
+                    let applied = self.backup.cluster.applied();
                     let backlog = Box::pin(self.upload_changes(&core)).await;
                     match self.change_attempts.record(backlog) {
                         Some(UploadBacklog::Pending) => is_behind = true,
                         Some(UploadBacklog::Drained) => {
                             if self.tail.is_some() {
-                                self.caught_up_index = 0;
-                                let reached = &self.backup.flush.reached;
-                                reached.store(applied, Ordering::Relaxed);
+                                self.caught_up_index = LogIndex::ZERO;
+                                self.backup.flush.reached.set(applied);
                             }
                             self.change_attempts.pause =
                                 Some((began, Duration::from_secs(self.config.interval)))
@@ -227,20 +226,19 @@ impl ChainWriter {
         );
         store::with_timeout(store::TIMEOUT, Box::pin(remembered)).await?;
 
-        bases.retain(|base, _| base.timeline == self.timeline && self.status.last_index > 0);
+        let recorded = LogIndex(self.status.last_index);
+        bases.retain(|base, _| base.timeline == self.timeline && recorded > LogIndex::ZERO);
         let bases: Vec<_> = bases.into_keys().collect();
-        let usable = self.status.last_index..=self.backup.cluster.raft.state().applied();
+        let usable = recorded..=self.backup.cluster.applied();
         let (tail, next) = Box::pin(ChainTail::find_resumable(&client, bases, usable)).await?;
         if let Some(next) = &next {
-            self.progress
-                .next_base
-                .store(next.through, Ordering::Relaxed);
+            self.progress.next_base.set(next.through);
         }
         self.next = next;
 
         if let Some(tail) = tail {
-            if !self.status.chain.is_empty() && tail.base.index > self.status.last_index {
-                report_gap(self.status.last_index, &tail);
+            if !self.status.chain.is_empty() && tail.base.index > recorded {
+                report_gap(recorded, &tail);
             }
             self.adopt(tail);
         }
@@ -267,23 +265,21 @@ impl ChainWriter {
             self.status.oldest_ms = 0;
         }
         self.status.chain = tail.base.chain();
-        self.status.base_index = tail.base.index;
-        self.status.base_ms = tail.base.time_ms;
+        self.status.base_index = tail.base.index.0;
+        self.status.base_ms = tail.base.time_ms.0;
         self.tail = Some(tail);
         self.adopted = Instant::now();
         self.maintainer.request_pass();
-        self.caught_up_index = self.backup.cluster.raft.state().applied();
+        self.caught_up_index = self.backup.cluster.applied();
         self.publish();
     }
 
     /// Updates the status and the inventory.
     fn publish(&mut self) {
         if let Some(tail) = &self.tail {
-            self.status.last_index = tail.through;
-            self.status.last_change_ms = tail.last_ms;
-            self.progress
-                .uploaded
-                .store(tail.through, Ordering::Relaxed);
+            self.status.last_index = tail.through.0;
+            self.status.last_change_ms = tail.last_ms.0;
+            self.progress.uploaded.set(tail.through);
         }
         let inventory = self
             .maintainer
@@ -327,13 +323,13 @@ impl ChainWriter {
                 "the chain is full and needs a new base snapshot",
             ));
         }
-        let read_at = UnixMillis(clock::now_ms());
-        let applied = self.backup.cluster.raft.state().applied();
+        let read_at = clock::now();
+        let applied = self.backup.cluster.applied();
         let found = match self
             .backup
             .cluster
             .raft
-            .changes(tail.through, CHANGE_FILE_BYTES)
+            .changes(tail.through.0, CHANGE_FILE_BYTES)
             .await
         {
             Ok(found) => found,
@@ -348,7 +344,7 @@ impl ChainWriter {
             }
             Err(ChangesError::Unavailable) => {
                 tracing::warn!(
-                    after = tail.through,
+                    after = tail.through.0,
                     "the log lacks changes that the backup needs; starting a new chain"
                 );
                 metrics::counter!("strongroom.backup.gaps_total").increment(1);
@@ -363,7 +359,8 @@ impl ChainWriter {
         if TimelineId::from(found.timeline) != self.timeline {
             return Err(io::Error::other("a restore has replaced the data"));
         }
-        let is_behind = found.through < applied;
+        let through = LogIndex(found.through);
+        let is_behind = through < applied;
         let status_key = backup::status_key(core).map_err(io::Error::other)?;
         let has_data_change = first_data_change(&found.changes, &status_key).is_some();
         // Before the next chain takes over, a last file is written even without a data change.
@@ -371,7 +368,7 @@ impl ChainWriter {
         let is_closing = self.next.is_some();
         let is_required = has_data_change || is_behind || is_closing;
         let is_restoring = self.backup.cluster.raft.state().staged_restore().is_some();
-        if found.through == tail.through || !(is_required || is_restoring) {
+        if through == tail.through || !(is_required || is_restoring) {
             // The chain lacks nothing that the next base has.
             if self.next.is_some() {
                 self.tail = None;
@@ -411,11 +408,11 @@ impl ChainWriter {
         };
 
         if let Some(tail) = &self.tail {
-            let age_ms = clock::now_ms().saturating_sub(tail.base.time_ms);
+            let base_age = clock::now().saturating_duration_since(tail.base.time_ms);
             // The clock does not tell the age of a base that is dated in the future.
-            let age = self.adopted.elapsed().as_secs().max(age_ms / 1000);
+            let age = self.adopted.elapsed().max(base_age);
             let is_due = tail.files >= FILES_PER_CHAIN
-                || age >= self.config.base_interval
+                || age.as_secs() >= self.config.base_interval
                 || self
                     .maintainer
                     .needs_replacement(&tail.base, self.adopted.elapsed());
@@ -427,10 +424,7 @@ impl ChainWriter {
             }
         }
 
-        self.progress.next_base.store(
-            self.backup.cluster.raft.state().applied(),
-            Ordering::Relaxed,
-        );
+        self.progress.next_base.set(self.backup.cluster.applied());
         let snapshots = Arc::clone(&self.backup.snapshots);
         let timeline = self.timeline.clone();
         let last_change_at = UnixMillis(self.status.last_change_ms);
@@ -475,7 +469,7 @@ impl ChainWriter {
 
     fn clock_error(&self) -> Option<String> {
         let last_ms = self.tail.as_ref()?.last_ms;
-        is_future_dated(last_ms, UnixMillis(clock::now_ms())).then(|| {
+        is_future_dated(last_ms, clock::now()).then(|| {
             "the backup's time is ahead of the leader's clock, so new changes can be restored by index but not by time; \
              correct the clocks of all nodes, and if one was ahead, write the configuration with another path_prefix"
                 .to_owned()
@@ -532,7 +526,7 @@ impl ChainWriter {
                 self.is_dirty = false;
                 // The recorded status now sets the log hold for the current chain.
                 if self.uploads.is_empty() && self.next.is_none() {
-                    self.progress.next_base.store(0, Ordering::Relaxed);
+                    self.progress.next_base.set(LogIndex::ZERO);
                 }
             }
             Err(error) => {
@@ -542,16 +536,16 @@ impl ChainWriter {
     }
 }
 
-async fn is_rewrapped_since(core: &Core, index: u64) -> bool {
+async fn is_rewrapped_since(core: &Core, index: LogIndex) -> bool {
     let counts = Box::pin(rewrap::value_counts(core.storage())).await;
     counts.is_ok_and(|counts| {
-        counts.since > index && counts.of_version(counts.keys.seal_key).is_some()
+        counts.since > index.0 && counts.of_version(counts.keys.seal_key).is_some()
     })
 }
 
-async fn is_new_chain_requested_since(core: &Core, index: u64) -> bool {
+async fn is_new_chain_requested_since(core: &Core, index: LogIndex) -> bool {
     // A restored value may carry an index of another cluster's log.
-    let since = index.saturating_add(1)..=core.storage().applied();
+    let since = index.0.saturating_add(1)..=core.storage().applied();
     let requested = Box::pin(backup::new_chain_requested_at(core)).await;
     requested.is_ok_and(|at| at.is_some_and(|at| since.contains(&at)))
 }

@@ -21,6 +21,7 @@ use std::{
 use strongroom_core::{
     core::Core, destination::Destination, snapshot_auto::SnapshotSchedule, snapshot_locations,
 };
+use strongroom_raft::LogIndex;
 use tokio::sync::Mutex;
 use tracing::Instrument as _;
 
@@ -33,7 +34,7 @@ use super::locations::{LocationKind, SnapshotDirectory};
 #[derive(Default)]
 pub(crate) struct Retained {
     /// The applied index at the start of each snapshot that is being written.
-    writing: std::sync::Mutex<Vec<u64>>,
+    writing: std::sync::Mutex<Vec<LogIndex>>,
     pub(crate) buckets: RetainedInBuckets,
     cache: Arc<Mutex<NeededSealKeysCache>>,
 }
@@ -43,7 +44,7 @@ pub(crate) struct Retained {
 pub(crate) struct RetainedInBuckets(Arc<Mutex<NeededSealKeysCache>>);
 
 /// Exists while a scheduled snapshot, or the base of a backup chain, is being written.
-pub(crate) struct WritingGuard<'r>(&'r Retained, u64);
+pub(crate) struct WritingGuard<'r>(&'r Retained, LogIndex);
 
 impl Drop for WritingGuard<'_> {
     fn drop(&mut self) {
@@ -55,19 +56,19 @@ impl Drop for WritingGuard<'_> {
 }
 
 impl Retained {
-    fn writing(&self) -> std::sync::MutexGuard<'_, Vec<u64>> {
+    fn writing(&self) -> std::sync::MutexGuard<'_, Vec<LogIndex>> {
         self.writing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// To be called before the checkpoint is taken, and dropped after the file has its name.
-    pub(crate) fn begin_writing(&self, applied: u64) -> WritingGuard<'_> {
+    pub(crate) fn begin_writing(&self, applied: LogIndex) -> WritingGuard<'_> {
         self.writing().push(applied);
         WritingGuard(self, applied)
     }
 
     /// Every snapshot that is being written holds at least this log index. To be read before
     /// [`Retained::list`].
-    pub(crate) fn writing_since(&self) -> Option<u64> {
+    pub(crate) fn writing_since(&self) -> Option<LogIndex> {
         self.writing().iter().copied().min()
     }
 

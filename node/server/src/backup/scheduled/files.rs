@@ -22,7 +22,7 @@ use strongroom_backup::{
     destination::{DestinationClient, ListedFile},
     retention::{
         Ownership,
-        snapshots::{ScheduleRetention, SnapshotContent, SnapshotFile},
+        snapshots::{ScheduleRetention, SnapshotContent, SnapshotFile, UnixNanos},
     },
     snapshot::archive::{self, ArchiveError},
 };
@@ -114,20 +114,20 @@ pub(super) fn directory_of(schedule: &SnapshotSchedule) -> Destination {
 impl ScheduleFiles {
     /// The files that are named like the schedule's, each paired with the time in its name. The
     /// latest time comes first.
-    pub(super) async fn list(&self) -> io::Result<Vec<(u64, ListedFile)>> {
+    pub(super) async fn list(&self) -> io::Result<Vec<(UnixNanos, ListedFile)>> {
         let listed = self.client.list(&format!("{}-", self.prefix)).await?;
         let mut found: Vec<_> = listed
             .into_iter()
             .filter_map(|file| Some((taken_at(&file.name, &self.prefix)?, file)))
             .collect();
-        found.sort_by_key(|(name_time_ns, _)| std::cmp::Reverse(*name_time_ns));
+        found.sort_by_key(|(name_time, _)| std::cmp::Reverse(*name_time));
         Ok(found)
     }
 
     /// The size of those of the `listed` files that may be the schedule's.
     pub(super) async fn used_bytes(
         &self,
-        listed: &[(u64, ListedFile)],
+        listed: &[(UnixNanos, ListedFile)],
         retention: &ScheduleRetention,
     ) -> u64 {
         let files = self.inspect(listed).await;
@@ -207,7 +207,7 @@ impl ScheduleFiles {
         &self,
         retention: &ScheduleRetention,
         newest: Option<&str>,
-        listed: &[(u64, ListedFile)],
+        listed: &[(UnixNanos, ListedFile)],
         files: &mut [SnapshotFile],
     ) -> Vec<String> {
         let mut failures = 0;
@@ -264,11 +264,11 @@ impl ScheduleFiles {
     }
 
     /// One result for each of the `listed` files, in the same order.
-    pub(super) async fn inspect(&self, listed: &[(u64, ListedFile)]) -> Vec<SnapshotFile> {
+    pub(super) async fn inspect(&self, listed: &[(UnixNanos, ListedFile)]) -> Vec<SnapshotFile> {
         let mut earlier = std::mem::take(&mut self.cache.lock().files);
         let mut files = Vec::new();
         let mut failures = 0;
-        for (name_time_ns, file) in listed {
+        for (name_time, file) in listed {
             let key = self.version_of(file);
             let content = match earlier.remove(&key) {
                 Some(content) => content,
@@ -285,7 +285,7 @@ impl ScheduleFiles {
             }
             files.push(SnapshotFile {
                 name: file.name.clone(),
-                name_time_ns: *name_time_ns,
+                name_time: *name_time,
                 content,
             });
         }

@@ -1,8 +1,9 @@
 //! Detects whether a restore or a quorum recovery has happened since a schedule's last attempt,
 //! from its `outcome`: the status that this attempt recorded. Does no I/O.
 
-use strongroom_backup::timeline::ScheduleTimeline;
+use strongroom_backup::{retention::snapshots::UnixNanos, timeline::ScheduleTimeline};
 use strongroom_core::snapshot_auto::SnapshotScheduleStatus;
+use strongroom_kit::time::UnixMillis;
 
 /// Where the schedule's last attempt took place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,14 +40,14 @@ pub(super) fn is_current(outcome: &SnapshotScheduleStatus, timeline: &ScheduleTi
 
 /// For [`ScheduleHistory::Unrecorded`]: whether the data may have been restored to a time before
 /// the schedule's files. `last_saved` and `listed` are the times in the names of the last recorded
-/// snapshot and of the files, in nanoseconds.
+/// snapshot and of the files.
 pub(super) fn may_have_been_restored(
     timeline: &ScheduleTimeline,
-    last_saved: Option<u64>,
-    mut listed: impl Iterator<Item = u64>,
-    now_ms: u64,
+    last_saved: Option<UnixNanos>,
+    mut listed: impl Iterator<Item = UnixNanos>,
+    now: UnixMillis,
 ) -> bool {
-    !timeline.is_first() && listed.any(|at| Some(at) > last_saved && at / 1_000_000 <= now_ms)
+    !timeline.is_first() && listed.any(|at| Some(at) > last_saved && at.to_millis() <= now)
 }
 
 #[cfg(test)]
@@ -55,19 +56,19 @@ mod tests {
 
     #[test]
     fn a_restore_and_a_recovery_change_the_timeline() {
-        let current = ScheduleTimeline::new(&[1; 16], 1, 1);
+        let current = ScheduleTimeline::from_stored("c/1/1");
         for (recorded, want) in [
             (current.clone(), ScheduleHistory::Continuous),
             (
-                ScheduleTimeline::new(&[1; 16], 0, 1),
+                ScheduleTimeline::from_stored("c/0/1"),
                 ScheduleHistory::Restored,
             ),
             (
-                ScheduleTimeline::new(&[1; 16], 1, 0),
+                ScheduleTimeline::from_stored("c/1"),
                 ScheduleHistory::Restored,
             ),
             (
-                ScheduleTimeline::new(&[2; 16], 1, 1),
+                ScheduleTimeline::from_stored("d/1/1"),
                 ScheduleHistory::OtherCluster,
             ),
             (ScheduleTimeline::default(), ScheduleHistory::Unrecorded),
@@ -91,7 +92,9 @@ mod tests {
             ("c/1", Some(1), u64::MAX, false),
         ] {
             let current = ScheduleTimeline::from_stored(timeline);
-            let found = may_have_been_restored(&current, last_saved, [1, newest].into_iter(), 5);
+            let last_saved = last_saved.map(UnixNanos);
+            let listed = [1, newest].into_iter().map(UnixNanos);
+            let found = may_have_been_restored(&current, last_saved, listed, UnixMillis(5));
             assert_eq!(found, want, "{timeline} {last_saved:?} {newest}");
         }
     }

@@ -15,7 +15,9 @@
 use std::{io, sync::Arc, time::Instant};
 
 use strongroom_backup::{
-    destination::ListedFile, retention::snapshots::ScheduleRetention, timeline::ScheduleTimeline,
+    destination::ListedFile,
+    retention::snapshots::{ScheduleRetention, UnixNanos},
+    timeline::ScheduleTimeline,
 };
 use strongroom_base::{clock, errors::format_chain};
 use strongroom_core::{
@@ -23,7 +25,7 @@ use strongroom_core::{
     snapshot_locations,
     storage::StorageError,
 };
-use strongroom_kit::Feature;
+use strongroom_kit::{Feature, time::UnixMillis};
 use tokio::sync::Mutex;
 
 use super::{
@@ -178,7 +180,7 @@ impl ScheduleJob {
         let snapshots = &self.snapshots;
         let schedule = &self.schedule;
         let is_used = |name: &str| listed.iter().any(|(_, file)| file.name == name);
-        let name = unused_name(&schedule.file_prefix, clock::now_ms(), is_used);
+        let name = unused_name(&schedule.file_prefix, clock::now(), is_used);
         let stamp = self
             .allows(Feature::BackupRetention)
             .then(|| OwningSchedule {
@@ -213,9 +215,9 @@ impl ScheduleJob {
     async fn enter_timeline(
         &mut self,
         files: &ScheduleFiles,
-        listed: &[(u64, ListedFile)],
+        listed: &[(UnixNanos, ListedFile)],
     ) -> Result<(), ScheduleJobError> {
-        let now_ms = clock::now_ms();
+        let now = clock::now();
         let can_record_timeline = self.allows(Feature::VaultSettings);
         let is_restored = match history(&self.outcome, &self.timeline) {
             ScheduleHistory::Continuous => return Ok(()),
@@ -235,14 +237,13 @@ impl ScheduleJob {
                     // a later one, has that cluster's ID.
                     let own_cluster_id = cluster_uuid(&self.snapshots.cluster.id);
                     let found = files.inspect(listed).await;
-                    let mut since_last =
-                        found.iter().filter(|file| Some(file.name_time_ns) >= last);
+                    let mut since_last = found.iter().filter(|file| Some(file.name_time) >= last);
                     if since_last.any(|file| file.is_of_other_cluster(&own_cluster_id)) {
                         return Err(ScheduleJobError::OtherCluster);
                     }
                 }
-                let times = listed.iter().map(|(name_time_ns, _)| *name_time_ns);
-                may_have_been_restored(&self.timeline, last, times, now_ms)
+                let times = listed.iter().map(|(name_time, _)| *name_time);
+                may_have_been_restored(&self.timeline, last, times, now)
             }
         };
 
@@ -255,7 +256,7 @@ impl ScheduleJob {
 
         let mut entered = self.outcome.clone();
         self.timeline.as_str().clone_into(&mut entered.timeline);
-        entered.restored_ms = is_restored.then_some(now_ms);
+        entered.restored_ms = is_restored.then_some(now.0);
         if entered.is_retention_suspended() {
             entered.last_error.clear();
         }
@@ -306,9 +307,9 @@ impl ScheduleJob {
             schedule: self.name.clone(),
             timeline: self.timeline.clone(),
             retain: self.schedule.retain,
-            restored_ms: self.outcome.restored_ms,
+            restored_at: self.outcome.restored_ms.map(UnixMillis),
             is_location_shared: false,
-            now_ms: clock::now_ms(),
+            now: clock::now(),
         }
     }
 

@@ -21,12 +21,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use strongroom_backup::timeline::ScheduleTimeline;
+use strongroom_backup::timeline::{ScheduleTimeline, TimelineCounts};
 use strongroom_base::{clock, errors::format_chain};
 use strongroom_core::{
     snapshot_auto::{self, SnapshotSchedule, SnapshotScheduleStatus},
     storage::StorageError,
 };
+use strongroom_kit::time::UnixMillis;
 use tokio::{
     sync::Mutex,
     task::{AbortHandle, JoinSet},
@@ -101,8 +102,7 @@ pub(crate) async fn run(snapshots: Arc<Snapshots>) {
         for (name, schedule, outcome) in schedules {
             let last = jobs.get(&name);
             let since_last = last.map(|job| job.started.elapsed());
-            let Some(work) = due(&schedule, &outcome, &timeline, clock::now_ms(), since_last)
-            else {
+            let Some(work) = due(&schedule, &outcome, &timeline, clock::now(), since_last) else {
                 continue;
             };
             if unfinished.contains(&name) {
@@ -132,7 +132,11 @@ pub(crate) async fn run(snapshots: Arc<Snapshots>) {
 /// Changes with every restore and quorum recovery.
 pub(crate) fn timeline(cluster: &NodeClusterHandle) -> ScheduleTimeline {
     let state = cluster.raft.state();
-    ScheduleTimeline::new(&cluster.id, state.restores(), state.recoveries())
+    let counts = TimelineCounts {
+        restores: state.restores(),
+        recoveries: state.recoveries(),
+    };
+    ScheduleTimeline::new(&cluster.id, counts)
 }
 
 /// The schedules if this node leads, and the number of those that cannot be read.
@@ -158,10 +162,10 @@ fn due(
     schedule: &SnapshotSchedule,
     outcome: &SnapshotScheduleStatus,
     timeline: &ScheduleTimeline,
-    now_ms: u64,
+    now: UnixMillis,
     since_last_job: Option<Duration>,
 ) -> Option<ScheduleTask> {
-    if outcome.due_ms(schedule, now_ms) <= now_ms {
+    if outcome.due_ms(schedule, now.0) <= now.0 {
         return Some(ScheduleTask::Snapshot);
     }
     let has_retry_delay_passed =
@@ -177,7 +181,7 @@ pub(crate) async fn save_once(
 ) -> io::Result<String> {
     let dir = std::path::Path::new(&schedule.path_prefix);
     let is_used = |name: &str| dir.join(name).exists();
-    let name = unused_name(&schedule.file_prefix, clock::now_ms(), is_used);
+    let name = unused_name(&schedule.file_prefix, clock::now(), is_used);
     let client = snapshots.open_destination(&directory_of(schedule)).await?;
     write::to_directory(snapshots, schedule, &client, &name, None, 0).await?;
     Ok(name)
@@ -225,7 +229,13 @@ mod tests {
             };
             let elapsed = Duration::from_secs(now.saturating_sub(START));
             let current = ScheduleTimeline::from_stored(timeline);
-            let found = due(&schedule, &outcome, &current, now * 1000, Some(elapsed));
+            let found = due(
+                &schedule,
+                &outcome,
+                &current,
+                UnixMillis(now * 1000),
+                Some(elapsed),
+            );
             assert_eq!(found, want, "{error:?} {timeline} {now}");
         }
     }

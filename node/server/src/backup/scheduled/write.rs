@@ -37,7 +37,7 @@ pub(super) async fn to_bucket(
     let guard = checkpoint_lock.lock().await;
     let _writing = snapshots
         .retained
-        .begin_writing(snapshots.cluster.raft.state().applied());
+        .begin_writing(snapshots.cluster.applied());
     let file = Box::pin(spool(snapshots, stamp)).await?.file;
     drop(guard);
     let upload = Box::pin(client.write(name, tokio::fs::File::from_std(file)));
@@ -75,7 +75,7 @@ pub(super) async fn to_directory(
 ) -> io::Result<()> {
     let _writing = snapshots
         .retained
-        .begin_writing(snapshots.cluster.raft.state().applied());
+        .begin_writing(snapshots.cluster.applied());
     let snapshot = Snapshot::take(snapshots).await;
     let snapshot = snapshot.map_err(io::Error::other)?.stamped(stamp);
     let limit = schedule.local_max_space;
@@ -130,6 +130,8 @@ fn check_local_max_space(LocalSpace { limit, used }: LocalSpace, size: u64) -> i
 
 #[cfg(test)]
 mod tests {
+    use strongroom_backup::destination::FreeBytes;
+
     use super::*;
 
     #[test]
@@ -145,8 +147,8 @@ mod tests {
 
     #[test]
     fn a_snapshot_leaves_the_reserve_alone() {
-        assert!(check_disk_reserve(10, 10).is_ok());
-        let refused = check_disk_reserve(9, 10).unwrap_err();
+        assert!(check_disk_reserve(FreeBytes(10), 10).is_ok());
+        let refused = check_disk_reserve(FreeBytes(9), 10).unwrap_err();
         assert!(refused.to_string().contains("disk_reserve"), "{refused}");
     }
 }
