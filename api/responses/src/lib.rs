@@ -5,12 +5,22 @@
 //! - A response may come from a node of another version. A missing field has its default, and an
 //!   unknown field or name does not fail the decoding.
 //! - A secret is borrowed, or zeroized when it is dropped.
+//!
+//! In the OpenAPI document, `#[schemars(!default)]` keeps fields required although they have
+//! defaults, and `#[schemars(description = "")]` omits a doc comment.
 
 pub mod access;
+pub mod audit;
 pub mod cluster;
 pub mod engines;
 pub mod envelope;
+pub mod keys;
+pub mod leases;
+pub mod nodes;
 pub mod pki;
+pub mod quotas;
 pub mod recovery;
+pub mod replication;
 pub mod seal;
+pub mod seal_report;
 pub mod transit;

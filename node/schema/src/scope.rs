@@ -67,6 +67,7 @@ pub(crate) const ROCKSDB_OPTIONS: &[&str] = &[
 /// Nothing in these paths defines a format that must stay compatible between releases.
 pub(crate) const EXCLUDED_PATHS: &[&str] = &[
     "api/kit/src/testing.rs",
+    "api/responses/",
     "node/bin/",
     "node/cli/",
     "node/config/",

@@ -207,8 +207,9 @@ pub(crate) fn json_strings(value: &Value) -> Vec<&str> {
 
 #[cfg(test)]
 mod tests {
+    use strongroom_responses::leases::LeaseLookupResponse;
+
     use super::*;
-    use crate::client::responses::cluster::LeaseLookup;
 
     #[test]
     fn only_missing_and_null_fields_have_defaults() {
@@ -222,10 +223,12 @@ mod tests {
         ] {
             let body = json!({ "data": data });
             let lease = ApiResponse { status, body }
-                .parse_data::<LeaseLookup>()
+                .parse_data::<LeaseLookupResponse>()
                 .ok();
             assert_eq!(
-                lease.map(|lease| lease.expire_time).as_deref(),
+                lease
+                    .map(|lease| lease.expire_time.unwrap_or_default())
+                    .as_deref(),
                 want,
                 "{data}"
             );

@@ -1,9 +1,10 @@
 //! The status of DR replication, which needs no token.
 
+use strongroom_responses::replication::DrStatusResponse;
+
 use super::{
     api::{ApiMethod, ApiResponse, ConsoleApi},
     calls,
-    responses::recovery::ReplicationStatus,
 };
 
 /// Reads the DR replication status. `api` must be in the root namespace.
@@ -13,7 +14,7 @@ pub(crate) async fn status(api: &dyn ConsoleApi) -> ApiResponse {
 
 /// Whether `status` is that of a DR secondary, where nobody can log in.
 pub(crate) fn is_secondary(status: &ApiResponse) -> bool {
-    let status = status.parse_data::<ReplicationStatus>();
+    let status = status.parse_data::<DrStatusResponse>();
     status.is_ok_and(|status| status.mode == "secondary")
 }
 

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use axum::extract::FromRequestParts;
 use http::{Uri, request::Parts};
 use serde_json::{Value, json};
+use strongroom_responses::seal::SealStatus;
 use tokio::join;
 
 use super::{
@@ -20,10 +21,7 @@ use crate::{
     client::{
         api::{ApiCall, ApiMethod, ApiResponse, SharedApi},
         calls, replication,
-        responses::{
-            access::{MountInfo, TokenLookup, UiMounts},
-            seal::SealStatus,
-        },
+        responses::access::{MountInfo, TokenLookup, UiMounts},
         session::ConsoleSession,
         session_lifecycle,
     },
@@ -266,7 +264,7 @@ impl ConsoleUser {
             secrets_engines: visible_mounts(mounts.secret),
             auth_methods: visible_mounts(mounts.auth),
             preloaded_capabilities: PathCapabilities(capabilities.parse_data()?),
-            has_hsm: seal_status.r#type == "pkcs11" && !seal_status.opens_without_hsm,
+            has_hsm: seal_status.seal_type == "pkcs11" && !seal_status.opens_without_hsm,
             has_namespaces: child_namespaces.is_ok() || !api.namespace().is_empty(),
             uri: uri.clone(),
             allow_stale,

@@ -1,7 +1,6 @@
 //! Leadership, membership and autopilot.
 
-use schemars::JsonSchema;
-use serde::Serialize;
+pub use strongroom_responses::cluster::LeaderStatus;
 
 /// This node's current role in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,31 +26,6 @@ pub enum SealFailover {
     SealWorks,
     /// No other node can take over.
     Impossible,
-}
-
-/// The leader of the cluster, as seen by this node.
-#[derive(Clone, Debug, Serialize, JsonSchema)]
-#[allow(missing_docs)]
-pub struct LeaderStatus {
-    /// Always true.
-    pub ha_enabled: bool,
-    /// Whether this node is the leader.
-    pub is_self: bool,
-    /// When this node became the leader, in RFC 3339 format. Present only on the leader.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub active_time: Option<String>,
-    /// The API address of the leader. Empty if no leader is known.
-    pub leader_address: String,
-    /// The cluster address of the leader. Empty if no leader is known.
-    pub leader_cluster_address: String,
-    /// Always false. Present for compatibility with Vault.
-    pub performance_standby: bool,
-    /// Always 0. Present for compatibility with Vault.
-    pub performance_standby_last_remote_wal: u64,
-    /// The highest Raft log index that this node knows to be committed.
-    pub raft_committed_index: u64,
-    /// The highest Raft log index that the node has applied.
-    pub raft_applied_index: u64,
 }
 
 /// One node in `sys/ha-status` and `sys/storage/raft/configuration`.

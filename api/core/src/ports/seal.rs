@@ -1,7 +1,8 @@
 //! Initialization, unsealing, and the status of the seal and its keys.
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
+pub use strongroom_responses::seal::SealStatus;
 use zeroize::Zeroizing;
 
 /// A current or former seal key of the cluster.
@@ -68,64 +69,6 @@ pub struct SealCheck {
     pub why: Option<String>,
     /// Since when the check has had this result, in milliseconds since the Unix epoch.
     pub since_ms: u64,
-}
-
-/// The seal status of a node.
-#[derive(Clone, Debug, Serialize, JsonSchema)]
-#[allow(missing_docs)]
-pub struct SealStatus {
-    /// The seal type, such as `pkcs11` or `shamir`.
-    #[serde(rename = "type")]
-    pub seal_type: String,
-    /// Whether the node belongs to an initialized cluster.
-    pub initialized: bool,
-    /// Whether the node is sealed.
-    pub sealed: bool,
-    /// The threshold: the number of unseal key shares required, or of recovery key shares with
-    /// auto-unseal.
-    pub t: u32,
-    /// The total number of unseal key shares, or of recovery key shares with auto-unseal.
-    pub n: u32,
-    /// The number of unseal key shares submitted so far.
-    pub progress: u32,
-    /// The nonce of the unseal attempt in progress. Empty if there is none.
-    pub nonce: String,
-    /// The server version reported to clients.
-    pub version: String,
-    /// The build date of the server.
-    pub build_date: String,
-    /// Whether a seal migration is pending.
-    pub migration: bool,
-    /// The name of the cluster.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub cluster_name: Option<String>,
-    /// The ID of the cluster.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub cluster_id: Option<String>,
-    /// Whether the node uses auto-unseal, so that the shares are recovery key shares.
-    pub recovery_seal: bool,
-    /// The type of the recovery key, with auto-unseal.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub recovery_seal_type: String,
-    /// The storage type.
-    pub storage_type: String,
-    /// Whether the node was removed from the cluster. Omitted if false.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub removed_from_cluster: bool,
-    /// Whether, with multiple seals, a seal that is not an HSM can decrypt all data on its own.
-    /// Omitted if false.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub opens_without_hsm: bool,
-    /// Whether the node is a FIPS build, whose cryptographic module is in FIPS mode. Omitted if
-    /// false.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub fips_mode: bool,
-    /// The name and version of the FIPS module. Omitted unless the node is in FIPS mode.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub fips_module: Option<String>,
-    /// Human-readable reasons why the node is sealed or its seal is unhealthy.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<String>,
 }
 
 /// The parameters of an initialization.

@@ -4,6 +4,7 @@
 
 use schemars::JsonSchema;
 use serde::Serialize;
+pub use strongroom_responses::seal_report::KeyAttributes;
 
 /// The outermost encryption of a stored value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,19 +89,4 @@ impl ReportedKey {
     pub const ENCRYPTION: &str = "encryption";
     /// A value of [`ReportedKey::usage`].
     pub const HMAC: &str = "hmac";
-}
-
-/// The PKCS#11 attributes of a key.
-#[derive(Clone, Copy, Debug, Default, Serialize, JsonSchema)]
-pub struct KeyAttributes {
-    /// `CKA_SENSITIVE`: the key cannot be read in plaintext. Null if unknown.
-    pub sensitive: Option<bool>,
-    /// `CKA_ALWAYS_SENSITIVE`: the key has always been sensitive. Null if unknown.
-    pub always_sensitive: Option<bool>,
-    /// `CKA_EXTRACTABLE`: the key can be exported under another key. Null if unknown.
-    pub extractable: Option<bool>,
-    /// `CKA_NEVER_EXTRACTABLE`: the key has never been extractable. Null if unknown.
-    pub never_extractable: Option<bool>,
-    /// `CKA_LOCAL`: the key was generated in the HSM. Null if unknown.
-    pub local: Option<bool>,
 }

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use axum::response::{IntoResponse as _, Redirect};
 use maud::html;
 use serde_json::json;
+use strongroom_responses::audit::AuditDeviceResponse;
 
 use crate::{
-    client::responses::cluster::AuditDevice,
     layout::page::{self, NavigationArea, Severity},
     pages::endpoints,
     request::{form::FormBody, page_result::PageResult, params::FormParams, user::ConsoleUser},
@@ -20,7 +20,7 @@ pub(crate) async fn show_audit(user: ConsoleUser) -> PageResult {
 
 async fn render_page(user: &ConsoleUser, params: &FormParams, error: Option<&str>) -> PageResult {
     let response = user.require_success(user.get("sys/audit").await)?;
-    let devices: BTreeMap<String, AuditDevice> = response.parse_data()?;
+    let devices: BTreeMap<String, AuditDeviceResponse> = response.parse_data()?;
 
     let content = html! {
         (super::render_cluster_tabs(user, "Audit"))
@@ -102,7 +102,7 @@ async fn render_page(user: &ConsoleUser, params: &FormParams, error: Option<&str
     user.render_page("Audit", NavigationArea::Cluster, &content)
 }
 
-fn destination(device: &AuditDevice) -> Option<&str> {
+fn destination(device: &AuditDeviceResponse) -> Option<&str> {
     let options = ["file_path", "address", "facility"].into_iter();
     let mut values = options.filter_map(|name| device.options.get(name).map(String::as_str));
     values.find(|value| !value.is_empty())

@@ -1,12 +1,10 @@
 //! The state of the continuous backup.
 
 use maud::{Markup, html};
+use strongroom_responses::recovery::BackupStatus;
 
 use crate::{
-    client::{
-        api::{ApiResponse, MalformedResponse},
-        responses::recovery::ContinuousBackupStatus,
-    },
+    client::api::{ApiResponse, MalformedResponse},
     layout::text::{self, parse_unix_ms},
 };
 
@@ -41,9 +39,9 @@ pub(super) fn render_section(status: &ApiResponse, now_ms: u64) -> Markup {
 }
 
 /// Renders the state, the age and the times of a configured backup.
-fn render_details(status: &ContinuousBackupStatus, now_ms: u64) -> Markup {
-    let errors = status.consecutive_errors;
-    let is_started = status.config_applied && !status.restorable_until.is_empty();
+fn render_details(status: &BackupStatus, now_ms: u64) -> Markup {
+    let errors = status.consecutive_errors as usize;
+    let is_started = status.config_applied && status.restorable_until.is_some();
     let times = [
         ("Restorable until", &status.restorable_until),
         ("Restorable from", &status.restorable_from),
@@ -79,6 +77,7 @@ fn render_details(status: &ContinuousBackupStatus, now_ms: u64) -> Markup {
                 }
             }
             @for (label, time) in times {
+                @let time = time.as_deref().unwrap_or_default();
                 @if let Some(ms) = parse_unix_ms(time) {
                     dt { (label) }
                     dd {
@@ -97,8 +96,8 @@ fn render_details(status: &ContinuousBackupStatus, now_ms: u64) -> Markup {
 }
 
 /// Renders the damaged chains, and the restorable ranges if there is more than one.
-fn render_ranges(status: &ContinuousBackupStatus) -> Markup {
-    let ranges = &status.restorable_ranges;
+fn render_ranges(status: &BackupStatus) -> Markup {
+    let ranges = status.restorable_ranges.as_deref().unwrap_or_default();
     html! {
         @for error in &status.verification_errors {
             p { b.error { "Verification failed: " } (error) }
@@ -108,9 +107,9 @@ fn render_ranges(status: &ContinuousBackupStatus) -> Markup {
             ul {
                 @for range in ranges {
                     li {
-                        (text::render_time(&range.from_time)) " to "
-                        (text::render_time(&range.until_time)) ", on timeline "
-                        code { (range.timeline) }
+                        (text::render_time(range.from_time.as_deref().unwrap_or_default())) " to "
+                        (text::render_time(range.until_time.as_deref().unwrap_or_default()))
+                        ", on timeline " code { (range.timeline) }
                     }
                 }
             }

@@ -6,16 +6,17 @@ use std::{
 };
 
 use maud::{Markup, Render, html};
+use strongroom_responses::{
+    cluster::{
+        AutopilotServerResponse, AutopilotStateResponse, AutopilotUpgradeResponse, LeaderStatus,
+    },
+    keys::KeyStatusResponse,
+    nodes::{DiskVitals, HsmVitals, NodeHealthResponse, NodeVitals, NodesHealthResponse},
+    seal::SealStatus,
+};
 use tokio::{join, time::timeout};
 
 use crate::{
-    client::responses::{
-        cluster::{
-            AutopilotServer, AutopilotState, AutopilotUpgrade, DiskVitals, HsmVitals, LeaderStatus,
-            NodeVitals, NodesHealth,
-        },
-        seal::{KeyStatus, SealStatus},
-    },
     layout::{
         page::{self, Severity},
         text::{self, percent_encode_path, render_unix_ms},
@@ -37,11 +38,12 @@ pub(super) struct NodeHealthView {
     has_responded: bool,
     /// The node's own health report; empty if it did not respond.
     vitals: NodeVitals,
+    storage_damage: Option<String>,
     /// Why the node did not respond.
     error: String,
     /// The leader's autopilot state of the node; empty if there is no leader, or the user may not
     /// read it.
-    autopilot_server: AutopilotServer,
+    autopilot_server: AutopilotServerResponse,
 }
 
 impl NodeHealthView {
@@ -53,7 +55,7 @@ impl NodeHealthView {
     }
 
     pub(super) fn is_leader(&self) -> bool {
-        self.vitals.is_leader || self.autopilot_server.status == "leader"
+        self.vitals.leads || self.autopilot_server.status == "leader"
     }
 
     /// Also true if the autopilot state is not known.
@@ -63,7 +65,7 @@ impl NodeHealthView {
 
     /// The version in the node's own report, or else in the leader's.
     fn version(&self) -> &str {
-        let reported = self.vitals.version.as_deref();
+        let reported = self.has_responded.then_some(self.vitals.version.as_str());
         reported
             .or(self.autopilot_server.version.as_deref())
             .unwrap_or("–")
@@ -91,9 +93,9 @@ impl NodeHealthView {
 #[derive(Default)]
 pub(super) struct ClusterHealthView {
     pub(super) nodes: BTreeMap<String, NodeHealthView>,
-    failure_tolerance: Option<u64>,
-    upgrade: AutopilotUpgrade,
-    key_status: Option<KeyStatus>,
+    failure_tolerance: Option<usize>,
+    upgrade: AutopilotUpgradeResponse,
+    key_status: Option<KeyStatusResponse>,
     cluster_name: String,
     seal_type: String,
     now_ms: u64,
@@ -133,15 +135,19 @@ impl ClusterHealthView {
             user.require_success(response.clone())?;
         }
 
-        let autopilot = autopilot.map(|response| response.parse_data::<AutopilotState>());
+        let autopilot = autopilot.map(|response| response.parse_data::<AutopilotStateResponse>());
         let autopilot = autopilot.transpose()?.unwrap_or_default();
         let mut nodes = BTreeMap::<String, NodeHealthView>::new();
-        for (name, vitals) in response.parse_data::<NodesHealth>()?.nodes {
+        for (name, health) in response.parse_data::<NodesHealthResponse>()?.nodes {
             let node = nodes.entry(name).or_default();
-            node.has_responded = vitals.error.is_none();
-            match vitals.error {
-                Some(error) => node.error = error,
-                None => node.vitals = vitals,
+            match health {
+                NodeHealthResponse::Report(report) => {
+                    node.has_responded = true;
+                    node.vitals = report.vitals;
+                    node.storage_damage = report.storage_damage;
+                }
+                NodeHealthResponse::Unreachable(unreachable) => node.error = unreachable.error,
+                NodeHealthResponse::Relayed(_) => {}
             }
         }
         for (name, server) in autopilot.servers {
@@ -156,8 +162,8 @@ impl ClusterHealthView {
             key_status: key_status
                 .map(|response| response.parse_data())
                 .transpose()?,
-            cluster_name: seal_status.cluster_name,
-            seal_type: seal_status.r#type,
+            cluster_name: seal_status.cluster_name.unwrap_or_default(),
+            seal_type: seal_status.seal_type,
             now_ms: user.api.now_ms(),
         })
     }
@@ -213,7 +219,7 @@ impl ClusterHealthView {
                 format!("{}.", describe(&sealed, "is sealed", "are sealed")),
             );
         }
-        let damaged = self.node_names_where(|node| node.vitals.storage_damage.is_some());
+        let damaged = self.node_names_where(|node| node.storage_damage.is_some());
         if !damaged.is_empty() {
             let storage = describe(&damaged, "has damaged storage", "have damaged storage");
             return (Severity::Error, format!("{storage}."));
@@ -268,14 +274,14 @@ impl ClusterHealthView {
                         "). It keeps serving requests with the keys in memory and retries the seal."
                     }))
                 }
-                @if let Some(damage) = &node.vitals.storage_damage {
+                @if let Some(damage) = &node.storage_damage {
                     (page::alert(Severity::Error, &html! {
                         b { "The storage of " (name) " is damaged." }
                         " It is repaired automatically if another node has an intact copy: "
                         (damage)
                     }))
                 }
-                @for seal in &node.vitals.hsm.unavailable_seals {
+                @for seal in &node.vitals.hsm.seals_away {
                     (page::alert(Severity::Warning, &html! {
                         b { (name) " cannot reach the seal " (seal) "." }
                         " Values that it writes in the meantime can be decrypted only with the \
@@ -357,8 +363,8 @@ impl ClusterHealthView {
                         (render_trend_chart(node, "/hsm/slow_call_ms", slow_call_ms))
                     }))
                     (row("Memory", "", &|node| html! {
-                        @if let Some(bytes) = node.vitals.memory_bytes {
-                            (text::format_number(bytes >> 20)) " MiB"
+                        @if node.has_responded {
+                            (text::format_number(node.vitals.memory_bytes >> 20)) " MiB"
                         }
                     }))
                     (row("Disk used", "", &render_disk_usage))
@@ -528,9 +534,8 @@ fn number_or_unknown(value: Option<u64>) -> Markup {
 }
 
 fn render_requests(node: &NodeHealthView) -> Markup {
-    let NodeVitals {
-        requests, errors, ..
-    } = node.vitals;
+    let requests = node.has_responded.then_some(node.vitals.requests);
+    let errors = node.vitals.errors;
     html! {
         (number_or_unknown(requests))
         @if errors > 0 { " " span.warning.small { (text::format_number(errors)) " failed" } }
@@ -544,7 +549,7 @@ fn render_trend_chart(
     metric: &str,
     value: Option<impl Render + Default>,
 ) -> Markup {
-    let name = node.vitals.name.as_deref().unwrap_or("–");
+    let name = &node.vitals.name;
     html! {
         @if node.has_responded {
             svg.sparkline data-trend={ (name) (metric) } data-value=(value.unwrap_or_default())
@@ -649,7 +654,7 @@ mod tests {
                 ..NodeHealthView::default()
             };
             node.vitals.unsealed = *serves;
-            node.vitals.is_leader = *leads;
+            node.vitals.leads = *leads;
             node.vitals.hsm.available = *hsm;
             ((*name).to_owned(), node)
         });

@@ -3,12 +3,13 @@
 use axum::response::{IntoResponse as _, Redirect};
 use maud::{Markup, html};
 use serde_json::json;
+use strongroom_responses::{
+    keys::{PhysicalKey, PhysicalKeyState, RewrapStatusResponse},
+    seal::SealBackendStatusResponse,
+};
 
 use crate::{
-    client::{
-        api::ApiResponse,
-        responses::seal::{RewrapStatus, SealBackendStatus, SealKeyStatus},
-    },
+    client::api::ApiResponse,
     layout::{
         page::{self, NavigationArea, Severity, live_region},
         text,
@@ -23,9 +24,9 @@ use crate::{
 
 const TITLE: &str = "HSM and keys";
 const REWRAP_PATH: &str = "sys/sealwrap/rewrap";
-/// How `blocked_by` (`waits_for` in the API) starts if a node is down or is configured for other
-/// keys than the active ones, which includes a key change that waits for the other nodes'
-/// configuration. No other field distinguishes that from a pending seal migration.
+/// How `waits_for` starts if a node is down or is configured for other keys than the active ones,
+/// which includes a key change that waits for the other nodes' configuration. No other field
+/// distinguishes that from a pending seal migration.
 const UNCONFIRMED_NODES_PREFIX: &str = "the cluster uses ";
 /// The API path, button label and description of each action. The path is also its value of the
 /// form field `do`.
@@ -175,11 +176,11 @@ async fn render_page(user: &ConsoleUser, notice: &Markup) -> PageResult {
 pub(super) async fn render_key_status(user: &ConsoleUser) -> Result<Markup, EarlyResponse> {
     let (rewrap_status, seals) =
         tokio::join!(user.get(REWRAP_PATH), user.get("sys/seal-backend-status"));
-    let rewrap_status: RewrapStatus = user.require_success(rewrap_status)?.parse_data()?;
+    let rewrap_status: RewrapStatusResponse = user.require_success(rewrap_status)?.parse_data()?;
     let is_prepared = rewrap_status
         .seal_keys
         .iter()
-        .any(|key| key.state == "prepared");
+        .any(|key| key.state == PhysicalKeyState::Prepared);
 
     Ok(html! {
         div.page-header {
@@ -191,7 +192,7 @@ pub(super) async fn render_key_status(user: &ConsoleUser) -> Result<Markup, Earl
             }
         }
         (page::warnings(&seals.body))
-        @if let Some(reason) = &rewrap_status.blocked_by {
+        @if let Some(reason) = &rewrap_status.waits_for {
             (page::alert(Severity::Warning, &html! {
                 b {
                     (if is_prepared { "The new key is not active yet. " } else { "Not finished. " })
@@ -217,8 +218,8 @@ pub(super) async fn render_key_status(user: &ConsoleUser) -> Result<Markup, Earl
     })
 }
 
-fn status_heading(status: &RewrapStatus) -> &'static str {
-    let reason = status.blocked_by.as_deref().unwrap_or_default();
+fn status_heading(status: &RewrapStatusResponse) -> &'static str {
+    let reason = status.waits_for.as_deref().unwrap_or_default();
     if status.fully_wrapped {
         "All data is encrypted with the current keys."
     } else if status.is_running {
@@ -230,10 +231,13 @@ fn status_heading(status: &RewrapStatus) -> &'static str {
     }
 }
 
-fn render_seal_keys(rewrap_status: &RewrapStatus, seals: &SealBackendStatus) -> Markup {
+fn render_seal_keys(
+    rewrap_status: &RewrapStatusResponse,
+    seals: &SealBackendStatusResponse,
+) -> Markup {
     let is_unavailable = |name: &str| {
         let mut backends = seals.backends.iter();
-        backends.any(|seal| seal.name == name && seal.healthy == Some(false))
+        backends.any(|seal| seal.name == name && !seal.healthy)
     };
 
     html! {
@@ -252,19 +256,20 @@ fn render_seal_keys(rewrap_status: &RewrapStatus, seals: &SealBackendStatus) -> 
                 tbody {
                     @for key in rewrap_status.seal_keys.iter().rev() {
                         tr {
-                            td { (key.version) }
+                            td { (key.version.unwrap_or_default()) }
                             td.mono {
                                 (key.seal) " " span.muted { (key.label) }
                                 (render_may_destroy(key))
                             }
                             td {
-                                @match key.state.as_str() {
-                                    _ if is_unavailable(&key.seal) => {
-                                        b.warning { "Unavailable" }
-                                    }
-                                    "active" => b.success { "Active" },
-                                    "prepared" => b.warning { "Prepared" },
-                                    _ => "Decrypt only",
+                                @if is_unavailable(&key.seal) {
+                                    b.warning { "Unavailable" }
+                                } @else if key.state == PhysicalKeyState::Active {
+                                    b.success { "Active" }
+                                } @else if key.state == PhysicalKeyState::Prepared {
+                                    b.warning { "Prepared" }
+                                } @else {
+                                    "Decrypt only"
                                 }
                             }
                             td.numeric {
@@ -289,11 +294,11 @@ fn render_seal_keys(rewrap_status: &RewrapStatus, seals: &SealBackendStatus) -> 
 }
 
 /// Renders whether a key may be destroyed and, if not, why.
-fn render_may_destroy(key: &SealKeyStatus) -> Markup {
+fn render_may_destroy(key: &PhysicalKey) -> Markup {
     html! {
         @if key.may_destroy {
             div { b.success { "May be destroyed" } }
-        } @else if key.state != "active" {
+        } @else if key.state != PhysicalKeyState::Active {
             div { b.warning { "Must be kept" } }
             @for reason in &key.reasons {
                 div.muted { (page::inline_code(&reason.message)) }
@@ -302,7 +307,7 @@ fn render_may_destroy(key: &SealKeyStatus) -> Markup {
     }
 }
 
-fn render_rewrap_status(rewrap_status: &RewrapStatus) -> Markup {
+fn render_rewrap_status(rewrap_status: &RewrapStatusResponse) -> Markup {
     let entries = &rewrap_status.entries;
     html! {
         section #rewrap {
@@ -330,8 +335,8 @@ fn render_rewrap_status(rewrap_status: &RewrapStatus) -> Markup {
                 @for value in &rewrap_status.unreadable {
                     dt { "Unreadable" }
                     dd {
-                        span.mono { (value.mount) (value.path) } " "
-                        span.muted { (value.error) }
+                        span.mono { (value.mount.as_deref().unwrap_or_default()) (value.path) }
+                        " " span.muted { (value.error) }
                     }
                 }
             }
@@ -339,7 +344,7 @@ fn render_rewrap_status(rewrap_status: &RewrapStatus) -> Markup {
     }
 }
 
-fn render_barrier_keys(rewrap_status: &RewrapStatus) -> Markup {
+fn render_barrier_keys(rewrap_status: &RewrapStatusResponse) -> Markup {
     html! {
         section #barrier-keys {
             h2 { "Barrier keys" }
@@ -350,9 +355,10 @@ fn render_barrier_keys(rewrap_status: &RewrapStatus) -> Markup {
                 ))
                 tbody {
                     @for key in rewrap_status.barrier_keys.iter().rev() {
+                        @let installed = key.install_time.as_deref().unwrap_or_default();
                         tr {
                             td { (key.term) }
-                            td { (text::render_time(&key.install_time)) }
+                            td { (text::render_time(installed)) }
                             td {
                                 @if key.active {
                                     b.success { "Active" }
@@ -375,9 +381,9 @@ mod tests {
     #[test]
     fn a_node_that_is_down_is_not_reported_as_a_rotation() {
         let heading = |reason: &str| {
-            status_heading(&RewrapStatus {
-                blocked_by: Some(reason.to_owned()),
-                ..RewrapStatus::default()
+            status_heading(&RewrapStatusResponse {
+                waits_for: Some(reason.to_owned()),
+                ..RewrapStatusResponse::default()
             })
         };
         assert_eq!(

@@ -3,9 +3,9 @@
 use axum::response::{IntoResponse as _, Redirect};
 use maud::{Markup, html};
 use serde_json::json;
+use strongroom_responses::leases::{IrrevocableLeasesResponse, LeaseLookupResponse};
 
 use crate::{
-    client::responses::cluster::{IrrevocableLeases, LeaseLookup},
     layout::{
         page::{self, NavigationArea, Severity},
         text::{self, pluralize, with_query},
@@ -81,7 +81,7 @@ pub(crate) async fn list_leases(user: ConsoleUser, QueryParams(query): QueryPara
 }
 
 /// An alert about expired leases that could not be revoked.
-fn render_irrevocable_leases(irrevocable: &IrrevocableLeases) -> Markup {
+fn render_irrevocable_leases(irrevocable: &IrrevocableLeasesResponse) -> Markup {
     html! {
         @if irrevocable.lease_count > 0 {
             (page::alert(Severity::Error, &html! {
@@ -103,19 +103,19 @@ async fn show_lease(user: &ConsoleUser, id: &str) -> PageResult {
     let response = user
         .post("sys/leases/lookup", &json!({ "lease_id": id }))
         .await;
-    let lease: LeaseLookup = user.require_success(response)?.parse_data()?;
+    let lease: LeaseLookupResponse = user.require_success(response)?.parse_data()?;
     let capabilities = user.capabilities_at(&["sys/leases/revoke"]).await;
     let content = html! {
         (super::render_cluster_tabs(user, "Leases"))
         div.page-header { (page::breadcrumb(&ancestor_links(id), last_segment(id))) }
         dl.properties {
-            dt { "Issued" } dd { (text::render_time(&lease.issue_time)) }
+            dt { "Issued" } dd { (text::render_time(&lease.issue_time.unwrap_or_default())) }
             dt { "Expires" }
             dd {
-                @if lease.expire_time.is_empty() {
-                    "Never"
+                @if let Some(time) = &lease.expire_time {
+                    (text::render_time(time))
                 } @else {
-                    (text::render_time(&lease.expire_time))
+                    "Never"
                 }
             }
             dt { "Renewable" }

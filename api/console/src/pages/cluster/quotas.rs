@@ -2,9 +2,10 @@
 
 use futures_util::future::join_all;
 use maud::html;
+use strongroom_responses::quotas::{LeaseCountQuotaResponse, RateLimitQuotaResponse};
 
 use crate::{
-    client::{api::ApiResponse, responses::cluster::Quota},
+    client::api::{ApiResponse, MalformedResponse},
     layout::{
         page::{self, NavigationArea},
         text::{format_number, format_rounded_duration},
@@ -18,6 +19,21 @@ const QUOTA_TYPES: [(&str, &str, &str); 2] = [
     ("rate-limit", "Rate limit", "No rate limit quotas."),
     ("lease-count", "Lease count", "No lease count quotas."),
 ];
+
+/// The path of a quota of either type, and its limit as text.
+fn parse_path_and_limit(response: &ApiResponse) -> Result<(String, String), MalformedResponse> {
+    let quota: LeaseCountQuotaResponse = response.parse_data()?;
+    if quota.max_leases > 0 {
+        let max_leases = format_number(quota.max_leases as u64);
+        return Ok((quota.path, format!("{max_leases} leases")));
+    }
+    let quota: RateLimitQuotaResponse = response.parse_data()?;
+    let interval = format_rounded_duration(quota.interval.or(1));
+    Ok((
+        quota.path,
+        format!("{} requests per {interval}", quota.rate),
+    ))
+}
 
 /// `/ui/cluster/quotas`
 pub(crate) async fn list_quotas(user: ConsoleUser) -> PageResult {
@@ -33,20 +49,12 @@ pub(crate) async fn list_quotas(user: ConsoleUser) -> PageResult {
             .iter()
             .map(async |name| user.get(&format!("sys/quotas/{quota_type}/{name}")).await);
         let responses = join_all(reads).await;
-        let quotas: Vec<Quota> = responses
+        let quotas: Vec<_> = responses
             .iter()
-            .map(ApiResponse::parse_data)
+            .map(parse_path_and_limit)
             .collect::<Result<_, _>>()?;
         tables.push((quota_type, title, empty_message, names, quotas));
     }
-
-    let format_limit = |quota: &Quota| match quota.max_leases {
-        Some(max_leases) => format!("{} leases", format_number(max_leases)),
-        None => {
-            let interval = format_rounded_duration(quota.interval.unwrap_or(1));
-            format!("{} requests per {interval}", quota.rate)
-        }
-    };
 
     let capabilities = user
         .capabilities_at(&["sys/quotas/rate-limit/", "sys/quotas/lease-count/"])
@@ -64,7 +72,7 @@ pub(crate) async fn list_quotas(user: ConsoleUser) -> PageResult {
                         table.gap-above {
                             (page::table_head(title, &["Quota", "Path", "Limit"]))
                             tbody {
-                                @for (name, quota) in names.iter().zip(quotas) {
+                                @for (name, (path, limit)) in names.iter().zip(quotas) {
                                     tr {
                                         td.mono {
                                             a href=(endpoints::explorer_url(
@@ -74,10 +82,9 @@ pub(crate) async fn list_quotas(user: ConsoleUser) -> PageResult {
                                             }
                                         }
                                         td.mono {
-                                            @let path = &quota.path;
                                             @if path.is_empty() { "all paths" } @else { (path) }
                                         }
-                                        td { (format_limit(quota)) }
+                                        td { (limit) }
                                     }
                                 }
                             }

@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use maud::{Markup, html};
+use strongroom_responses::seal_report::{
+    KeyAttributes, MountReport, ProtectionGroup, SealReportKey, SealReportPage,
+};
 
 use crate::{
-    client::responses::seal::{
-        KeyAttributes, MountReport, ProtectionGroup, ReportedKey, SealReportPage,
-    },
     layout::{
         page::{self, NavigationArea, Severity},
         text,
@@ -140,7 +140,7 @@ fn render_report(pages: &[SealReportPage]) -> Markup {
             &[&["Parameter"], &PROTECTION_COLUMNS],
             &html! {
                 @for parameter in pages.iter().flat_map(|page| &page.parameters) {
-                    tr { (render_protection_cells(parameter)) }
+                    tr { (render_protection_cells(&parameter.group)) }
                 }
             },
         ))
@@ -178,11 +178,11 @@ fn render_report(pages: &[SealReportPage]) -> Markup {
     }
 }
 
-fn render_key_name(key: &ReportedKey) -> Markup {
+fn render_key_name(seal: &str, label: &str, version: u32) -> Markup {
     html! {
         div {
-            span.mono { (key.label) }
-            div.muted { (key.seal) ", version " (key.version) }
+            span.mono { (label) }
+            div.muted { (seal) ", version " (version) }
         }
     }
 }
@@ -206,7 +206,7 @@ fn render_protection_cells(group: &ProtectionGroup) -> Markup {
         }
         td { (group.mechanism) }
         td {
-            @for key in &group.keys { (render_key_name(key)) }
+            @for key in &group.keys { (render_key_name(&key.seal, &key.label, key.version)) }
             @if let Some(term) = group.barrier_key_term {
                 "barrier key, term " (term)
             }
@@ -218,7 +218,7 @@ fn render_mount_rows(mount: &MountReport) -> Markup {
     let groups = &mount.groups;
     let name = html! {
         th scope="row" rowspan=(groups.len().max(1)) {
-            span.mono { (mount.path) } " " span.muted { (mount.r#type) }
+            span.mono { (mount.path) } " " span.muted { (mount.kind) }
             @if let Some(state) = &mount.state { div { b.warning { (state) } } }
         }
     };
@@ -230,16 +230,16 @@ fn render_mount_rows(mount: &MountReport) -> Markup {
     }
 }
 
-fn render_key_row(key: &ReportedKey) -> Markup {
+fn render_key_row(key: &SealReportKey) -> Markup {
     html! {
         tr {
-            td { (render_key_name(key)) }
+            td { (render_key_name(&key.seal, &key.label, key.version)) }
             td { (key.state) }
             td { (key.mechanism) }
             @if key.in_hsm {
                 @for (_, read_attribute) in KEY_ATTRIBUTES {
                     td {
-                        @match read_attribute(&key.attributes) {
+                        @match read_attribute(&key.attributes.unwrap_or_default()) {
                             Some(true) => "Yes",
                             Some(false) => "No",
                             None => span.muted { "unknown" },

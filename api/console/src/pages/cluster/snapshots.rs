@@ -4,12 +4,10 @@ use axum::response::IntoResponse as _;
 use futures_util::future::join_all;
 use http::header::CONTENT_DISPOSITION;
 use maud::{Markup, html};
+use strongroom_responses::recovery::{SnapshotScheduleResponse, SnapshotScheduleStatusResponse};
 
 use crate::{
-    client::{
-        api::{ApiCall, ApiMethod, ApiResponse},
-        responses::cluster::{SnapshotSchedule, SnapshotScheduleStatus},
-    },
+    client::api::{ApiCall, ApiMethod, ApiResponse},
     layout::{
         page::{self, NavigationArea},
         text,
@@ -96,18 +94,19 @@ pub(crate) async fn show_snapshots(user: ConsoleUser) -> PageResult {
 
 fn render_schedule_row(
     name: &str,
-    schedule: &SnapshotSchedule,
-    status: &SnapshotScheduleStatus,
+    schedule: &SnapshotScheduleResponse,
+    status: &SnapshotScheduleStatusResponse,
 ) -> Markup {
     let url = endpoints::explorer_url(&format!("{AUTO_SNAPSHOT_PATH}/config/{name}"));
     let interval = schedule.interval.map(text::format_rounded_duration);
-    let errors = status.consecutive_errors;
+    let errors = status.consecutive_errors as usize;
+    let last_end = status.last_snapshot_end.as_deref().unwrap_or_default();
 
     html! {
         tr {
             td.mono { a href=(url) { (name) } }
             td { (interval.unwrap_or_default()) }
-            td { (text::render_time(&status.last_snapshot_end)) }
+            td { (text::render_time(last_end)) }
             td {
                 @if errors > 0 {
                     b.error { (text::pluralize(errors, "failure", "failures")) " in a row" }

@@ -1,9 +1,9 @@
 //! The page of the feature level: whether an upgrade can be finalized, and which node blocks it.
 
 use maud::html;
+use strongroom_responses::cluster::FeatureLevelResponse;
 
 use crate::{
-    client::responses::cluster::FeatureLevelStatus,
     layout::page::{self, NavigationArea, Severity},
     request::{page_result::PageResult, user::ConsoleUser},
 };
@@ -12,18 +12,18 @@ pub(super) const PATH: &str = "sys/storage/raft/feature-level";
 
 /// `/ui/cluster/upgrade`
 pub(crate) async fn show_upgrade(user: ConsoleUser) -> PageResult {
-    let status: FeatureLevelStatus = user.require_success(user.get(PATH).await)?.parse_data()?;
+    let status: FeatureLevelResponse = user.require_success(user.get(PATH).await)?.parse_data()?;
     let members = &status.members;
     let is_upgrading = members
         .iter()
-        .any(|member| member.max_level > status.active);
+        .any(|member| member.max_level > Some(status.active));
 
     let content = html! {
         (super::render_cluster_tabs(&user, "Upgrade"))
         h1 { "Feature level " (status.active) }
         @if status.can_finalize {
             (page::alert(Severity::Warning, &html! {
-                "Every node supports level " (status.highest_supported)
+                "Every node supports level " (status.possible)
                 ". Save a snapshot, then run "
                 code { "strongroom operator upgrade finalize" }
                 ". After that, older versions cannot start or join."
@@ -45,7 +45,8 @@ pub(crate) async fn show_upgrade(user: ConsoleUser) -> PageResult {
                         td { (member.version) }
                         td {
                             @if member.reachable {
-                                (member.min_level) " to " (member.max_level)
+                                (member.min_level.unwrap_or_default()) " to "
+                                (member.max_level.unwrap_or_default())
                             } @else {
                                 b.error { "Not responding" }
                             }

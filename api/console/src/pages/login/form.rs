@@ -1,13 +1,14 @@
 //! The login page, with a form for each auth method.
 
 use maud::{Markup, html};
+use strongroom_responses::seal::SealStatus;
 
 use super::{sealed, setup};
 use crate::{
     client::{
         api::{ApiMethod, ConsoleApi, MalformedResponse},
         calls,
-        responses::{access::UiMounts, seal::SealStatus},
+        responses::access::UiMounts,
     },
     layout::{
         page::{self, Severity},
@@ -27,8 +28,8 @@ pub(crate) async fn render_login_page(
     let Ok(status) = response.parse_body::<SealStatus>() else {
         return page::malformed_response_page();
     };
-    let cluster_name = &status.cluster_name;
-    if status.initialized == Some(false) {
+    let cluster_name = status.cluster_name.as_deref().unwrap_or_default();
+    if response.is_ok() && !status.initialized {
         return setup::render_init_page(api, None).await;
     }
 

@@ -1,12 +1,14 @@
 //! What the login page shows on a sealed node.
 
 use maud::{Markup, html};
+use strongroom_responses::seal::SealStatus;
 
-use crate::{client::responses::seal::SealStatus, layout::page};
+use crate::layout::page;
 
 /// Whether the node with this seal status needs unseal keys from operators.
 pub(crate) fn is_manual_unseal(status: &SealStatus) -> bool {
-    status.recovery_seal == Some(false)
+    // The status of a failed request has no seal type.
+    !status.recovery_seal && !status.seal_type.is_empty()
 }
 
 /// Renders the unseal form, or a notice if the node unseals automatically.

@@ -16,6 +16,8 @@ use axum::response::{AppendHeaders, IntoResponse as _, Redirect};
 use http::{header::SET_COOKIE, request::Parts};
 use maud::{Markup, html};
 use serde_json::{Value, json};
+use strongroom_kit::Secret;
+use strongroom_responses::seal::{InitResponse, SealStatus};
 use zeroize::Zeroizing;
 
 use super::sealed::is_manual_unseal;
@@ -23,10 +25,7 @@ use crate::{
     client::{
         api::{ApiMethod, ConsoleApi, json_field},
         calls,
-        responses::{
-            envelope::ResponseEnvelope,
-            seal::{InitialKeys, SealStatus},
-        },
+        responses::envelope::ResponseEnvelope,
         session::{self, ConsoleSession, SessionKind},
         session_lifecycle,
     },
@@ -71,7 +70,7 @@ struct SetupProgress {
 pub(crate) async fn show_setup(parts: Parts) -> PageResult {
     let api = root_namespace_api(&parts)?;
     let status = calls::send_without_body(&*api, None, ApiMethod::Get, "sys/seal-status").await;
-    if status.parse_body::<SealStatus>()?.initialized == Some(true) {
+    if status.parse_body::<SealStatus>()?.initialized {
         return Ok(Redirect::to("/ui/login").into_response());
     }
     Ok(render_init_page(&*api, None).await.into_response())
@@ -236,11 +235,12 @@ async fn initialize_cluster(api: &dyn ConsoleApi, form: &FormParams) -> PageResu
         );
     }
 
-    let keys: InitialKeys<'_> = response.parse_body()?;
+    let keys: InitResponse = response.parse_body()?;
     let shares = match manual_unseal {
         true => keys.keys_base64,
-        false => keys.recovery_keys_base64,
+        false => keys.recovery_keys_base64.unwrap_or_default(),
     };
+    let shares: Vec<&str> = shares.iter().map(Secret::reveal).collect();
     let progress = SetupProgress {
         key_holders,
         is_manual_unseal: manual_unseal,
@@ -249,7 +249,7 @@ async fn initialize_cluster(api: &dyn ConsoleApi, form: &FormParams) -> PageResu
             .map(|share| (*share).to_owned().into())
             .collect(),
         threshold,
-        root_token: keys.root_token.to_owned().into(),
+        root_token: keys.root_token.reveal().to_owned().into(),
         confirmed_shares: 0,
     };
 
@@ -290,7 +290,7 @@ async fn initialize_cluster(api: &dyn ConsoleApi, form: &FormParams) -> PageResu
         .await
         .is_err()
     {
-        return Ok(render_all_keys(&shares, keys.root_token).into_response());
+        return Ok(render_all_keys(&shares, keys.root_token.reveal()).into_response());
     }
     Ok(progress.render(api, None).into_response())
 }

@@ -2,13 +2,13 @@
 
 use maud::{Markup, html};
 use serde_json::{Value, json};
+use strongroom_responses::recovery::LoadedSnapshotResponse;
 
 use super::{edit, location::SecretLocation};
 use crate::{
     client::{
         api::{ApiCall, ApiMethod},
         calls,
-        responses::recovery::LoadedSnapshotInfo,
     },
     layout::{
         page::{self, NavigationArea, Severity},
@@ -23,7 +23,7 @@ const LOAD_PATH: &str = "sys/storage/raft/snapshot-load";
 async fn find_loaded_snapshot(user: &ConsoleUser) -> Option<(String, String)> {
     let id = user.list(LOAD_PATH).await.keys().pop()?;
     let status = user.get(&format!("{LOAD_PATH}/{id}")).await;
-    let snapshot: LoadedSnapshotInfo = status.parse_data().unwrap_or_default();
+    let snapshot: LoadedSnapshotResponse = status.parse_data().unwrap_or_default();
     Some((id, snapshot.snapshot_time))
 }
 

@@ -19,13 +19,15 @@ mod secrets;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use schemars::JsonSchema;
-use serde::Serialize;
 use strongroom_kit::fips;
+use strongroom_responses::seal_report::{
+    AlgorithmReport, MountReport, SealReportFinding, SealReportKey, SealReportPage,
+    SecurityParameterReport,
+};
 
 pub(crate) use self::scan::{SealReportBudget, SealReportPosition};
 use self::{
-    protection::{ProtectionChecker, ProtectionGroup, SealReportFinding, layer_name},
+    protection::{ProtectionChecker, layer_name},
     scan::{HeaderCounts, STORED_RESPONSES_FOLDER, StoredValueClass},
     secrets::MountSecretPaths,
 };
@@ -44,74 +46,6 @@ const CORE_FOLDER: &str = "core";
 const WRAPPED_RESPONSES: &str = "wrapped responses";
 /// Bounds the size of a response.
 const MOUNTS_PER_PAGE: usize = 500;
-
-/// One page of the seal report.
-#[derive(Default, Serialize, JsonSchema)]
-pub(crate) struct SealReportPage {
-    /// Whether this response is the whole report. Otherwise the report is the concatenation of the
-    /// lists of all pages.
-    pub(crate) complete: bool,
-    /// The `cursor` of the next page. Null on the last page.
-    pub(crate) next_cursor: Option<String>,
-    /// Protection that is missing. Only a report without a finding on any page shows that every
-    /// value has its layers.
-    findings: Vec<SealReportFinding>,
-    /// The cluster's own critical security parameters.
-    parameters: Vec<SecurityParameterReport>,
-    /// The secrets engines and auth methods of all namespaces.
-    mounts: Vec<MountReport>,
-    /// The keys of all seals. Only on the last page.
-    keys: Vec<ReportedKey>,
-    /// Whether the responding node is the `fips` build.
-    fips: bool,
-    /// The algorithms that run outside the HSM and the FIPS module, for the mounts and seals that
-    /// exist. Only on the last page.
-    algorithms: Vec<AlgorithmReport>,
-    /// Limits of the protection that are no findings, such as a seal without an HSM. Only on the
-    /// last page.
-    notes: Vec<String>,
-}
-
-/// A class of critical security parameter, or the part of it that has the same protection.
-#[derive(Serialize, JsonSchema)]
-struct SecurityParameterReport {
-    /// The class, such as `root_key`, `keyring`, `recovery_key`, `cluster_ca`, `root_tokens`,
-    /// `tokens` or `request_responses`.
-    class: &'static str,
-    #[serde(flatten)]
-    group: ProtectionGroup,
-}
-
-/// The protection of a mount's values.
-#[derive(Serialize, JsonSchema)]
-struct MountReport {
-    /// The full path of the mount, including its namespace.
-    path: String,
-    /// The path of the namespace. Empty for the root namespace.
-    namespace: String,
-    /// The type of the mount.
-    #[serde(rename = "type")]
-    kind: String,
-    /// The layer that the mount's secrets should have: `barrier`, `envelope` or `direct`.
-    required_layer: &'static str,
-    /// `converting`, `disabled` (by `disable_sealwrap`) or `removing`. Omitted otherwise.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    state: Option<&'static str>,
-    /// The mount's values, by kind and protection. Tokens are in `parameters`, and the other data
-    /// of the token store in `sys/`.
-    groups: Vec<ProtectionGroup>,
-}
-
-/// An algorithm that runs outside the HSM and the FIPS module.
-#[derive(Serialize, JsonSchema)]
-struct AlgorithmReport {
-    /// The name of the algorithm.
-    name: &'static str,
-    /// What it is used for.
-    purpose: &'static str,
-    /// The types of this cluster's mounts and seals that can use it. Empty if every cluster does.
-    used_by: Vec<&'static str>,
-}
 
 /// What a page has counted: the finished folders, and where to continue.
 pub(crate) struct SealReportCounts<'t> {
@@ -178,143 +112,162 @@ pub(crate) async fn count_page<'t>(
     })
 }
 
-impl SealReportPage {
-    /// Builds a page. `seals` must have been read after `counts`, so that it has every key that a
-    /// value refers to.
-    pub(crate) fn from_counts(
-        storage: &Storage,
-        table: &MountTable,
-        counts: SealReportCounts<'_>,
-        seals: &SealInventory,
-    ) -> Self {
-        let mut page = Self {
-            next_cursor: counts.next.as_ref().map(|next| next.to_cursor(storage)),
-            fips: fips::ENABLED,
-            ..Self::default()
-        };
-        let mut checker = ProtectionChecker {
-            keys: &seals.keys,
-            findings: Vec::new(),
-        };
+/// Builds a page. `seals` must have been read after `counts`, so that it has every key that a
+/// value refers to.
+pub(crate) fn build_page(
+    storage: &Storage,
+    table: &MountTable,
+    counts: SealReportCounts<'_>,
+    seals: &SealInventory,
+) -> SealReportPage {
+    let mut page = SealReportPage {
+        next_cursor: counts.next.as_ref().map(|next| next.to_cursor(storage)),
+        fips: fips::ENABLED,
+        ..SealReportPage::default()
+    };
+    let mut checker = ProtectionChecker {
+        keys: &seals.keys,
+        findings: Vec::new(),
+    };
 
-        if counts.is_last() {
-            page.add_core_keys(&mut checker, seals);
-            page.keys.clone_from(&seals.keys);
-            page.algorithms = algorithms_outside_fips_module(table, &seals.keys);
-            page.notes = notes(seals);
-        }
-
-        for (mount, folder_counts) in counts.finished {
-            let required = mount.map(|mount| required_layer(mount, counts.default_mode));
-            page.add_folder(
-                &mut checker,
-                mount,
-                required.unwrap_or(Layer::Barrier),
-                folder_counts,
-            );
-        }
-
-        page.mounts
-            .sort_by(|left, right| left.path.cmp(&right.path));
-        page.findings = checker.findings;
-        page
+    if counts.is_last() {
+        add_core_keys(&mut page, &mut checker, seals);
+        page.keys = seals.keys.iter().map(describe_key).collect();
+        page.algorithms = algorithms_outside_fips_module(table, &seals.keys);
+        page.notes = notes(seals);
     }
 
-    fn add_core_keys(&mut self, checker: &mut ProtectionChecker<'_>, seals: &SealInventory) {
-        let mut report_parameter = |class, contents, header| SecurityParameterReport {
-            class,
-            group: checker.check_group(class, contents, Layer::HsmSealed, (header, 1)),
-        };
-        let root_key = report_parameter("root_key", "root key", seals.root_key);
-        let recovery_key = report_parameter("recovery_key", "recovery key", seals.recovery_key);
-        let keyring = report_parameter("keyring", "keyring", seals.keyring);
-
-        let keyring_parameters = [
-            ("barrier_keys", "barrier keys (in the keyring)"),
-            ("name_key", "name key (in the keyring)"),
-            ("hmac_key", "token HMAC key (in the keyring)"),
-            ("audit_salt", "audit salt (in the keyring)"),
-            ("cluster_ca", "cluster CA (in the keyring)"),
-        ];
-        let keyring_parameters = keyring_parameters.map(|(class, contents)| {
-            let mut group = keyring.group.clone();
-            group.contents = contents;
-            if class == "barrier_keys" {
-                group.values = seals.barrier_keys;
-            }
-            SecurityParameterReport { class, group }
-        });
-        self.parameters.extend([root_key, recovery_key, keyring]);
-        self.parameters.extend(keyring_parameters);
+    for (mount, folder_counts) in counts.finished {
+        let required = mount.map(|mount| required_layer(mount, counts.default_mode));
+        add_folder(
+            &mut page,
+            &mut checker,
+            mount,
+            required.unwrap_or(Layer::Barrier),
+            folder_counts,
+        );
     }
 
-    fn add_folder(
-        &mut self,
-        checker: &mut ProtectionChecker<'_>,
-        mount: Option<&Mount>,
-        required: Layer,
-        counts: HeaderCounts,
-    ) {
-        let secrets = MountSecretPaths::for_mount_type(mount.map_or("", |mount| &mount.kind));
-        let mut groups = Vec::new();
-        for ((class, header), values) in merge_equivalent_headers(counts) {
-            let (class, contents, required) = match class {
-                StoredValueClass::RootToken => {
-                    (Some("root_tokens"), "root tokens", Layer::HsmSealed)
-                }
-                StoredValueClass::Token => (Some("tokens"), "other tokens", Layer::Barrier),
-                StoredValueClass::Secret => (None, secrets.name(), required),
-                StoredValueClass::Other | StoredValueClass::UndecryptableName => {
-                    (None, "other data", Layer::Barrier)
-                }
-                StoredValueClass::WrappedBarrier => (None, WRAPPED_RESPONSES, Layer::Barrier),
-                StoredValueClass::WrappedEnvelope => (None, WRAPPED_RESPONSES, Layer::SealWrapped),
-                StoredValueClass::WrappedDirect => {
-                    (None, WRAPPED_RESPONSES, Layer::Direct { cached: false })
-                }
-                StoredValueClass::StoredResponse => {
-                    self.parameters.push(SecurityParameterReport {
-                        class: "request_responses",
-                        group: checker.describe_group(
-                            "responses stored for retries",
-                            header,
-                            values,
-                        ),
-                    });
-                    continue;
-                }
-            };
+    page.mounts
+        .sort_by(|left, right| left.path.cmp(&right.path));
+    page.findings = checker.findings;
+    page
+}
 
-            let (subject, contents) = match (class, mount) {
-                (Some(class), _) => (class, contents),
-                (None, Some(mount)) => (mount.path.as_str(), contents),
-                (None, None) => ("settings", "mount table and cluster settings"),
-            };
-            let group = checker.check_group(subject, contents, required, (header, values));
-            match (class, mount) {
-                (None, Some(_)) => groups.push(group),
-                (class, _) => {
-                    let class = class.unwrap_or("settings");
-                    self.parameters
-                        .push(SecurityParameterReport { class, group });
-                }
+fn add_core_keys(
+    page: &mut SealReportPage,
+    checker: &mut ProtectionChecker<'_>,
+    seals: &SealInventory,
+) {
+    let mut report_parameter = |class: &str, contents, header| SecurityParameterReport {
+        class: class.to_owned(),
+        group: checker.check_group(class, contents, Layer::HsmSealed, (header, 1)),
+    };
+    let root_key = report_parameter("root_key", "root key", seals.root_key);
+    let recovery_key = report_parameter("recovery_key", "recovery key", seals.recovery_key);
+    let keyring = report_parameter("keyring", "keyring", seals.keyring);
+
+    let keyring_parameters = [
+        ("barrier_keys", "barrier keys (in the keyring)"),
+        ("name_key", "name key (in the keyring)"),
+        ("hmac_key", "token HMAC key (in the keyring)"),
+        ("audit_salt", "audit salt (in the keyring)"),
+        ("cluster_ca", "cluster CA (in the keyring)"),
+    ];
+    let keyring_parameters = keyring_parameters.map(|(class, contents)| {
+        let mut group = keyring.group.clone();
+        contents.clone_into(&mut group.contents);
+        if class == "barrier_keys" {
+            group.values = seals.barrier_keys;
+        }
+        SecurityParameterReport {
+            class: class.to_owned(),
+            group,
+        }
+    });
+    page.parameters.extend([root_key, recovery_key, keyring]);
+    page.parameters.extend(keyring_parameters);
+}
+
+fn add_folder(
+    page: &mut SealReportPage,
+    checker: &mut ProtectionChecker<'_>,
+    mount: Option<&Mount>,
+    required: Layer,
+    counts: HeaderCounts,
+) {
+    let secrets = MountSecretPaths::for_mount_type(mount.map_or("", |mount| &mount.kind));
+    let mut groups = Vec::new();
+    for ((class, header), values) in merge_equivalent_headers(counts) {
+        let (class, contents, required) = match class {
+            StoredValueClass::RootToken => (Some("root_tokens"), "root tokens", Layer::HsmSealed),
+            StoredValueClass::Token => (Some("tokens"), "other tokens", Layer::Barrier),
+            StoredValueClass::Secret => (None, secrets.name(), required),
+            StoredValueClass::Other | StoredValueClass::UndecryptableName => {
+                (None, "other data", Layer::Barrier)
+            }
+            StoredValueClass::WrappedBarrier => (None, WRAPPED_RESPONSES, Layer::Barrier),
+            StoredValueClass::WrappedEnvelope => (None, WRAPPED_RESPONSES, Layer::SealWrapped),
+            StoredValueClass::WrappedDirect => {
+                (None, WRAPPED_RESPONSES, Layer::Direct { cached: false })
+            }
+            StoredValueClass::StoredResponse => {
+                page.parameters.push(SecurityParameterReport {
+                    class: "request_responses".to_owned(),
+                    group: checker.describe_group("responses stored for retries", header, values),
+                });
+                continue;
+            }
+        };
+
+        let (subject, contents) = match (class, mount) {
+            (Some(class), _) => (class, contents),
+            (None, Some(mount)) => (mount.path.as_str(), contents),
+            (None, None) => ("settings", "mount table and cluster settings"),
+        };
+        let group = checker.check_group(subject, contents, required, (header, values));
+        match (class, mount) {
+            (None, Some(_)) => groups.push(group),
+            (class, _) => {
+                let class = class.unwrap_or("settings");
+                page.parameters.push(SecurityParameterReport {
+                    class: class.to_owned(),
+                    group,
+                });
             }
         }
+    }
 
-        let Some(mount) = mount else { return };
-        checker.findings.extend(mount_finding(mount, required));
-        self.mounts.push(MountReport {
-            path: mount.path.clone(),
-            namespace: mount.namespace.path().to_owned(),
-            kind: mount.kind.clone(),
-            required_layer: layer_name(required),
-            state: if mount.tainted {
-                Some("removing")
-            } else {
-                mount.seal_wrap_state()
-            },
-            groups,
-        });
+    let Some(mount) = mount else { return };
+    checker.findings.extend(mount_finding(mount, required));
+    let state = if mount.tainted {
+        Some("removing")
+    } else {
+        mount.seal_wrap_state()
+    };
+    page.mounts.push(MountReport {
+        path: mount.path.clone(),
+        namespace: mount.namespace.path().to_owned(),
+        kind: mount.kind.clone(),
+        required_layer: layer_name(required).to_owned(),
+        state: state.map(str::to_owned),
+        groups,
+    });
+}
+
+fn describe_key(key: &ReportedKey) -> SealReportKey {
+    SealReportKey {
+        seal: key.seal.clone(),
+        seal_type: key.seal_type.to_owned(),
+        label: key.label.clone(),
+        id: key.id.clone(),
+        version: key.version,
+        state: key.state.to_owned(),
+        usage: key.usage.to_owned(),
+        mechanism: key.mechanism.to_owned(),
+        in_hsm: key.in_hsm,
+        attributes: key.attributes,
+        error: key.error.clone(),
     }
 }
 
@@ -362,7 +315,7 @@ fn mount_finding(mount: &Mount, required: Layer) -> Option<SealReportFinding> {
         None => return None,
     };
     Some(SealReportFinding {
-        code,
+        code: code.to_owned(),
         subject: mount.path.clone(),
         values: None,
         message: message.to_owned(),
@@ -380,10 +333,13 @@ fn algorithms_outside_fips_module(
     }
     let in_use = fips::outside_module().into_iter().filter_map(|algorithm| {
         let users = algorithm.used_by.iter().copied();
-        let used_by: Vec<_> = users.filter(|kind| types.contains(kind)).collect();
+        let used_by: Vec<_> = users
+            .filter(|kind| types.contains(kind))
+            .map(str::to_owned)
+            .collect();
         (algorithm.used_by.is_empty() || !used_by.is_empty()).then_some(AlgorithmReport {
-            name: algorithm.name,
-            purpose: algorithm.purpose,
+            name: algorithm.name.to_owned(),
+            purpose: algorithm.purpose.to_owned(),
             used_by,
         })
     });

@@ -6,8 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use schemars::JsonSchema;
-use serde::Serialize;
+use strongroom_responses::seal_report::{ProtectionGroup, SealReportFinding, SealReportKeyName};
 
 use crate::{
     ports::{OuterEncryption, ReportedKey, ValueHeader},
@@ -19,54 +18,6 @@ const SOFTWARE_MECHANISM: &str = "AES-256-GCM";
 /// seal can decrypt its values. The report counts them as wrapped by each active seal that is not
 /// an HSM.
 const FORMER_SEAL_TYPE: &str = "former";
-
-/// Values of one kind that have the same protection.
-#[derive(Clone, Serialize, JsonSchema)]
-pub(crate) struct ProtectionGroup {
-    /// What the values are.
-    pub(super) contents: &'static str,
-    /// The number of values.
-    pub(super) values: u64,
-    /// The outermost layer: `barrier`, `envelope` (a data key that the seal key wraps), `direct`
-    /// (the seal key itself) or `unrecognized`.
-    layer: &'static str,
-    /// The layer that the values should have.
-    required_layer: &'static str,
-    /// The algorithms of the outermost layer.
-    mechanism: String,
-    /// The seal keys that protect the values. Each can decrypt them on its own.
-    keys: Vec<SealReportKeyName>,
-    /// The term of the barrier key, if the barrier is the only layer.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    barrier_key_term: Option<u32>,
-    /// Whether the values have all the protection that they should have.
-    ok: bool,
-}
-
-/// Identifies a seal key.
-#[derive(Clone, Serialize, JsonSchema)]
-struct SealReportKeyName {
-    /// The name of the seal.
-    seal: String,
-    /// The label of the key.
-    label: String,
-    /// The version of the seal key.
-    version: u32,
-}
-
-/// Protection that is missing.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct SealReportFinding {
-    /// `missing_layer`, `missing_seal`, `unknown_key`, `unrecognized`, `converting`,
-    /// `seal_wrap_disabled` or `unsupported_mount`.
-    pub(super) code: &'static str,
-    /// The full path of the mount, or the class of the parameter.
-    pub(super) subject: String,
-    /// The number of values that are affected. Null if the finding is about the mount as a whole.
-    pub(super) values: Option<u64>,
-    /// What is missing.
-    pub(super) message: String,
-}
 
 /// The code of a finding, and the reason that goes into its message.
 struct ProtectionProblem {
@@ -135,10 +86,10 @@ impl ProtectionChecker<'_> {
 
         let problem = self.find_problem(required, header, &wrapping_keys);
         let group = ProtectionGroup {
-            contents,
+            contents: contents.to_owned(),
             values,
-            layer: outer_name(header.outer),
-            required_layer: layer_name(required),
+            layer: outer_name(header.outer).to_owned(),
+            required_layer: layer_name(required).to_owned(),
             mechanism: match header.outer {
                 OuterEncryption::Barrier => SOFTWARE_MECHANISM.to_owned(),
                 _ if mechanisms.is_empty() => "unknown".to_owned(),
@@ -162,7 +113,7 @@ impl ProtectionChecker<'_> {
 
         if let Some(ProtectionProblem { code, reason }) = problem {
             self.findings.push(SealReportFinding {
-                code,
+                code: code.to_owned(),
                 subject: subject.to_owned(),
                 values: Some(values),
                 message: format!("{contents}: {reason}"),
@@ -185,7 +136,7 @@ impl ProtectionChecker<'_> {
         };
         let group = scratch_checker.check_group("", contents, Layer::Barrier, (header, values));
         ProtectionGroup {
-            required_layer: group.layer,
+            required_layer: group.layer.clone(),
             ok: true,
             ..group
         }
@@ -258,7 +209,7 @@ mod tests {
 
     /// The findings about a value of key version 1, which no HSM holds, after version 2 of
     /// `seal_type` has replaced it.
-    fn findings_after_change_to(seal_type: &'static str) -> Vec<&'static str> {
+    fn findings_after_change_to(seal_type: &'static str) -> Vec<String> {
         let key = |seal_type: &'static str, version: u32, state: &'static str| ReportedKey {
             seal: seal_type.to_owned(),
             seal_type,
@@ -282,7 +233,11 @@ mod tests {
             parts: 1,
         };
         judge.check_group("kv/", "secrets", Layer::SealWrapped, (header, 1));
-        judge.findings.iter().map(|finding| finding.code).collect()
+        judge
+            .findings
+            .into_iter()
+            .map(|finding| finding.code)
+            .collect()
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Endpoint, Failure, TopLevelData, delete, random, read, write};
+use strongroom_responses::audit::AuditDeviceResponse;
 
 use crate::{
     audit::{AuditDeviceRecord, AuditTable, AuditedHeader, MAX_HEADERS},
@@ -32,22 +33,6 @@ pub(crate) fn endpoints<E: Sync + 'static>() -> Vec<Endpoint<E>> {
 
 async fn load_audit_table(cx: Cx<'_, impl Sync>) -> Result<AuditTable, Failure> {
     Ok(cx.store.get("").await?.unwrap_or_default())
-}
-
-/// An audit device.
-#[derive(Serialize, JsonSchema)]
-struct AuditDeviceResponse {
-    /// The device type: `file`, `syslog` or `socket`.
-    r#type: String,
-    /// A human-readable description of the device.
-    description: String,
-    /// Stored for compatibility with Vault. It has no effect, because DR replication copies local
-    /// devices too.
-    local: bool,
-    /// The device's options, which depend on its type.
-    options: BTreeMap<String, String>,
-    /// The path of the device, with a trailing slash.
-    path: String,
 }
 
 async fn list_devices(

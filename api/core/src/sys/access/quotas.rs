@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use strongroom_kit::{
     Data, Endpoint, Failure, Feature, KeyList, NamePath, PartialUpdate, Seconds, UnsupportedField,
     delete, fields, list, read, write,
 };
+use strongroom_responses::quotas::{LeaseCountQuotaResponse, RateLimitQuotaResponse};
 
 use crate::{
     message::path::validate_path,
@@ -201,33 +202,6 @@ impl WriteRateLimitQuotaRequest {
     }
 }
 
-#[derive(Serialize, JsonSchema)]
-struct RateLimitQuotaResponse {
-    /// Always `rate-limit`.
-    r#type: &'static str,
-    /// The name of the quota.
-    name: String,
-    /// The namespace, mount, or path within a mount that the quota applies to. A trailing `*`
-    /// matches a prefix within a mount. Empty means a global quota.
-    path: String,
-    /// The number of requests that one client address may send per `interval`. Must be positive.
-    rate: f64,
-    /// The period over which requests are counted, in seconds.
-    interval: Seconds,
-    /// How long all requests of a client are rejected after it exceeds the rate, in seconds. 0
-    /// disables blocking.
-    block_interval: Seconds,
-    /// Limits the quota to logins with this role of the auth method in `path`. Empty means all
-    /// requests.
-    role: String,
-    /// Whether a quota on a namespace also applies to its descendants.
-    inheritable: bool,
-    /// How requests are grouped for counting. Always `ip`.
-    group_by: &'static str,
-    /// Always 0, because grouping by entity is not supported.
-    secondary_rate: u8,
-}
-
 async fn list_rate_limits(cx: SysContext<'_>, (): ()) -> Result<Data<KeyList>, Failure> {
     quota_names(
         &load_quotas(cx).await?.rate_limits,
@@ -245,13 +219,13 @@ async fn read_rate_limit(
     let quota = quota.ok_or(Failure::NotFound)?;
     let path = quota.scope.path(&mounts);
     Ok(Data(RateLimitQuotaResponse {
-        r#type: "rate-limit",
+        r#type: "rate-limit".to_owned(),
         name,
         path: path.ok_or(Failure::NotFound)?,
         rate: quota.rate,
         interval: quota.interval,
         block_interval: quota.block_interval,
-        group_by: "ip",
+        group_by: "ip".to_owned(),
         secondary_rate: 0,
         role: quota.scope.role,
         inheritable: quota.inheritable,
@@ -314,22 +288,6 @@ pub(crate) struct WriteLeaseCountQuotaRequest {
     inheritable: Option<bool>,
 }
 
-#[derive(Serialize, JsonSchema)]
-struct LeaseCountQuotaResponse {
-    /// Always `lease-count`.
-    r#type: &'static str,
-    /// The name of the quota.
-    name: String,
-    /// The namespace or mount that the quota applies to. Empty means a global quota.
-    path: String,
-    /// The maximum number of leases.
-    max_leases: usize,
-    /// Always empty: lease count quotas for a role are not supported.
-    role: String,
-    /// Whether a quota on a namespace also applies to its descendants.
-    inheritable: bool,
-}
-
 async fn list_lease_counts(cx: SysContext<'_>, (): ()) -> Result<Data<KeyList>, Failure> {
     quota_names(
         &load_quotas(cx).await?.lease_counts,
@@ -347,7 +305,7 @@ async fn read_lease_count(
     let quota = quota.ok_or(Failure::NotFound)?;
     let path = quota.scope.path(&mounts);
     Ok(Data(LeaseCountQuotaResponse {
-        r#type: "lease-count",
+        r#type: "lease-count".to_owned(),
         name,
         path: path.ok_or(Failure::NotFound)?,
         max_leases: quota.max_leases,

@@ -20,6 +20,7 @@ use strongroom_kit::{
     Data, Endpoint, Failure, Feature, KeyList, NamePath, Placement, delete, duration, list, read,
     write,
 };
+use strongroom_responses::recovery::{BackupStatus, RestorableRangeResponse};
 
 use super::{
     destination::{Destination, WithDestination},
@@ -377,24 +378,6 @@ async fn start_new_chain(cx: SysContext<'_>, (): ()) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A part of one timeline that can be restored. Bounds are inclusive.
-#[derive(Serialize, JsonSchema)]
-struct RestorableRangeResponse {
-    /// The ID of the timeline.
-    timeline: String,
-    /// The log index of the first state.
-    from_index: u64,
-    /// The time of the first state, in RFC 3339 format.
-    from_time: Option<String>,
-    /// The log index of the last state.
-    until_index: u64,
-    /// The time of the last state, in RFC 3339 format.
-    until_time: Option<String>,
-    /// Whether the leader has read the range's files back, except those of the current chain after
-    /// `verified_index`. If false, the range relies on file names, and may still shrink.
-    verified: bool,
-}
-
 impl From<&RestorableRange> for RestorableRangeResponse {
     fn from(range: &RestorableRange) -> Self {
         Self {
@@ -421,58 +404,6 @@ fn newest_range_ms(status: &Status, inventory: Option<&BackupInventory>) -> (u64
     let mut ranges = inventory.ranges.iter();
     let newest = ranges.rfind(|range| range.timeline == status.timeline);
     newest.map_or((0, 0), |range| (range.from_ms, range.until_ms))
-}
-
-/// The status of continuous backup.
-#[derive(Serialize, JsonSchema)]
-struct BackupStatus {
-    /// Whether the status describes the current configuration. False until the leader has tried it,
-    /// also after a restore.
-    config_applied: bool,
-    /// The age of the oldest change that is not in the backup yet, rounded up to seconds; 0 if
-    /// there is none. Null if it is unknown, as in a stale read on a follower.
-    age_seconds: Option<u64>,
-    /// Whether the last attempt failed, the current chain is damaged, the backup's time is ahead of
-    /// the clock, or the leader cannot read the configuration.
-    failing: bool,
-    /// Whether the cluster is paused after a restore. It writes no backup until it is activated.
-    paused: bool,
-    /// The start of the newest range of the current timeline that has no gap, in RFC 3339 format.
-    /// Null if there is none.
-    restorable_from: Option<String>,
-    /// The end of that range, in RFC 3339 format. Null if there is none.
-    restorable_until: Option<String>,
-    /// All ranges that can be restored, oldest first. What lies between two of them cannot. Null
-    /// until the leader has listed the destination.
-    restorable_ranges: Option<Vec<RestorableRangeResponse>>,
-    /// The current chain has been read back and is intact through this log index; 0 if not at all.
-    verified_index: u64,
-    /// One message for each chain in which the leader has found a damaged, missing or unreadable
-    /// file.
-    verification_errors: Vec<String>,
-    /// The name of the current chain: a base snapshot and the change files that follow it.
-    chain: String,
-    /// The number of chains at the destination, as of the last retention run; 0 before the first.
-    chains: u32,
-    /// The ID of the cluster's history. It changes with each restore and quorum recovery.
-    timeline: String,
-    /// Whether chains from before a restore or quorum recovery are exempt from `retain`.
-    /// `delete_earlier_timelines` ends that.
-    keeps_earlier_timelines: bool,
-    /// The log index of the current chain's base snapshot.
-    base_index: u64,
-    /// The time of the current chain's base snapshot, in RFC 3339 format.
-    base_time: Option<String>,
-    /// The backup has all changes through this log index.
-    last_index: u64,
-    /// When a file was last written, in RFC 3339 format.
-    last_write_time: Option<String>,
-    /// Why the last attempt failed. Empty if it succeeded.
-    last_error: String,
-    /// The number of attempts that have failed since one succeeded.
-    consecutive_errors: u32,
-    /// The node that made the last attempt.
-    node: String,
 }
 
 async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<BackupStatus>, Failure> {

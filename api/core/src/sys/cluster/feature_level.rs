@@ -1,8 +1,9 @@
 //! `sys/storage/raft/feature-level`: reports the status of a rolling upgrade, and finalizes it.
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use strongroom_kit::{Data, Endpoint, Failure, Placement, Response, read, write};
+use strongroom_responses::cluster::{FeatureLevelResponse, MemberFeatureLevels};
 
 use crate::{
     ports::upgrade::FeatureLevels,
@@ -18,36 +19,6 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
         write("storage/raft/feature-level", finalize_upgrade,   "Finalizes an upgrade by raising the feature level, after which older versions cannot start or join")
             .runs_on(Placement::Leader).sudo().response_schema::<FeatureLevelResponse>(),
     ]
-}
-
-#[derive(Serialize, JsonSchema)]
-struct FeatureLevelResponse {
-    /// The feature level that the cluster runs at.
-    active: u32,
-    /// The highest feature level that every node supports. Equal to `active` while a node is
-    /// unreachable.
-    possible: u32,
-    /// Whether `possible` is higher than `active`.
-    can_finalize: bool,
-    /// Every node of the cluster, non-voters included.
-    members: Vec<MemberFeatureLevels>,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct MemberFeatureLevels {
-    /// The `node_id` of the node.
-    node_id: String,
-    /// The version that the node last announced.
-    version: String,
-    /// Whether the node responded to this check. If not, its levels are `null`.
-    reachable: bool,
-    /// The lowest feature level that the node supports.
-    min_level: Option<u32>,
-    /// The highest feature level that the node supports.
-    max_level: Option<u32>,
-    /// The feature level recorded in the node's data directory. A version that does not support it
-    /// cannot start there.
-    recorded_level: Option<u32>,
 }
 
 impl From<&FeatureLevels> for FeatureLevelResponse {

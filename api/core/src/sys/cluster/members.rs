@@ -1,16 +1,23 @@
 //! The endpoints for leadership transfer, cluster membership and autopilot.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use strongroom_kit::{
     Data, Endpoint, Failure, Placement, Seconds, UntypedParams, duration, read, write,
 };
+use strongroom_responses::cluster::{
+    AutopilotServerResponse, AutopilotStateResponse, AutopilotUpgradeResponse,
+    RedundancyZoneResponse,
+};
 
 use crate::{
-    message::fields::parse_bool,
+    message::{fields::parse_bool, response::to_json_object},
     ports::{
         AutopilotServer, AutopilotState, ChallengeRequest, JoinAnswerRequest, JoinChallenge,
         JoinGrant, PeerChange,
@@ -295,68 +302,50 @@ async fn read_autopilot_state(
         .cluster()
         .autopilot()
         .ok_or(Failure::NotLeader)?;
-    Ok(Data(autopilot_state_json(&state)))
+    Ok(Data(to_json_object(&describe_state(state))?))
 }
 
-fn autopilot_state_json(state: &AutopilotState) -> Map<String, Value> {
-    let names = |predicate: &dyn Fn(&&AutopilotServer) -> bool| -> Vec<&str> {
-        let matching = state.servers.iter().filter(predicate);
-        let mut names: Vec<&str> = matching.map(|server| server.name.as_str()).collect();
-        names.sort_unstable();
-        names
-    };
-    let none_if_empty = |names: Vec<&str>| {
-        if names.is_empty() {
-            Value::Null
+fn describe_state(state: AutopilotState) -> AutopilotStateResponse {
+    let servers = &state.servers;
+    let (mut voters, mut non_voters) = (Vec::new(), Vec::new());
+    for server in servers {
+        let names = if server.voter {
+            &mut voters
         } else {
-            Value::from(names)
-        }
-    };
-
-    let mut servers = Map::new();
-    // If two servers have the same name, the newer one comes later and replaces the older.
-    for server in &state.servers {
-        servers.insert(server.name.clone(), autopilot_server_json(server));
+            &mut non_voters
+        };
+        names.push(server.name.clone());
     }
+    voters.sort_unstable();
+    non_voters.sort_unstable();
 
-    let mut data = Map::new();
-    let mut put = |name: &str, value: Value| data.insert(name.to_owned(), value);
-    let healthy = !state.servers.is_empty() && state.servers.iter().all(|server| server.healthy);
-    put("healthy", healthy.into());
-    put("failure_tolerance", state.failure_tolerance.into());
-    let zone_standbys = state
-        .servers
+    let zone_standbys = servers
         .iter()
-        .filter(|s| s.healthy && is_zone_standby(s));
-    put(
-        "optimistic_failure_tolerance",
-        (state.failure_tolerance + zone_standbys.count()).into(),
-    );
-    let leader = state.servers.iter().find(|server| server.leader);
-    put("leader", leader.map_or("", |server| &server.name).into());
-    put("voters", names(&|server| server.voter).into());
-    put("non_voters", none_if_empty(names(&|server| !server.voter)));
-    put("servers", servers.into());
-
-    let zones = redundancy_zones_json(state);
-    if !zones.is_empty() {
-        put("redundancy_zones", zones.into());
+        .filter(|server| server.healthy && is_zone_standby(server));
+    let leader = servers.iter().find(|server| server.leader);
+    AutopilotStateResponse {
+        healthy: !servers.is_empty() && servers.iter().all(|server| server.healthy),
+        failure_tolerance: Some(state.failure_tolerance),
+        optimistic_failure_tolerance: state.failure_tolerance + zone_standbys.count(),
+        leader: leader.map(|server| server.name.clone()).unwrap_or_default(),
+        voters,
+        non_voters: (!non_voters.is_empty()).then_some(non_voters),
+        // If two servers have the same name, the newer one comes later and replaces the older.
+        servers: servers
+            .iter()
+            .map(|server| (server.name.clone(), describe_server(server)))
+            .collect(),
+        redundancy_zones: describe_zones(servers),
+        upgrade_info: AutopilotUpgradeResponse {
+            status: state.upgrade.status,
+            target_version: state.upgrade.target_version,
+            target_version_voters: state.upgrade.target_voters,
+            target_version_non_voters: state.upgrade.target_non_voters,
+            other_version_voters: state.upgrade.other_voters,
+            other_version_non_voters: state.upgrade.other_non_voters,
+            redundancy_zones: Map::new(),
+        },
     }
-
-    let upgrade = &state.upgrade;
-    put(
-        "upgrade_info",
-        json!({
-            "status": upgrade.status,
-            "target_version": upgrade.target_version,
-            "target_version_voters": upgrade.target_voters,
-            "target_version_non_voters": upgrade.target_non_voters,
-            "other_version_voters": upgrade.other_voters,
-            "other_version_non_voters": upgrade.other_non_voters,
-            "redundancy_zones": {},
-        }),
-    );
-    data
 }
 
 /// Whether the server is a learner that is promoted when the voter of its redundancy zone fails: it
@@ -365,7 +354,7 @@ fn is_zone_standby(server: &AutopilotServer) -> bool {
     !server.voter && !server.non_voter && !server.redundancy_zone.is_empty()
 }
 
-fn autopilot_server_json(server: &AutopilotServer) -> Value {
+fn describe_server(server: &AutopilotServer) -> AutopilotServerResponse {
     let has_zone = !server.redundancy_zone.is_empty();
     let node_type = match (server.non_voter, has_zone, server.voter) {
         (true, _, _) => "read-replica",
@@ -379,57 +368,46 @@ fn autopilot_server_json(server: &AutopilotServer) -> Value {
         (false, false) => "non-voter",
     };
 
-    let mut server_json = json!({
-        "id": server.name,
-        "name": server.name,
-        "address": server.cluster_addr,
-        "node_status": if server.alive { "alive" } else { "failed" },
-        "last_contact": duration::format_go(server.last_contact),
-        "last_term": server.last_term,
-        "last_index": server.last_index,
-        "healthy": server.healthy,
-        "stable_since": server.stable_since,
-        "status": status,
-        "version": server.version,
-        "upgrade_version": server.upgrade_version,
-        "node_type": node_type,
-        "read_replica": server.non_voter,
-    });
-    if has_zone && let Some(object) = server_json.as_object_mut() {
-        object.insert(
-            "redundancy_zone".to_owned(),
-            server.redundancy_zone.clone().into(),
-        );
+    AutopilotServerResponse {
+        id: server.name.clone(),
+        name: server.name.clone(),
+        address: server.cluster_addr.clone(),
+        node_status: if server.alive { "alive" } else { "failed" }.to_owned(),
+        last_contact: duration::format_go(server.last_contact),
+        last_term: Some(server.last_term),
+        last_index: Some(server.last_index),
+        healthy: server.healthy,
+        stable_since: server.stable_since.clone(),
+        status: status.to_owned(),
+        version: Some(server.version.clone()),
+        upgrade_version: server.upgrade_version.clone(),
+        node_type: node_type.to_owned(),
+        read_replica: server.non_voter,
+        redundancy_zone: has_zone.then(|| server.redundancy_zone.clone()),
     }
-    server_json
 }
 
-/// For each redundancy zone: its servers, its voters, and how many servers can fail while one that
-/// may vote remains.
-fn redundancy_zones_json(state: &AutopilotState) -> Map<String, Value> {
-    let mut zones = Map::new();
-    for server in &state.servers {
+fn describe_zones(servers: &[AutopilotServer]) -> BTreeMap<String, RedundancyZoneResponse> {
+    let mut zones = BTreeMap::new();
+    for server in servers {
         let zone = &server.redundancy_zone;
         if zone.is_empty() || zones.contains_key(zone) {
             continue;
         }
         let zone_servers = || {
-            state
-                .servers
+            servers
                 .iter()
                 .filter(|member| member.redundancy_zone == *zone)
         };
-        let names: Vec<&str> = zone_servers().map(|member| member.name.as_str()).collect();
         let voters = zone_servers().filter(|member| member.voter);
-        let voters: Vec<&str> = voters.map(|member| member.name.as_str()).collect();
         let may_vote = zone_servers()
             .filter(|member| member.healthy && !member.non_voter)
             .count();
-        let summary = json!({
-            "servers": names,
-            "voters": voters,
-            "failure_tolerance": may_vote.saturating_sub(1),
-        });
+        let summary = RedundancyZoneResponse {
+            servers: zone_servers().map(|member| member.name.clone()).collect(),
+            voters: voters.map(|member| member.name.clone()).collect(),
+            failure_tolerance: may_vote.saturating_sub(1),
+        };
         zones.insert(zone.clone(), summary);
     }
     zones

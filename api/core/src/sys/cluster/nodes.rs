@@ -18,6 +18,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use strongroom_kit::{Data, Endpoint, Failure, read};
+use strongroom_responses::nodes::{
+    NodeHealthResponse, NodeReport, NodesHealthResponse, UnreachableNode,
+};
 
 use crate::{
     message::{client::CLIENT_ADDR_HEADER, headers::CONSISTENCY},
@@ -51,38 +54,11 @@ struct NodeNamePath {
     name: String,
 }
 
-/// The health reports of all nodes.
-#[derive(Serialize, JsonSchema)]
-struct NodesHealthResponse {
-    /// The health report of each node, by `node_id`. The entry of an unreachable node has only
-    /// `error`.
-    nodes: BTreeMap<String, NodeHealthResponse>,
-}
-
-#[derive(Serialize, JsonSchema)]
-#[serde(untagged)]
-enum NodeHealthResponse {
-    Local {
-        #[serde(flatten)]
-        vitals: Box<NodeVitals>,
-        /// The damage that the node has found in its storage and not repaired yet.
-        #[serde(skip_serializing_if = "Option::is_none")]
-        storage_damage: Option<String>,
-    },
-    Remote(Value),
-    Unreachable {
-        /// Why nothing is known.
-        error: String,
-    },
-}
-
-impl NodeHealthResponse {
-    fn for_local_node(cx: SysContext<'_>, vitals: NodeVitals) -> Self {
-        Self::Local {
-            vitals: Box::new(vitals),
-            storage_damage: cx.engine.node.health().storage_damage(),
-        }
-    }
+fn local_report(cx: SysContext<'_>, vitals: NodeVitals) -> NodeHealthResponse {
+    NodeHealthResponse::Report(Box::new(NodeReport {
+        vitals,
+        storage_damage: cx.engine.node.health().storage_damage(),
+    }))
 }
 
 async fn read_node(
@@ -91,14 +67,14 @@ async fn read_node(
 ) -> Result<Data<NodeHealthResponse>, Failure> {
     let vitals = cx.engine.node.health().vitals();
     if vitals.name == params.name {
-        return Ok(Data(NodeHealthResponse::for_local_node(cx, vitals)));
+        return Ok(Data(local_report(cx, vitals)));
     }
     let (members, _) = cx.engine.node.cluster().members();
     if !members.iter().any(|member| member.name == params.name) {
         return Err(Failure::NotFound);
     }
     match fetch_node_report(cx, &params.name, "", HEALTH_REPORT_TIMEOUT).await {
-        Ok(report) => Ok(Data(NodeHealthResponse::Remote(report))),
+        Ok(report) => Ok(Data(NodeHealthResponse::Relayed(report))),
         Err(error) => Err(Failure::Unavailable(error.to_string())),
     }
 }
@@ -111,18 +87,17 @@ async fn read_all_nodes(cx: SysContext<'_>, (): ()) -> Result<Data<NodesHealthRe
     let reports = others.map(async |name| {
         let report = fetch_node_report(cx, &name, "", HEALTH_REPORT_TIMEOUT).await;
         let report = report.map_or_else(
-            |error| NodeHealthResponse::Unreachable {
-                error: error.to_string(),
+            |error| {
+                NodeHealthResponse::Unreachable(UnreachableNode {
+                    error: error.to_string(),
+                })
             },
-            NodeHealthResponse::Remote,
+            NodeHealthResponse::Relayed,
         );
         (name, report)
     });
     let mut nodes: BTreeMap<_, _> = join_all(reports).await.into_iter().collect();
-    nodes.insert(
-        own_vitals.name.clone(),
-        NodeHealthResponse::for_local_node(cx, own_vitals),
-    );
+    nodes.insert(own_vitals.name.clone(), local_report(cx, own_vitals));
     Ok(Data(NodesHealthResponse { nodes }))
 }
 

@@ -21,11 +21,12 @@ use std::{
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use strongroom_kit::{
     Data, Endpoint, Failure, Feature, KeyList, NamePath, Placement, delete, duration, list, read,
     write,
 };
+use strongroom_responses::recovery::{SnapshotScheduleResponse, SnapshotScheduleStatusResponse};
 
 use super::{
     destination::{Destination, StorageType, WithDestination},
@@ -313,16 +314,22 @@ async fn read_schedule(
 ) -> Result<Data<Map<String, Value>>, Failure> {
     let core = cx.engine.core()?;
     let schedule = require_schedule(core, &name).await?;
-    let mut data = to_json_object(&schedule)?;
-    data.insert("storage_type".to_owned(), "local".into());
+    let mut data = to_json_object(&SnapshotScheduleResponse {
+        interval: Some(schedule.interval),
+        retain: schedule.retain,
+        path_prefix: schedule.path_prefix.clone(),
+        file_prefix: schedule.file_prefix,
+        local_max_space: schedule.local_max_space,
+        location: schedule.location.clone(),
+        storage_type: "local".to_owned(),
+        autoload_enabled: false,
+    })?;
     if !schedule.location.is_empty() {
         let location = snapshot_locations::get(core, &schedule.location).await?;
         data.extend(location.ok_or(Failure::NotFound)?.destination.redacted());
         // Return the prefix with its original slashes, or Terraform would plan a change each time.
         data.insert("path_prefix".to_owned(), schedule.path_prefix.into());
-        data.remove("revision");
     }
-    data.insert("autoload_enabled".to_owned(), false.into());
     Ok(Data(data))
 }
 
@@ -504,17 +511,17 @@ async fn read_schedule_status(
         || (!status.timeline.is_empty() && status.timeline != timeline);
     let is_paused = crate::state::restore_plan::is_paused(core).await?;
 
-    Ok(Data(to_json_object(&json!({
-        "paused": is_paused,
-        "keeps_earlier_timelines": is_restored,
-        "consecutive_errors": status.consecutive_errors,
-        "last_snapshot_start": format_timestamp(status.last_start_ms),
-        "last_snapshot_end": format_timestamp(status.last_end_ms),
-        "last_snapshot_error": status.last_error,
-        "last_snapshot_url": status.last_url,
-        "last_snapshot_node": status.node,
-        "next_snapshot_start": format_timestamp(status.due_ms(&schedule, cx.request.now_ms)),
-    }))?))
+    Ok(Data(to_json_object(&SnapshotScheduleStatusResponse {
+        paused: is_paused,
+        keeps_earlier_timelines: is_restored,
+        next_snapshot_start: format_timestamp(status.due_ms(&schedule, cx.request.now_ms)),
+        consecutive_errors: status.consecutive_errors,
+        last_snapshot_start: format_timestamp(status.last_start_ms),
+        last_snapshot_end: format_timestamp(status.last_end_ms),
+        last_snapshot_error: status.last_error,
+        last_snapshot_url: status.last_url,
+        last_snapshot_node: status.node,
+    })?))
 }
 
 pub(super) fn check_name(name: &str) -> Result<(), Failure> {
@@ -628,6 +635,8 @@ pub(super) fn parse_number(value: &Value, default: u64) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn check(params: Value) -> Result<SnapshotSchedule, String> {

@@ -7,13 +7,14 @@ use std::{
 };
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use strongroom_kit::{
     Data, Endpoint, Failure, Feature, KeyList, Placement, Response, Seconds, UnsupportedField,
     delete, list, read,
     time::{UnixMillis, rfc3339},
     write,
 };
+use strongroom_responses::recovery::LoadedSnapshotResponse;
 use uuid::Uuid;
 
 use crate::{
@@ -60,36 +61,15 @@ struct LoadedSnapshotPath {
     snapshot_id: String,
 }
 
-/// A loaded snapshot.
-#[derive(Serialize, JsonSchema)]
-struct LoadedSnapshotResponse {
-    /// The value for `read_snapshot_id` and `recover_snapshot_id`.
-    snapshot_id: String,
-    /// Always `ready`: a load returns only when it has finished.
-    status: &'static str,
-    /// The ID of the cluster that has loaded the snapshot.
-    cluster_id: String,
-    /// When the snapshot was loaded, in RFC 3339 format.
-    created_at: String,
-    /// When the snapshot is unloaded automatically, in RFC 3339 format.
-    expires_at: String,
-    /// The log index of the snapshot's data.
-    snapshot_index: u64,
-    /// The time of the snapshot's data, in RFC 3339 format.
-    snapshot_time: String,
-}
-
-impl LoadedSnapshotResponse {
-    fn new(core: &Core, snapshot: &LoadedSnapshot) -> Self {
-        Self {
-            snapshot_id: snapshot.id.to_string(),
-            status: "ready",
-            cluster_id: core.cluster().id.clone(),
-            created_at: rfc3339(snapshot.loaded_at.0),
-            expires_at: rfc3339(snapshot.expires_at.0),
-            snapshot_index: snapshot.opened.index,
-            snapshot_time: snapshot.opened.time.clone(),
-        }
+fn describe_snapshot(core: &Core, snapshot: &LoadedSnapshot) -> LoadedSnapshotResponse {
+    LoadedSnapshotResponse {
+        snapshot_id: snapshot.id.to_string(),
+        status: "ready".to_owned(),
+        cluster_id: core.cluster().id.clone(),
+        created_at: rfc3339(snapshot.loaded_at.0),
+        expires_at: rfc3339(snapshot.expires_at.0),
+        snapshot_index: snapshot.opened.index,
+        snapshot_time: snapshot.opened.time.clone(),
     }
 }
 
@@ -122,7 +102,7 @@ async fn load_snapshot(
         snapshot.id,
     ));
 
-    let mut response = Response::from_data(&LoadedSnapshotResponse::new(core, &snapshot))?;
+    let mut response = Response::from_data(&describe_snapshot(core, &snapshot))?;
     response.warnings.clone_from(&snapshot.opened.warnings);
     Ok(response)
 }
@@ -161,7 +141,7 @@ async fn read_snapshot(
         .loaded_snapshot()
         .get(id, core.storage(), cx.request.now_ms);
     let snapshot = snapshot.ok_or(Failure::NotFound)?;
-    Ok(Data(LoadedSnapshotResponse::new(core, &snapshot)))
+    Ok(Data(describe_snapshot(core, &snapshot)))
 }
 
 async fn unload_snapshot(cx: SysContext<'_>, path: LoadedSnapshotPath) -> Result<(), Failure> {

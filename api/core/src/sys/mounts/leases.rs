@@ -20,6 +20,9 @@ use strongroom_kit::{
     Data, Endpoint, Failure, KeyList, Placement, RenewalParams, Response, Seconds, TtlCalculation,
     list, read, time::UnixMillis, write,
 };
+use strongroom_responses::leases::{
+    IrrevocableLease, IrrevocableLeasesResponse, LeaseLookupResponse,
+};
 
 use crate::{
     ports::Precondition,
@@ -170,24 +173,6 @@ async fn token_for_lease(
     Ok(stored_token
         .filter(is_match)
         .map(|stored_token| (id.clone(), stored_token)))
-}
-
-#[derive(Serialize, JsonSchema)]
-struct LeaseLookupResponse {
-    /// The ID of the lease.
-    id: String,
-    /// When the lease was issued, in RFC 3339 format.
-    issue_time: Option<String>,
-    /// When the lease expires, in RFC 3339 format.
-    expire_time: Option<String>,
-    /// When the lease was last renewed, in RFC 3339 format. `null` if it was never renewed.
-    last_renewal: Option<String>,
-    /// The path of the request that created the lease.
-    path: String,
-    /// Whether the lease can be renewed.
-    renewable: bool,
-    /// The remaining TTL, in seconds.
-    ttl: u64,
 }
 
 /// The secret's lease with this ID, if it has not expired and is not provisional.
@@ -536,25 +521,6 @@ impl IrrevocableLeasesRequest {
             _ => Err(Failure::NotFound),
         }
     }
-}
-
-/// The leases whose secrets could not be revoked. The server keeps retrying.
-#[derive(Serialize, JsonSchema)]
-struct IrrevocableLeasesResponse {
-    /// The number of leases in `leases`.
-    lease_count: usize,
-    /// The leases whose secrets could not be revoked, oldest first. The server keeps retrying.
-    leases: Vec<IrrevocableLease>,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct IrrevocableLease {
-    /// The error of the last revocation attempt.
-    error: String,
-    /// The ID of the lease.
-    lease_id: String,
-    /// The accessor of the mount that issued the lease.
-    mount_id: String,
 }
 
 /// Collects up to `limit` irrevocable leases, sorted oldest first.

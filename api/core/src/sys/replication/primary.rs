@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Data, Endpoint, Failure, Placement, Response, Seconds, Secret, encoding, write,
 };
+use strongroom_responses::replication::ActivationTokenResponse;
 
 use super::{COPIES_DATA, REMOVES_REPLICA, SHARED, STOPS_SERVING, changed, dr};
 use crate::{
@@ -40,7 +41,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
             .vault_equivalents(SHARED, STOPS_SERVING),
         write("replication/dr/primary/clear-former-primary", clear_former_primary, "Stops reporting this cluster's promotion to a former primary that is lost permanently")
             .vault_equivalents(SHARED, REMOVES_REPLICA),
-        write("replication/dr/primary/secondary-token",  secondary_token, "Issues a single-use activation token, which grants a secondary a copy of all data").response_schema::<TokenResponse>()
+        write("replication/dr/primary/secondary-token",  secondary_token, "Issues a single-use activation token, which grants a secondary a copy of all data").response_schema::<ActivationTokenResponse>()
             .vault_equivalents(SHARED, COPIES_DATA),
         write("replication/dr/primary/revoke-secondary", revoke,          "Disconnects a secondary, and invalidates its credentials or its activation token")
             .vault_equivalents(SHARED, REMOVES_REPLICA),
@@ -113,13 +114,6 @@ struct TokenRequest {
     allow_without_hsm: bool,
 }
 
-#[derive(Serialize, JsonSchema)]
-struct TokenResponse {
-    /// The activation token, if `secondary_public_key` was set. Otherwise it is in
-    /// `wrap_info.token`, and cannot be unwrapped.
-    token: Secret,
-}
-
 async fn secondary_token(cx: SysContext<'_>, request: TokenRequest) -> Result<Response, Failure> {
     let sys = cx.engine;
     let mut ttl = request.ttl.or(DEFAULT_TTL);
@@ -152,7 +146,7 @@ async fn secondary_token(cx: SysContext<'_>, request: TokenRequest) -> Result<Re
     sys.mark_changed_outside_command();
 
     if !public_key.is_empty() {
-        return Response::from_data(&TokenResponse { token });
+        return Response::from_data(&ActivationTokenResponse { token });
     }
     sys.set_wrap_info(WrapInfo {
         token,

@@ -8,10 +8,11 @@
 //! wildcard matches the endpoint.
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use strongroom_kit::{
     Data, Endpoint, Failure, Placement, Response, Secret, UnsupportedField, encoding, write,
 };
+use strongroom_responses::replication::PublicKeyResponse;
 
 use super::{REMOVES_REPLICA, REPLACES_DATA, SHARED, changed, dr};
 use crate::sys::{Sys, SysContext};
@@ -47,12 +48,6 @@ pub(super) struct DrOperationTokenRequest {
     /// request's token.
     #[serde(rename = "dr_operation_token")]
     _token: Secret,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct PublicKeyResponse {
-    /// The public key, for `sys/replication/dr/primary/secondary-token` on the primary.
-    secondary_public_key: String,
 }
 
 async fn public_key(

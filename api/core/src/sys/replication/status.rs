@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 use schemars::JsonSchema;
 use serde::Serialize;
 use strongroom_kit::{Data, Endpoint, Failure, Placement, read};
+use strongroom_responses::replication::{DrPeerResponse, DrStatusResponse};
 
 use crate::{
-    ports::replication::{DrMode, DrStatus},
+    ports::replication::{DrMode, DrPeer, DrSealProtection, DrStatus},
     sys::{Sys, SysContext},
 };
 
@@ -33,7 +34,8 @@ struct ModeResponse {
 #[derive(Serialize, JsonSchema)]
 struct EnabledResponse {
     #[serde(flatten)]
-    status: DrStatus,
+    #[schemars(with = "DrStatus")]
+    status: DrStatusResponse,
     /// An alias of `last_wal`, for compatibility with Vault.
     last_dr_wal: u64,
 }
@@ -57,6 +59,71 @@ struct StatusResponse {
     performance: ModeResponse,
 }
 
+impl From<DrStatus> for DrStatusResponse {
+    fn from(status: DrStatus) -> Self {
+        Self {
+            mode: variant_name(status.mode),
+            state: variant_name(status.state),
+            cluster_id: status.cluster_id,
+            epoch: status.epoch,
+            last_wal: status.last_wal,
+            last_remote_wal: status.last_remote_wal,
+            primary_cluster_addr: status.primary_cluster_addr,
+            known_secondaries: status.known_secondaries,
+            secondaries: status.secondaries.into_iter().map(Into::into).collect(),
+            secondary_id: status.secondary_id,
+            connection_state: status.connection_state,
+            known_primary_cluster_addrs: status.known_primary_cluster_addrs,
+            primaries: status.primaries.into_iter().map(Into::into).collect(),
+            promotable: status.promotable,
+            drained: status.drained,
+            lag_ms: status.lag_ms,
+            synced_records: status.synced_records,
+            superseded: status.superseded,
+            former_primary_unconfirmed: status.former_primary_unconfirmed,
+            last_error: status.last_error,
+            seal_protection: protection_name(status.seal_protection),
+            last_verified: status.last_verified,
+            last_mismatch: status.last_mismatch,
+            verifying: status.verifying,
+            verification_error: status.verification_error,
+            operation_tokens: status.operation_tokens,
+            fenced: status.fenced,
+            problems: status.problems,
+            recommended_action: status.recommended_action,
+            replaced_snapshots: status.replaced_snapshots,
+        }
+    }
+}
+
+impl From<DrPeer> for DrPeerResponse {
+    fn from(peer: DrPeer) -> Self {
+        Self {
+            node_id: peer.node_id,
+            api_address: peer.api_address,
+            cluster_address: peer.cluster_address,
+            connection_status: variant_name(peer.connection_status),
+            last_heartbeat: peer.last_heartbeat,
+            last_remote_wal: peer.last_remote_wal,
+            lag_ms: peer.lag_ms,
+            seal_protection: protection_name(peer.seal_protection),
+            has_weaker_seal: peer.has_weaker_seal,
+            last_verified: peer.last_verified,
+            recovery_keys_unconfirmed: peer.recovery_keys_unconfirmed,
+        }
+    }
+}
+
+/// The name that a unit variant has in JSON.
+fn variant_name(variant: impl Serialize) -> String {
+    let name = serde_json::to_value(variant).unwrap_or_default();
+    name.as_str().unwrap_or_default().to_owned()
+}
+
+fn protection_name(protection: DrSealProtection) -> Option<String> {
+    (protection != DrSealProtection::Unknown).then(|| variant_name(protection))
+}
+
 async fn dr_response(sys: &Sys) -> DrResponse {
     // A node that has just received a full copy is decrypting its keys, so `core_soon` waits
     // briefly for that.
@@ -73,7 +140,7 @@ async fn dr_response(sys: &Sys) -> DrResponse {
         Some(status) if status.mode != DrMode::Disabled => {
             DrResponse::Enabled(Box::new(EnabledResponse {
                 last_dr_wal: status.last_wal,
-                status,
+                status: status.into(),
             }))
         }
         Some(_) => DrResponse::Inactive(ModeResponse { mode: DISABLED }),
@@ -101,4 +168,31 @@ async fn dr(cx: SysContext<'_>, (): ()) -> Result<Data<DrResponse>, Failure> {
 
 async fn performance(_: SysContext<'_>, (): ()) -> Result<Data<ModeResponse>, Failure> {
     Ok(Data(ModeResponse { mode: DISABLED }))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// The schema of the response is that of [`DrStatus`], and the CLI decodes it as one.
+    #[test]
+    fn the_response_has_the_json_of_the_status() {
+        let peer = DrPeer {
+            seal_protection: DrSealProtection::BreakGlass,
+            has_weaker_seal: true,
+            recovery_keys_unconfirmed: true,
+            ..DrPeer::default()
+        };
+        let with_optional_fields = DrStatus {
+            secondaries: vec![peer, DrPeer::default()],
+            seal_protection: DrSealProtection::Hsm,
+            problems: Some(Vec::new()),
+            ..DrStatus::default()
+        };
+        for status in [DrStatus::default(), with_optional_fields] {
+            assert_eq!(json!(DrStatusResponse::from(status.clone())), json!(status));
+        }
+    }
 }

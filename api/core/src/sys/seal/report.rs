@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use strongroom_kit::{Data, Endpoint, Failure, read};
+use strongroom_responses::seal_report::SealReportPage;
 
 use crate::{
-    state::seal_report::{self, SealReportBudget, SealReportPage, SealReportPosition},
+    state::seal_report::{self, SealReportBudget, SealReportPosition},
     sys::{Sys, SysContext},
 };
 
@@ -79,7 +80,7 @@ async fn read_seal_report(
         .key_management()
         .seal_inventory(attributes_until)
         .await?;
-    let mut page = SealReportPage::from_counts(storage, &table, counted, &seals);
+    let mut page = seal_report::build_page(storage, &table, counted, &seals);
     page.complete = params.cursor.is_empty() && page.next_cursor.is_none();
     Ok(Data(page))
 }

@@ -9,6 +9,9 @@ use serde_json::{Value, json};
 use strongroom_kit::{
     Data, Endpoint, Failure, PartialUpdate, Response, UntypedParams, delete, duration, read, write,
 };
+use strongroom_responses::keys::{
+    BarrierKeyInfo, RewrapEntryCounts, RewrapStatusResponse, UnreadableValue,
+};
 
 use super::seal_keys::physical_keys;
 use crate::{
@@ -16,7 +19,7 @@ use crate::{
         restore_plan,
         rewrap::{self, RewrapProgress},
         rotation::RotationConfig,
-        seal_keys::{KeyPurpose, PhysicalKey},
+        seal_keys::KeyPurpose,
         token::format_timestamp,
     },
     sys::{Sys, SysContext},
@@ -142,76 +145,6 @@ async fn cancel_seal_key_change(cx: SysContext<'_>, (): ()) -> Result<Response, 
         warnings,
         ..Response::default()
     })
-}
-
-/// The status of the rewrap and of the keys.
-#[derive(Serialize, JsonSchema)]
-struct RewrapStatusResponse {
-    /// The number of stored values that the current or last rewrap has handled.
-    entries: RewrapEntryCounts,
-    /// Whether a rewrap is running or about to start.
-    is_running: bool,
-    /// Whether all values are protected by the active keys, and every node has confirmed that it is
-    /// configured for them.
-    fully_wrapped: bool,
-    /// When the last rewrap started, in RFC 3339 format.
-    started: Option<String>,
-    /// When the last rewrap finished, in RFC 3339 format.
-    ended: Option<String>,
-    /// The recorded seal encryption keys, in the format of `sys/sealwrap/keys`.
-    seal_keys: Vec<PhysicalKey>,
-    /// The first 100 of the values that could not be read.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    unreadable: Vec<UnreadableValue>,
-    /// The barrier keys in the keyring, oldest first.
-    barrier_keys: Vec<BarrierKeyInfo>,
-    /// The nodes that still need an older seal key, or earlier unseal keys, to unseal.
-    nodes_behind: Vec<String>,
-    /// Why a new seal key is not active yet, or which nodes are unreachable or configured for other
-    /// keys.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    waits_for: Option<String>,
-    /// When the break-glass key was last used to move the cluster to a new seal key, in RFC 3339
-    /// format.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    break_glass_used: Option<String>,
-}
-
-/// Counts of stored values.
-#[derive(Serialize, JsonSchema)]
-struct RewrapEntryCounts {
-    /// The number of values that could not be read.
-    failed: u64,
-    /// The number of values that were checked.
-    processed: u64,
-    /// The number of values that were re-encrypted.
-    succeeded: u64,
-}
-
-/// A value that could not be re-encrypted.
-#[derive(Serialize, JsonSchema)]
-struct UnreadableValue {
-    /// The ID of the value, for `sys/sealwrap/discard`.
-    id: String,
-    /// The path of the mount that the value belongs to. `null` if it belongs to none.
-    mount: Option<String>,
-    /// The storage path of the value, relative to its mount if it has one. The base64-encoded
-    /// storage key if the name is damaged too.
-    path: String,
-    /// The version of the seal key that wraps the value.
-    seal_key_version: Option<u32>,
-    /// Why the value could not be re-encrypted.
-    error: String,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct BarrierKeyInfo {
-    /// The term (version) of the key.
-    term: u32,
-    /// When the key was installed, in RFC 3339 format.
-    install_time: Option<String>,
-    /// Whether this key encrypts new values.
-    active: bool,
 }
 
 async fn read_rewrap_status(

@@ -11,6 +11,10 @@ use strongroom_kit::{
     Data, Endpoint, Envelope, Failure, Placement, PlainJson, Response, Secret, TopLevelData, read,
     response::to_json_bytes, write,
 };
+use strongroom_responses::{
+    keys::KeyStatusResponse,
+    seal::{InitResponse, SealBackendHealth, SealBackendStatusResponse},
+};
 use zeroize::Zeroizing;
 
 use super::shares::{decode_share, rekey::encrypt_shares_with_pgp, validate_shamir_config};
@@ -53,43 +57,6 @@ fn with_api_version(status: SealStatus) -> SealStatus {
         version: VERSION.to_owned(),
         ..status
     }
-}
-
-/// The health of this node's seals.
-#[derive(Serialize, JsonSchema)]
-struct SealBackendStatusResponse {
-    /// Whether the node is unsealed and its last check of the seals found no failure.
-    healthy: bool,
-    /// Since when a seal has been failing, in RFC 3339 format. Omitted if none is.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    unhealthy_since: Option<String>,
-    /// The health of each seal.
-    backends: Vec<SealBackendHealth>,
-    /// Whether every seal can decrypt all stored values, and every node has confirmed that it is
-    /// configured for the active keys.
-    fully_wrapped: bool,
-    /// Whether this node could auto-unseal after a restart. `null` until the first check.
-    could_unseal: Option<bool>,
-    /// When the node last checked whether it could auto-unseal, in RFC 3339 format.
-    tried: Option<String>,
-    /// Why the node could not auto-unseal, and the errors of individual seals.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    warnings: Vec<String>,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct SealBackendHealth {
-    /// The name of the seal, or its type if there is only one.
-    name: String,
-    /// Whether the node is unsealed and the seal passed its last check.
-    healthy: bool,
-    /// Always true.
-    configured: bool,
-    /// Always false.
-    disabled: bool,
-    /// Since when the seal has been failing, in RFC 3339 format. Omitted if it is not failing.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    unhealthy_since: Option<String>,
 }
 
 async fn read_backend_status(
@@ -329,27 +296,6 @@ async fn init(cx: SysContext<'_>, params: InitRequest) -> Result<PlainJson<InitR
             root_token,
         }
     }))
-}
-
-/// The result of an initialization. It is returned only once.
-#[derive(Serialize, JsonSchema)]
-struct InitResponse {
-    /// The unseal key shares, in hexadecimal. Empty with auto-unseal.
-    keys: Vec<Secret>,
-    /// The unseal key shares, in base64. Empty with auto-unseal.
-    keys_base64: Vec<Secret>,
-    /// The recovery key shares, in hexadecimal. Present only with auto-unseal.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    recovery_keys: Option<Vec<Secret>>,
-    /// The recovery key shares, in base64. Present only with auto-unseal.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    recovery_keys_base64: Option<Vec<Secret>>,
-    /// The break-glass key shares, in base64. Present only if `break_glass_shares` was set.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    break_glass_keys_base64: Vec<Secret>,
-    /// The initial root token. If `root_token_pgp_key` was set, it is encrypted with that key and
-    /// base64-encoded.
-    root_token: Secret,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -750,16 +696,6 @@ async fn read_raft_configuration(
         .collect();
     let config = json!({ "config": { "servers": servers, "index": index } });
     Ok(Data(to_json_object(&config)?))
-}
-
-#[derive(Serialize, JsonSchema)]
-struct KeyStatusResponse {
-    /// The term (version) of the active barrier key, starting at 1.
-    term: u32,
-    /// When the key was installed, in RFC 3339 format.
-    install_time: String,
-    /// The number of encryptions performed with the key.
-    encryptions: u64,
 }
 
 async fn read_key_status(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {

@@ -2,6 +2,9 @@
 
 use axum::response::{IntoResponse as _, Redirect};
 use maud::{Markup, html};
+use strongroom_responses::replication::{
+    ActivationTokenResponse, DrStatusResponse, PublicKeyResponse,
+};
 use tokio::join;
 
 use super::{
@@ -13,10 +16,7 @@ use crate::{
     client::{
         api::{ApiResponse, MalformedResponse},
         replication,
-        responses::{
-            envelope::ResponseEnvelope,
-            recovery::{ActivationPublicKey, EncryptedActivationToken, ReplicationStatus},
-        },
+        responses::envelope::ResponseEnvelope,
     },
     layout::page::{self, NavigationArea},
     pages::cluster::{backup, render_cluster_tabs},
@@ -174,7 +174,7 @@ pub(crate) async fn render_live_region(user: &ConsoleUser) -> Result<Markup, Ear
         });
     }
 
-    let dr: ReplicationStatus = user.require_success(dr)?.parse_data()?;
+    let dr: DrStatusResponse = user.require_success(dr)?.parse_data()?;
     let actions = match dr.mode.as_str() {
         "primary" => ACTIONS_ON_PRIMARY,
         "disabled" => ACTIONS_WHILE_DISABLED,
@@ -247,12 +247,16 @@ pub(crate) async fn submit_primary(user: ConsoleUser, FormBody(params): FormBody
 }
 
 fn render_activation_token(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
+    let encrypted: ActivationTokenResponse;
     let token = match response
         .parse_body::<ResponseEnvelope<'_>>()?
         .wrap_info
         .token
     {
-        "" => response.parse_data::<EncryptedActivationToken<'_>>()?.token,
+        "" => {
+            encrypted = response.parse_data()?;
+            encrypted.token.reveal()
+        }
         token => token,
     };
     Ok(html! {
@@ -268,7 +272,7 @@ fn render_activation_token(response: &ApiResponse) -> Result<Markup, MalformedRe
 }
 
 fn render_public_key(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
-    let key: ActivationPublicKey = response.parse_data()?;
+    let key: PublicKeyResponse = response.parse_data()?;
     Ok(html! {
         h1 { "Public key" }
         p { "Enter this key on the primary when you issue the activation token for this cluster." }

@@ -4,6 +4,7 @@
 use axum::response::{IntoResponse as _, Redirect};
 use http::{StatusCode, request::Parts};
 use maud::{Markup, html};
+use strongroom_responses::replication::DrStatusResponse;
 
 use super::{
     PRIMARY_PAGE_URL, SECONDARY_PAGE_URL, STATUS_DISABLED_TEXT, STATUS_DISABLED_TITLE, TITLE,
@@ -14,7 +15,6 @@ use crate::{
     client::{
         api::{ApiMethod, ApiResponse, ConsoleApi},
         calls, replication,
-        responses::recovery::ReplicationStatus,
     },
     layout::page,
     request::{
@@ -88,7 +88,7 @@ const UPDATE_PRIMARY: DrAction = DrAction {
 const ACTIONS: &[&DrAction] = &[&PROMOTE, &UPDATE_PRIMARY];
 
 /// Reads the replication status, or fails with a page that says why there is none.
-async fn require_status(api: &dyn ConsoleApi) -> Result<ReplicationStatus, EarlyResponse> {
+async fn require_status(api: &dyn ConsoleApi) -> Result<DrStatusResponse, EarlyResponse> {
     let response = replication::status(api).await;
     if replication::is_status_disabled(&response) {
         let content = page::message_page(STATUS_DISABLED_TITLE, STATUS_DISABLED_TEXT);
@@ -146,7 +146,7 @@ pub(crate) async fn show_secondary(QueryParams(query): QueryParams, parts: Parts
 /// response of a failed attempt.
 fn render_form(
     action: &DrAction,
-    dr: &ReplicationStatus,
+    dr: &DrStatusResponse,
     params: &FormParams,
     rejection: Option<&ApiResponse>,
 ) -> Markup {

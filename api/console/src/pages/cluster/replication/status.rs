@@ -6,14 +6,12 @@
 //! has every write of its demoted primary.
 
 use maud::{Markup, html};
+use strongroom_responses::replication::{DrPeerResponse, DrStatusResponse};
 
 use super::PRIMARY_PAGE_URL;
-use crate::{
-    client::responses::recovery::{ReplicationPeer, ReplicationStatus},
-    layout::{
-        page::{self, Severity},
-        text::{self, with_query},
-    },
+use crate::layout::{
+    page::{self, Severity},
+    text::{self, with_query},
 };
 
 /// The lag above which the page warns, as the alert `StrongroomReplicationLag` does.
@@ -26,7 +24,7 @@ struct DrAssessment {
     next_step: &'static str,
 }
 
-fn has_disconnected(peers: &[ReplicationPeer]) -> bool {
+fn has_disconnected(peers: &[DrPeerResponse]) -> bool {
     let mut peers = peers.iter();
     peers.any(|peer| peer.connection_status == "disconnected")
 }
@@ -38,9 +36,9 @@ fn format_lag(lag_ms: u64) -> String {
     }
 }
 
-fn assess_primary(dr: &ReplicationStatus) -> DrAssessment {
+fn assess_primary(dr: &DrStatusResponse) -> DrAssessment {
     let lacks_copy =
-        |peer: &ReplicationPeer| peer.connection_status == "connected" && peer.last_remote_wal == 0;
+        |peer: &DrPeerResponse| peer.connection_status == "connected" && peer.last_remote_wal == 0;
     if dr.fenced {
         DrAssessment {
             severity: Severity::Error,
@@ -83,7 +81,7 @@ fn assess_primary(dr: &ReplicationStatus) -> DrAssessment {
     }
 }
 
-fn assess_secondary(dr: &ReplicationStatus) -> DrAssessment {
+fn assess_secondary(dr: &DrStatusResponse) -> DrAssessment {
     let has_primary = !dr.primaries.is_empty();
     if !has_primary && dr.superseded {
         DrAssessment {
@@ -149,7 +147,7 @@ fn assess_secondary(dr: &ReplicationStatus) -> DrAssessment {
     }
 }
 
-fn assess(dr: &ReplicationStatus) -> DrAssessment {
+fn assess(dr: &DrStatusResponse) -> DrAssessment {
     match dr.mode.as_str() {
         "primary" => assess_primary(dr),
         "secondary" => assess_secondary(dr),
@@ -168,7 +166,7 @@ fn assess(dr: &ReplicationStatus) -> DrAssessment {
 }
 
 /// The heading, what is wrong, and what to do next.
-pub(super) fn render_summary(dr: &ReplicationStatus, now_ms: u64) -> Markup {
+pub(super) fn render_summary(dr: &DrStatusResponse, now_ms: u64) -> Markup {
     let assessment = assess(dr);
     let error = &dr.last_error;
     let verification_error = &dr.verification_error;
@@ -197,7 +195,7 @@ pub(super) fn render_summary(dr: &ReplicationStatus, now_ms: u64) -> Markup {
 }
 
 /// An alert that says what a promotion would lose.
-pub(super) fn render_promotion_loss(dr: &ReplicationStatus) -> Markup {
+pub(super) fn render_promotion_loss(dr: &DrStatusResponse) -> Markup {
     let (severity, content) = if dr.superseded {
         (
             Severity::Error,
@@ -238,7 +236,7 @@ pub(super) fn render_promotion_loss(dr: &ReplicationStatus) -> Markup {
 }
 
 /// Renders the mode, state and addresses of replication.
-pub(super) fn render_details(dr: &ReplicationStatus) -> Markup {
+pub(super) fn render_details(dr: &DrStatusResponse) -> Markup {
     let mode = match dr.mode.as_str() {
         "primary" => "Primary",
         "secondary" => "Secondary",
@@ -296,7 +294,7 @@ pub(super) fn render_details(dr: &ReplicationStatus) -> Markup {
 }
 
 /// The table of the primary and the secondaries; nothing if there are none.
-pub(super) fn render_peers(dr: &ReplicationStatus, may_revoke: bool) -> Markup {
+pub(super) fn render_peers(dr: &DrStatusResponse, may_revoke: bool) -> Markup {
     let peers = dr.primaries.iter().chain(&dr.secondaries);
     let peers: Vec<_> = peers.collect();
 
@@ -330,7 +328,7 @@ pub(super) fn render_peers(dr: &ReplicationStatus, may_revoke: bool) -> Markup {
     }
 }
 
-fn render_peer_row(peer: &ReplicationPeer, may_revoke: bool) -> Markup {
+fn render_peer_row(peer: &DrPeerResponse, may_revoke: bool) -> Markup {
     let id = peer.node_id.as_str();
     let connection = &peer.connection_status;
 

@@ -1,0 +1,184 @@
+//! The seal report: which layers and keys protect the stored values.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// One page of the seal report.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+pub struct SealReportPage {
+    /// Whether this response is the whole report. Otherwise the report is the concatenation of the
+    /// lists of all pages.
+    pub complete: bool,
+    /// The `cursor` of the next page. Null on the last page.
+    pub next_cursor: Option<String>,
+    /// Protection that is missing. Only a report without a finding on any page shows that every
+    /// value has its layers.
+    pub findings: Vec<SealReportFinding>,
+    /// The cluster's own critical security parameters.
+    pub parameters: Vec<SecurityParameterReport>,
+    /// The secrets engines and auth methods of all namespaces.
+    pub mounts: Vec<MountReport>,
+    /// The keys of all seals. Only on the last page.
+    pub keys: Vec<SealReportKey>,
+    /// Whether the responding node is the `fips` build.
+    pub fips: bool,
+    /// The algorithms that run outside the HSM and the FIPS module, for the mounts and seals that
+    /// exist. Only on the last page.
+    pub algorithms: Vec<AlgorithmReport>,
+    /// Limits of the protection that are no findings, such as a seal without an HSM. Only on the
+    /// last page.
+    pub notes: Vec<String>,
+}
+
+/// Protection that is missing.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+pub struct SealReportFinding {
+    /// `missing_layer`, `missing_seal`, `unknown_key`, `unrecognized`, `converting`,
+    /// `seal_wrap_disabled` or `unsupported_mount`.
+    pub code: String,
+    /// The full path of the mount, or the class of the parameter.
+    pub subject: String,
+    /// The number of values that are affected. Null if the finding is about the mount as a whole.
+    pub values: Option<u64>,
+    /// What is missing.
+    pub message: String,
+}
+
+/// A class of critical security parameter, or the part of it that has the same protection.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+pub struct SecurityParameterReport {
+    /// The class, such as `root_key`, `keyring`, `recovery_key`, `cluster_ca`, `root_tokens`,
+    /// `tokens` or `request_responses`.
+    pub class: String,
+    /// The protection of its values.
+    #[serde(flatten)]
+    pub group: ProtectionGroup,
+}
+
+/// The protection of a mount's values.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+pub struct MountReport {
+    /// The full path of the mount, including its namespace.
+    pub path: String,
+    /// The path of the namespace. Empty for the root namespace.
+    pub namespace: String,
+    /// The type of the mount.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// The layer that the mount's secrets should have: `barrier`, `envelope` or `direct`.
+    pub required_layer: String,
+    /// `converting`, `disabled` (by `disable_sealwrap`) or `removing`. Omitted otherwise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub state: Option<String>,
+    /// The mount's values, by kind and protection. Tokens are in `parameters`, and the other data
+    /// of the token store in `sys/`.
+    pub groups: Vec<ProtectionGroup>,
+}
+
+/// Values of one kind that have the same protection.
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+pub struct ProtectionGroup {
+    /// What the values are.
+    pub contents: String,
+    /// The number of values.
+    pub values: u64,
+    /// The outermost layer: `barrier`, `envelope` (a data key that the seal key wraps), `direct`
+    /// (the seal key itself) or `unrecognized`.
+    pub layer: String,
+    /// The layer that the values should have.
+    pub required_layer: String,
+    /// The algorithms of the outermost layer.
+    pub mechanism: String,
+    /// The seal keys that protect the values. Each can decrypt them on its own.
+    pub keys: Vec<SealReportKeyName>,
+    /// The term of the barrier key, if the barrier is the only layer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub barrier_key_term: Option<u32>,
+    /// Whether the values have all the protection that they should have.
+    pub ok: bool,
+}
+
+/// Identifies a seal key.
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+pub struct SealReportKeyName {
+    /// The name of the seal.
+    pub seal: String,
+    /// The label of the key.
+    pub label: String,
+    /// The version of the seal key.
+    pub version: u32,
+}
+
+/// One key of a seal.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+pub struct SealReportKey {
+    /// The name of the seal.
+    pub seal: String,
+    /// The type of the seal, such as `pkcs11`.
+    #[serde(rename = "type")]
+    pub seal_type: String,
+    /// The label of the key.
+    pub label: String,
+    /// The `CKA_ID` of a key in an HSM, in hex. For another key, the ID of the static, transit or
+    /// cloud key that encrypts it.
+    pub id: String,
+    /// The version of the seal key that this key belongs to.
+    pub version: u32,
+    /// `prepared`, `active` or `decrypt-only`.
+    pub state: String,
+    /// `encryption` or `hmac`.
+    pub usage: String,
+    /// The algorithm that the key is used with.
+    pub mechanism: String,
+    /// Whether the key is in an HSM. Otherwise it is in the memory of every unsealed node.
+    pub in_hsm: bool,
+    /// The key's attributes as the HSM reports them. Null for a key that is not in an HSM.
+    pub attributes: Option<KeyAttributes>,
+    /// Why the HSM could not be asked for the attributes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+/// The PKCS#11 attributes of a key.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+pub struct KeyAttributes {
+    /// `CKA_SENSITIVE`: the key cannot be read in plaintext. Null if unknown.
+    pub sensitive: Option<bool>,
+    /// `CKA_ALWAYS_SENSITIVE`: the key has always been sensitive. Null if unknown.
+    pub always_sensitive: Option<bool>,
+    /// `CKA_EXTRACTABLE`: the key can be exported under another key. Null if unknown.
+    pub extractable: Option<bool>,
+    /// `CKA_NEVER_EXTRACTABLE`: the key has never been extractable. Null if unknown.
+    pub never_extractable: Option<bool>,
+    /// `CKA_LOCAL`: the key was generated in the HSM. Null if unknown.
+    pub local: Option<bool>,
+}
+
+/// An algorithm that runs outside the HSM and the FIPS module.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+pub struct AlgorithmReport {
+    /// The name of the algorithm.
+    pub name: String,
+    /// What it is used for.
+    pub purpose: String,
+    /// The types of this cluster's mounts and seals that can use it. Empty if every cluster does.
+    pub used_by: Vec<String>,
+}
