@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Cx, Data, Failure, Lease, NamePath, PartialUpdate, Response, Secret, fields::StringMap,
 };
+use strongroom_responses::engines::DatabaseCredentialsResponse;
 
 use crate::{
     connections::load_connection,
@@ -89,14 +90,6 @@ impl LeasedDatabaseUser {
         let lease = Lease::new(self)?.with_system(&self.db_name);
         Ok(lease.with_ttl(role.default_ttl.0, role.max_ttl.0))
     }
-}
-
-#[derive(Serialize, JsonSchema)]
-struct DatabaseCredentialsResponse {
-    /// Name of the generated database user.
-    username: String,
-    /// Password of the generated database user.
-    password: Secret,
 }
 
 /// Formats the `{{expiration}}` timestamp of a user whose lease has `ttl` seconds left.

@@ -3,9 +3,9 @@
 use schemars::JsonSchema;
 use serde::Serialize;
 use strongroom_kit::{
-    Cx, Data, Failure, Feature, NamePath, PartialUpdate, Seconds, Secret, fields::StringMap,
-    time::rfc3339,
+    Cx, Data, Failure, Feature, NamePath, PartialUpdate, Seconds, fields::StringMap, time::rfc3339,
 };
+use strongroom_responses::engines::StaticCredentialsResponse;
 
 use crate::{
     connections::load_connection,
@@ -74,28 +74,6 @@ pub(crate) async fn read_static_role(
         last_vault_rotation: format_rfc3339(role.account.changed_ms),
         skip_import_rotation: false,
     }))
-}
-
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct StaticCredentialsResponse {
-    /// Name of the database user.
-    username: String,
-    /// Current password of the database user.
-    password: Secret,
-    /// Time until the next rotation, in seconds.
-    ttl: u64,
-    /// Interval between password rotations, in seconds. Omitted if the role has a schedule.
-    #[serde(skip_serializing_if = "is_zero")]
-    rotation_period: Seconds,
-    /// Cron schedule of rotations. Omitted if the role has a rotation period.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    rotation_schedule: String,
-    /// How long after its scheduled time a rotation may still run, in seconds. Omitted if there is
-    /// no limit.
-    #[serde(skip_serializing_if = "is_zero")]
-    rotation_window: Seconds,
-    /// Time of the last password rotation, in RFC 3339 format.
-    last_vault_rotation: String,
 }
 
 pub(crate) async fn read_static_credentials(

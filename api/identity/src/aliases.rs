@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, slice::from_ref};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use strongroom_kit::{Cx, Data, Failure, Feature, fields::StringMap};
+use strongroom_responses::access::{AliasKeyInfo, AliasResponse, IdentityListResponse};
 
 use super::{
     check,
@@ -15,7 +16,7 @@ use super::{
         find_by_id, save_records,
     },
     responses::{
-        AliasKeyInfo, AliasResponse, IdentityListResponse, MAX_KEY_INFO_ENTRIES, WriteAliasResponse,
+        MAX_KEY_INFO_ENTRIES, WriteAliasResponse, alias_key_info, describe_alias, list_or_not_found,
     },
 };
 
@@ -221,7 +222,7 @@ pub(crate) async fn read_alias<R: IdentityRecord>(
     let owner = owner.ok_or(Failure::NotFound)?;
     let alias = owner.aliases().iter().find(|alias| alias.id == id);
     let alias = alias.ok_or(Failure::NotFound)?;
-    Ok(Data(AliasResponse::new(cx, owner.id(), alias)))
+    Ok(Data(describe_alias(cx, owner.id(), alias)))
 }
 
 pub(crate) async fn delete_alias(
@@ -251,10 +252,10 @@ pub(crate) async fn list_alias_ids<R: IdentityRecord>(
             let owner = find_by_alias_id::<R>(cx.store, id).await?;
             let alias = owner.as_ref().and_then(|owner| {
                 let alias = owner.aliases().iter().find(|alias| alias.id == *id)?;
-                Some(AliasKeyInfo::new(cx, owner.id(), alias))
+                Some(alias_key_info(cx, owner.id(), alias))
             });
             key_info.extend(alias.map(|alias| (id.clone(), alias)));
         }
     }
-    IdentityListResponse::new(ids, key_info).map(Data)
+    list_or_not_found(ids, key_info).map(Data)
 }

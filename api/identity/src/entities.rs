@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Cx, Data, Failure, Feature, NamePath, Response, fields::StringMap, time::rfc3339,
 };
+use strongroom_responses::access::{EntityKeyInfo, EntityResponse, IdentityListResponse};
 
 use super::{
     check, deletion,
@@ -15,7 +16,7 @@ use super::{
         load_existing, save_records,
     },
     responses::{
-        AliasResponse, AliasSummary, IdentityListResponse, MAX_KEY_INFO_ENTRIES, non_empty,
+        MAX_KEY_INFO_ENTRIES, alias_summary, describe_alias, list_or_not_found, non_empty,
     },
 };
 
@@ -152,61 +153,29 @@ pub(crate) async fn write_entity(
     })
 }
 
-/// An entity.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct EntityResponse {
-    /// ID of the entity.
-    id: String,
-    /// Name of the entity.
-    name: String,
-    /// User-defined metadata of the entity.
-    metadata: Option<StringMap>,
-    /// Policies that apply to the entity's tokens, in addition to their own.
-    policies: Vec<String>,
-    /// Whether the entity is disabled, so that its tokens are rejected.
-    disabled: bool,
-    /// Aliases of the entity, at most one for each auth mount.
-    aliases: Vec<AliasResponse>,
-    /// IDs of the groups of which the entity is a direct member.
-    direct_group_ids: Vec<String>,
-    /// IDs of the groups to which the entity belongs through other groups.
-    inherited_group_ids: Vec<String>,
-    /// IDs of all groups of the entity, direct and inherited.
-    group_ids: Vec<String>,
-    /// IDs of the entities that were merged into this one.
-    merged_entity_ids: Option<Vec<String>>,
-    /// Creation time, in RFC 3339 format.
-    creation_time: String,
-    /// Time of the last update, in RFC 3339 format.
-    last_update_time: String,
-    /// ID of the namespace.
-    namespace_id: String,
-}
-
-impl EntityResponse {
-    pub(crate) async fn load(cx: Cx<'_>, entity: Entity) -> Result<Self, Failure> {
-        let (direct, inherited) = direct_and_inherited_groups(cx.store, &entity).await?;
-        let direct: Vec<_> = direct.iter().map(|group| group.id.clone()).collect();
-        let inherited: Vec<_> = inherited.iter().map(|group| group.id.clone()).collect();
-        let aliases = entity.aliases.iter();
-        Ok(Self {
-            aliases: aliases
-                .map(|alias| AliasResponse::new(cx, &entity.id, alias))
-                .collect(),
-            group_ids: [&*direct, &*inherited].concat(),
-            direct_group_ids: direct,
-            inherited_group_ids: inherited,
-            merged_entity_ids: non_empty(&entity.merged_entity_ids),
-            metadata: non_empty(&entity.metadata),
-            creation_time: rfc3339(entity.created),
-            last_update_time: rfc3339(entity.updated_ms),
-            namespace_id: cx.request.mounts.namespace_id().to_owned(),
-            id: entity.id,
-            name: entity.name,
-            policies: entity.policies,
-            disabled: entity.disabled,
-        })
-    }
+/// Loads the groups of an entity, and builds its response.
+pub(crate) async fn describe_entity(cx: Cx<'_>, entity: Entity) -> Result<EntityResponse, Failure> {
+    let (direct, inherited) = direct_and_inherited_groups(cx.store, &entity).await?;
+    let direct: Vec<_> = direct.iter().map(|group| group.id.clone()).collect();
+    let inherited: Vec<_> = inherited.iter().map(|group| group.id.clone()).collect();
+    let aliases = entity.aliases.iter();
+    Ok(EntityResponse {
+        aliases: aliases
+            .map(|alias| describe_alias(cx, &entity.id, alias))
+            .collect(),
+        group_ids: [&*direct, &*inherited].concat(),
+        direct_group_ids: direct,
+        inherited_group_ids: inherited,
+        merged_entity_ids: non_empty(&entity.merged_entity_ids),
+        metadata: non_empty(&entity.metadata),
+        creation_time: rfc3339(entity.created),
+        last_update_time: rfc3339(entity.updated_ms),
+        namespace_id: cx.request.mounts.namespace_id().to_owned(),
+        id: entity.id,
+        name: entity.name,
+        policies: entity.policies,
+        disabled: entity.disabled,
+    })
 }
 
 pub(crate) async fn read_entity(
@@ -214,7 +183,7 @@ pub(crate) async fn read_entity(
     IdentityIdPath { id }: IdentityIdPath,
 ) -> Result<Data<EntityResponse>, Failure> {
     let entity = find_by_id(cx.store, &id).await?.ok_or(Failure::NotFound)?;
-    EntityResponse::load(cx, entity).await.map(Data)
+    describe_entity(cx, entity).await.map(Data)
 }
 
 pub(crate) async fn read_entity_by_name(
@@ -227,7 +196,7 @@ pub(crate) async fn read_entity_by_name(
     let entity = find_by_name(cx.store, &name)
         .await?
         .ok_or(Failure::NotFound)?;
-    EntityResponse::load(cx, entity).await.map(Data)
+    describe_entity(cx, entity).await.map(Data)
 }
 
 /// Deletes an entity with its aliases and group memberships.
@@ -264,16 +233,6 @@ pub(crate) async fn batch_delete_entities(
     deletion::delete_entities(cx.store, &params.entity_ids).await
 }
 
-/// An entity in a list.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct EntityKeyInfo {
-    /// Name of the entity.
-    name: String,
-    /// Aliases of the entity, at most one for each auth mount.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    aliases: Vec<AliasSummary>,
-}
-
 pub(crate) async fn list_entity_ids(
     cx: Cx<'_>,
     (): (),
@@ -285,12 +244,12 @@ pub(crate) async fn list_entity_ids(
             id, name, aliases, ..
         } in load_existing::<Entity>(cx.store, &ids).await?
         {
-            let aliases = aliases.iter().map(|alias| AliasSummary::new(cx, alias));
+            let aliases = aliases.iter().map(|alias| alias_summary(cx, alias));
             let aliases = aliases.collect();
             key_info.insert(id, EntityKeyInfo { name, aliases });
         }
     }
-    IdentityListResponse::new(ids, key_info).map(Data)
+    list_or_not_found(ids, key_info).map(Data)
 }
 
 /// Entities are stored under their ID. This lets `entity/name` list them by name.
@@ -308,5 +267,5 @@ pub(crate) async fn list_entity_names(
         return Err(Failure::UnsupportedOperation);
     }
     let names = cx.store.labels_page::<Entity>(&cx.page()?).await?;
-    IdentityListResponse::new(names, BTreeMap::new()).map(Data)
+    list_or_not_found(names, BTreeMap::new()).map(Data)
 }

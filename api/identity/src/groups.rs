@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Data, Failure, NamePath, fields::StringMap, time::rfc3339};
+use strongroom_responses::access::{AliasResponse, GroupKeyInfo, IdentityListResponse};
 
 use super::{
     check,
@@ -15,7 +16,7 @@ use super::{
     membership::GroupMembershipChanges,
     records::{Group, find_by_id, find_by_name, load_existing, member_entity_ids, save_records},
     responses::{
-        AliasResponse, AliasSummary, IdentityListResponse, MAX_KEY_INFO_ENTRIES, non_empty,
+        MAX_KEY_INFO_ENTRIES, alias_summary, describe_alias, list_or_not_found, non_empty,
     },
     subgroups,
 };
@@ -253,7 +254,7 @@ impl GroupResponse {
         let alias = group.alias.as_ref();
         Ok(Self {
             alias: OptionalAliasResponse {
-                alias: alias.map(|alias| AliasResponse::new(cx, &group.id, alias)),
+                alias: alias.map(|alias| describe_alias(cx, &group.id, alias)),
             },
             r#type: if group.external {
                 "external"
@@ -343,20 +344,6 @@ async fn unlink_and_delete(cx: Cx<'_>, mut current: Option<Group>) -> Result<(),
     Err(Failure::Overtaken)
 }
 
-/// A group in a list.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct GroupKeyInfo {
-    /// Name of the group.
-    name: String,
-    /// Number of entities that are direct members.
-    num_member_entities: usize,
-    /// Number of groups of which this group is a direct member.
-    num_parent_groups: usize,
-    /// Alias of an external group. Omitted if there is none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    alias: Option<AliasSummary>,
-}
-
 pub(crate) async fn list_group_ids(
     cx: Cx<'_>,
     (): (),
@@ -369,13 +356,13 @@ pub(crate) async fn list_group_ids(
             let info = GroupKeyInfo {
                 num_member_entities: member_entity_ids(cx.store, &group.id).await?.len(),
                 num_parent_groups: group.parents.len(),
-                alias: alias.map(|alias| AliasSummary::new(cx, alias)),
+                alias: alias.map(|alias| alias_summary(cx, alias)),
                 name: group.name,
             };
             key_info.insert(group.id, info);
         }
     }
-    IdentityListResponse::new(ids, key_info).map(Data)
+    list_or_not_found(ids, key_info).map(Data)
 }
 
 /// Groups are stored under their ID. This lets `group/name` list them by name.
@@ -393,5 +380,5 @@ pub(crate) async fn list_group_names(
         return Err(Failure::UnsupportedOperation);
     }
     let names = cx.store.labels_page::<Group>(&cx.page()?).await?;
-    IdentityListResponse::new(names, BTreeMap::new()).map(Data)
+    list_or_not_found(names, BTreeMap::new()).map(Data)
 }

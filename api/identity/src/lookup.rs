@@ -3,9 +3,10 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 use strongroom_kit::{Cx, Data, Failure, Transaction};
+use strongroom_responses::access::EntityResponse;
 
 use super::{
-    entities::EntityResponse,
+    entities::describe_entity,
     groups::GroupResponse,
     records::{IdentityRecord, find_by_alias, find_by_alias_id, find_by_id, find_by_name},
 };
@@ -58,7 +59,7 @@ pub(crate) async fn lookup_entity(
     params: IdentityLookupRequest,
 ) -> Result<Option<Data<EntityResponse>>, Failure> {
     match find(cx.store, params).await? {
-        Some(entity) => EntityResponse::load(cx, entity)
+        Some(entity) => describe_entity(cx, entity)
             .await
             .map(|response| Some(Data(response))),
         None => Ok(None),

@@ -7,6 +7,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Data, Failure, Response, Secret, managed::ManagedKeyRef};
+use strongroom_responses::pki::{GenerateIntermediateResponse, SignIntermediateResponse};
 use x509_parser::{prelude::FromDer as _, x509::SubjectPublicKeyInfo};
 
 use crate::{
@@ -502,21 +503,6 @@ fn add_root_warnings(
     }
 }
 
-/// The CSR of an intermediate CA.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct GenerateIntermediateResponse {
-    /// CSR in the requested format (PEM by default).
-    csr: Secret,
-    /// ID of the key.
-    key_id: String,
-    /// Private key. Returned only once, and only for the type `exported`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    private_key: Option<Secret>,
-    /// Type of the private key: `rsa`, `ec` or `ed25519`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    private_key_type: Option<&'static str>,
-}
-
 /// Generates the CSR of an intermediate CA, for its parent CA to sign.
 pub(crate) async fn generate_intermediate(
     cx: Cx<'_>,
@@ -581,24 +567,9 @@ async fn generate_csr(
     Ok(Data(GenerateIntermediateResponse {
         csr: format.encode_csr(private_key.as_ref(), &der),
         key_id,
-        private_key_type: is_exported.then(|| key.key_type().name()),
+        private_key_type: is_exported.then(|| key.key_type().name().into()),
         private_key,
     }))
-}
-
-/// The signed certificate of an intermediate CA.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct SignIntermediateResponse {
-    /// The signed certificate, followed by the CA chain of its issuer.
-    ca_chain: Vec<String>,
-    /// Signed CA certificate in the requested format (PEM by default).
-    certificate: Secret,
-    /// Expiration time of the certificate, in seconds since the Unix epoch.
-    expiration: i64,
-    /// Certificate of the issuing CA.
-    issuing_ca: String,
-    /// Serial number of the certificate, in colon-separated hexadecimal.
-    serial_number: String,
 }
 
 /// Signs the CSR of an intermediate CA.

@@ -1,9 +1,11 @@
 //! Reads issued certificates and those of the default issuer.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
+use serde::Deserialize;
 use strongroom_kit::{Cx, Data, Failure, KeyList, RawResponse, Response, StoredRecord as _};
+use strongroom_responses::pki::{PkiCertificateListEntry, PkiCertificateResponse, PkiListResponse};
 
 use crate::{
     asn1,
@@ -14,26 +16,6 @@ use crate::{
     revocation_store::CertificateRevocation,
     time, x509,
 };
-
-/// A certificate, CA chain or CRL.
-#[derive(Default, Serialize, JsonSchema)]
-pub(crate) struct PkiCertificateResponse {
-    /// Authority key identifier of the certificate, in colon-separated hexadecimal.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    authority_key_id: String,
-    /// CA chain of the default issuer, in PEM format. Returned only for `ca_chain`.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    ca_chain: String,
-    /// Requested certificate, chain or CRL, in PEM format.
-    certificate: String,
-    /// ID of the issuer whose CRL lists the certificate. Returned only if it is revoked.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    issuer_id: Option<String>,
-    /// Revocation time, in seconds since the Unix epoch. 0 if the certificate is not revoked.
-    revocation_time: i64,
-    /// Revocation time, in RFC 3339 format. Empty if the certificate is not revoked.
-    revocation_time_rfc3339: String,
-}
 
 /// Selects a certificate.
 #[derive(Deserialize, JsonSchema)]
@@ -67,19 +49,15 @@ pub(crate) async fn read_certificate(
 ) -> Result<Data<PkiCertificateResponse>, Failure> {
     let crl_kind = match serial.as_str() {
         "ca" => {
-            return PkiCertificateResponse::from_der(
-                &load_default_issuer(cx).await?.certificate_der()?,
-            )
-            .map(Data);
+            return describe_certificate(&load_default_issuer(cx).await?.certificate_der()?)
+                .map(Data);
         }
         "ca_chain" => {
             let ca_chain = default_chain_pem(cx).await?;
             return Ok(Data(PkiCertificateResponse {
                 certificate: ca_chain.clone(),
                 ca_chain,
-                ..PkiCertificateResponse::from_der(
-                    &load_default_issuer(cx).await?.certificate_der()?,
-                )?
+                ..describe_certificate(&load_default_issuer(cx).await?.certificate_der()?)?
             }));
         }
         "crl" => CrlKind::Complete,
@@ -94,21 +72,19 @@ pub(crate) async fn read_certificate(
     }))
 }
 
-impl PkiCertificateResponse {
-    fn from_der(der: &[u8]) -> Result<Self, Failure> {
-        Ok(Self {
-            authority_key_id: x509::authority_key_id(der)?,
-            certificate: trim_pem(x509::encode_pem("CERTIFICATE", der)),
-            ..Self::default()
-        })
-    }
+fn describe_certificate(der: &[u8]) -> Result<PkiCertificateResponse, Failure> {
+    Ok(PkiCertificateResponse {
+        authority_key_id: x509::authority_key_id(der)?,
+        certificate: trim_pem(x509::encode_pem("CERTIFICATE", der)),
+        ..PkiCertificateResponse::default()
+    })
 }
 
 async fn read_stored_certificate(
     cx: Cx<'_>,
     serial: &str,
 ) -> Result<Data<PkiCertificateResponse>, Failure> {
-    let mut response = PkiCertificateResponse::from_der(
+    let mut response = describe_certificate(
         &cert_store::get(cx, serial)
             .await?
             .ok_or(Failure::NotFound)?,
@@ -230,28 +206,29 @@ pub(crate) async fn list_certificates_detailed(cx: Cx<'_>, (): ()) -> Result<Res
         )));
     }
 
-    let mut key_info = Map::new();
+    let mut key_info = BTreeMap::new();
     for serial in &keys {
         if let Some(der) = cert_store::get_untracked(cx, serial).await? {
             key_info.insert(serial.clone(), certificate_details(&der)?);
         }
     }
-    Response::from_data(&json!({ "keys": keys, "key_info": key_info }))
+    Response::from_data(&PkiListResponse { key_info, keys })
 }
 
-fn certificate_details(der: &[u8]) -> Result<Value, Failure> {
+fn certificate_details(der: &[u8]) -> Result<PkiCertificateListEntry, Failure> {
     let certificate = x509::parse_certificate(der)?;
     let extensions = certificate.extensions().iter();
     let names = x509::parse_sans(extensions.map(|extension| extension.parsed_extension()))?;
     let key_type = PkiKeyType::from_spki(certificate.public_key());
     let validity = certificate.validity();
-    Ok(json!({
-        "common_name": x509::first_attribute(certificate.subject(), asn1::COMMON_NAME).unwrap_or_default(),
-        "dns_names": names.dns,
-        "issuer": certificate.issuer().to_string(),
-        "key_type": key_type.map(PkiKeyType::name),
-        "key_bits": key_type.map(PkiKeyType::bits),
-        "not_before": time::secs_to_rfc3339(validity.not_before.timestamp()),
-        "not_after": time::secs_to_rfc3339(validity.not_after.timestamp()),
-    }))
+    Ok(PkiCertificateListEntry {
+        common_name: x509::first_attribute(certificate.subject(), asn1::COMMON_NAME)
+            .unwrap_or_default(),
+        dns_names: names.dns,
+        issuer: certificate.issuer().to_string(),
+        key_type: key_type.map(|key_type| key_type.name().into()),
+        key_bits: key_type.map(PkiKeyType::bits),
+        not_before: time::secs_to_rfc3339(validity.not_before.timestamp()),
+        not_after: time::secs_to_rfc3339(validity.not_after.timestamp()),
+    })
 }

@@ -7,9 +7,8 @@
 //!   certificates exist.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use schemars::JsonSchema;
-use serde::Serialize;
 use strongroom_kit::{Cx, Failure, Response, Secret, pem};
+use strongroom_responses::pki::IssueCertificateResponse;
 use x509_parser::{extensions::ParsedExtension, prelude::FromDer as _, x509::SubjectPublicKeyInfo};
 use zeroize::Zeroizing;
 
@@ -188,33 +187,6 @@ impl PkiOutputFormat {
         }
         bundle.into()
     }
-}
-
-/// The issued certificate.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct IssueCertificateResponse {
-    /// Authority key identifier of the certificate, in colon-separated hexadecimal.
-    authority_key_id: String,
-    /// CA chain, starting with the issuing CA.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    ca_chain: Vec<String>,
-    /// Issued certificate in the requested format. With `pem_bundle`, it also contains the private
-    /// key and the CA chain.
-    certificate: Secret,
-    /// Expiration time of the certificate, in seconds since the Unix epoch.
-    expiration: i64,
-    /// Certificate of the issuing CA.
-    issuing_ca: String,
-    /// Start of the validity period, in seconds since the Unix epoch.
-    not_before: i64,
-    /// Generated private key. It is not stored, and is returned only once.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    private_key: Option<Secret>,
-    /// Type of the private key: `rsa`, `ec` or `ed25519`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    private_key_type: Option<&'static str>,
-    /// Serial number of the certificate, in colon-separated hexadecimal.
-    serial_number: String,
 }
 
 certificate_request_type! {
@@ -707,7 +679,7 @@ impl CertificateDraft<'_> {
             issuing_ca: format.encode_certificate(&self.signer.certificate_der),
             not_before: self.template.not_before,
             private_key,
-            private_key_type: options.private_key.map(|key| key.key_type().name()),
+            private_key_type: options.private_key.map(|key| key.key_type().name().into()),
             serial_number,
         };
 

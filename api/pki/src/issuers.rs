@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use strongroom_kit::{
     Cx, Data, Envelope, Failure, Feature, PartialUpdate, RawResponse, Response, Secret,
     pem::{self, PemBlock},
+};
+use strongroom_responses::pki::{
+    ImportPkiIssuersResponse, PkiIssuerCertificateResponse, PkiIssuerListEntry, PkiListResponse,
 };
 
 use crate::{
@@ -163,19 +166,6 @@ pub(crate) async fn read_issuer(cx: Cx<'_>, params: PkiIssuerPath) -> Result<Res
     }
 }
 
-/// The certificate and CA chain of an issuer.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct PkiIssuerCertificateResponse {
-    /// Certificate of the issuer followed by its parent CAs, in PEM format.
-    ca_chain: Vec<String>,
-    /// Certificate of the issuer, in PEM format.
-    certificate: String,
-    /// ID of the issuer.
-    issuer_id: String,
-    /// Name of the issuer. Empty if it has none.
-    issuer_name: String,
-}
-
 /// Reads an issuer's certificate and CA chain.
 pub(crate) async fn read_issuer_json(
     cx: Cx<'_>,
@@ -219,18 +209,19 @@ pub(crate) async fn list_issuers(cx: Cx<'_>, (): ()) -> Result<Response, Failure
     if keys.is_empty() {
         return Err(Failure::NotFound);
     }
-    let mut key_info = Map::new();
+    let mut key_info = BTreeMap::new();
     for id in &keys {
         let issuer = cx.store.get_or_not_found::<PkiIssuer>(id).await?;
-        let entry = json!({
-            "is_default": *id == registry.default_issuer,
-            "issuer_name": registry.issuers.get(id),
-            "key_id": issuer.key_id,
-            "serial_number": x509::serial_number(&x509::parse_certificate(&issuer.certificate_der()?)?),
-        });
+        let der = issuer.certificate_der()?;
+        let entry = PkiIssuerListEntry {
+            is_default: *id == registry.default_issuer,
+            issuer_name: registry.issuers.get(id).cloned().unwrap_or_default(),
+            key_id: issuer.key_id,
+            serial_number: x509::serial_number(&x509::parse_certificate(&der)?),
+        };
         key_info.insert(id.clone(), entry);
     }
-    Response::from_data(&json!({ "keys": keys, "key_info": key_info }))
+    Response::from_data(&PkiListResponse { key_info, keys })
 }
 
 /// Replaces all settings of an issuer. Omitted fields are reset to their defaults.
@@ -480,21 +471,6 @@ pub(crate) struct ImportPkiIssuersRequest {
     /// CA certificate, optionally followed by its chain, in PEM format. Used if `pem_bundle` is
     /// empty.
     certificate: Secret,
-}
-
-/// Result of an import.
-#[derive(Default, Serialize, JsonSchema)]
-pub(crate) struct ImportPkiIssuersResponse {
-    /// IDs of the issuers in the request that already existed.
-    existing_issuers: Option<Vec<String>>,
-    /// IDs of the keys in the request that already existed.
-    existing_keys: Option<Vec<String>>,
-    /// IDs of the new issuers.
-    imported_issuers: Option<Vec<String>>,
-    /// IDs of the new keys.
-    imported_keys: Option<Vec<String>>,
-    /// Key ID for each issuer ID. Empty if the issuer's key is not in this mount.
-    mapping: BTreeMap<String, String>,
 }
 
 /// Splits a PEM bundle into its blocks. The errors follow Vault's.

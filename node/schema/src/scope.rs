@@ -67,6 +67,7 @@ pub(crate) const ROCKSDB_OPTIONS: &[&str] = &[
 /// Nothing in these paths defines a format that must stay compatible between releases.
 pub(crate) const EXCLUDED_PATHS: &[&str] = &[
     "api/kit/src/testing.rs",
+    "api/responses/",
     "node/bin/",
     "node/cli/",
     "node/config/",
@@ -93,11 +94,9 @@ pub(crate) const EXTRA_JSON_TYPES: &[&str] = &["raft IdentityFileVersion"];
 pub(crate) const NOT_STORED: &[&str] = &[
     // Requests, responses and values in memory.
     "api NamespaceUnlockKey",
-    "api ConsoleSessionId",
     "api PolicySubject",
     "api/identity/src/effective_policies.rs",
     "methods JwtLeeways",
-    "methods RoleIdBody",
     "pki PkiIssuersConfig",
     "pki PkiKeysConfig",
     "pki PkiIssuerSettings",

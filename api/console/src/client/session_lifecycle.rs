@@ -14,12 +14,12 @@ use std::time::Duration;
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use serde_json::json;
+use strongroom_responses::access::ConsoleSessionId;
 use tokio::time::timeout;
 
 use super::{
     api::{ApiCall, ApiMethod, ApiResponse, ConsoleApi},
     calls,
-    responses::access::CreatedSession,
     session::{ConsoleSession, SessionKind},
 };
 
@@ -47,7 +47,7 @@ pub(crate) async fn store(
     )
     .await;
 
-    let CreatedSession { id } = response.parse_data()?;
+    let ConsoleSessionId { id } = response.parse_data()?;
     let id: Option<[u8; 16]> = BASE64.decode(id).ok().and_then(|id| id.try_into().ok());
     session.id = id.ok_or_else(|| response.error_message())?;
     session.kind = match session.kind {

@@ -11,12 +11,12 @@ use axum::response::IntoResponse as _;
 use http::{HeaderMap, StatusCode, header, request::Parts};
 use maud::{Markup, html};
 use serde_json::{Map, Value, json};
+use strongroom_responses::envelope::ResponseEnvelope;
 
 use crate::{
     client::{
         api::{ApiCall, ApiMethod, ApiResponse, MalformedResponse, json_field},
         calls, replication,
-        responses::envelope::ResponseEnvelope,
     },
     layout::{
         page::{self, NavigationArea},
@@ -59,10 +59,8 @@ pub(crate) fn render_one_time_link(
     headers: &HeaderMap,
     ttl: u64,
 ) -> Result<Markup, MalformedResponse> {
-    let token = response
-        .parse_body::<ResponseEnvelope<'_>>()?
-        .wrap_info
-        .token;
+    let ResponseEnvelope { wrap_info, .. } = response.parse_body()?;
+    let token = wrap_info.as_ref().map_or("", |info| info.token.reveal());
     let origin = headers
         .get(header::ORIGIN)
         .and_then(|origin| origin.to_str().ok());

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use axum::extract::FromRequestParts;
 use http::{Uri, request::Parts};
 use serde_json::{Value, json};
+use strongroom_responses::access::{MountResponse, TokenLookupResponse, UiMountsResponse};
 use tokio::join;
 
 use super::{
@@ -20,10 +21,7 @@ use crate::{
     client::{
         api::{ApiCall, ApiMethod, ApiResponse, SharedApi},
         calls, replication,
-        responses::{
-            access::{MountInfo, TokenLookup, UiMounts},
-            seal::SealStatus,
-        },
+        responses::seal::SealStatus,
         session::ConsoleSession,
         session_lifecycle,
     },
@@ -253,13 +251,16 @@ impl ConsoleUser {
             return Err(EarlyResponse::new(page::unavailable_page(&mounts)));
         }
 
-        let mounts: UiMounts = mounts.parse_data()?;
-        let token: TokenLookup = token_lookup.parse_data()?;
+        let mounts: UiMountsResponse<MountResponse> = mounts.parse_data()?;
+        let token: TokenLookupResponse = token_lookup.parse_data()?;
         let seal_status: SealStatus = seal_status.parse_body()?;
         Ok(Self {
             display_name: token.display_name,
             policies: [token.policies, token.identity_policies].concat(),
-            expires_at_ms: parse_unix_ms(&token.expire_time)
+            expires_at_ms: token
+                .expire_time
+                .as_deref()
+                .and_then(parse_unix_ms)
                 .map_or(session.expires_at_ms, |token_expires_at_ms| {
                     token_expires_at_ms.min(session.expires_at_ms)
                 }),
@@ -276,17 +277,18 @@ impl ConsoleUser {
     }
 }
 
-fn visible_mounts(mounts: BTreeMap<String, MountInfo>) -> Vec<VisibleMount> {
+fn visible_mounts(mounts: BTreeMap<String, MountResponse>) -> Vec<VisibleMount> {
     let mounts = mounts.into_iter().map(|(path, mount)| VisibleMount {
         path,
         is_versioned: mount
             .options
-            .get("version")
+            .as_ref()
+            .and_then(|options| options.get("version"))
             .is_some_and(|version| version == "2"),
         is_seal_wrapped: (mount.seal_wrap
             || TYPES_SEAL_WRAPPED_BY_DEFAULT.contains(&mount.r#type.as_str()))
-            && mount.seal_wrap_state != "disabled",
-        is_converting_seal_wrap: mount.seal_wrap_state == "converting",
+            && mount.seal_wrap_state.as_deref() != Some("disabled"),
+        is_converting_seal_wrap: mount.seal_wrap_state.as_deref() == Some("converting"),
         mount_type: mount.r#type,
         description: mount.description,
     });

@@ -1,12 +1,13 @@
 //! The outcome of a request: a handler's response or a replayed one, and its HTTP form.
 
 use strongroom_kit::Response;
+use strongroom_responses::envelope::WrapInfo;
 use zeroize::Zeroizing;
 
 use crate::{
     message::{
         error::{ApiError, HttpErrorMapping as _, Recipient},
-        response::{self, WrapInfo},
+        response,
     },
     ports::RequestId,
     state::token::IssuedToken,

@@ -5,13 +5,11 @@
 
 use serde::Deserialize;
 use strongroom_kit::{Envelope, Response, time::UnixMillis};
+use strongroom_responses::envelope::WrapInfo;
 
 use super::handle::Execution;
 use crate::{
-    message::{
-        error::ApiError,
-        response::{self, WrapInfo},
-    },
+    message::{error::ApiError, response},
     state::{
         response_wrapping::{self, ResponseOrigin},
         token,

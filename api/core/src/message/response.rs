@@ -19,8 +19,9 @@ use http_body_util::Full;
 use serde::Serialize;
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    self as kit, Envelope, Failure as ApiError, Secret, ZeroizingVec, response::to_json_bytes,
+    self as kit, Envelope, Failure as ApiError, ZeroizingVec, response::to_json_bytes,
 };
+use strongroom_responses::envelope::WrapInfo;
 use zeroize::Zeroizing;
 
 #[doc(hidden)]
@@ -71,20 +72,6 @@ const ENVELOPE_FIELDS: [&str; 8] = [
     "warnings",
     "auth",
 ];
-
-/// The `wrap_info` object, which describes the token of a wrapped response.
-#[derive(Serialize)]
-pub(crate) struct WrapInfo {
-    pub(crate) token: Secret,
-    pub(crate) accessor: String,
-    /// The wrapping token's TTL, in seconds.
-    pub(crate) ttl: u64,
-    pub(crate) creation_time: String,
-    pub(crate) creation_path: String,
-    /// The accessor of the token or AppRole secret ID in the wrapped response.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) wrapped_accessor: String,
-}
 
 /// A complete response: status, headers and body.
 #[derive(Debug)]
@@ -575,6 +562,27 @@ mod tests {
                 "\n"
             )
         );
+    }
+
+    #[test]
+    fn the_console_decodes_every_field_of_its_envelope() {
+        use strongroom_responses::envelope::ResponseEnvelope;
+
+        let response = kit::Response {
+            lease_id: "lease".to_owned(),
+            lease_duration: 60,
+            auth: Some(Zeroizing::new(b"{}".to_vec())),
+            ..kit::Response::default()
+        };
+        let (encoded, _) = encode_envelope(&response, "id", Some(&WrapInfo::default())).unwrap();
+        let ResponseEnvelope {
+            lease_id,
+            lease_duration,
+            wrap_info,
+            auth,
+        } = serde_json::from_slice(&encoded).unwrap();
+        assert_eq!((lease_id, lease_duration), ("lease", 60));
+        assert!(wrap_info.is_some() && auth.is_some());
     }
 
     #[test]

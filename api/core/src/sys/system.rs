@@ -8,14 +8,12 @@ use std::{
 
 use http::HeaderValue;
 use strongroom_kit::{Cx, Failure, StoredRecord, Transaction, ZeroizingVec, encoding};
+use strongroom_responses::envelope::WrapInfo;
 use zeroize::Zeroizing;
 
 use super::LocalNode;
 use crate::{
-    message::{
-        response::{HttpResponse, WrapInfo},
-        upload::UploadBody,
-    },
+    message::{response::HttpResponse, upload::UploadBody},
     ports::RequestId,
     state::{
         core::Core,

@@ -12,9 +12,9 @@
 
 use std::collections::BTreeMap;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Failure, Operation, StoredRecord};
+use strongroom_responses::engines::KvAttributionResponse;
 
 use super::{KvConfig, KvKeyMetadata};
 
@@ -25,7 +25,7 @@ const MAX_ATTRIBUTED_VERSIONS: usize = 500;
 pub(super) const MAX_ACTOR_CHARS: usize = 128;
 
 /// The caller that made a change.
-#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct KvAttribution {
     /// Display name of the token that made the change.
     pub(super) actor: String,
@@ -37,6 +37,17 @@ pub(super) struct KvAttribution {
     pub(super) entity_id: String,
     /// Type of change: `create`, `update`, `patch`, `delete` or `undelete`.
     pub(super) operation: String,
+}
+
+impl From<&KvAttribution> for KvAttributionResponse {
+    fn from(stored: &KvAttribution) -> Self {
+        Self {
+            actor: stored.actor.clone(),
+            client_id: stored.client_id.clone(),
+            entity_id: stored.entity_id.clone(),
+            operation: stored.operation.clone(),
+        }
+    }
 }
 
 /// The attributions of one secret. The maps are keyed by version number.

@@ -8,9 +8,10 @@ use serde_json::{Map, Value};
 use strongroom_kit::{
     Cx, Failure, RequestFields, Response, Seconds, UntypedParams, ZeroizingVec, response,
 };
+use strongroom_responses::engines::{KvReadMetadata, KvVersionResponse};
 
 use super::{
-    KvConfig, KvKeyMetadata, KvSecretPath, KvVersionResponse, KvVersionsRequest,
+    KvConfig, KvKeyMetadata, KvSecretPath, KvVersionsRequest,
     attribution::{self, KvVersionEvent},
     is_secret_path,
     key::KvLoadedVersion,
@@ -46,17 +47,17 @@ pub(super) struct KvSubkeysResponse {
 fn response_with_metadata(
     field_name: &str,
     data: Option<&ZeroizingVec>,
-    version_response: &KvVersionResponse,
+    metadata: KvVersionResponse,
 ) -> Result<Response, Failure> {
-    let metadata = response::to_json_bytes(version_response)?;
-    let parts: [&[u8]; 7] = [
+    let metadata_object = response::to_json_bytes(&KvReadMetadata { metadata })?;
+    let parts: [&[u8]; 6] = [
         b"{\"",
         field_name.as_bytes(),
         b"\":",
         data.map_or(b"null", |data| data.as_slice()),
-        b",\"metadata\":",
-        &metadata,
-        b"}",
+        b",",
+        // Without its opening brace.
+        metadata_object.get(1..).unwrap_or_default(),
     ];
     Ok(Response {
         data: Some(ZeroizingVec::new(parts.concat())),
@@ -81,7 +82,7 @@ pub(super) async fn read_secret(
     params: ReadKvSecretRequest,
 ) -> Result<Response, Failure> {
     let loaded = KvKeyMetadata::load_version(cx, &params.path, params.version).await?;
-    response_with_metadata("data", loaded.data.as_ref(), &loaded.version_response)
+    response_with_metadata("data", loaded.data.as_ref(), loaded.version_response)
 }
 
 /// Selects a version of a secret, and the depth of the returned keys.
@@ -110,7 +111,7 @@ pub(super) async fn read_subkeys(
         ))?),
         None => None,
     };
-    response_with_metadata("subkeys", subkeys_json.as_ref(), &loaded.version_response)
+    response_with_metadata("subkeys", subkeys_json.as_ref(), loaded.version_response)
 }
 
 /// Returns the keys of `data` down to `depth` levels, with `null` in place of values. A `depth` of

@@ -10,12 +10,12 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use prost::Message;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Cx, Failure, Seconds, Storable, StorageWrite, StoredRecord, ZeroizingVec, fields::StringMap,
     response, time::rfc3339,
 };
+use strongroom_responses::engines::KvVersionResponse;
 
 use super::{
     KvConfig, SEAL_WRAPPED, is_secret_path,
@@ -401,20 +401,4 @@ impl KvSecretSettings {
             Some(self.custom_metadata.clone())
         }
     }
-}
-
-/// Metadata of a version.
-#[derive(Serialize, JsonSchema)]
-pub(super) struct KvVersionResponse {
-    /// Creation time of the version, in RFC 3339 format.
-    created_time: String,
-    /// User-defined metadata of the secret. `null` if there is none.
-    custom_metadata: Option<StringMap>,
-    /// Time at which the version was or will be soft-deleted, in RFC 3339 format. Empty if no
-    /// deletion is scheduled.
-    deletion_time: String,
-    /// Whether the data of the version was permanently destroyed.
-    destroyed: bool,
-    /// Version number.
-    version: u64,
 }

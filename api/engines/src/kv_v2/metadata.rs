@@ -3,113 +3,69 @@
 use std::{collections::BTreeMap, fmt::Write as _, mem, time::Duration};
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::{Map, Value};
 use strongroom_kit::{
     Cx, Data, Failure, KeyList, Operation, Page, Response, Seconds, duration, fields::StringMap,
     time::rfc3339,
 };
+use strongroom_responses::engines::{
+    KvDetailedListEntry, KvDetailedListResponse, KvMetadataResponse, KvVersionMetadata,
+};
 
 use super::{
-    KvConfig, KvKeyMetadata, KvSecretPath,
-    attribution::{KvAttribution, KvAttributions},
-    is_secret_path,
+    KvConfig, KvKeyMetadata, KvSecretPath, attribution::KvAttributions, is_secret_path,
     key::KvSecretSettings,
 };
 
 /// Maximum number of secrets in one detailed listing, because each costs a storage read.
 const MAX_DETAILED_KEYS: usize = 10_000;
 
-/// Metadata of a secret.
-#[derive(Serialize, JsonSchema)]
-pub(super) struct KvMetadataResponse {
-    /// Whether writes to this secret require the check-and-set parameter `options.cas`.
-    cas_required: bool,
-    /// Creation time of the secret, in RFC 3339 format.
-    created_time: String,
-    /// Version of the metadata, which every metadata update increments. Pass it as `metadata_cas`.
-    current_metadata_version: u64,
-    /// Latest version of the secret. 0 if it only has metadata.
-    current_version: u64,
-    /// User-defined metadata of the secret. `null` if there is none.
-    custom_metadata: Option<StringMap>,
-    /// How long after its creation a version is soft-deleted. `0s` uses the mount's setting.
-    delete_version_after: String,
-    /// Caller that last wrote, deleted or undeleted a version, or `null` if unknown. Returned only
-    /// if the mount has `record_attribution` set.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    last_updated_by: Option<Option<KvAttribution>>,
-    /// Number of versions to keep. The larger of this and the mount's `max_versions` applies. If
-    /// both are 0, 10 versions are kept.
-    max_versions: u32,
-    /// Whether metadata updates of this secret require the check-and-set parameter `metadata_cas`.
-    metadata_cas_required: bool,
-    /// Oldest version that is kept. Can be 0 until the secret has reached its maximum number of
-    /// versions.
-    oldest_version: u64,
-    /// Time of the last write or metadata update, in RFC 3339 format.
-    updated_time: String,
-    /// Metadata of each version, by version number.
-    versions: BTreeMap<u64, KvVersionMetadata>,
+async fn load_metadata_response(
+    cx: Cx<'_>,
+    config: &KvConfig,
+    path: &str,
+) -> Result<Option<KvMetadataResponse>, Failure> {
+    let Some(metadata) = KvKeyMetadata::find(cx, path).await? else {
+        return Ok(None);
+    };
+    let attributions = KvAttributions::load(cx, config, path).await?;
+    Ok(Some(describe_metadata(&metadata, attributions.as_ref())))
 }
 
-/// Metadata of a version.
-#[derive(Serialize, JsonSchema)]
-struct KvVersionMetadata {
-    /// Caller that wrote the version, or `null` if unknown. Returned only if the mount has
-    /// `record_attribution` set.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    created_by: Option<Option<KvAttribution>>,
-    /// Creation time of the version, in RFC 3339 format.
-    created_time: String,
-    /// Caller that deleted the version, or `null` if unknown. Returned only if the mount has
-    /// `record_attribution` set.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    deleted_by: Option<Option<KvAttribution>>,
-    /// Time at which the version was or will be soft-deleted, in RFC 3339 format. Empty if no
-    /// deletion is scheduled.
-    deletion_time: String,
-    /// Whether the data of the version was permanently destroyed.
-    destroyed: bool,
-}
-
-impl KvMetadataResponse {
-    async fn load(cx: Cx<'_>, config: &KvConfig, path: &str) -> Result<Option<Self>, Failure> {
-        let Some(metadata) = KvKeyMetadata::find(cx, path).await? else {
-            return Ok(None);
+pub(super) fn describe_metadata(
+    metadata: &KvKeyMetadata,
+    attributions: Option<&KvAttributions>,
+) -> KvMetadataResponse {
+    let versions = metadata.versions().map(|(number, version)| {
+        let version_metadata = KvVersionMetadata {
+            created_by: attributions
+                .map(|recorded| recorded.created_by.get(&number).map(Into::into)),
+            created_time: rfc3339(version.created),
+            deleted_by: attributions
+                .map(|recorded| recorded.deleted_by.get(&number).map(Into::into)),
+            deletion_time: version.deletion.map(rfc3339).unwrap_or_default(),
+            destroyed: version.destroyed,
         };
-        let attributions = KvAttributions::load(cx, config, path).await?;
-        Ok(Some(Self::new(&metadata, attributions.as_ref())))
-    }
+        (number, version_metadata)
+    });
 
-    pub(super) fn new(metadata: &KvKeyMetadata, attributions: Option<&KvAttributions>) -> Self {
-        let versions = metadata.versions().map(|(number, version)| {
-            let version_metadata = KvVersionMetadata {
-                created_by: attributions.map(|recorded| recorded.created_by.get(&number).cloned()),
-                created_time: rfc3339(version.created),
-                deleted_by: attributions.map(|recorded| recorded.deleted_by.get(&number).cloned()),
-                deletion_time: version.deletion.map(rfc3339).unwrap_or_default(),
-                destroyed: version.destroyed,
-            };
-            (number, version_metadata)
-        });
-
-        let settings = &metadata.settings;
-        let delete_after = Duration::from_secs(settings.delete_version_after.0);
-        Self {
-            cas_required: settings.cas_required,
-            created_time: rfc3339(metadata.created),
-            current_metadata_version: metadata.settings_version,
-            current_version: metadata.current_version,
-            custom_metadata: settings.custom_metadata(),
-            delete_version_after: duration::format_go(delete_after),
-            last_updated_by: attributions.map(|recorded| recorded.last_updated_by.clone()),
-            max_versions: settings.max_versions,
-            metadata_cas_required: settings.metadata_cas_required,
-            oldest_version: metadata.oldest_version,
-            updated_time: rfc3339(metadata.updated),
-            versions: versions.collect(),
-        }
+    let settings = &metadata.settings;
+    let delete_after = Duration::from_secs(settings.delete_version_after.0);
+    KvMetadataResponse {
+        cas_required: settings.cas_required,
+        created_time: rfc3339(metadata.created),
+        current_metadata_version: metadata.settings_version,
+        current_version: metadata.current_version,
+        custom_metadata: settings.custom_metadata(),
+        delete_version_after: duration::format_go(delete_after),
+        last_updated_by: attributions
+            .map(|recorded| recorded.last_updated_by.as_ref().map(Into::into)),
+        max_versions: settings.max_versions,
+        metadata_cas_required: settings.metadata_cas_required,
+        oldest_version: metadata.oldest_version,
+        updated_time: rfc3339(metadata.updated),
+        versions: versions.collect(),
     }
 }
 
@@ -118,7 +74,7 @@ pub(super) async fn read_metadata(
     KvSecretPath { path }: KvSecretPath,
 ) -> Result<Data<KvMetadataResponse>, Failure> {
     let config = KvConfig::load(cx).await?;
-    let metadata = KvMetadataResponse::load(cx, &config, &path).await?;
+    let metadata = load_metadata_response(cx, &config, &path).await?;
     metadata.map(Data).ok_or(Failure::NotFound)
 }
 
@@ -219,25 +175,6 @@ pub(super) async fn list_secrets(
     KeyList::or_not_found(params.list_names(cx).await?)
 }
 
-/// Secrets and folders, with their metadata.
-#[derive(Serialize, JsonSchema)]
-pub(super) struct KvDetailedListResponse {
-    /// Metadata of each secret, by name. A folder has an empty object.
-    key_info: BTreeMap<String, KvDetailedListEntry>,
-    /// Names of the secrets and folders. Folder names end with a slash.
-    keys: Vec<String>,
-}
-
-/// The metadata of a secret, or an empty object for a folder.
-#[derive(Serialize, JsonSchema)]
-#[serde(untagged)]
-enum KvDetailedListEntry {
-    /// A folder.
-    Folder {},
-    /// Metadata of a secret.
-    Secret(Box<KvMetadataResponse>),
-}
-
 pub(super) async fn list_detailed_metadata(
     cx: Cx<'_>,
     params: ListKvMetadataRequest,
@@ -252,7 +189,7 @@ pub(super) async fn list_detailed_metadata(
     let mut key_info = BTreeMap::new();
     let config = KvConfig::load(cx).await?;
     for name in &keys {
-        let metadata = KvMetadataResponse::load(cx, &config, &params.child_path(name)).await?;
+        let metadata = load_metadata_response(cx, &config, &params.child_path(name)).await?;
         let entry = metadata.map_or(KvDetailedListEntry::Folder {}, |metadata| {
             KvDetailedListEntry::Secret(Box::new(metadata))
         });

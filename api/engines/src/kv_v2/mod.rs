@@ -33,11 +33,12 @@ use strongroom_kit::{
     Cx, Endpoints, Failure, Operation, Response, StorageWrite, UnsupportedField, UntypedParams,
     delete, list, patch, read, write,
 };
+use strongroom_responses::engines::KvVersionResponse;
 
 use self::{
     config::KvConfig,
     data::{KvSecretResponse, KvSubkeysResponse},
-    key::{KvKeyMetadata, KvUpgradeTime, KvVersionResponse},
+    key::{KvKeyMetadata, KvUpgradeTime},
 };
 use super::kv_v1::{KvSecretPath, SEAL_WRAPPED, is_secret_path, parse_secret};
 

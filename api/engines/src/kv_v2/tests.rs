@@ -136,7 +136,7 @@ fn keys_of_earlier_builds_are_read_and_written_on() {
 
 /// What [`KvKeyMetadata`] makes of `stored`, as clients see it.
 fn shown(stored: &[u8]) -> Option<Value> {
-    let metadata = metadata::KvMetadataResponse::new(&KvKeyMetadata::decode(stored)?, None);
+    let metadata = metadata::describe_metadata(&KvKeyMetadata::decode(stored)?, None);
     Some(serde_json::to_value(metadata).unwrap())
 }
 

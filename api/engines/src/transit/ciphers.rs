@@ -4,6 +4,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Failure, Feature, Response, Secret, encoding, random};
+use strongroom_responses::transit::{TransitDecryptResponse, TransitEncryptResponse};
 
 use super::{
     BAD_REQUEST, TransitBatchItems, TransitItemResponse,
@@ -85,24 +86,13 @@ pub(super) struct TransitEncryptRequest {
     convergent_encryption: bool,
 }
 
-/// A ciphertext.
-#[derive(Serialize, JsonSchema)]
-struct TransitEncryptResponse {
-    /// Ciphertext, prefixed with `vault:v` and the key version.
-    ciphertext: String,
-    /// Key version that encrypted the data.
-    key_version: u32,
-}
-
-impl TransitEncryptResponse {
-    fn new(key_version: u32, ciphertext_bytes: &[u8]) -> Self {
-        let mut ciphertext = String::with_capacity(ciphertext_bytes.len().div_ceil(3) * 4 + 32);
-        ciphertext.extend(["vault:v", &key_version.to_string(), ":"]);
-        BASE64_STANDARD.encode_string(ciphertext_bytes, &mut ciphertext);
-        Self {
-            ciphertext,
-            key_version,
-        }
+fn encrypt_response(key_version: u32, ciphertext_bytes: &[u8]) -> TransitEncryptResponse {
+    let mut ciphertext = String::with_capacity(ciphertext_bytes.len().div_ceil(3) * 4 + 32);
+    ciphertext.extend(["vault:v", &key_version.to_string(), ":"]);
+    BASE64_STANDARD.encode_string(ciphertext_bytes, &mut ciphertext);
+    TransitEncryptResponse {
+        ciphertext,
+        key_version,
     }
 }
 
@@ -207,7 +197,7 @@ fn encrypt_in_software(
         padding: options.padding,
         ..loaded_key.material_for_context(key_version, &context)?
     };
-    Ok(TransitEncryptResponse::new(
+    Ok(encrypt_response(
         key_version,
         &material.encrypt(plaintext, &associated_data)?,
     ))
@@ -224,7 +214,7 @@ async fn encrypt_in_hsm(
     let ciphertext_bytes = cipher
         .encrypt(plaintext, &decode_base64(options.associated_data)?)
         .await?;
-    Ok(TransitEncryptResponse::new(key_version, &ciphertext_bytes))
+    Ok(encrypt_response(key_version, &ciphertext_bytes))
 }
 
 /// Resolves the key versions that items request for encryption. Invalid ones are skipped here, and
@@ -474,13 +464,6 @@ impl TransitDecryptItem {
             nonce: &self.nonce,
         }
     }
-}
-
-/// A plaintext.
-#[derive(Serialize, JsonSchema)]
-struct TransitDecryptResponse {
-    /// Base64-encoded plaintext.
-    plaintext: Secret,
 }
 
 impl TransitItemResponse for TransitDecryptResponse {}

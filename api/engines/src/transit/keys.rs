@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde::Deserialize;
 use strongroom_kit::{
     Cx, Data, Failure, Feature, Response, Seconds, managed::ManagedKeyRef, time::rfc3339,
 };
+use strongroom_responses::transit::{TransitKeyResponse, TransitKeyVersion};
 
 use super::{
     TransitKeyPath, decode_base64,
@@ -19,149 +19,82 @@ use super::{
 
 const MIN_AUTO_ROTATE_PERIOD: Seconds = Seconds(3600);
 
-/// Settings, versions and public keys of a key.
-#[derive(Serialize, JsonSchema)]
-pub(super) struct TransitKeyResponse {
-    /// Name of the key.
-    name: String,
-    /// Type of the key.
-    #[serde(rename = "type")]
-    kind: &'static str,
-    /// Versions from `min_decryption_version` on. For a symmetric key, each has its creation time
-    /// in seconds since the Unix epoch; for an asymmetric key, its creation time, public key and
-    /// certificate chain.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    keys: Option<BTreeMap<u32, Value>>,
-    /// Size of an HMAC key, in bytes.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key_size: Option<u32>,
-    /// Parameter set of an `ml-dsa` key.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    parameter_set: Option<&'static str>,
-    /// Latest version of the key.
-    latest_version: u32,
-    /// Oldest version that has not been trimmed. 0 if the key was never trimmed.
-    min_available_version: u32,
-    /// Oldest version that can decrypt ciphertexts and verify signatures and HMACs.
-    min_decryption_version: u32,
-    /// Oldest version that a request can select to encrypt, sign or generate HMACs. 0 sets no
-    /// minimum.
-    min_encryption_version: u32,
-    /// Whether a separate key is derived for each context.
-    derived: bool,
-    /// Key derivation function of a derived key.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    kdf: Option<&'static str>,
-    /// Whether the same plaintext and context produce the same ciphertext. Returned only for
-    /// derived keys.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    convergent_encryption: Option<bool>,
-    /// Always -1 for convergent keys. Returned for compatibility with Vault.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    convergent_encryption_version: Option<i8>,
-    /// Whether the key material can be exported.
-    exportable: bool,
-    /// Whether plaintext backups are allowed.
-    allow_plaintext_backup: bool,
-    /// Automatic rotation period, in seconds. 0 means no automatic rotation.
-    auto_rotate_period: Seconds,
-    /// Whether the key can be deleted.
-    deletion_allowed: bool,
-    /// Whether the key is soft-deleted, and so cannot be used.
-    soft_deleted: bool,
-    /// Whether the latest version was imported.
-    imported_key: bool,
-    /// Whether the imported key can be rotated.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    imported_key_allow_rotation: Option<bool>,
-    /// Whether the key can encrypt.
-    supports_encryption: bool,
-    /// Whether the key can decrypt.
-    supports_decryption: bool,
-    /// Whether the key type supports key derivation.
-    supports_derivation: bool,
-    /// Whether the key can sign.
-    supports_signing: bool,
-}
+async fn describe_key(
+    cx: Cx<'_>,
+    name: &str,
+    key: TransitKeyMetadata,
+    context: &[u8],
+) -> Result<TransitKeyResponse, Failure> {
+    let kind = key.kind;
+    let creation_times = key.version_creation_ms.range(key.min_decryption_version..);
+    let creation_times: BTreeMap<_, _> = creation_times
+        .map(|(version, created_ms)| (*version, *created_ms))
+        .collect();
 
-impl TransitKeyResponse {
-    async fn load(
-        cx: Cx<'_>,
-        name: &str,
-        key: TransitKeyMetadata,
-        context: &[u8],
-    ) -> Result<Self, Failure> {
-        let kind = key.kind;
-        let creation_times = key.version_creation_ms.range(key.min_decryption_version..);
-        let creation_times: BTreeMap<_, _> = creation_times
-            .map(|(version, created_ms)| (*version, *created_ms))
-            .collect();
-
-        let mut loaded_key = LoadedTransitKey::from(key);
-        let keys: BTreeMap<_, _> = if kind.is_asymmetric() {
-            let versions: Vec<_> = creation_times.keys().copied().collect();
-            loaded_key.load_versions(cx, name, versions.clone()).await?;
-            let context = context.to_vec();
-            let entries = loaded_key.map_versions(versions, move |loaded_key, version| {
-                let public = if loaded_key.metadata.derived && context.is_empty() {
-                    None
-                } else {
-                    loaded_key
-                        .material_for_context(version, &context)?
-                        .public_key()?
-                };
-                let created_ms = creation_times.get(&version).copied().unwrap_or_default();
-                Ok(json!({
-                    "name": kind.public_key_name(),
-                    "public_key": public.unwrap_or_default(),
-                    "creation_time": rfc3339(created_ms),
-                    "certificate_chain": loaded_key.certificates(version)?.join("\n"),
-                }))
-            });
-            entries.await?.into_iter().collect()
-        } else {
-            let creation_secs =
-                |(version, created_ms): (u32, u64)| (version, json!(created_ms / 1000));
-            creation_times.into_iter().map(creation_secs).collect()
-        };
-
-        let key = loaded_key.metadata;
-        let can_encrypt =
-            key.encrypts_in_hsm() || (kind.supports_encryption() && !key.is_managed());
-        Ok(Self {
-            name: name.to_owned(),
-            kind: if key.is_managed() {
-                managed::MANAGED_KEY_TYPE
+    let mut loaded_key = LoadedTransitKey::from(key);
+    let keys: BTreeMap<_, _> = if kind.is_asymmetric() {
+        let versions: Vec<_> = creation_times.keys().copied().collect();
+        loaded_key.load_versions(cx, name, versions.clone()).await?;
+        let context = context.to_vec();
+        let entries = loaded_key.map_versions(versions, move |loaded_key, version| {
+            let public = if loaded_key.metadata.derived && context.is_empty() {
+                None
             } else {
-                key.type_name()
-            },
-            parameter_set: key.parameter_set(),
-            keys: (kind != TransitKeyType::Hmac).then_some(keys),
-            key_size: (kind == TransitKeyType::Hmac).then_some(key.key_size),
-            latest_version: key.latest_version(),
-            min_available_version: key.min_available_version,
-            min_decryption_version: key.min_decryption_version,
-            min_encryption_version: key.min_encryption_version,
-            derived: key.derived,
-            kdf: key.derived.then_some(match key.derivation {
-                TransitKdf::Hkdf => "hkdf_sha256",
-                TransitKdf::Counter => "hmac-sha256-counter",
-            }),
-            convergent_encryption: key.derived.then_some(key.convergent),
-            convergent_encryption_version: key.convergent.then_some(-1),
-            exportable: key.exportable,
-            allow_plaintext_backup: key.allow_plaintext_backup,
-            auto_rotate_period: key.auto_rotate_period,
-            deletion_allowed: key.deletion_allowed,
-            soft_deleted: key.soft_deleted,
-            imported_key: key.imported,
-            imported_key_allow_rotation: key.imported.then_some(key.allow_rotation),
-            supports_encryption: can_encrypt,
-            supports_decryption: can_encrypt,
-            supports_derivation: kind.supports_derivation() && !key.is_managed(),
-            supports_signing: kind.supports_signing(),
-        })
-    }
+                loaded_key
+                    .material_for_context(version, &context)?
+                    .public_key()?
+            };
+            let created_ms = creation_times.get(&version).copied().unwrap_or_default();
+            Ok(TransitKeyVersion::Asymmetric {
+                name: kind.public_key_name().into(),
+                public_key: public.unwrap_or_default(),
+                creation_time: rfc3339(created_ms),
+                certificate_chain: loaded_key.certificates(version)?.join("\n"),
+            })
+        });
+        entries.await?.into_iter().collect()
+    } else {
+        let creation_secs = |(version, created_ms): (u32, u64)| {
+            (version, TransitKeyVersion::Symmetric(created_ms / 1000))
+        };
+        creation_times.into_iter().map(creation_secs).collect()
+    };
+
+    let key = loaded_key.metadata;
+    let can_encrypt = key.encrypts_in_hsm() || (kind.supports_encryption() && !key.is_managed());
+    Ok(TransitKeyResponse {
+        name: name.to_owned(),
+        kind: if key.is_managed() {
+            managed::MANAGED_KEY_TYPE.into()
+        } else {
+            key.type_name().into()
+        },
+        parameter_set: key.parameter_set().map(Into::into),
+        keys: (kind != TransitKeyType::Hmac).then_some(keys),
+        key_size: (kind == TransitKeyType::Hmac).then_some(key.key_size),
+        latest_version: key.latest_version(),
+        min_available_version: key.min_available_version,
+        min_decryption_version: key.min_decryption_version,
+        min_encryption_version: key.min_encryption_version,
+        derived: key.derived,
+        kdf: key.derived.then_some(match key.derivation {
+            TransitKdf::Hkdf => "hkdf_sha256".into(),
+            TransitKdf::Counter => "hmac-sha256-counter".into(),
+        }),
+        convergent_encryption: key.derived.then_some(key.convergent),
+        convergent_encryption_version: key.convergent.then_some(-1),
+        exportable: key.exportable,
+        allow_plaintext_backup: key.allow_plaintext_backup,
+        auto_rotate_period: key.auto_rotate_period,
+        deletion_allowed: key.deletion_allowed,
+        soft_deleted: key.soft_deleted,
+        imported_key: key.imported,
+        imported_key_allow_rotation: key.imported.then_some(key.allow_rotation),
+        supports_encryption: can_encrypt,
+        supports_decryption: can_encrypt,
+        supports_derivation: kind.supports_derivation() && !key.is_managed(),
+        supports_signing: kind.supports_signing(),
+    })
 }
 
 /// Selects a key.
@@ -184,7 +117,7 @@ pub(super) async fn read_key(
         .get_or_not_found::<TransitKeyMetadata>(&params.name)
         .await?;
     let context = decode_base64(&params.context)?;
-    TransitKeyResponse::load(cx, &params.name, key, &context)
+    describe_key(cx, &params.name, key, &context)
         .await
         .map(Data)
 }
@@ -318,7 +251,7 @@ async fn create_key_if_absent(
     }
 
     if let Some(key) = cx.store.get::<TransitKeyMetadata>(&params.name).await? {
-        return TransitKeyResponse::load(cx, &params.name, key, &[]).await;
+        return describe_key(cx, &params.name, key, &[]).await;
     }
 
     let mut key = TransitKeyMetadata {
@@ -336,7 +269,7 @@ async fn create_key_if_absent(
         Some(reference) => key.add_managed_version(cx, &params.name, reference).await?,
         None => key.rotate(cx, &params.name).await?,
     }
-    TransitKeyResponse::load(cx, &params.name, key, &[]).await
+    describe_key(cx, &params.name, key, &[]).await
 }
 
 /// Selects the key to rotate.
@@ -374,9 +307,7 @@ pub(super) async fn rotate_key(
         Some(reference) => key.add_managed_version(cx, &name, reference).await?,
         None => key.rotate(cx, &name).await?,
     }
-    TransitKeyResponse::load(cx, &name, key, &[])
-        .await
-        .map(Data)
+    describe_key(cx, &name, key, &[]).await.map(Data)
 }
 
 /// Settings of a key. Omitted fields keep their values.
@@ -466,8 +397,7 @@ pub(super) async fn update_key_config(
     key.check_settings_if_managed()?;
 
     cx.store.put(&params.name, &key)?;
-    let response =
-        Response::from_data(&TransitKeyResponse::load(cx, &params.name, key, &[]).await?)?;
+    let response = Response::from_data(&describe_key(cx, &params.name, key, &[]).await?)?;
     Ok(match warning {
         Some(warning) => response.with_warning(warning),
         None => response,
@@ -526,9 +456,7 @@ pub(super) async fn trim_key(
         key.remove_version(cx.store, &params.name, version);
     }
     cx.store.put(&params.name, &key)?;
-    TransitKeyResponse::load(cx, &params.name, key, &[])
-        .await
-        .map(Data)
+    describe_key(cx, &params.name, key, &[]).await.map(Data)
 }
 
 /// Permanently deletes a key and all its versions. Data that it encrypted can no longer be
@@ -566,7 +494,7 @@ async fn set_soft_deleted(
         key.soft_deleted = deleted;
         cx.store.put(name, &key)?;
     }
-    let response = Response::from_data(&TransitKeyResponse::load(cx, name, key, &[]).await?)?;
+    let response = Response::from_data(&describe_key(cx, name, key, &[]).await?)?;
     Ok(Some(if is_changed {
         response
     } else {

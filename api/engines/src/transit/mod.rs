@@ -63,6 +63,7 @@ use strongroom_kit::{
     Endpoint, Endpoints, Failure, Response, UnsupportedField, delete, encoding, exists, list,
     list_records, read, read_record_or_default, tools, write,
 };
+use strongroom_responses::transit::TransitKeyResponse;
 use zeroize::Zeroizing;
 
 pub use self::import::transit_wrapping_key;
@@ -115,7 +116,7 @@ fn key_rows() -> impl IntoIterator<Item = Endpoint> {
     [
         list  ("keys",                                         list_records::<TransitKeyMetadata>,           "Lists keys"),
         read  ("keys/{name}",                                  keys::read_key,                               "Reads the settings, versions and public keys of a key"),
-        write ("keys/{name}",                                  keys::create_key,                             "Creates a key; an existing key is returned unchanged").response_schema::<keys::TransitKeyResponse>().unsupported(CREATE_KEY_UNSUPPORTED),
+        write ("keys/{name}",                                  keys::create_key,                             "Creates a key; an existing key is returned unchanged").response_schema::<TransitKeyResponse>().unsupported(CREATE_KEY_UNSUPPORTED),
         delete("keys/{name}",                                  keys::delete_key,                             "Permanently deletes a key that has `deletion_allowed` set"),
         write ("keys/{name}/config",                           keys::update_key_config,                      "Updates the settings of a key"),
         write ("keys/{name}/rotate",                           keys::rotate_key,                             "Rotates a key by generating a new version").unsupported(&[EXTERNAL_KEY_FIELD]).rotates_key(),

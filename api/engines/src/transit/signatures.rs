@@ -11,6 +11,7 @@ use strongroom_kit::{
     Cx, Failure, Response, Secret, encoding,
     managed::{ManagedKey, ManagedKeyRef},
 };
+use strongroom_responses::transit::{TransitSignResponse, TransitVerifyResponse};
 
 use super::{
     TransitBatchItems, TransitItemResponse, decode_base64, decode_input, first_non_empty,
@@ -267,20 +268,6 @@ fn check_supports_signing(key: &TransitKeyMetadata, operation: &str) -> Result<(
     )))
 }
 
-#[derive(Serialize, JsonSchema)]
-struct TransitSignResponse {
-    /// Signature, prefixed with `vault:v` and the key version.
-    signature: String,
-    /// Key version that signed the data.
-    key_version: u32,
-    /// Public key derived for the context. Returned only for derived keys.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    public_key: Option<String>,
-    /// Copy of `public_key` in batch results, for compatibility with Vault.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    publickey: Option<String>,
-}
-
 impl TransitItemResponse for TransitSignResponse {}
 
 pub(super) async fn sign(
@@ -375,12 +362,6 @@ fn encode_signature(version: u32, signature: &[u8], options: &TransitSignatureOp
         BASE64_STANDARD.encode(signature)
     };
     format!("vault:v{version}:{signature}")
-}
-
-#[derive(Serialize, JsonSchema)]
-struct TransitVerifyResponse {
-    /// Whether the signature or HMAC is valid.
-    valid: bool,
 }
 
 impl TransitItemResponse for TransitVerifyResponse {

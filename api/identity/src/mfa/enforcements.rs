@@ -10,12 +10,13 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Cx, Data, Failure, NamePath, StoredRecord, Transaction, random, table::is_generic_name,
 };
+use strongroom_responses::access::IdentityListResponse;
 
 use super::records::MfaMethodRecord;
 use crate::{
     ResolvedIdentity,
     records::{Entity, Group, find_by_id},
-    responses::IdentityListResponse,
+    responses::list_or_not_found,
 };
 
 /// The auth methods that have logins. A test of the API compares this with the methods that can be
@@ -154,7 +155,7 @@ pub(crate) async fn list_enforcements(
         .into_iter()
         .map(|(name, enforcement)| (name.clone(), to_response(cx, &name, enforcement)))
         .collect();
-    IdentityListResponse::new(key_info.keys().cloned().collect(), key_info).map(Data)
+    list_or_not_found(key_info.keys().cloned().collect(), key_info).map(Data)
 }
 
 /// Settings of an MFA login enforcement. Omitted fields keep their values.

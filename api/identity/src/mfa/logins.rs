@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Failure, LoginGrant, Secret, StoredRecord, Transaction, random, table::is_generic_name,
 };
+use strongroom_responses::envelope::{MfaMethodChoice, MfaMethodSummary};
 
 use super::{
     enforcements::LoginEnforcementRecord,
@@ -17,10 +18,8 @@ use crate::{ResolvedIdentity, totp};
 /// An MFA method that satisfies an enforcement, in the form that clients receive.
 #[derive(Clone, Debug, Serialize)]
 pub struct MfaConstraint {
-    r#type: &'static str,
-    id: String,
-    uses_passcode: bool,
-    name: String,
+    #[serde(flatten)]
+    summary: MfaMethodSummary,
     #[serde(skip)]
     method: MfaMethodRecord,
 }
@@ -29,6 +28,15 @@ pub struct MfaConstraint {
 #[derive(Clone, Debug, Serialize)]
 pub struct MfaConstraintAny {
     any: Vec<MfaConstraint>,
+}
+
+impl From<&MfaConstraintAny> for MfaMethodChoice {
+    fn from(methods: &MfaConstraintAny) -> Self {
+        let summaries = methods.any.iter().map(|method| method.summary.clone());
+        Self {
+            any: summaries.collect(),
+        }
+    }
 }
 
 /// The enforcements that a login must all satisfy, by name. Empty if the login requires no MFA.
@@ -56,10 +64,12 @@ pub async fn required_mfa(
         for id in &enforcement.mfa_method_ids {
             let method = store.get::<MfaMethodRecord>(id).await?;
             any.extend(method.map(|method| MfaConstraint {
-                r#type: "totp",
-                id: method.id.clone(),
-                uses_passcode: true,
-                name: method.name.clone(),
+                summary: MfaMethodSummary {
+                    r#type: "totp".into(),
+                    id: method.id.clone(),
+                    uses_passcode: true,
+                    name: method.name.clone(),
+                },
                 method,
             }));
         }

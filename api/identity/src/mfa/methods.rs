@@ -8,6 +8,7 @@ use strongroom_kit::{
     Cx, Data, Failure, Response, Seconds, Secret, StoredRecord, Transaction, fips, random, store,
     table::is_generic_name,
 };
+use strongroom_responses::access::IdentityListResponse;
 
 use super::{
     enforcements,
@@ -15,7 +16,7 @@ use super::{
 };
 use crate::{
     records::{Entity, find_by_id},
-    responses::IdentityListResponse,
+    responses::list_or_not_found,
     totp::{self, TotpAlgorithm, TotpParameters},
 };
 
@@ -120,7 +121,7 @@ pub(crate) async fn list_methods(
         .into_iter()
         .map(|(id, method)| (id, MfaMethodResponse::new(cx, method)))
         .collect();
-    IdentityListResponse::new(key_info.keys().cloned().collect(), key_info).map(Data)
+    list_or_not_found(key_info.keys().cloned().collect(), key_info).map(Data)
 }
 
 /// Settings of a TOTP MFA method.

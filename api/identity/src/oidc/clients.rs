@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Cx, Data, Failure, NamePath, PartialUpdate, Seconds, Secret, Transaction, random,
 };
+use strongroom_responses::access::IdentityListResponse;
 
 use super::{
     named_key::{DEFAULT_NAME, NamedKey},
@@ -18,7 +19,7 @@ use super::{
     },
     template,
 };
-use crate::responses::IdentityListResponse;
+use crate::responses::list_or_not_found;
 
 /// The length of a client secret, without its prefix.
 const CLIENT_SECRET_LEN: usize = 64;
@@ -206,7 +207,7 @@ pub(crate) async fn list_clients(
         response.client_type = if is_public { "public" } else { "confidential" };
         key_info.insert(name, response);
     }
-    IdentityListResponse::new(key_info.keys().cloned().collect(), key_info).map(Data)
+    list_or_not_found(key_info.keys().cloned().collect(), key_info).map(Data)
 }
 
 /// Loads all clients, with their names.

@@ -26,6 +26,7 @@ use strongroom_kit::{
     Cx, Envelope, Failure, Response, Secret, StoredRecord, Transaction, crypto::Sha256, random,
     response,
 };
+use strongroom_responses::access::{OAuthErrorBody, OidcAuthorizeResponse};
 
 use super::{
     NamedKey, UnverifiedOidcToken, load_published_key,
@@ -107,14 +108,6 @@ impl From<Failure> for OidcFlowError {
     }
 }
 
-#[derive(Serialize)]
-struct OAuthErrorBody<'a> {
-    error: &'a str,
-    error_description: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    state: Option<&'a str>,
-}
-
 fn to_response(
     outcome: Result<impl Serialize, OidcFlowError>,
     state: Option<&str>,
@@ -165,12 +158,6 @@ pub(crate) struct OidcAuthorizeRequest {
     /// Method by which the PKCE code challenge was derived.
     #[schemars(extend("enum" = ["S256", "plain"], "default" = "plain"))]
     code_challenge_method: String,
-}
-
-#[derive(Serialize)]
-struct OidcAuthorizeResponse {
-    code: Secret,
-    state: String,
 }
 
 /// Issues an authorization code.

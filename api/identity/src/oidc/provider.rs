@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Data, Failure, NamePath, PartialUpdate, PlainJson, Response};
+use strongroom_responses::access::IdentityListResponse;
 
 use super::{
     OidcJwksResponse, clients, load_published_key,
@@ -12,7 +13,7 @@ use super::{
     records::{OPENID_SCOPE, OidcClientRecord, OidcProviderRecord, OidcScope},
     signing::OidcSigningAlgorithm,
 };
-use crate::responses::IdentityListResponse;
+use crate::responses::list_or_not_found;
 
 /// Creates or updates a provider.
 pub(crate) async fn write_provider(
@@ -83,7 +84,7 @@ pub(crate) async fn list_providers(
             key_info.insert(name, response);
         }
     }
-    IdentityListResponse::new(key_info.keys().cloned().collect(), key_info).map(Data)
+    list_or_not_found(key_info.keys().cloned().collect(), key_info).map(Data)
 }
 
 pub(crate) async fn delete_provider(

@@ -25,6 +25,7 @@ use strongroom_kit::{
     store::warning,
     with_token_settings, write,
 };
+use strongroom_responses::access::RoleIdBody;
 
 use crate::strict_logins;
 
@@ -292,17 +293,6 @@ async fn delete_role(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<(), Fail
     cx.store
         .remove::<AppRole>(&role_storage_key(&role.role_id)?);
     tidy::remove_role_secret_ids(cx, &role.folder).await
-}
-
-/// The role ID of a role.
-#[derive(Serialize, Deserialize, JsonSchema)]
-struct RoleIdBody {
-    /// Name of the role.
-    #[serde(default, skip_serializing)]
-    name: String,
-    /// The role ID, which identifies the role at login. Must be unique within the mount.
-    #[serde(default)]
-    role_id: String,
 }
 
 async fn read_role_id(

@@ -20,6 +20,7 @@ use strongroom_kit::{
     table::is_generic_name,
     time::format_timestamp,
 };
+use strongroom_responses::access::{CreateSecretIdResponse, SecretIdResponse};
 
 use super::{AppRole, expiry, require_role};
 
@@ -193,19 +194,6 @@ pub(super) struct CreateSecretIdRequest {
     ttl: Option<Seconds>,
 }
 
-/// A new secret ID.
-#[derive(Serialize, JsonSchema)]
-pub(super) struct CreateSecretIdResponse {
-    /// The secret ID. It cannot be read again.
-    secret_id: Secret,
-    /// Accessor with which the secret ID can be looked up or destroyed.
-    secret_id_accessor: String,
-    /// Number of logins that the secret ID allows. 0 means unlimited.
-    secret_id_num_uses: u64,
-    /// TTL of the secret ID in seconds. 0 means that it does not expire.
-    secret_id_ttl: Seconds,
-}
-
 pub(super) async fn generate_secret_id(
     cx: Cx<'_>,
     mut params: CreateSecretIdRequest,
@@ -342,31 +330,6 @@ impl SecretIdRequest {
             .find_secret_id(cx, &self.secret_id)
             .await
     }
-}
-
-/// Properties of a secret ID.
-#[derive(Serialize, JsonSchema)]
-pub(super) struct SecretIdResponse {
-    /// IP addresses or CIDR blocks from which the secret ID can be used. Empty adds no restriction
-    /// to the role's.
-    cidr_list: Vec<String>,
-    /// When the secret ID was created, in RFC 3339 format.
-    creation_time: String,
-    /// When the secret ID expires, in RFC 3339 format. `0001-01-01T00:00:00Z` means never.
-    expiration_time: String,
-    /// When the secret ID was created or its use count last changed, in RFC 3339 format.
-    last_updated_time: String,
-    /// Metadata for tokens issued with the secret ID.
-    metadata: StringMap,
-    /// Accessor with which the secret ID can be looked up or destroyed.
-    secret_id_accessor: String,
-    /// Number of logins remaining. 0 means unlimited.
-    secret_id_num_uses: u64,
-    /// TTL in seconds with which the secret ID was created. 0 means that it does not expire.
-    secret_id_ttl: Seconds,
-    /// IP addresses or CIDR blocks from which tokens issued with the secret ID can be used. Empty
-    /// uses the role's.
-    token_bound_cidrs: Vec<String>,
 }
 
 impl From<SecretIdEntry> for SecretIdResponse {

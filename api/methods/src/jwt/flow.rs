@@ -22,7 +22,7 @@ use std::{
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::{Map, Value};
 use strongroom_kit::{
     Cx, Data, Failure, LoginGrant, Response, Secret, ZeroizingVec, addresses,
@@ -30,6 +30,7 @@ use strongroom_kit::{
     fetch_cache::{CacheMaxAges, FetchCache},
     remote::{OutboundError, OutboundRequest},
 };
+use strongroom_responses::access::OidcAuthUrlResponse;
 use url::Url;
 
 use super::{
@@ -91,24 +92,6 @@ pub(super) struct OidcAuthUrlRequest {
     /// A random value that the client must send again to complete the login. Required if the role's
     /// `callback_mode` is `device`.
     client_nonce: Secret,
-}
-
-/// The authorization URL of an OIDC login.
-#[derive(Default, Serialize, JsonSchema)]
-pub(super) struct OidcAuthUrlResponse {
-    /// URL to open in a browser. Empty if the role does not allow `redirect_uri`.
-    auth_url: String,
-    /// Seconds to wait between requests to `oidc/poll`. Only if the role's `callback_mode` is
-    /// `device`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    poll_interval: Option<String>,
-    /// The `state` to send to `oidc/poll`. Only if the role's `callback_mode` is `device`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    state: Option<String>,
-    /// Code that the user must enter at `auth_url`. Only if the role's `callback_mode` is `device`
-    /// and the URL does not contain the code.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    user_code: Option<String>,
 }
 
 pub(super) async fn auth_url(

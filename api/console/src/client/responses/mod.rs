@@ -8,11 +8,7 @@
 //!   response schema.
 //! - A secret is borrowed from the response, never copied.
 
-pub(crate) mod access;
 pub(crate) mod cluster;
-pub(crate) mod engines;
-pub(crate) mod envelope;
 mod nullable;
 pub(crate) mod recovery;
 pub(crate) mod seal;
-pub(crate) mod transit;

@@ -3,12 +3,10 @@
 use axum::response::Response;
 use maud::{Markup, html};
 use serde_json::{Map, Value, json};
+use strongroom_responses::access::{ExplainCapabilitiesResponse, ExplainedRule, Explanation};
 
 use crate::{
-    client::{
-        api::{ApiResponse, MalformedResponse},
-        responses::access::{CapabilityExplanations, ExplainedRule, Explanation},
-    },
+    client::api::{ApiResponse, MalformedResponse},
     layout::{
         page::{self, NavigationArea, Severity},
         text::percent_encode_path,
@@ -117,7 +115,7 @@ pub(super) async fn render_capabilities(
             return page::alert(Severity::Error, &html! { (response.error_message()) });
         }
 
-        let explanations = response.parse_data::<CapabilityExplanations>().ok();
+        let explanations = response.parse_data::<ExplainCapabilitiesResponse>().ok();
         // The only entry is for `path`, but the server may have trimmed its key.
         let Some(explanation) = explanations.and_then(|all| all.paths.into_values().next()) else {
             return page::alert(Severity::Error, &html! { (MalformedResponse::MESSAGE) });
@@ -236,7 +234,7 @@ fn render_reason(explanation: &Explanation, is_granted: bool, current_policy: &s
                 " is the most specific matching rule and does not grant it."
             }
         }
-        @for rule in explanation.less_specific_rules.iter().take(2) {
+        @for rule in explanation.passed_over.iter().take(2) {
             " "
             span.muted {
                 (render_rule_link(rule, current_policy)) " is ignored because it is less specific."
@@ -247,7 +245,7 @@ fn render_reason(explanation: &Explanation, is_granted: bool, current_policy: &s
 
 /// A link to the policy line that defines `rule`.
 fn render_rule_link(rule: &ExplainedRule, current_policy: &str) -> Markup {
-    let ExplainedRule { policy, line } = rule;
+    let ExplainedRule { policy, line, .. } = rule;
     html! {
         @if policy == current_policy {
             a href="#policy" { "Line " (line) }

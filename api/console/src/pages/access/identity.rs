@@ -2,12 +2,13 @@
 
 use axum::response::{IntoResponse as _, Redirect};
 use maud::{Markup, html};
+use serde::de::DeserializeOwned;
+use strongroom_responses::access::{
+    EntityKeyInfo, EntityResponse, GroupKeyInfo, IdentityListResponse,
+};
 
 use crate::{
-    client::{
-        api::ApiResponse,
-        responses::access::{EntityLookup, IdentityList, IdentitySummary},
-    },
+    client::api::ApiResponse,
     layout::{
         page::{self, NavigationArea, Severity},
         text::pluralize,
@@ -31,7 +32,8 @@ pub(crate) async fn list_entities_and_groups(
     let mut unknown_name = None;
     if let Some(name) = query.get_non_empty("name") {
         let entity = user.get(&format!("identity/entity/name/{name}")).await;
-        if let Some(id) = entity.parse_data::<EntityLookup>()?.id {
+        let EntityResponse { id, .. } = entity.parse_data()?;
+        if !id.is_empty() {
             let url = endpoints::explorer_url(&format!("identity/entity/id/{id}"));
             return Ok(Redirect::to(&url).into_response());
         }
@@ -65,14 +67,14 @@ pub(crate) async fn list_entities_and_groups(
         }
         div.columns.equal {
             (render_table(
-                &parse_listing(&user, entities)?,
+                &parse_listing(&user, entities, entity_columns)?,
                 "Entities",
                 "entity",
                 "No entities. An entity is created automatically at a client’s first login.",
             ))
             @if groups.status != 403 {
                 (render_table(
-                    &parse_listing(&user, groups)?,
+                    &parse_listing(&user, groups, group_columns)?,
                     "Groups",
                     "group",
                     "No groups. A group grants its policies to its members.",
@@ -97,33 +99,39 @@ pub(crate) async fn list_entities_and_groups(
     user.render_page("Entities and groups", NavigationArea::Access, &content)
 }
 
-/// The ID and the `key_info` of each entity or group.
-type IdentityListing = Vec<(String, IdentitySummary)>;
+/// The ID of each entity or group, with its name and its aliases or members.
+type IdentityListing = Vec<(String, (String, String))>;
+
+fn entity_columns(entity: EntityKeyInfo) -> (String, String) {
+    let aliases = entity.aliases.iter().map(|alias| {
+        let mount_path = alias.mount.mount_path.as_deref().unwrap_or_default();
+        format!("{} ({mount_path})", alias.name)
+    });
+    (entity.name, aliases.collect::<Vec<_>>().join(", "))
+}
+
+fn group_columns(group: GroupKeyInfo) -> (String, String) {
+    let members = pluralize(group.num_member_entities, "member", "members");
+    (group.name, members)
+}
 
 /// Parses a list response and sorts it by name. A 404 is an empty list.
-fn parse_listing(
+fn parse_listing<T: DeserializeOwned + Default>(
     user: &ConsoleUser,
     response: ApiResponse,
+    columns: fn(T) -> (String, String),
 ) -> Result<IdentityListing, EarlyResponse> {
     if response.status == 404 {
         return Ok(IdentityListing::new());
     }
-    let list: IdentityList = user.require_success(response)?.parse_data()?;
-    let mut entries: IdentityListing = list.key_info.into_iter().collect();
-    entries.sort_by(|(_, left), (_, right)| left.name.cmp(&right.name));
+    let list: IdentityListResponse<T> = user.require_success(response)?.parse_data()?;
+    let entries = list.key_info.into_iter();
+    let mut entries: IdentityListing = entries.map(|(id, info)| (id, columns(info))).collect();
+    entries.sort_by(|(_, (left, _)), (_, (right, _))| left.cmp(right));
     Ok(entries)
 }
 
 fn render_table(entries: &IdentityListing, title: &str, kind: &str, empty_message: &str) -> Markup {
-    let format_members_or_aliases = |info: &IdentitySummary| {
-        if let Some(count) = info.num_member_entities {
-            return pluralize(count, "member", "members");
-        }
-        let aliases = info.aliases.iter();
-        let aliases = aliases.map(|alias| format!("{} ({})", alias.name, alias.mount_path));
-        aliases.collect::<Vec<_>>().join(", ")
-    };
-
     html! {
         section {
             h2 { (title) }
@@ -141,16 +149,16 @@ fn render_table(entries: &IdentityListing, title: &str, kind: &str, empty_messag
                         }
                     }
                     tbody {
-                        @for (id, info) in entries.iter().take(MAX_ROWS) {
+                        @for (id, (name, aliases_or_members)) in entries.iter().take(MAX_ROWS) {
                             tr {
                                 td.mono {
                                     a href=(endpoints::explorer_url(
                                         &format!("identity/{kind}/id/{id}"),
                                     )) {
-                                        (info.name)
+                                        (name)
                                     }
                                 }
-                                td { (format_members_or_aliases(info)) }
+                                td { (aliases_or_members) }
                             }
                         }
                     }

@@ -8,9 +8,9 @@ use axum::{
 };
 use maud::{Markup, html};
 use serde_json::json;
+use strongroom_responses::access::{MountResponse, PluginCatalogResponse};
 
 use crate::{
-    client::responses::access::{MountInfo, PluginCatalog},
     layout::page::{self, NavigationArea},
     pages::{endpoints, tasks},
     request::{
@@ -21,7 +21,7 @@ use crate::{
 /// Lists the enabled auth methods.
 pub(crate) async fn list_auth_methods(user: ConsoleUser) -> PageResult {
     let response = user.require_success(user.get("sys/auth").await)?;
-    let methods: BTreeMap<String, MountInfo> = response.parse_data()?;
+    let methods: BTreeMap<String, MountResponse> = response.parse_data()?;
 
     let content = html! {
         (super::render_access_tabs(&user, "Auth methods"))
@@ -86,11 +86,11 @@ async fn render_enable_form(
 ) -> PageResult {
     let is_auth = mount_class == "auth";
     let catalog = user.get("sys/plugins/catalog").await;
-    let PluginCatalog { auth, secret } = catalog.parse_data()?;
+    let PluginCatalogResponse { auth, secret, .. } = catalog.parse_data()?;
     let mount_types = if is_auth { auth } else { secret };
     let mount_types = mount_types
         .iter()
-        .map(String::as_str)
+        .map(|mount_type| &**mount_type)
         .filter(|mount_type| *mount_type != "token");
     let title = if is_auth {
         "Enable an auth method"

@@ -8,10 +8,10 @@ use axum::{
 use maud::{Markup, html};
 use serde_json::{Map, json};
 use strongroom_kit::case::Case as _;
+use strongroom_responses::access::AclPolicyResponse;
 
 use super::explain::{self, CapabilitySubject};
 use crate::{
-    client::responses::access::AclPolicy,
     layout::{
         page::{self, NavigationArea, Severity},
         text::{percent_encode_path, with_query},
@@ -122,7 +122,7 @@ pub(crate) async fn show_policy(
     let (text, is_new) = match response.status {
         404 => (NEW_POLICY_TEMPLATE.to_owned(), true),
         _ => {
-            let stored: AclPolicy = user.require_success(response)?.parse_data()?;
+            let stored: AclPolicyResponse = user.require_success(response)?.parse_data()?;
             (stored.policy, false)
         }
     };
@@ -313,7 +313,7 @@ async fn save_policy(
             return Err(stored.error_message().into());
         }
 
-        let current: AclPolicy = stored.parse_data().map_err(String::from)?;
+        let current: AclPolicyResponse = stored.parse_data().map_err(String::from)?;
         let edit = FieldEdit {
             name: "policy".to_owned(),
             label: "Policy".to_owned(),

@@ -6,13 +6,13 @@
 use axum::response::{AppendHeaders, IntoResponse as _, Redirect, Response};
 use http::{HeaderMap, StatusCode, header::SET_COOKIE};
 use serde_json::json;
+use strongroom_responses::{access::TokenLookupResponse, envelope::ResponseEnvelope};
 
 use super::{form::render_login_page, logout::REVOKE_SELF_PATH, mfa};
 use crate::{
     client::{
         api::{ApiMethod, ApiResponse, ConsoleApi, json_strings},
         calls,
-        responses::{access::TokenLookup, envelope::ResponseEnvelope},
         session::{ConsoleSession, SessionKind},
         session_lifecycle,
     },
@@ -96,13 +96,14 @@ pub(crate) async fn handle_login_response(
     response: &ApiResponse,
 ) -> Result<LoginStep, String> {
     let ResponseEnvelope { auth, .. } = response.parse_body()?;
+    let auth = auth.unwrap_or_default();
     if let Some(requirement) = &auth.mfa_requirement
         && let Some(page) = mfa::render_mfa_prompt(api, requirement, params)
     {
         return Ok(LoginStep::NeedsAnotherStep(page));
     }
 
-    let token = auth.client_token;
+    let token = auth.client_token.reveal();
     let lifetime_ms = match auth.lease_duration {
         0 => MAX_SESSION_MS,
         ttl => MAX_SESSION_MS.min(ttl.saturating_mul(1_000)),
@@ -171,7 +172,7 @@ pub(super) async fn session_for_user_supplied_token(
 
     let lookup =
         calls::send_without_body(api, Some(token), ApiMethod::Get, "auth/token/lookup-self").await;
-    let lookup: TokenLookup = lookup.parse_data()?;
+    let lookup: TokenLookupResponse = lookup.parse_data()?;
     if lookup.num_uses > 0 {
         return Err(
             "Tokens with a use limit cannot be used in the console, because each page sends \
@@ -181,7 +182,11 @@ pub(super) async fn session_for_user_supplied_token(
     }
 
     let now_ms = api.now_ms();
-    let token_expires_at_ms = parse_unix_ms(&lookup.expire_time).unwrap_or(u64::MAX);
+    let token_expires_at_ms = lookup
+        .expire_time
+        .as_deref()
+        .and_then(parse_unix_ms)
+        .unwrap_or(u64::MAX);
     let mut session = new_session(
         token,
         SessionKind::UserSuppliedToken,

@@ -1,13 +1,14 @@
 //! The login page, with a form for each auth method.
 
 use maud::{Markup, html};
+use strongroom_responses::access::{UiMountsResponse, UnauthenticatedMountInfo};
 
 use super::{sealed, setup};
 use crate::{
     client::{
         api::{ApiMethod, ConsoleApi, MalformedResponse},
         calls,
-        responses::{access::UiMounts, seal::SealStatus},
+        responses::seal::SealStatus,
     },
     layout::{
         page::{self, Severity},
@@ -225,7 +226,7 @@ const LOGIN_METHODS: [LoginMethodForm; 9] = [
 async fn render_login_methods(api: &dyn ConsoleApi, params: &FormParams) -> Markup {
     let mounts =
         calls::send_without_body(api, None, ApiMethod::Get, "sys/internal/ui/mounts").await;
-    let Ok(mounts) = mounts.parse_data::<UiMounts>() else {
+    let Ok(mounts) = mounts.parse_data::<UiMountsResponse<UnauthenticatedMountInfo>>() else {
         return page::alert(Severity::Error, &html! { (MalformedResponse::MESSAGE) });
     };
     let listed_mounts: Vec<(&str, &str)> = mounts

@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use axum::response::{IntoResponse as _, Response};
 use maud::html;
 use serde_json::{Map, Value, json};
+use strongroom_responses::envelope::MfaRequirement;
 
 use crate::{
-    client::{api::ConsoleApi, responses::envelope::MfaRequirement},
+    client::api::ConsoleApi,
     layout::page,
     request::{namespace, params::FormParams},
 };
@@ -19,7 +20,7 @@ use crate::{
 /// that uses a passcode is chosen. `None` if a constraint has no such method.
 pub(crate) fn render_mfa_prompt(
     api: &dyn ConsoleApi,
-    requirement: &MfaRequirement<'_>,
+    requirement: &MfaRequirement,
     params: &FormParams,
 ) -> Option<Response> {
     let mut methods = BTreeMap::new();

@@ -26,6 +26,7 @@ use http::{
 };
 use maud::html;
 use serde_json::json;
+use strongroom_responses::access::{OAuthErrorBody, OidcAuthUrlResponse, OidcAuthorizeResponse};
 use zeroize::Zeroizing;
 
 use super::{
@@ -36,7 +37,6 @@ use crate::{
     client::{
         api::{ApiCall, ApiMethod, ApiResponse, ConsoleApi},
         calls,
-        responses::access::{OidcAuthUrl, OidcAuthorization},
         session::{
             self, HTTP_COOKIE_NAME, HTTPS_COOKIE_NAME, decrypt_value, encrypt_value, generate_salt,
         },
@@ -85,7 +85,7 @@ pub(crate) async fn start_login(
             _ => response.error_message(),
         });
     }
-    let auth_url_response: OidcAuthUrl<'_> = response.parse_data()?;
+    let auth_url_response: OidcAuthUrlResponse = response.parse_data()?;
     if auth_url_response.state.is_some() {
         return Err(
             "This role uses the device flow. Log in with `strongroom login -method=oidc`."
@@ -93,7 +93,7 @@ pub(crate) async fn start_login(
         );
     }
 
-    let url = auth_url_response.auth_url;
+    let url = auth_url_response.auth_url.as_str();
     let refresh = HeaderValue::from_str(&format!("0;url={url}"));
     let (true, Ok(refresh)) = (url.starts_with("http"), refresh) else {
         return Err(format!(
@@ -157,7 +157,7 @@ async fn authorize(user: ConsoleUser, name: &str, query: &FormParams) -> PageRes
     let params: Vec<_> = query.iter().collect();
     let path = format!("identity/oidc/provider/{name}/authorize");
     let response = user.get_with_query(&path, &params).await;
-    let authorization: OidcAuthorization<'_> = response.parse_body()?;
+    let authorization: OAuthErrorBody<'_> = response.parse_body()?;
 
     if authorization.error == "max_age_violation" {
         return Err(EarlyResponse::RedirectToLogin(return_url_after_login(
@@ -191,7 +191,8 @@ async fn authorize(user: ConsoleUser, name: &str, query: &FormParams) -> PageRes
     }
 
     let response = user.require_success(response)?;
-    let OidcAuthorization { code, .. } = response.parse_body()?;
+    let OidcAuthorizeResponse { code, .. } = response.parse_body()?;
+    let code = code.reveal();
     // Only a code proves that the redirect URI was checked: a request with `help=1` succeeds
     // without one.
     if code.is_empty() {

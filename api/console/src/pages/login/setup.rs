@@ -16,6 +16,7 @@ use axum::response::{AppendHeaders, IntoResponse as _, Redirect};
 use http::{header::SET_COOKIE, request::Parts};
 use maud::{Markup, html};
 use serde_json::{Value, json};
+use strongroom_responses::envelope::ResponseEnvelope;
 use zeroize::Zeroizing;
 
 use super::sealed::is_manual_unseal;
@@ -23,10 +24,7 @@ use crate::{
     client::{
         api::{ApiMethod, ConsoleApi, json_field},
         calls,
-        responses::{
-            envelope::ResponseEnvelope,
-            seal::{InitialKeys, SealStatus},
-        },
+        responses::seal::{InitialKeys, SealStatus},
         session::{self, ConsoleSession, SessionKind},
         session_lifecycle,
     },
@@ -574,7 +572,7 @@ async fn create_administrator(
     .await;
     // An unreadable response counts as a failed login, so that the page keeps the setup's progress.
     let ResponseEnvelope { auth, .. } = response.parse_body().unwrap_or_default();
-    let admin_token = auth.client_token;
+    let admin_token = auth.as_ref().map_or("", |auth| auth.client_token.reveal());
     let expires_at_ms = api.now_ms() + ADMINISTRATOR_SESSION_MS;
     let session = match ConsoleSession::new(admin_token, SessionKind::DedicatedToken, expires_at_ms)
     {

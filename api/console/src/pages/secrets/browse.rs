@@ -8,13 +8,11 @@ use std::{
 use axum::response::{IntoResponse as _, Redirect};
 use maud::{Markup, html};
 use strongroom_kit::case::Case as _;
+use strongroom_responses::engines::{KvDetailedListEntry, KvDetailedListResponse};
 
 use super::location::SecretLocation;
 use crate::{
-    client::{
-        api::ApiResponse,
-        responses::engines::{KvList, KvListEntry},
-    },
+    client::api::ApiResponse,
     layout::{
         page::{self, NavigationArea},
         text,
@@ -156,7 +154,7 @@ fn render_listing(
         _ => {}
     }
 
-    let KvList { keys, key_info } = user.require_success(response)?.parse_data()?;
+    let KvDetailedListResponse { keys, key_info } = user.require_success(response)?.parse_data()?;
     let (folders, secrets): (Vec<_>, Vec<_>) =
         keys.into_iter().partition(|name| name.ends_with('/'));
     let summary = format!(
@@ -164,8 +162,9 @@ fn render_listing(
         text::pluralize(folders.len(), "folder", "folders"),
         text::pluralize(secrets.len(), "secret", "secrets")
     );
-    let is_detailed = key_info.is_some();
-    let no_info = KvListEntry::default();
+    // Only the listing of `detailed-metadata` has `key_info`.
+    let is_detailed = !key_info.is_empty();
+    let no_info = KvDetailedListEntry::Folder {};
 
     Ok(html! {
         table {
@@ -182,7 +181,7 @@ fn render_listing(
             }
             tbody {
                 @for name in folders.iter().chain(&secrets).take(MAX_ROWS) {
-                    @let info = key_info.as_ref().map(|all| all.get(name).unwrap_or(&no_info));
+                    @let info = is_detailed.then(|| key_info.get(name).unwrap_or(&no_info));
                     (render_row(location, name, info))
                 }
             }
@@ -196,16 +195,24 @@ fn render_listing(
     })
 }
 
-fn render_row(location: &SecretLocation<'_>, name: &str, key_info: Option<&KvListEntry>) -> Markup {
+fn render_row(
+    location: &SecretLocation<'_>,
+    name: &str,
+    key_info: Option<&KvDetailedListEntry>,
+) -> Markup {
+    let metadata = match key_info {
+        Some(KvDetailedListEntry::Secret(metadata)) => Some(metadata),
+        Some(KvDetailedListEntry::Folder {}) | None => None,
+    };
+    let owner = metadata.and_then(|metadata| metadata.custom_metadata.as_ref()?.get("owner"));
+    let updated_time = metadata.map_or("", |metadata| metadata.updated_time.as_str());
     html! {
         tr {
             td.mono { a href=(location.child(name).url()) { (name) } }
-            @if let Some(key_info) = key_info {
-                td.desktop-only {
-                    @if let Some(owner) = key_info.custom_metadata.get("owner") { (owner) }
-                }
-                td.numeric { @if let Some(version) = key_info.current_version { (version) } }
-                td.numeric { (text::render_time(&key_info.updated_time)) }
+            @if key_info.is_some() {
+                td.desktop-only { @if let Some(owner) = owner { (owner) } }
+                td.numeric { @if let Some(metadata) = metadata { (metadata.current_version) } }
+                td.numeric { (text::render_time(updated_time)) }
             }
         }
     }

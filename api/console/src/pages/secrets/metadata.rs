@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 use serde_json::{Map, Value};
+use strongroom_responses::engines::KvMetadataResponse;
 
 use super::{edit, location::SecretLocation};
 use crate::{
-    client::responses::engines::KvMetadata,
     layout::page::NavigationArea,
     request::{
         baseline::{self, FieldEdit, FormBaseline, FormSaveError},
@@ -38,10 +38,18 @@ struct SecretMetadataForm {
 }
 
 impl SecretMetadataForm {
-    fn from_metadata(metadata: &KvMetadata) -> Self {
-        let delete_version_after = metadata.delete_version_after.as_deref().unwrap_or("0s");
+    fn from_metadata(metadata: &KvMetadataResponse) -> Self {
+        let delete_version_after = match metadata.delete_version_after.as_str() {
+            "" => "0s",
+            duration => duration,
+        };
         Self {
-            entries: metadata.custom_metadata.clone().into_iter().collect(),
+            entries: metadata
+                .custom_metadata
+                .clone()
+                .into_iter()
+                .flatten()
+                .collect(),
             max_versions: metadata.max_versions.to_string(),
             delete_version_after: delete_version_after.to_owned(),
             cas_required: metadata.cas_required,
@@ -97,10 +105,13 @@ pub(super) async fn show_metadata_form(
         404 => response,
         _ => user.require_success(response)?,
     };
-    let metadata: KvMetadata = response.parse_data()?;
+    let metadata: KvMetadataResponse = response.parse_data()?;
     let stored = SecretMetadataForm::from_metadata(&metadata);
+    let version = response
+        .is_ok()
+        .then_some(metadata.current_metadata_version);
     let hidden_inputs = html! {
-        (edit::render_cas_input(metadata.current_metadata_version))
+        (edit::render_cas_input(version))
         (baseline::render_hidden_input(user, stored.canonical_texts()))
     };
     render(user, location, &stored, &hidden_inputs, None)
@@ -142,7 +153,7 @@ async fn write_changes(
         _ => return Err(response.error_message().into()),
     }
 
-    let metadata: KvMetadata = response.parse_data().map_err(String::from)?;
+    let metadata: KvMetadataResponse = response.parse_data().map_err(String::from)?;
     let stored = SecretMetadataForm::from_metadata(&metadata);
     let baseline = FormBaseline::from_form(user, form);
     let mut edits = build_edits(submitted, &stored);
@@ -174,10 +185,7 @@ async fn write_changes(
     }
 
     let version = metadata.current_metadata_version;
-    body.insert(
-        "metadata_cas".to_owned(),
-        version.unwrap_or_default().into(),
-    );
+    body.insert("metadata_cas".to_owned(), version.into());
     let response = user
         .post(&location.api_path("metadata"), &Value::Object(body))
         .await;

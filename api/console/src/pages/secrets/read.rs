@@ -2,14 +2,12 @@
 
 use maud::{Markup, html};
 use serde_json::{Map, Value};
+use strongroom_responses::engines::{KvMetadataResponse, KvReadMetadata};
 use tokio::join;
 
 use super::location::SecretLocation;
 use crate::{
-    client::{
-        api::{ApiResponse, MalformedResponse},
-        responses::engines::{KvMetadata, KvSecret},
-    },
+    client::api::{ApiResponse, MalformedResponse},
     layout::{
         page::{self, NavigationArea, Severity},
         text::{self, with_query},
@@ -39,7 +37,7 @@ pub(super) struct SecretVersionSummary {
 /// A secret's metadata and versions, without its values.
 #[derive(Default)]
 pub(super) struct SecretVersionHistory {
-    pub(super) metadata: Option<KvMetadata>,
+    pub(super) metadata: Option<KvMetadataResponse>,
     pub(super) versions: Vec<SecretVersionSummary>,
     /// The newest version; 0 if it is unknown.
     pub(super) current_version: u64,
@@ -57,7 +55,7 @@ impl SecretVersionHistory {
             return Ok(Self::default());
         };
 
-        let metadata: KvMetadata = response.parse_data()?;
+        let metadata: KvMetadataResponse = response.parse_data()?;
         let newest_first = metadata.versions.iter().rev();
         let versions = newest_first.map(|(number, version)| SecretVersionSummary {
             number: *number,
@@ -100,7 +98,7 @@ pub(super) fn render_created_time_input(created_time: &str) -> Markup {
 }
 
 /// A version's `created_time`; empty if there is no such version.
-pub(super) fn created_time(metadata: &KvMetadata, version: u64) -> &str {
+pub(super) fn created_time(metadata: &KvMetadataResponse, version: u64) -> &str {
     let version = metadata.versions.get(&version);
     version.map_or("", |version| version.created_time.as_str())
 }
@@ -119,7 +117,7 @@ pub(super) async fn read_current_version(
     let response = user.get(&location.api_path("metadata")).await;
     match response.status {
         200 | 404 => {
-            let metadata: KvMetadata = response.parse_data().unwrap_or_default();
+            let metadata: KvMetadataResponse = response.parse_data().unwrap_or_default();
             let version = metadata.current_version;
             return Ok(Some((version, created_time(&metadata, version).to_owned())));
         }
@@ -130,7 +128,7 @@ pub(super) async fn read_current_version(
     let response = user.get(&location.api_path("data")).await;
     match response.status {
         200 | 404 => {
-            let KvSecret { metadata } = response.parse_data().unwrap_or_default();
+            let KvReadMetadata { metadata } = response.parse_data().unwrap_or_default();
             Ok(Some((metadata.version, metadata.created_time)))
         }
         403 => Ok(None),
@@ -641,7 +639,7 @@ fn render_metadata(
     let custom_metadata = history
         .metadata
         .as_ref()
-        .map(|metadata| &metadata.custom_metadata);
+        .and_then(|metadata| metadata.custom_metadata.as_ref());
     html! {
         section {
             h2 { "Metadata" }

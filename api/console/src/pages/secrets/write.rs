@@ -5,6 +5,7 @@ use axum::response::{IntoResponse as _, Redirect};
 use http::HeaderMap;
 use maud::{Markup, html};
 use serde_json::{Map, Value, json};
+use strongroom_responses::engines::KvMetadataResponse;
 
 use super::{
     edit::{self, SecretDraft},
@@ -12,7 +13,7 @@ use super::{
     metadata, read,
 };
 use crate::{
-    client::{api::ApiResponse, responses::engines::KvMetadata},
+    client::api::ApiResponse,
     layout::page::NavigationArea,
     pages::wrapping,
     request::{
@@ -120,7 +121,7 @@ async fn require_same_version(
     }
     // A load balancer may send the form twice.
     let is_already_removed = action == "remove" && response.status == 404;
-    let metadata: KvMetadata = response.parse_data().unwrap_or_default();
+    let metadata: KvMetadataResponse = response.parse_data().unwrap_or_default();
     if is_already_removed || read::created_time(&metadata, version) == created_time {
         return Ok(());
     }

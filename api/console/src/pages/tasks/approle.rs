@@ -3,6 +3,7 @@
 use futures_util::future::join_all;
 use maud::{Markup, html};
 use serde_json::{Value, json};
+use strongroom_responses::access::{CreateSecretIdResponse, RoleIdBody, SecretIdResponse};
 
 use super::{
     confirm::ConfirmationPage,
@@ -15,10 +16,7 @@ use super::{
     token_settings,
 };
 use crate::{
-    client::{
-        api::ApiResponse,
-        responses::access::{GeneratedSecretId, RoleId, SecretIdLookup},
-    },
+    client::api::ApiResponse,
     layout::{
         page::{self, Severity},
         text::{self, with_query},
@@ -145,12 +143,12 @@ async fn render_secret_ids(task: &TaskRequest) -> Result<Markup, EarlyResponse> 
         .await;
     let rows = html! {
         @for (accessor, response) in accessors.iter().zip(&details) {
-            @let secret_id = response.parse_data::<SecretIdLookup>()?;
+            @let secret_id = response.parse_data::<SecretIdResponse>()?;
             tr {
                 td.mono { (accessor) }
                 td { (text::render_time(&secret_id.creation_time)) }
                 td {
-                    @if secret_id.secret_id_ttl == Some(0) {
+                    @if response.is_ok() && secret_id.secret_id_ttl.0 == 0 {
                         "Never"
                     } @else {
                         (text::render_time(&secret_id.expiration_time))
@@ -205,13 +203,10 @@ async fn show_role_id(task: &TaskRequest) -> PageResult {
     let response = task
         .user
         .require_success(task.get(&role_subpath(task, "role-id")).await)?;
-    let role_id = response
-        .parse_data::<RoleId<'_>>()?
-        .role_id
-        .unwrap_or_default();
+    let RoleIdBody { role_id, .. } = response.parse_data()?;
     let content = html! {
         dl.properties {
-            dt { "Role ID" } dd { (page::masked_value("role ID", role_id)) }
+            dt { "Role ID" } dd { (page::masked_value("role ID", &role_id)) }
         }
     };
     task.render_page(
@@ -230,9 +225,10 @@ async fn generate_secret_id(task: &TaskRequest) -> PageResult {
             &form.submitted_body().await?,
         )
         .await?;
-    let role_id = task.get(&role_subpath(task, "role-id")).await;
-    let generated: GeneratedSecretId<'_> = response.parse_data()?;
-    let ttl = Some(generated.secret_id_ttl).filter(|ttl| *ttl > 0);
+    let role_id_response = task.get(&role_subpath(task, "role-id")).await;
+    let RoleIdBody { role_id, .. } = role_id_response.parse_data().unwrap_or_default();
+    let generated: CreateSecretIdResponse = response.parse_data()?;
+    let ttl = Some(generated.secret_id_ttl.0).filter(|ttl| *ttl > 0);
 
     let content = html! {
         (page::alert(Severity::Warning, &html! {
@@ -240,11 +236,11 @@ async fn generate_secret_id(task: &TaskRequest) -> PageResult {
         }))
         (page::warnings(&response.body))
         dl.properties {
-            @if let Ok(RoleId { role_id: Some(role_id) }) = role_id.parse_data() {
-                dt { "Role ID" } dd { (page::masked_value("role ID", role_id)) }
+            @if !role_id.is_empty() {
+                dt { "Role ID" } dd { (page::masked_value("role ID", &role_id)) }
             }
-            dt { "Secret ID" } dd { (page::masked_value("secret ID", generated.secret_id)) }
-            dt { "Accessor" } dd { (output::render_copyable(generated.secret_id_accessor)) }
+            dt { "Secret ID" } dd { (page::masked_value("secret ID", generated.secret_id.reveal())) }
+            dt { "Accessor" } dd { (output::render_copyable(&generated.secret_id_accessor)) }
             dt { "Valid for" }
             dd { (ttl.map_or_else(|| "No expiry".to_owned(), duration::format_exact)) }
             dt { "Uses" } dd { (format_remaining_uses(generated.secret_id_num_uses)) }

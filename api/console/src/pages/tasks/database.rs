@@ -2,6 +2,10 @@
 
 use maud::html;
 use serde_json::{Value, json};
+use strongroom_responses::{
+    engines::{DatabaseCredentialsResponse, StaticCredentialsResponse},
+    envelope::ResponseEnvelope,
+};
 
 use super::{
     confirm::ConfirmationPage,
@@ -12,10 +16,7 @@ use super::{
     task::TaskRequest,
 };
 use crate::{
-    client::{
-        api::json_str,
-        responses::{engines::DatabaseCredentials, envelope::ResponseEnvelope},
-    },
+    client::api::json_str,
     layout::{
         page::{self, Severity},
         text,
@@ -312,12 +313,19 @@ async fn rotate_password(task: &TaskRequest, path: String, consequence: &str) ->
 async fn show_credentials(task: &TaskRequest, path: &str) -> PageResult {
     resource::require_form_submission(task)?;
     let response = task.user.require_success(task.get(path).await)?;
-    let credentials: DatabaseCredentials<'_> = response.parse_data()?;
     let ResponseEnvelope {
         lease_id,
         lease_duration,
         ..
     } = response.parse_body()?;
+    let (username, password, rotation) = if lease_id.is_empty() {
+        let current: StaticCredentialsResponse = response.parse_data()?;
+        let rotation = (current.last_vault_rotation, current.ttl);
+        (current.username, current.password, Some(rotation))
+    } else {
+        let generated: DatabaseCredentialsResponse = response.parse_data()?;
+        (generated.username, generated.password, None)
+    };
 
     let content = html! {
         @if !lease_id.is_empty() {
@@ -327,13 +335,13 @@ async fn show_credentials(task: &TaskRequest, path: &str) -> PageResult {
         }
         (page::warnings(&response.body))
         dl.properties {
-            dt { "Username" } dd { (output::render_copyable(credentials.username)) }
-            dt { "Password" } dd { (page::masked_value("password", credentials.password)) }
-            @if lease_id.is_empty() {
+            dt { "Username" } dd { (output::render_copyable(&username)) }
+            dt { "Password" } dd { (page::masked_value("password", password.reveal())) }
+            @if let Some((last_rotation, ttl)) = &rotation {
                 dt { "Last rotation" }
-                dd { (text::render_time(credentials.last_vault_rotation)) }
+                dd { (text::render_time(last_rotation)) }
                 dt { "Next rotation in" }
-                dd { (text::format_rounded_duration(credentials.ttl)) }
+                dd { (text::format_rounded_duration(*ttl)) }
             } @else {
                 dt { "Valid for" }
                 dd { (duration::format_exact(lease_duration)) }

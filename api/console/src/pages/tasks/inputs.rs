@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use maud::{Markup, html};
+use strongroom_responses::pki::{PkiIssuerListEntry, PkiListResponse};
 
 use super::{
     duration,
@@ -13,7 +14,7 @@ use super::{
     task::TaskRequest,
 };
 use crate::{
-    client::{api::ApiResponse, responses::engines::IssuerList},
+    client::api::ApiResponse,
     layout::{page, text::has_password_parameter},
 };
 
@@ -113,7 +114,7 @@ async fn load_choices(task: &TaskRequest, source: ChoiceSource) -> Option<Picker
         }
         ChoiceSource::Issuers => {
             let response = task.list("issuers", &[]).await.ok()?;
-            let issuers: IssuerList = response.parse_data().ok()?;
+            let issuers: PkiListResponse<PkiIssuerListEntry> = response.parse_data().ok()?;
             let mut choices = static_choices(&[("default", "The mount’s default issuer")]);
             for id in issuers.keys {
                 let name = issuers

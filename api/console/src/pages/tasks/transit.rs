@@ -4,6 +4,10 @@
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use maud::{Markup, html};
 use serde_json::{Value, json};
+use strongroom_responses::transit::{
+    TransitDecryptResponse, TransitEncryptResponse, TransitKeyResponse, TransitKeyVersion,
+    TransitSignResponse, TransitVerifyResponse,
+};
 
 use super::{
     confirm::ConfirmationPage,
@@ -14,12 +18,7 @@ use super::{
     task::TaskRequest,
 };
 use crate::{
-    client::{
-        api::{ApiResponse, MalformedResponse, parse_value},
-        responses::transit::{
-            Decryption, Encryption, Signing, TransitKey, TransitKeyVersion, Verification,
-        },
-    },
+    client::api::{ApiResponse, MalformedResponse, parse_value},
     layout::{
         page::{self, Severity},
         text,
@@ -118,7 +117,7 @@ struct TransitTaskOperation {
     /// The first segment of the API path, and the value of `do`.
     name: &'static str,
     label: &'static str,
-    is_supported: fn(&TransitKey) -> bool,
+    is_supported: fn(&TransitKeyResponse) -> bool,
     fields: &'static [TaskField],
     render_result: fn(&ApiResponse) -> Result<Markup, MalformedResponse>,
 }
@@ -189,7 +188,7 @@ pub(super) async fn serve(task: &TaskRequest) -> PageResult {
 
 async fn show_key(task: &TaskRequest) -> PageResult {
     let data = KEYS.load(task).await?;
-    let key: Option<TransitKey> = data.as_ref().map(parse_value).transpose()?;
+    let key: Option<TransitKeyResponse> = data.as_ref().map(parse_value).transpose()?;
     let mut actions = Vec::new();
     for operation in &OPERATIONS {
         if key.as_ref().is_none_or(operation.is_supported) {
@@ -208,12 +207,11 @@ async fn show_key(task: &TaskRequest) -> PageResult {
         .await
 }
 
-fn render_versions(task: &TaskRequest, key: &TransitKey) -> Markup {
-    let versions: Vec<_> = key.keys.iter().rev().collect();
-    let has_public_key = key
-        .keys
-        .values()
-        .any(|version| !version.public_key().is_empty());
+fn render_versions(task: &TaskRequest, key: &TransitKeyResponse) -> Markup {
+    let versions: Vec<_> = key.keys.iter().flatten().rev().collect();
+    let has_public_key = versions
+        .iter()
+        .any(|(_, version)| !version.public_key().is_empty());
 
     let (page_versions, pagination) = listing::paginate(task, &versions);
     let rows = html! {
@@ -282,7 +280,7 @@ async fn rotate_key(task: &TaskRequest) -> PageResult {
 async fn run_operation(task: &TaskRequest, operation: &TransitTaskOperation) -> PageResult {
     // Also fails for a key that does not exist, which `encrypt` would create.
     let data = KEYS.load(task).await?;
-    let key: Option<TransitKey> = data.as_ref().map(parse_value).transpose()?;
+    let key: Option<TransitKeyResponse> = data.as_ref().map(parse_value).transpose()?;
     let mut fields = operation.fields.to_vec();
     match &key {
         Some(key) if key.derived => fields.push(CONTEXT.required()),
@@ -311,27 +309,28 @@ async fn run_operation(task: &TaskRequest, operation: &TransitTaskOperation) -> 
 }
 
 fn render_ciphertext(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
-    let Encryption {
+    let TransitEncryptResponse {
         ciphertext,
         key_version,
     } = response.parse_data()?;
-    Ok(render_output("Ciphertext", ciphertext, key_version))
+    Ok(render_output("Ciphertext", &ciphertext, key_version))
 }
 
 fn render_signature(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
-    let Signing {
+    let TransitSignResponse {
         signature,
         key_version,
+        ..
     } = response.parse_data()?;
-    Ok(render_output("Signature", signature, key_version))
+    Ok(render_output("Signature", &signature, key_version))
 }
 
-fn render_output(label: &str, value: &str, key_version: Option<u64>) -> Markup {
+fn render_output(label: &str, value: &str, key_version: u32) -> Markup {
     html! {
         dl.properties {
             dt { (label) } dd { (output::render_copyable(value)) }
-            @if let Some(version) = key_version {
-                dt { "Key version" } dd { (version) }
+            @if key_version > 0 {
+                dt { "Key version" } dd { (key_version) }
             }
         }
     }
@@ -339,7 +338,8 @@ fn render_output(label: &str, value: &str, key_version: Option<u64>) -> Markup {
 
 /// Binary data stays in base64: a page cannot show it unchanged.
 fn render_plaintext(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
-    let Decryption { plaintext: encoded } = response.parse_data()?;
+    let TransitDecryptResponse { plaintext } = response.parse_data()?;
+    let encoded = plaintext.reveal();
     let is_binary = |character: char| character.is_control() && !matches!(character, '\n' | '\t');
     let decoded = STANDARD.decode(encoded).ok();
     let decoded = decoded.and_then(|bytes| String::from_utf8(bytes).ok());
@@ -351,7 +351,7 @@ fn render_plaintext(response: &ApiResponse) -> Result<Markup, MalformedResponse>
 }
 
 fn render_verification(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
-    let Verification { valid } = response.parse_data()?;
+    let TransitVerifyResponse { valid } = response.parse_data()?;
     Ok(if valid {
         page::alert(Severity::Success, &html! { "The signature is valid." })
     } else {

@@ -3,9 +3,8 @@
 //! A *grant* is the merged rules for one path pattern, and may be a `deny`. An ACL has one *index*
 //! of its grants, and a second if Vault would expand its templates differently.
 
-use schemars::JsonSchema;
-use serde::Serialize;
 use strongroom_kit::{Capabilities, Operation};
+use strongroom_responses::access;
 
 use super::{
     RequestPath,
@@ -17,68 +16,34 @@ use super::{
 const MAX_OTHER_RULES: usize = 50;
 
 /// The rules that decide whether an operation is allowed on a path.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
-pub struct Explanation {
-    /// Whether the operation is allowed, provided that the request meets the rules' parameter and
-    /// wrapping constraints.
-    pub allowed: bool,
-    /// A one-sentence explanation of the decision.
-    pub reason: String,
-    /// The token's capabilities on the path.
-    pub capabilities: Vec<&'static str>,
-    /// The rules that decide. They share the most specific matching path, and their capabilities
-    /// are combined.
-    pub decided_by: Vec<ExplainedRule>,
-    /// The rules that also match, but are ignored because their path is less specific. The most
-    /// specific comes first.
-    pub passed_over: Vec<ExplainedRule>,
-    /// The templated rules that do not apply, because a template has no usable value for the
-    /// token's entity.
-    pub left_out: Vec<ExplainedRule>,
-}
-
+pub type Explanation = access::Explanation<&'static str>;
 /// A policy rule.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
-pub struct ExplainedRule {
-    /// The name of the policy that contains the rule.
-    pub policy: String,
-    /// The line number of the rule in the policy.
-    pub line: u32,
-    /// The path of the rule, as it was written.
-    pub path: String,
-    /// The capabilities of the rule.
-    pub capabilities: Vec<&'static str>,
-    /// Additional information, such as why the rule does not apply.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub note: String,
+pub type ExplainedRule = access::ExplainedRule<&'static str>;
+
+fn explain_rule(source: &RuleSource, note: String) -> ExplainedRule {
+    let policy = source.policy.name().to_owned();
+    match source.rule() {
+        Some(rule) => ExplainedRule {
+            policy,
+            line: rule.line,
+            path: rule.path.clone(),
+            capabilities: capability_names(rule.capabilities),
+            note,
+        },
+        None => ExplainedRule {
+            policy,
+            note,
+            ..ExplainedRule::default()
+        },
+    }
 }
 
-impl ExplainedRule {
-    fn new(source: &RuleSource, note: String) -> Self {
-        let policy = source.policy.name().to_owned();
-        match source.rule() {
-            Some(rule) => Self {
-                policy,
-                line: rule.line,
-                path: rule.path.clone(),
-                capabilities: capability_names(rule.capabilities),
-                note,
-            },
-            None => Self {
-                policy,
-                note,
-                ..Self::default()
-            },
-        }
-    }
-
-    fn from_grant(grant: &AclGrant) -> impl Iterator<Item = Self> {
-        grant.sources.iter().map(|source| {
-            let constraints = source.rule().and_then(|rule| rule.constraints.as_ref());
-            let note = constraints.map_or("", |_| "has parameter or wrapping constraints");
-            Self::new(source, note.to_owned())
-        })
-    }
+fn explain_grant(grant: &AclGrant) -> impl Iterator<Item = ExplainedRule> {
+    grant.sources.iter().map(|source| {
+        let constraints = source.rule().and_then(|rule| rule.constraints.as_ref());
+        let note = constraints.map_or("", |_| "has parameter or wrapping constraints");
+        explain_rule(source, note.to_owned())
+    })
 }
 
 impl Acl {
@@ -153,16 +118,10 @@ impl Acl {
             } else {
                 capability_names(capabilities)
             },
-            decided_by: deciding_grant
-                .into_iter()
-                .flat_map(ExplainedRule::from_grant)
-                .collect(),
-            passed_over: other_grants
-                .into_iter()
-                .flat_map(ExplainedRule::from_grant)
-                .collect(),
+            decided_by: deciding_grant.into_iter().flat_map(explain_grant).collect(),
+            passed_over: other_grants.into_iter().flat_map(explain_grant).collect(),
             left_out: skipped_rules
-                .map(|(source, skip_reason)| ExplainedRule::new(source, skip_reason.to_string()))
+                .map(|(source, skip_reason)| explain_rule(source, skip_reason.to_string()))
                 .collect(),
         }
     }

@@ -1,11 +1,10 @@
 //! Issues new tokens, including those for logins and for response wrapping.
 
-use schemars::JsonSchema;
-use serde::Serialize;
 use strongroom_kit::{
-    LoginGrant, Secret, TtlCalculation, ZeroizingVec, addresses::parse_cidr, case::Case as _,
-    fields::StringMap, random, response, time::UnixMillis,
+    LoginGrant, TtlCalculation, ZeroizingVec, addresses::parse_cidr, case::Case as _, random,
+    response, time::UnixMillis,
 };
+use strongroom_responses::envelope::TokenAuthResponse;
 use zeroize::Zeroizing;
 
 use super::{
@@ -17,38 +16,6 @@ use crate::{
     state::{mounts::Mount, namespaces::Namespace},
     storage::{Batch, Storage},
 };
-
-/// A newly issued or renewed token, as returned in `auth`.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct TokenAuthResponse {
-    /// The token.
-    client_token: Secret,
-    /// The accessor of the token. Empty for a batch token.
-    accessor: String,
-    /// All policies of the token: `token_policies` and `identity_policies`.
-    policies: Vec<String>,
-    /// The policies attached directly to the token.
-    token_policies: Vec<String>,
-    /// The policies that the token gets from its entity and the entity's groups.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    identity_policies: Vec<String>,
-    /// The key-value metadata of the token.
-    metadata: Option<StringMap>,
-    /// The TTL of the token, in seconds.
-    lease_duration: u64,
-    /// Whether the token can be renewed.
-    renewable: bool,
-    /// The ID of the token's entity. Empty if it has none.
-    entity_id: String,
-    /// The token type: `service` or `batch`.
-    token_type: &'static str,
-    /// Whether the token has no parent.
-    orphan: bool,
-    /// Always `null` when a token is issued.
-    mfa_requirement: Option<()>,
-    /// The maximum number of requests that the token can make. 0 means unlimited.
-    num_uses: u64,
-}
 
 /// Encodes the `auth` object for a token. `token` is empty if the caller knows only the accessor.
 pub(crate) fn encode_auth(
@@ -62,14 +29,14 @@ pub(crate) fn encode_auth(
     response::to_json_bytes(&TokenAuthResponse {
         client_token: token.to_owned().into(),
         accessor: entry.accessor.clone(),
-        policies,
-        token_policies: entry.policies.clone(),
+        policies: Some(policies),
+        token_policies: Some(entry.policies.clone()),
         identity_policies: identity_policies.to_vec(),
         metadata: Some(entry.metadata.clone()).filter(|metadata| !metadata.is_empty()),
         lease_duration: entry.ttl,
         renewable: entry.renewable,
         entity_id: entry.entity_id.clone(),
-        token_type: if entry.is_batch { "batch" } else { "service" },
+        token_type: if entry.is_batch { "batch" } else { "service" }.into(),
         orphan: entry.parent.is_empty(),
         mfa_requirement: None,
         num_uses: entry.num_uses,

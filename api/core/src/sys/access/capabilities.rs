@@ -4,12 +4,13 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use strongroom_kit::{
     Data, Endpoint, Failure, Feature, Operation, Secret, TopLevelData, UnsupportedField,
     equivalent::AddedEndpointRequest, fields::StringMap, read, write,
 };
+use strongroom_responses::access::ExplainCapabilitiesResponse;
 
 use crate::{
     state::{
@@ -17,7 +18,7 @@ use crate::{
         effective_policies::EffectivePolicies,
         import_state::ImportPhase,
         mounts::MountTable,
-        policy::{Acl, AclPolicy, Explanation, PolicySubject, RequestPath},
+        policy::{Acl, AclPolicy, PolicySubject, RequestPath},
         token,
     },
     sys::{LocalNode, MountEndpoints, Sys, SysContext},
@@ -205,17 +206,10 @@ async fn capabilities_of_accessor(
     capabilities_response(cx, &effective_policies, paths).await
 }
 
-/// The explanations of access decisions.
-#[derive(Serialize, JsonSchema)]
-struct ExplainCapabilitiesResponse {
-    /// The explanation for each requested path.
-    paths: BTreeMap<String, Explanation>,
-}
-
 async fn explain(
     cx: SysContext<'_>,
     request: ExplainCapabilitiesRequest,
-) -> Result<Data<ExplainCapabilitiesResponse>, Failure> {
+) -> Result<Data<ExplainCapabilitiesResponse<&'static str>>, Failure> {
     let paths = validate_paths(&request.paths)?;
     let operation = match request.operation.as_str() {
         "" | "read" => Operation::Read,

@@ -15,9 +15,9 @@
 //!   locked.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{AuthRequirement, Data, Endpoint, Failure, Feature, random, response, write};
+use strongroom_responses::access::ConsoleSessionId;
 
 use crate::{
     ports::Precondition,
@@ -41,13 +41,6 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
         // entity, another client address.
         write("internal/ui/session/revoke", revoke_session, "Closes a console session; its token is not affected").unauthenticated(),
     ]
-}
-
-#[derive(Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-struct ConsoleSessionId {
-    /// The ID of the console session.
-    id: String,
 }
 
 #[derive(Serialize, Deserialize)]

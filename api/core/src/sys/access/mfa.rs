@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use strongroom_identity::{self as identity, MfaConstraints, MfaOutcome, PendingMfaLogin};
 use strongroom_kit::{
     Endpoint, Failure, Response, Secret, Transaction, ZeroizingVec, response, write,
 };
+use strongroom_responses::envelope::{MfaMethodChoice, MfaRequirement, TokenAuthResponse};
 
 use crate::{
     state::{
@@ -30,48 +31,21 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
 pub(crate) const MFA_REQUIRED_WARNING: &str =
     "This login is subject to MFA validation. Complete it with a request to sys/mfa/validate.";
 
-#[derive(Serialize)]
-struct MfaRequirement<'a> {
-    mfa_request_id: &'a str,
-    mfa_constraints: &'a MfaConstraints,
-}
-
-/// The `auth` object of a login response without a token.
-#[derive(Serialize)]
-struct MfaPendingAuth<'a> {
-    client_token: &'static str,
-    accessor: &'static str,
-    policies: Option<()>,
-    metadata: Option<()>,
-    lease_duration: u64,
-    renewable: bool,
-    entity_id: &'static str,
-    token_type: &'static str,
-    orphan: bool,
-    mfa_requirement: MfaRequirement<'a>,
-    num_uses: u64,
-}
-
 /// Encodes the `auth` object of a login that is waiting for MFA.
 pub(crate) fn mfa_required_auth(
     id: &str,
     constraints: &MfaConstraints,
 ) -> Result<ZeroizingVec, Failure> {
-    response::to_json_bytes(&MfaPendingAuth {
-        client_token: "",
-        accessor: "",
-        policies: None,
-        metadata: None,
-        lease_duration: 0,
-        renewable: false,
-        entity_id: "",
-        token_type: "default",
-        orphan: false,
-        mfa_requirement: MfaRequirement {
-            mfa_request_id: id,
-            mfa_constraints: constraints,
-        },
-        num_uses: 0,
+    let choices = constraints
+        .iter()
+        .map(|(name, methods)| (name.clone(), MfaMethodChoice::from(methods)));
+    response::to_json_bytes(&TokenAuthResponse {
+        token_type: "default".into(),
+        mfa_requirement: Some(MfaRequirement {
+            mfa_request_id: id.to_owned(),
+            mfa_constraints: choices.collect(),
+        }),
+        ..TokenAuthResponse::default()
     })
 }
 

@@ -7,6 +7,7 @@ use strongroom_kit::{
     Transaction, UnsupportedField, case::Case as _, delete, delete_record, duration, encoding, hcl,
     list, list_records, password, read, write,
 };
+use strongroom_responses::access::AclPolicyResponse;
 
 use crate::{
     state::{
@@ -170,14 +171,6 @@ async fn delete_policy(cx: Cx<'_, impl Sync>, NamePath { name }: NamePath) -> Re
     }
 }
 
-#[derive(Serialize, JsonSchema)]
-struct AclPolicyResponse {
-    /// The name of the policy.
-    name: String,
-    #[serde(flatten)]
-    policy: StoredPolicy,
-}
-
 async fn read_policy(
     cx: Cx<'_, impl Sync>,
     NamePath { name }: NamePath,
@@ -186,9 +179,14 @@ async fn read_policy(
         return Err(Failure::NotFound);
     }
     let name = StoredPolicy::stored_name(cx.store, &name).await?;
-    let policy = StoredPolicy::load(cx.store, &name).await?;
-    let policy = policy.ok_or(Failure::NotFound)?;
-    Ok(Data(AclPolicyResponse { name, policy }))
+    let stored = StoredPolicy::load(cx.store, &name).await?;
+    let stored = stored.ok_or(Failure::NotFound)?;
+    Ok(Data(AclPolicyResponse {
+        name,
+        policy: stored.policy,
+        allow_slashes_in_identity_templates: stored.allow_slashes_in_identity_templates,
+        disabled_reason: stored.disabled_reason,
+    }))
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -203,8 +201,11 @@ async fn read_policy_legacy(
     cx: Cx<'_, impl Sync>,
     name: NamePath,
 ) -> Result<TopLevelData<LegacyAclPolicyResponse>, Failure> {
-    let Data(AclPolicyResponse { name, policy }) = read_policy(cx, name).await?;
-    let rules = policy.policy;
+    let Data(AclPolicyResponse {
+        name,
+        policy: rules,
+        ..
+    }) = read_policy(cx, name).await?;
     Ok(TopLevelData(LegacyAclPolicyResponse { name, rules }))
 }
 

@@ -1,7 +1,7 @@
 //! `sys/plugins/catalog` lists the built-in engines and auth methods, and
 //! `sys/internal/specs/openapi` describes their endpoints.
 
-use std::collections::BTreeSet;
+use std::{borrow::Cow, collections::BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -10,6 +10,7 @@ use strongroom_kit::{
     AuthRequirement, Data, Endpoint, Failure, KeyList, PlainJson, UnsupportedField, delete, list,
     read, reference, write,
 };
+use strongroom_responses::access::{PluginCatalogEntry, PluginCatalogResponse};
 
 use crate::state::catalog::catalog;
 use crate::{
@@ -48,32 +49,6 @@ fn plugins_by_type() -> [(&'static str, Vec<&'static str>); 3] {
     ]
 }
 
-#[derive(Serialize, JsonSchema)]
-struct PluginCatalogResponse {
-    /// The names of the auth methods.
-    auth: Vec<&'static str>,
-    /// The names of the database plugins.
-    database: Vec<&'static str>,
-    /// The names of the secrets engines.
-    secret: Vec<&'static str>,
-    /// The details of every plugin.
-    detailed: Vec<PluginCatalogEntry>,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct PluginCatalogEntry {
-    /// Always true: every plugin is built in.
-    builtin: bool,
-    /// Always `supported`.
-    deprecation_status: &'static str,
-    /// The name of the plugin.
-    name: &'static str,
-    /// The plugin type: `auth`, `database` or `secret`.
-    r#type: &'static str,
-    /// The version of the plugin.
-    version: &'static str,
-}
-
 async fn list_all_plugins(
     _: SysContext<'_>,
     (): (),
@@ -82,14 +57,15 @@ async fn list_all_plugins(
     let detailed = catalog.iter().flat_map(|(kind, names)| {
         names.iter().map(|name| PluginCatalogEntry {
             builtin: true,
-            deprecation_status: "supported",
-            name,
-            r#type: kind,
-            version: ENGINE_VERSION,
+            deprecation_status: "supported".into(),
+            name: (*name).into(),
+            r#type: (*kind).into(),
+            version: ENGINE_VERSION.into(),
         })
     });
     let detailed = detailed.collect();
-    let [(_, auth), (_, database), (_, secret)] = catalog;
+    let [auth, database, secret] =
+        catalog.map(|(_, names)| names.into_iter().map(Cow::Borrowed).collect::<Vec<_>>());
     Ok(Data(PluginCatalogResponse {
         auth,
         database,

@@ -15,6 +15,9 @@ use strongroom_kit::{
     AuthRequirement, Data, Endpoint, Failure, Placement, Response, TopLevelData, UnsupportedField,
     UntypedParams, delete, read, write,
 };
+use strongroom_responses::access::{
+    self, MountLeaseTtls, UiMountsResponse, UnauthenticatedMountInfo,
+};
 
 use super::{
     leases,
@@ -23,7 +26,7 @@ use super::{
     },
 };
 use crate::{
-    message::path::validate_path,
+    message::{path::validate_path, response::to_json_object},
     ports::RequestId,
     state::{
         core::Core,
@@ -106,45 +109,7 @@ pub(super) struct EnableMountRequest {
     config: MountConfig,
 }
 
-/// A mount.
-#[derive(Clone, Serialize, JsonSchema)]
-struct MountResponse {
-    /// The accessor of the mount, which identifies it in aliases and templated policies.
-    accessor: String,
-    /// The tunable settings of the mount.
-    config: MountConfig,
-    /// Always `supported`. Omitted for the mounts that always exist.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    deprecation_status: Option<&'static str>,
-    /// A human-readable description of the mount.
-    description: String,
-    /// Stored for compatibility with Vault. It has no effect.
-    external_entropy_access: bool,
-    /// Stored for compatibility with Vault. It has no effect, because DR replication copies local
-    /// mounts too.
-    local: bool,
-    /// Options of the mount's type, such as `version` for `kv`.
-    options: Option<BTreeMap<String, String>>,
-    /// Always empty for a built-in plugin.
-    plugin_version: &'static str,
-    /// The version of the built-in plugin.
-    running_plugin_version: &'static str,
-    /// Always empty for a built-in plugin.
-    running_sha256: &'static str,
-    /// Whether the mount's secrets are also encrypted by the HSM (seal wrap).
-    seal_wrap: bool,
-    /// The seal wrap mode in effect. Omitted without seal wrap, and if it is `envelope` by default.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    seal_wrap_mode: Option<SealWrapMode>,
-    /// `converting` while stored values are being converted after a change of seal wrap, or
-    /// `disabled` if `disable_sealwrap` is set. Otherwise omitted.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    seal_wrap_state: Option<&'static str>,
-    /// The type of the secrets engine or auth method.
-    r#type: String,
-    /// The UUID of the mount.
-    uuid: String,
-}
+type MountResponse = access::MountResponse<MountConfig, SealWrapMode>;
 
 impl From<&Mount> for MountResponse {
     fn from(mount: &Mount) -> Self {
@@ -155,17 +120,17 @@ impl From<&Mount> for MountResponse {
         Self {
             accessor: mount.accessor.clone(),
             config: mount.config.clone(),
-            deprecation_status: (!is_singleton).then_some("supported"),
+            deprecation_status: (!is_singleton).then_some("supported".into()),
             description: mount.description.clone(),
             external_entropy_access: mount.external_entropy_access,
             local: mount.local,
             options: mount.options.clone(),
-            plugin_version: "",
-            running_plugin_version: ENGINE_VERSION,
-            running_sha256: "",
+            plugin_version: "".into(),
+            running_plugin_version: ENGINE_VERSION.into(),
+            running_sha256: "".into(),
             seal_wrap: mount.seal_wrap,
             seal_wrap_mode: mount.reported_seal_wrap_mode(),
-            seal_wrap_state: mount.seal_wrap_state(),
+            seal_wrap_state: mount.seal_wrap_state().map(Into::into),
             r#type: mount.kind.clone(),
             uuid: mount.uuid.clone(),
         }
@@ -223,25 +188,6 @@ async fn list_auth_methods(
         MountClass::AuthMethod,
         |_| true,
     )))
-}
-
-/// A mount with `listing_visibility` set to `unauth`, as shown to unauthenticated clients.
-#[derive(Serialize, JsonSchema)]
-struct UnauthenticatedMountInfo {
-    /// A human-readable description of the mount.
-    description: String,
-    /// Options of the mount's type, such as `version` for `kv`.
-    options: Option<BTreeMap<String, String>>,
-    /// The type of the secrets engine or auth method.
-    r#type: String,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct UiMountsResponse<T> {
-    /// The auth methods, by path.
-    auth: BTreeMap<String, T>,
-    /// The secrets engines, by path.
-    secret: BTreeMap<String, T>,
 }
 
 async fn list_ui_mounts(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
@@ -633,7 +579,7 @@ async fn read_tuning(
         ))
     })?;
 
-    let mut data = crate::message::response::to_json_object(&mount.config)?;
+    let mut data = to_json_object(&mount.config)?;
     if let Some(Value::Object(lockout)) = data.remove("user_lockout_config") {
         data.extend(lockout);
     }
@@ -649,18 +595,10 @@ async fn read_tuning(
     };
     let mount_config = &mount.config;
     let system = mount.system;
-    for (name, seconds) in [
-        (
-            "default_lease_ttl",
-            or_system(mount_config.default_lease_ttl, system.default),
-        ),
-        (
-            "max_lease_ttl",
-            or_system(mount_config.max_lease_ttl, system.longest),
-        ),
-    ] {
-        data.insert(name.to_owned(), seconds.into());
-    }
+    data.extend(to_json_object(&MountLeaseTtls {
+        default_lease_ttl: or_system(mount_config.default_lease_ttl, system.default),
+        max_lease_ttl: or_system(mount_config.max_lease_ttl, system.longest),
+    })?);
 
     if let Some(mode) = mount.reported_seal_wrap_mode() {
         data.insert("seal_wrap_mode".to_owned(), serde_json::json!(mode));

@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Data, Endpoint, Failure, Placement, Response, Seconds, Secret, encoding, write,
 };
+use strongroom_responses::envelope::WrapInfo;
 
 use super::{COPIES_DATA, REMOVES_REPLICA, SHARED, STOPS_SERVING, changed, dr};
 use crate::{
-    message::response::WrapInfo,
     ports::replication::SecondaryTokenRequest,
     state::token,
     sys::{Sys, SysContext},

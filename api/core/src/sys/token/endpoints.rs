@@ -8,12 +8,13 @@
 use std::sync::{Arc, LazyLock};
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use strongroom_kit::{
     Cx, Data, Endpoints, Failure, KeyList, Placement, Response, Seconds, Secret, TtlCalculation,
-    addresses, delete, delete_record, encoding, exists, fields::StringMap, list, list_records,
-    read, time::UnixMillis, write,
+    addresses, delete, delete_record, encoding, exists, list, list_records, read, time::UnixMillis,
+    write,
 };
+use strongroom_responses::access::TokenLookupResponse;
 
 use super::{
     create::{create_token, require_token_unchanged},
@@ -62,68 +63,6 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
     ])
 });
 
-/// The properties of a token.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct TokenLookupResponse {
-    /// The accessor of the token. Empty for a batch token.
-    accessor: String,
-    /// The CIDR blocks that the token can be used from. Omitted if it is not restricted.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    bound_cidrs: Vec<String>,
-    /// When the token was created, in seconds since the Unix epoch.
-    creation_time: u64,
-    /// The TTL of the token at creation, in seconds.
-    creation_ttl: u64,
-    /// The display name of the token.
-    display_name: String,
-    /// The ID of the token's entity. Empty if it has none.
-    entity_id: String,
-    /// When the token expires, in RFC 3339 format. `null` if it does not expire.
-    expire_time: Option<String>,
-    /// The hard limit on the token's lifetime, in seconds. 0 means no such limit.
-    explicit_max_ttl: u64,
-    /// The token. Empty in a lookup by accessor.
-    id: Secret,
-    /// The policies that the token gets from its entity and the entity's groups.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    identity_policies: Vec<String>,
-    /// When the token was issued, in RFC 3339 format. Omitted if it does not expire.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    issue_time: Option<String>,
-    /// When the token was last renewed, in RFC 3339 format.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    last_renewal: Option<String>,
-    /// When the token was last renewed, in seconds since the Unix epoch.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    last_renewal_time: Option<u64>,
-    /// The key-value metadata of the token.
-    meta: Option<StringMap>,
-    /// The path of the token's namespace. Omitted in the root namespace.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    namespace_path: String,
-    /// The number of remaining uses. 0 means unlimited, and -1 that this lookup was the last use.
-    num_uses: i64,
-    /// Whether the token has no parent.
-    orphan: bool,
-    /// The path of the request that created the token.
-    path: String,
-    /// The period of a periodic token, in seconds.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    period: Option<u64>,
-    /// The policies attached directly to the token.
-    policies: Vec<String>,
-    /// Whether the token can be renewed. Omitted if it does not expire.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    renewable: Option<bool>,
-    /// The token role that the token was created with.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    role: Option<String>,
-    /// The remaining TTL, in seconds. 0 if the token does not expire.
-    ttl: u64,
-    /// The token type: `service` or `batch`.
-    r#type: &'static str,
-}
-
 /// Builds the lookup response for a token. `token` is empty in a lookup by accessor.
 pub(crate) fn describe_token(
     entry: &TokenEntry,
@@ -164,7 +103,7 @@ pub(crate) fn describe_token(
         renewable: expires.then_some(entry.renewable),
         role: Some(entry.role.clone()).filter(|role| !role.is_empty()),
         ttl: entry.ttl_left(now_ms),
-        r#type: if entry.is_batch { "batch" } else { "service" },
+        r#type: if entry.is_batch { "batch" } else { "service" }.into(),
     }
 }
 

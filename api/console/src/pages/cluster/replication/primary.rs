@@ -2,6 +2,7 @@
 
 use axum::response::{IntoResponse as _, Redirect};
 use maud::{Markup, html};
+use strongroom_responses::envelope::ResponseEnvelope;
 use tokio::join;
 
 use super::{
@@ -13,10 +14,7 @@ use crate::{
     client::{
         api::{ApiResponse, MalformedResponse},
         replication,
-        responses::{
-            envelope::ResponseEnvelope,
-            recovery::{ActivationPublicKey, EncryptedActivationToken, ReplicationStatus},
-        },
+        responses::recovery::{ActivationPublicKey, EncryptedActivationToken, ReplicationStatus},
     },
     layout::page::{self, NavigationArea},
     pages::cluster::{backup, render_cluster_tabs},
@@ -247,11 +245,8 @@ pub(crate) async fn submit_primary(user: ConsoleUser, FormBody(params): FormBody
 }
 
 fn render_activation_token(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
-    let token = match response
-        .parse_body::<ResponseEnvelope<'_>>()?
-        .wrap_info
-        .token
-    {
+    let ResponseEnvelope { wrap_info, .. } = response.parse_body()?;
+    let token = match wrap_info.as_ref().map_or("", |info| info.token.reveal()) {
         "" => response.parse_data::<EncryptedActivationToken<'_>>()?.token,
         token => token,
     };

@@ -4,6 +4,7 @@ use axum::response::{IntoResponse as _, Redirect};
 use maud::{Markup, html};
 use serde_json::json;
 use strongroom_kit::case::Case as _;
+use strongroom_responses::pki::PkiCertificateResponse;
 
 use super::{
     inventory::{self, CertificateInventory, CertificateInventoryEntry},
@@ -11,7 +12,6 @@ use super::{
     x509::{self, CertificateSummary},
 };
 use crate::{
-    client::responses::engines::StoredCertificate,
     layout::text::{self, with_query},
     pages::tasks::{confirm::ConfirmationPage, listing, output, task::TaskRequest},
     request::page_result::{EarlyResponse, PageResult},
@@ -103,11 +103,11 @@ fn render_filtered_list(task: &TaskRequest, inventory: &CertificateInventory) ->
 /// The addressed certificate, parsed and as the API returned it.
 async fn load(
     task: &TaskRequest,
-) -> Result<(CertificateSummary, StoredCertificate), EarlyResponse> {
+) -> Result<(CertificateSummary, PkiCertificateResponse), EarlyResponse> {
     let response = task
         .user
         .require_success(task.get(&format!("cert/{}", task.item_name)).await)?;
-    let stored: StoredCertificate = response.parse_data()?;
+    let stored: PkiCertificateResponse = response.parse_data()?;
     let certificate = CertificateSummary::parse(&stored.certificate);
     Ok((certificate.ok_or_else(|| task.not_found())?, stored))
 }

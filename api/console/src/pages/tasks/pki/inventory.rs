@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 
 use maud::{Markup, html};
 use strongroom_kit::case::Case as _;
+use strongroom_responses::pki::{PkiCertificateListEntry, PkiListResponse};
 
 use super::x509;
 use crate::{
-    client::responses::engines::CertificateList,
     layout::{
         page::{self, Severity},
         text,
@@ -79,10 +79,10 @@ impl CertificateInventory {
             return Ok(None);
         };
 
-        let CertificateList {
+        let PkiListResponse {
             keys: mut serials,
             mut key_info,
-        } = list_response.parse_data()?;
+        } = list_response.parse_data::<PkiListResponse<PkiCertificateListEntry>>()?;
         let has_more = serials.len() > BATCH_SIZE;
         serials.truncate(BATCH_SIZE);
         let revoked =

@@ -2,16 +2,14 @@
 
 use maud::{Markup, html};
 use serde_json::json;
+use strongroom_responses::{envelope::ResponseEnvelope, pki::IssueCertificateResponse};
 
 use super::{
     KEY_TYPES,
     x509::{self, CertificateSummary},
 };
 use crate::{
-    client::{
-        api::{ApiResponse, json_field, json_strings},
-        responses::{engines::IssuedCertificate, envelope::ResponseEnvelope},
-    },
+    client::api::{ApiResponse, json_field, json_strings},
     layout::{
         page::{self, Severity},
         text::with_query,
@@ -87,10 +85,10 @@ pub(super) async fn serve(task: &TaskRequest) -> PageResult {
 }
 
 fn render_issued_certificate(task: &TaskRequest, response: &ApiResponse, role: &str) -> PageResult {
-    let issued: IssuedCertificate<'_> = response.parse_data()?;
+    let issued: IssueCertificateResponse = response.parse_data()?;
     let ResponseEnvelope { lease_id, .. } = response.parse_body()?;
-    let pem = issued.certificate;
-    let private_key = issued.private_key;
+    let pem = issued.certificate.reveal();
+    let private_key = issued.private_key.as_ref().map_or("", |key| key.reveal());
     let chain = issued.ca_chain.join("\n");
 
     // The key must reach the user even if the certificate cannot be parsed.

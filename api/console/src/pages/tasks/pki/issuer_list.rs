@@ -1,17 +1,21 @@
 //! The list of a mount's issuers, for the pages that show or count them.
 
 use maud::{Markup, html};
+use strongroom_responses::pki::{
+    PkiIssuerCertificateResponse, PkiIssuerListEntry, PkiListResponse,
+};
 
 use super::x509::{self, CertificateSummary};
 use crate::{
-    client::responses::engines::{IssuerCertificate, IssuerList, IssuerListEntry},
     layout::text,
     pages::tasks::{listing, task::TaskRequest},
     request::page_result::EarlyResponse,
 };
 
 /// Lists the issuers. The API needs no capability for this, nor for their certificates.
-pub(super) async fn list_issuers(task: &TaskRequest) -> Result<IssuerList, EarlyResponse> {
+pub(super) async fn list_issuers(
+    task: &TaskRequest,
+) -> Result<PkiListResponse<PkiIssuerListEntry>, EarlyResponse> {
     let response = task.user.require_success(task.list("issuers", &[]).await)?;
     Ok(response.parse_data()?)
 }
@@ -19,9 +23,9 @@ pub(super) async fn list_issuers(task: &TaskRequest) -> Result<IssuerList, Early
 /// One page of the issuers in `listing_data`, the default first.
 pub(super) async fn render_table(
     task: &TaskRequest,
-    listing_data: &IssuerList,
+    listing_data: &PkiListResponse<PkiIssuerListEntry>,
 ) -> Result<Markup, EarlyResponse> {
-    let no_info = IssuerListEntry::default();
+    let no_info = PkiIssuerListEntry::default();
     let info_of = |id: &str| listing_data.key_info.get(id).unwrap_or(&no_info);
     let mut ids = listing_data.keys.clone();
     ids.sort_by_key(|id| !info_of(id).is_default);
@@ -34,7 +38,7 @@ pub(super) async fn render_table(
     let rows = html! {
         @for (id, response) in ids.iter().zip(&issuers) {
             @let info = info_of(id);
-            @let issuer = response.parse_data::<IssuerCertificate>()?;
+            @let issuer = response.parse_data::<PkiIssuerCertificateResponse>()?;
             @let certificate = CertificateSummary::parse(&issuer.certificate);
             tr {
                 td.mono {

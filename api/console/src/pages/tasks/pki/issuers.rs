@@ -2,13 +2,13 @@
 
 use maud::html;
 use serde_json::json;
+use strongroom_responses::pki::PkiIssuerCertificateResponse;
 
 use super::{
     issuer_list, setup,
     x509::{self, CertificateSummary},
 };
 use crate::{
-    client::responses::engines::IssuerCertificate,
     pages::tasks::{confirm::ConfirmationPage, output, task::TaskRequest},
     request::page_result::PageResult,
 };
@@ -28,7 +28,7 @@ pub(super) async fn show(task: &TaskRequest) -> PageResult {
     let response = task
         .user
         .require_success(task.get(&format!("issuer/{}/json", task.item_name)).await)?;
-    let issuer: IssuerCertificate = response.parse_data()?;
+    let issuer: PkiIssuerCertificateResponse = response.parse_data()?;
     let id = &issuer.issuer_id;
     let pem = &issuer.certificate;
     let certificate = CertificateSummary::parse(pem).ok_or_else(|| task.not_found())?;

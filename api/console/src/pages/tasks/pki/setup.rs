@@ -5,16 +5,14 @@
 
 use maud::{Markup, html};
 use serde_json::{Value, json};
+use strongroom_responses::{
+    access::MountLeaseTtls,
+    pki::{GenerateIntermediateResponse, ImportPkiIssuersResponse, SignIntermediateResponse},
+};
 
 use super::{KEY_TYPES, issuer_list};
 use crate::{
-    client::{
-        api::{ApiResponse, json_field, json_str, json_strings},
-        responses::{
-            access::MountTuning,
-            engines::{GeneratedCsr, ImportedCa, SignedIntermediate},
-        },
-    },
+    client::api::{ApiResponse, json_field, json_str, json_strings},
     layout::{page, text::with_query},
     pages::tasks::{
         duration,
@@ -176,7 +174,8 @@ pub(super) async fn generate_intermediate(task: &TaskRequest) -> PageResult {
     let mut body = form.submitted_body().await?;
     form::set_field(&mut body, "exclude_cn_from_sans", true);
     let response = form.post(GENERATE_CSR_PATH, &body).await?;
-    let GeneratedCsr { csr } = response.parse_data()?;
+    let GenerateIntermediateResponse { csr, .. } = response.parse_data()?;
+    let csr = csr.reveal();
     if task
         .user
         .secrets_engines
@@ -266,9 +265,9 @@ pub(super) async fn sign_intermediate(task: &TaskRequest) -> PageResult {
     let signed =
         request_ca_certificate(&form, &parent.path, "root/sign-intermediate", body).await?;
 
-    let intermediate: SignedIntermediate<'_> = signed.parse_data()?;
-    let mut chain = vec![intermediate.certificate];
-    chain.extend(intermediate.ca_chain);
+    let intermediate: SignIntermediateResponse = signed.parse_data()?;
+    let mut chain = vec![intermediate.certificate.reveal()];
+    chain.extend(intermediate.ca_chain.iter().map(String::as_str));
     chain.dedup();
     let chain = chain.join("\n");
     let imported = task
@@ -321,10 +320,12 @@ async fn request_ca_certificate(
     let ttl = json_str(&body, "ttl").trim_end_matches('s');
     let ttl = ttl.parse::<u64>().unwrap_or_default();
     let tune_path = format!("sys/mounts/{mount}tune");
-    let tuning: MountTuning = user.get(&tune_path).await.parse_data()?;
+    let tuning: MountLeaseTtls = user.get(&tune_path).await.parse_data()?;
 
     let mut note = String::new();
-    if let Some(max_ttl) = tuning.max_lease_ttl.filter(|max_ttl| *max_ttl < ttl) {
+    // 0 if the user may not read the tuning.
+    let max_ttl = tuning.max_lease_ttl;
+    if (1..ttl).contains(&max_ttl) {
         let limit_message = format!(
             "The maximum TTL of {mount} is {}",
             duration::format_exact(max_ttl)
@@ -394,8 +395,9 @@ async fn submit_import(form: &TaskForm<'_>, relative_path: &str) -> PageResult {
     let response = form
         .post(relative_path, &form.submitted_body().await?)
         .await?;
-    let imported: ImportedCa = response.parse_data()?;
-    let is_changed = !imported.imported_issuers.is_empty() || !imported.imported_keys.is_empty();
+    let imported: ImportPkiIssuersResponse = response.parse_data()?;
+    let new_ids = [imported.imported_issuers, imported.imported_keys];
+    let is_changed = new_ids.iter().flatten().any(|ids| !ids.is_empty());
     let notice = if is_changed { "imported" } else { "unchanged" };
     form.task
         .redirect_with_notice(&response, &form.task.section_url("overview", ""), notice)
