@@ -94,11 +94,9 @@ pub(crate) const EXTRA_JSON_TYPES: &[&str] = &["raft IdentityFileVersion"];
 pub(crate) const NOT_STORED: &[&str] = &[
     // Requests, responses and values in memory.
     "api NamespaceUnlockKey",
-    "api ConsoleSessionId",
     "api PolicySubject",
     "api/identity/src/effective_policies.rs",
     "methods JwtLeeways",
-    "methods RoleIdBody",
     "pki PkiIssuersConfig",
     "pki PkiKeysConfig",
     "pki PkiIssuerSettings",

@@ -4,6 +4,5 @@
 pub(crate) mod api;
 pub(crate) mod calls;
 pub(crate) mod replication;
-pub(crate) mod responses;
 pub(crate) mod session;
 pub(crate) mod session_lifecycle;

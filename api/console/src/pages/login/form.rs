@@ -1,6 +1,7 @@
 //! The login page, with a form for each auth method.
 
 use maud::{Markup, html};
+use strongroom_responses::access::{UiMountsResponse, UnauthenticatedMountInfo};
 use strongroom_responses::seal::SealStatus;
 
 use super::{sealed, setup};
@@ -8,7 +9,6 @@ use crate::{
     client::{
         api::{ApiMethod, ConsoleApi, MalformedResponse},
         calls,
-        responses::access::UiMounts,
     },
     layout::{
         page::{self, Severity},
@@ -226,7 +226,7 @@ const LOGIN_METHODS: [LoginMethodForm; 9] = [
 async fn render_login_methods(api: &dyn ConsoleApi, params: &FormParams) -> Markup {
     let mounts =
         calls::send_without_body(api, None, ApiMethod::Get, "sys/internal/ui/mounts").await;
-    let Ok(mounts) = mounts.parse_data::<UiMounts>() else {
+    let Ok(mounts) = mounts.parse_data::<UiMountsResponse<UnauthenticatedMountInfo>>() else {
         return page::alert(Severity::Error, &html! { (MalformedResponse::MESSAGE) });
     };
     let listed_mounts: Vec<(&str, &str)> = mounts

@@ -2,6 +2,7 @@
 
 use axum::response::{IntoResponse as _, Redirect};
 use maud::{Markup, html};
+use strongroom_responses::envelope::ResponseEnvelope;
 use strongroom_responses::replication::{
     ActivationTokenResponse, DrStatusResponse, PublicKeyResponse,
 };
@@ -16,7 +17,6 @@ use crate::{
     client::{
         api::{ApiResponse, MalformedResponse},
         replication,
-        responses::envelope::ResponseEnvelope,
     },
     layout::page::{self, NavigationArea},
     pages::cluster::{backup, render_cluster_tabs},
@@ -247,12 +247,9 @@ pub(crate) async fn submit_primary(user: ConsoleUser, FormBody(params): FormBody
 }
 
 fn render_activation_token(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
+    let ResponseEnvelope { wrap_info, .. } = response.parse_body()?;
     let encrypted: ActivationTokenResponse;
-    let token = match response
-        .parse_body::<ResponseEnvelope<'_>>()?
-        .wrap_info
-        .token
-    {
+    let token = match wrap_info.as_ref().map_or("", |info| info.token.reveal()) {
         "" => {
             encrypted = response.parse_data()?;
             encrypted.token.reveal()
