@@ -134,7 +134,7 @@ pub async fn validate_mfa(
         if !is_satisfied {
             let ids: Vec<_> = any
                 .iter()
-                .map(|constraint| constraint.id.as_str())
+                .map(|constraint| constraint.method.id.as_str())
                 .collect();
             errors.push(format!(
                 "login MFA validation failed for methodID: [{}]",
