@@ -308,7 +308,7 @@ ensure_container_runtime() {
 BUILD_PACKAGES=(ca-certificates curl build-essential clang libclang-dev cmake pkg-config jq)
 # What the FIPS module of AWS-LC needs besides.
 FIPS_PACKAGES=(golang-go perl)
-RUN_PACKAGES=(softhsm2 opensc haproxy openssl)
+RUN_PACKAGES=(softhsm2 opensc haproxy openssl python3)
 CONTAINER_PACKAGES=(buildah podman runc uidmap)
 
 # ensure_rocksdb [CARGO-ARGUMENT…]: compiles RocksDB once into the cache, from the sources that Cargo has fetched, and has Cargo link that.

@@ -24,7 +24,6 @@ import subprocess
 import sys
 import tempfile
 import time
-import urllib.error
 from pathlib import Path
 
 import backup
@@ -228,7 +227,7 @@ def first_write(cluster, node):
     """Sends a write to the node until one is accepted; a node that holds it is waited for."""
     deadline = time.monotonic() + 60
     while time.monotonic() < deadline:
-        with contextlib.suppress(urllib.error.URLError, OSError):
+        with contextlib.suppress(OSError):
             cluster.api.call("PUT", f"{node.url}/v1/plain/failover", {"value": "x"}, timeout=10)
             return
         time.sleep(0.005)

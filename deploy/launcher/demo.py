@@ -48,7 +48,7 @@ class DemoSite(Site):
         super().__init__(BINARY, HOME, PORT, numbers, suffix)
         self.name, self.numbers, self.url = name, numbers, f"https://127.0.0.1:{port}"
         self.complete, self.keys = HOME / f"complete{suffix}", HOME / f"init{suffix}.json"
-        self.balancer = haproxy(HOME / "haproxy.cfg", port, CA.parent, self.nodes, HOME / f"haproxy{suffix}.log")
+        self.balancer = haproxy(HOME / "haproxy.cfg", port, CA.parent, [node.host_port for node in self.nodes], HOME / f"haproxy{suffix}.log")
         self.balancer.pid_file = HOME / f"haproxy{suffix}.pid"
         for node in self.nodes:
             node.pid_file = node.home / "pid"

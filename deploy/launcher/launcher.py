@@ -1,6 +1,7 @@
-"""Starts Strongroom, Vault or OpenBao on 127.0.0.1 for the demo, the benchmarks and the tests.
+"""Starts Strongroom, Vault or OpenBao for the demo, the benchmarks and the tests.
 
-The demo runs it on a bare Debian, so it imports only the standard library.
+The demo runs it on a bare Debian, so it imports only the standard library. Every Rust test
+process loads it through serve.py, so it avoids slow imports such as urllib.request and dataclasses.
 """
 
 import contextlib
@@ -9,17 +10,14 @@ import http.client
 import json
 import os
 import resource
-import secrets
 import shutil
 import signal
 import socket
 import ssl
 import subprocess
 import time
-import urllib.error
-import urllib.request
+import urllib.parse
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -28,6 +26,21 @@ HAPROXY_CONFIG = REPO / "deploy/haproxy/haproxy.cfg"
 SOFTHSM = "/usr/lib/softhsm/libsofthsm2.so"
 # The health statuses of an unsealed node. A DR secondary returns 472.
 UNSEALED = (200, 472)
+# The key of a setting whose value is HCL text.
+VERBATIM = ""
+# For `openssl ca`, the only command of OpenSSL 3.0 that can backdate a certificate.
+CA_CONFIG = """[ca]
+default_ca = own
+[own]
+database = issued/index
+new_certs_dir = issued
+rand_serial = yes
+default_md = sha256
+copy_extensions = copy
+policy = names
+[names]
+commonName = supplied
+"""
 
 Command = Sequence[str | Path]
 Environment = Mapping[str, str]
@@ -45,6 +58,14 @@ class Timeout(Error):
 
 class PortInUse(Error):
     """Another program listens on the port."""
+
+
+class HttpError(OSError):
+    """A response whose status is not 2xx."""
+
+    def __init__(self, code: int, message: str) -> None:
+        super().__init__(f"status {code}: {message}")
+        self.code = code
 
 
 def poll(condition: Callable[[], T], seconds: float, pause: float = 0.05) -> T:
@@ -81,42 +102,54 @@ def run(command: Command, cwd: Path | None = None, **env: str) -> str:
     return done.stdout
 
 
-def make_certificates(tls: Path, names: str = "DNS:localhost,IP:127.0.0.1") -> None:
-    """Writes ca.pem, server.pem with server-key.pem, and lb.pem for HAProxy."""
-    tls.mkdir(parents=True, exist_ok=True)
-    new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -days 30"
+def make_certificates(tls: Path, names: str = "DNS:localhost,IP:127.0.0.1", days: int = 30) -> None:
+    """Writes ca.pem, server.pem with server-key.pem, and lb.pem for HAProxy.
+
+    The server's certificate is valid from yesterday, because tests set the clocks of nodes back.
+    """
+    issued = tls / "issued"
+    issued.mkdir(parents=True, exist_ok=True)
+    (issued / "index").write_text("")
+    (issued / "config").write_text(CA_CONFIG)
+    new = "openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc"
     ca = "-addext basicConstraints=critical,CA:TRUE -addext keyUsage=critical,keyCertSign,cRLSign"
     leaf = f"-addext basicConstraints=CA:FALSE -addext keyUsage=digitalSignature -addext extendedKeyUsage=serverAuth,clientAuth -addext subjectAltName={names}"
-    run([*f"{new} {ca} -keyout ca-key.pem -out ca.pem -subj".split(), "/CN=Strongroom demo CA"], tls)
-    run(f"{new} {leaf} -CA ca.pem -CAkey ca-key.pem -keyout server-key.pem -out server.pem -subj /CN=localhost".split(), tls)
+    validity = f"-startdate {time.strftime('%Y%m%d%H%M%SZ', time.gmtime(time.time() - 86400))} -days {days}"
+    run([*f"{new} {ca} -x509 -days {days} -keyout ca-key.pem -out ca.pem -subj".split(), "/CN=Strongroom demo CA"], tls)
+    run(f"{new} {leaf} -keyout server-key.pem -out issued/csr -subj /CN=localhost".split(), tls)
+    run(f"openssl ca -batch -notext -config issued/config -cert ca.pem -keyfile ca-key.pem {validity} -in issued/csr -out server.pem".split(), tls)
+    shutil.rmtree(issued)
     (tls / "lb.pem").write_text((tls / "server.pem").read_text() + (tls / "server-key.pem").read_text())
 
 
-@dataclass
 class SoftHsm:
     """One token. Each process needs its own copy: a kill during a login can destroy the files."""
 
-    tokens: Path
-    conf: Path
+    def __init__(self, tokens: Path, conf: Path) -> None:
+        self.tokens, self.conf = tokens, conf
 
     @property
     def env(self) -> dict[str, str]:
         return {"SOFTHSM2_CONF": str(self.conf)}
 
-    def _configure(self) -> None:
+    def configure(self) -> None:
         self.tokens.mkdir(0o700, parents=True, exist_ok=True)
         self.conf.write_text(f"directories.tokendir = {self.tokens}\nlog.level = ERROR\n")
 
     def create(self, label: str, pin: str, key_label: str = "", module: str = SOFTHSM) -> None:
-        """With `key_label`, also generates an AES key that cannot leave the token."""
-        self._configure()
-        run(["softhsm2-util", "--init-token", "--free", "--label", label, "--so-pin", secrets.token_hex(8), "--pin", pin], None, **self.env)
+        """With `key_label`, also generates a key."""
+        self.configure()
+        run(["softhsm2-util", "--init-token", "--free", "--label", label, "--so-pin", os.urandom(8).hex(), "--pin", pin], None, **self.env)
         if key_label:
-            keygen = "pkcs11-tool --login --pin env:PIN --keygen --key-type AES:32 --id 5352 --sensitive --private --usage-decrypt".split()
-            run([*keygen, "--module", module, "--token-label", label, "--label", key_label], None, PIN=pin, **self.env)
+            self.generate_key(label, pin, key_label, module)
+
+    def generate_key(self, label: str, pin: str, key_label: str, module: str, key_id: str = "5352") -> None:
+        """An AES-256 key that cannot leave the token."""
+        keygen = "pkcs11-tool --login --pin env:PIN --keygen --key-type AES:32 --sensitive --private --usage-decrypt".split()
+        run([*keygen, "--module", module, "--token-label", label, "--label", key_label, "--id", key_id], None, PIN=pin, **self.env)
 
     def copy_from(self, other: "SoftHsm") -> None:
-        self._configure()
+        self.configure()
         shutil.copytree(other.tokens, self.tokens, dirs_exist_ok=True)
 
 
@@ -203,14 +236,36 @@ class Process:
 
 def hcl_lines(settings: Settings) -> Iterator[str]:
     """A dictionary becomes a block, and a list becomes one block for each item."""
+    width = max((len(name) for name, value in settings.items() if not isinstance(value, dict | list)), default=0)
     for name, value in settings.items():
-        if name in ("listener", "seal", "storage"):
+        if name == VERBATIM:
+            yield value
+        elif name in ("listener", "seal", "storage"):
             yield from hcl_lines({f'{name} "{kind}"': block for kind, block in value.items()})
         elif isinstance(value, dict | list):
             for block in value if isinstance(value, list) else [value]:
                 yield from (f"{name} {{", *(f"  {line}" for line in hcl_lines(block)), "}")
         else:
-            yield f"{name} = {json.dumps(value, ensure_ascii=False)}"
+            yield f"{name:{width}} = {json.dumps(value, ensure_ascii=False)}"
+
+
+def node_settings(address: str, cluster_address: str, tls: Path | None, join: Sequence[str], raft: Settings, listener: Settings, more: Settings) -> Settings:
+    """A node's configuration. `join` has the URLs of nodes that share `tls`. A setting of None in `more` is omitted."""
+    files = {"tls_cert_file": f"{tls}/server.pem", "tls_key_file": f"{tls}/server-key.pem"} if tls else {"tls_disable": True}
+    joins = [{"leader_api_addr": url, "leader_ca_cert_file": f"{tls}/ca.pem"} for url in join]
+    settings = {
+        "api_addr": f"{'https' if tls else 'http'}://{address}",
+        "cluster_addr": f"https://{cluster_address}",
+        "disable_mlock": True,
+        **more,
+        "listener": {"tcp": {"address": address, **files, **listener}},
+        "storage": {"raft": {**raft, **({"retry_join": joins} if joins else {})}},
+    }
+    return {name: value for name, value in settings.items() if value is not None}
+
+
+def server_command(program: str | Path, config: Path) -> Command:
+    return [program, "server", f"-config={config}"]
 
 
 class Node(Process):
@@ -221,58 +276,58 @@ class Node(Process):
 
     def __init__(self, program: str | Path, home: Path, port: int, tls: Path | None, env: Environment, config: str = "strongroom.hcl") -> None:
         self.home, self.name, self.tls, self.config = home, home.name, tls, home / config
-        self.url = f"{'https' if tls else 'http'}://127.0.0.1:{port}"
-        super().__init__([program, "server", f"-config={self.config}"], port, home / "log", env)
+        self.host_port = f"127.0.0.1:{port}"
+        self.url = f"{'https' if tls else 'http'}://{self.host_port}"
+        super().__init__(server_command(program, self.config), port, home / "log", env)
 
     def configure(self, peers: Sequence["Node"] = (), raft: Settings | None = None, listener: Settings | None = None, **settings: Any) -> None:
         """Writes JSON or HCL, by the file's suffix. A setting of None is omitted."""
-        tls = {"tls_cert_file": f"{self.tls}/server.pem", "tls_key_file": f"{self.tls}/server-key.pem"} if self.tls else {"tls_disable": True}
-        joins = [{"leader_api_addr": peer.url, "leader_ca_cert_file": f"{peer.tls}/ca.pem"} for peer in peers if peer is not self]
-        settings = {
-            "api_addr": self.url,
-            "cluster_addr": f"https://127.0.0.1:{self.port + 1}",
-            "disable_mlock": True,
-            **settings,
-            "listener": {"tcp": {"address": f"127.0.0.1:{self.port}", **tls, **(listener or {})}},
-            "storage": {"raft": {"path": f"{self.home}/data", "node_id": self.name, **({"retry_join": joins} if joins else {}), **(raft or {})}},
-        }
-        settings = {name: value for name, value in settings.items() if value is not None}
+        join = [peer.url for peer in peers if peer is not self]
+        raft = {"path": f"{self.home}/data", "node_id": self.name, **(raft or {})}
+        config = node_settings(self.host_port, f"127.0.0.1:{self.port + 1}", self.tls, join, raft, listener or {}, settings)
         (self.home / "data").mkdir(0o700, parents=True, exist_ok=True)
-        self.config.write_text(json.dumps(settings) if self.config.suffix == ".json" else "\n".join([*hcl_lines(settings), ""]))
+        self.config.write_text(json.dumps(config) if self.config.suffix == ".json" else "\n".join([*hcl_lines(config), ""]))
 
 
-def haproxy(config: Path, port: int, tls: Path, nodes: Sequence[Node], log: Path) -> Process:
-    """`config` is a copy or a variant of HAPROXY_CONFIG."""
-    env = {f"STRONGROOM_NODE_{n}": f"127.0.0.1:{node.port}" for n, node in enumerate(nodes, 1)}
+def haproxy(config: Path, port: int, tls: Path, addresses: Sequence[str], log: Path) -> Process:
+    """`config` is a copy or a variant of HAPROXY_CONFIG, with a server for each of `addresses`."""
+    env = {f"STRONGROOM_NODE_{n}": address for n, address in enumerate(addresses, 1)}
     env |= {"STRONGROOM_LB_BIND": f"127.0.0.1:{port}", "STRONGROOM_LB_CERT": f"{tls}/lb.pem", "STRONGROOM_LB_CA": f"{tls}/ca.pem"}
     return Process([shutil.which("haproxy") or "/usr/sbin/haproxy", "-db", "-f", config], port, log, env)
 
 
 class Api:
-    """A minimal client, which uses no proxy. A failed request raises OSError."""
+    """A minimal client, which uses no proxy and follows no redirect. A failed request raises OSError."""
 
     def __init__(self, ca: Path | None) -> None:
         self.ca, self.token, self.tls = ca, "", ssl.create_default_context(cafile=ca)
-        self.opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=self.tls))
 
     def call(self, method: str, url: str, body: object = None, timeout: float = 10) -> Any:
+        scheme, host, *_ = urllib.parse.urlsplit(url)
+        connect = functools.partial(http.client.HTTPSConnection, context=self.tls) if scheme == "https" else http.client.HTTPConnection
         data = None if body is None else json.dumps(body).encode()
-        request = urllib.request.Request(url, data, {"X-Vault-Token": self.token} if self.token else {}, method=method)
+        headers = {"Connection": "close"} | ({"X-Vault-Token": self.token} if self.token else {})
         try:
-            with self.opener.open(request, timeout=timeout) as response:
-                return json.loads(response.read() or "{}")
-        except urllib.error.HTTPError as error:
-            error.msg = f"{method} {url}: {error.read(1000).decode(errors='replace')}"
-            raise
+            with contextlib.closing(connect(host, timeout=timeout)) as connection:
+                connection.request(method, url.removeprefix(f"{scheme}://{host}"), data, headers)
+                with connection.getresponse() as response:
+                    if response.status >= 300:
+                        raise HttpError(response.status, f"{method} {url}: {response.read(1000).decode(errors='replace')}")
+                    return json.loads(response.read() or "{}")
         except http.client.HTTPException as error:
             raise ConnectionError(f"{method} {url}: {type(error).__name__}") from error
+
+    def initialize(self, url: str, shares: int, threshold: int) -> Any:
+        """Returns the response, which has recovery keys if the node auto-unseals, and otherwise unseal keys."""
+        kind = "recovery" if self.call("GET", f"{url}/v1/sys/seal-status", timeout=90)["recovery_seal"] else "secret"
+        return self.call("PUT", f"{url}/v1/sys/init", {f"{kind}_shares": shares, f"{kind}_threshold": threshold}, timeout=90)
 
     def health(self, url: str) -> int:
         """The status, which is 200 on a standby too, or 0 without a response."""
         try:
             self.call("GET", f"{url}/v1/sys/health?standbyok=true&perfstandbyok=true", timeout=2)
         except OSError as error:
-            return error.code if isinstance(error, urllib.error.HTTPError) else 0
+            return error.code if isinstance(error, HttpError) else 0
         return 200
 
     def healthy(self, url: str) -> bool:
@@ -304,9 +359,8 @@ class Cluster:
 
     def initialize(self, shares: int = 1, threshold: int = 1) -> None:
         """Also unseals every node. Keeps the root token, and as many unseal keys as are needed."""
-        call, first = functools.partial(self.api.call, timeout=90), self.nodes[0].url
-        kind = "recovery" if call("GET", f"{first}/v1/sys/seal-status")["recovery_seal"] else "secret"
-        keys = call("PUT", f"{first}/v1/sys/init", {f"{kind}_shares": shares, f"{kind}_threshold": threshold})
+        call = functools.partial(self.api.call, timeout=90)
+        keys = self.api.initialize(self.nodes[0].url, shares, threshold)
         self.api.token, self.unseal_keys = keys["root_token"], (keys.get("keys_base64") or [])[-threshold:]
         if self.unseal_keys:
             self.wait_for_each("accept the keys", lambda url: not all(call("PUT", f"{url}/v1/sys/unseal", {"key": k})["sealed"] for k in self.unseal_keys), 1)
@@ -357,7 +411,7 @@ class Site(Cluster):
         """Writes the tokens and the configuration, replacing those of an interrupted attempt."""
         for hsm in (self.golden, *self.hsms):
             shutil.rmtree(hsm.tokens, ignore_errors=True)
-        pin = secrets.token_hex(8)
+        pin = os.urandom(8).hex()
         seal = {"lib": SOFTHSM, "token_label": "strongroom-demo", "pin": f"file://{self.pin}", "key_label": "strongroom-seal"}
         self.golden.create(seal["token_label"], pin, seal["key_label"])
         self.pin.touch(0o600)

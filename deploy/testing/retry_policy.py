@@ -30,6 +30,7 @@ SLOW_CLUSTER = re.compile(
             rf"waited in vain for ({READINESS}): ",
             r"[A-Z]+ \S+ at \S+: (not sent|sent, no answer): (no answer in time|connection timed out|Resource temporarily unavailable)",
             r"assertion `left == right` failed(: .*\n*)?\n  left: 503\n right: 20[04]$",
+            r"launcher: initialize: (TimeoutError|HttpError: status 503):",
             r"called `Result::unwrap\(\)` on an `Err` value: (NotLeader|NoQuorum)\b",
         ]
     ),

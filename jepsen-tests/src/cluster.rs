@@ -1,7 +1,7 @@
 //! Starts and controls a cluster of real processes, on 127.0.0.1 or in network namespaces.
 //!
 //! Nodes are numbered from 1. Each has its own directory with its configuration, data, log and copy
-//! of the HSM token.
+//! of the HSM token. The files and the commands come from `deploy/launcher/`.
 
 use std::{
     fs,
@@ -23,7 +23,7 @@ pub use crate::config::NodeConfig;
 use crate::{
     cli,
     hsm::{KEY_LABEL, PIN, TOKEN_LABEL, Token},
-    logs,
+    launcher, logs,
     machine::{self, Turn, free_port, softhsm_module, wait_for},
     network::Network,
     process::Process,
@@ -301,8 +301,7 @@ impl Cluster {
         self.node_mut(number).binary = binary.map(Path::to_owned);
     }
 
-    // ----
-    // processes --------------------------------------------------------------------------------------------------
+    // ---- Processes ----
 
     /// Starts a node and waits until it responds on its API port.
     pub fn start_node(&mut self, number: usize) {
@@ -312,23 +311,21 @@ impl Cluster {
 
     /// Starts a node and does not wait.
     pub fn spawn(&mut self, number: usize) {
-        let binary = self.node(number).binary.as_ref().unwrap_or(&self.binary);
-        let mut command = match &self.network {
-            None => cli::clean(binary),
+        let node = self.node(number);
+        let program = node.binary.as_ref().unwrap_or(&self.binary);
+        let arguments = json!({"program": program, "config": self.config_file(number)});
+        let server = node.token.call("server_command", arguments);
+        let mut command = launcher::command(&server, |program| match &self.network {
+            None => cli::clean(program),
             Some(network) => {
                 let mut command = cli::clean(&Network::enter());
-                network.prefix(self.in_network(number), &mut command, binary);
+                network.prefix(self.in_network(number), &mut command, program);
                 command
             }
-        };
+        });
 
         let node = self.node_mut(number);
         assert!(!node.running(), "node {number} runs already");
-        command.arg("server").arg(format!(
-            "-config={}",
-            node.dir.join("strongroom.hcl").display()
-        ));
-        command.env("SOFTHSM2_CONF", node.token.conf());
         command.envs(
             node.config
                 .environment
@@ -466,8 +463,7 @@ impl Cluster {
         })
     }
 
-    // ---- the
-    // HSM ----------------------------------------------------------------------------------------------------
+    // ---- The HSM ----
 
     /// The token from which every node's token is copied.
     #[must_use]
@@ -504,19 +500,13 @@ impl Cluster {
         }
     }
 
-    // ---- init,
-    // waiting ----------------------------------------------------------------------------------------------
+    // ---- Initialization and waiting ----
 
     /// Initializes the cluster through node 1, with three shares and a threshold of two.
     pub fn init(&mut self) -> Init {
-        let by_hand = self.seal_status(1)["recovery_seal"] == false;
-        let what = if by_hand { "secret" } else { "recovery" };
-        let shares = format!("{what}_shares");
-        let threshold = format!("{what}_threshold");
-        let answer = self
-            .anonymous(1)
-            .put("sys/init", &json!({shares: 3, threshold: 2}));
-        self.keep_init(&answer.expect(200).json())
+        let (url, ca) = (self.url(1), &self.tls.ca_file);
+        let arguments = json!({"url": url, "ca": ca, "shares": 3, "threshold": 2});
+        self.keep_init(&launcher::call("initialize", &arguments))
     }
 
     /// Stores the keys and root token from an init response of the command line or the API.
@@ -704,8 +694,7 @@ impl Cluster {
         found.expect("a follower")
     }
 
-    // ----
-    // facts ------------------------------------------------------------------------------------------------------
+    // ---- Accessors ----
 
     /// Number of nodes, running or not.
     #[must_use]

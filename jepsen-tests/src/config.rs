@@ -1,11 +1,13 @@
 //! A node's configuration file, as an operator would write it.
 
 use std::{
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
 };
 
-use crate::tls::Tls;
+use serde_json::json;
+
+use crate::{launcher, tls::Tls};
 
 /// The settings in a node's configuration file.
 #[derive(Clone, Debug)]
@@ -50,83 +52,37 @@ impl NodeConfig {
     /// The file's text, for data in `data` and the certificates of `tls`.
     #[must_use]
     pub fn hcl(&self, data: &Path, tls: &Tls) -> String {
-        let Self {
-            name,
-            host,
-            api_port,
-            cluster_port,
-            log_level,
-            listener_extra,
-            storage_extra,
-            extra,
-            ..
-        } = self;
-
-        let ca = tls.ca_file.display();
-        let joins: String = self
-            .retry_join
-            .iter()
-            .map(|address| {
-                format!("  retry_join {{\n    leader_api_addr = \"{address}\"\n    leader_ca_cert_file = \"{ca}\"\n  }}\n")
-            })
-            .collect();
-
-        format!(
-            r#"cluster_name  = "strongroom-test"
-api_addr      = "https://{host}:{api_port}"
-cluster_addr  = "https://{host}:{cluster_port}"
-disable_mlock = true
-log_level     = "{log_level}"
-
-listener "tcp" {{
-  address         = "{host}:{api_port}"
-  cluster_address = "{host}:{cluster_port}"
-  tls_cert_file   = "{cert}"
-  tls_key_file    = "{key}"
-  {listener_extra}
-}}
-
-{seal}
-
-storage "raft" {{
-  path                   = "{data}"
-  node_id                = "{name}"
-  performance_multiplier = 1
-  {storage_extra}
-{joins}}}
-{extra}
-"#,
-            cert = tls.cert_file.display(),
-            key = tls.key_file.display(),
-            seal = self.seal(),
-            data = data.display(),
-        )
-    }
-
-    fn seal(&self) -> String {
-        self.seal.clone().unwrap_or_else(|| self.hsm_seal(""))
+        let seal = self.seal.clone().unwrap_or_else(|| self.hsm_seal(""));
+        let arguments = json!({
+            "name": self.name,
+            "address": SocketAddr::new(self.host, self.api_port),
+            "cluster_address": SocketAddr::new(self.host, self.cluster_port),
+            "data": data,
+            "tls": tls.dir(),
+            "join": self.retry_join,
+            "log_level": self.log_level,
+            "listener_extra": self.listener_extra,
+            "storage_extra": self.storage_extra,
+            "extra": format!("{seal}\n{}", self.extra),
+        });
+        launcher::text(&launcher::call("configuration", &arguments)).to_owned()
     }
 
     /// The stanza for the node's HSM, with `more` lines in it.
     #[must_use]
     pub fn hsm_seal(&self, more: &str) -> String {
-        let token = match &self.slot {
-            Some(slot) => format!("slot = \"{slot}\""),
-            None => format!("token_label = \"{}\"", self.token_label),
+        let (selector, token) = match &self.slot {
+            Some(slot) => ("slot", slot),
+            None => ("token_label", &self.token_label),
         };
-        format!(
-            r#"seal "pkcs11" {{
-  lib          = "{lib}"
-  {token}
-  pin          = "{pin}"
-  key_label    = "{key_label}"
-  generate_key = "{generate_key}"
-  {more}
-}}"#,
-            lib = self.lib.display(),
-            pin = self.pin,
-            key_label = self.key_label,
-            generate_key = self.generate_key,
-        )
+        let settings = json!({
+            "lib": self.lib,
+            selector: token,
+            "pin": self.pin,
+            "key_label": self.key_label,
+            "generate_key": self.generate_key.to_string(),
+        });
+        let arguments = json!({"settings": settings, "more": more});
+        launcher::text(&launcher::call("seal_stanza", &arguments)).to_owned()
     }
 }

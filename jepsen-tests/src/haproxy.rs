@@ -2,14 +2,17 @@
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
-    process::Command,
     time::Duration,
 };
 
+use serde_json::json;
+
 use crate::{
+    cli,
     client::Client,
     cluster::Cluster,
-    machine::{free_port, in_repository, program, wait_for},
+    launcher,
+    machine::{free_port, wait_for},
     process::Process,
 };
 
@@ -58,38 +61,18 @@ impl Haproxy {
 
     fn spawn(cluster: &Cluster, configuration: &str) -> Self {
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
-        let tls = cluster.tls();
-        let mut command = Command::new(program("haproxy", "haproxy"));
-
-        let template = in_repository("deploy/haproxy").join(configuration);
-        let text = std::fs::read_to_string(template).expect("HAProxy's configuration");
-        // The template lists three nodes. Each further node gets a copy of the third line.
-        let third = text
-            .lines()
-            .rfind(|line| line.contains("STRONGROOM_NODE_3"))
-            .expect("a third server");
-        let like = |number| {
-            third
-                .replace("NODE_3", &format!("NODE_{number}"))
-                .replace("node-3", &format!("node-{number}"))
-        };
-        let lines: Vec<_> = (3..=cluster.len()).map(like).collect();
-        let file = cluster.dir().join(configuration);
-        std::fs::write(&file, text.replace(third, &lines.join("\n"))).expect("a file");
-
-        command.arg("-db").arg("-f").arg(file);
-        command.env("STRONGROOM_LB_BIND", addr.to_string());
-        command
-            .env("STRONGROOM_LB_CERT", &tls.both_file)
-            .env("STRONGROOM_LB_CA", &tls.ca_file);
-        for number in 1..=cluster.len() {
-            command.env(
-                format!("STRONGROOM_NODE_{number}"),
-                cluster.api_socket(number).to_string(),
-            );
-        }
-
-        let process = Process::start("haproxy", &mut command, &cluster.dir().join("haproxy.log"));
+        let nodes = (1..=cluster.len()).map(|number| cluster.api_socket(number));
+        let arguments = json!({
+            "directory": cluster.dir(),
+            "template": configuration,
+            "port": addr.port(),
+            "tls": cluster.tls().dir(),
+            "addresses": nodes.collect::<Vec<_>>(),
+        });
+        let haproxy = launcher::call("haproxy_command", &arguments);
+        let mut command = launcher::command(&haproxy, cli::clean);
+        let log = launcher::text(&haproxy["log"]).into();
+        let process = Process::start("haproxy", &mut command, &log);
         Self { process, addr }
     }
 
@@ -123,7 +106,7 @@ impl Haproxy {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::machine::in_repository;
 
     /// HAProxy 2.6 silently ignores `tcp-ut` in a `default-server` line. Requests to a vanished
     /// machine then take 13 s instead of 3.

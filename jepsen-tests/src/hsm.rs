@@ -15,7 +15,12 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering},
 };
 
-use crate::machine::{program, softhsm_module};
+use serde_json::{Value, json};
+
+use crate::{
+    launcher,
+    machine::{program, softhsm_module},
+};
 
 /// Label of the token of every node.
 pub const TOKEN_LABEL: &str = "strongroom-test";
@@ -23,7 +28,6 @@ pub const TOKEN_LABEL: &str = "strongroom-test";
 pub const KEY_LABEL: &str = "strongroom-seal";
 /// PIN of the token; no other text in a test contains it.
 pub const PIN: &str = "pin-84619375028";
-const SO_PIN: &str = "so-pin-5920174683";
 
 /// A directory with one SoftHSM token, and the configuration file that names it.
 #[derive(Clone, Debug)]
@@ -35,20 +39,8 @@ impl Token {
     /// A token without keys. `dir` must not exist.
     #[must_use]
     pub fn make(dir: &Path) -> Self {
-        let token = Self::describe(dir);
-        fs::create_dir_all(token.objects()).expect("token directory");
-        let mut command = Command::new(program("softhsm2-util", "softhsm2"));
-        command.args([
-            "--init-token",
-            "--free",
-            "--label",
-            TOKEN_LABEL,
-            "--so-pin",
-            SO_PIN,
-            "--pin",
-            PIN,
-        ]);
-        token.run(&mut command);
+        let token = Self { dir: dir.into() };
+        token.call("create_token", json!({"label": TOKEN_LABEL, "pin": PIN}));
         token
     }
 
@@ -84,7 +76,7 @@ impl Token {
             let moved = fs::rename(made.objects(), prepared);
             assert!(prepared.exists(), "{}: {moved:?}", prepared.display());
         }
-        let token = Self::describe(dir);
+        let token = Self::existing(dir);
         copy_dir(prepared, &token.objects());
         token
     }
@@ -92,20 +84,17 @@ impl Token {
     /// Opens a token that [`Token::make`] or [`Token::copy_to`] created, in this run or another.
     #[must_use]
     pub fn existing(dir: &Path) -> Self {
-        Self::describe(dir)
+        let token = Self { dir: dir.into() };
+        token.call("open_token", json!({}));
+        token
     }
 
-    fn describe(dir: &Path) -> Self {
-        fs::create_dir_all(dir).expect("token directory");
-        let token = Self {
-            dir: dir.to_owned(),
-        };
-        let text = format!(
-            "directories.tokendir = {}\nobjectstore.backend = file\nlog.level = ERROR\nslots.removable = false\n",
-            token.objects().display()
-        );
-        fs::write(token.conf(), text).expect("softhsm2.conf");
-        token
+    /// Calls a function of the launcher with this token's paths and `arguments`.
+    #[track_caller]
+    pub(crate) fn call(&self, function: &str, mut arguments: Value) -> Value {
+        arguments["tokens"] = json!(self.objects());
+        arguments["conf"] = json!(self.conf());
+        launcher::call(function, &arguments)
     }
 
     /// Value of `SOFTHSM2_CONF`.
@@ -124,25 +113,14 @@ impl Token {
 
     /// Generates a non-extractable AES-256 key under `label`.
     pub fn make_key(&self, label: &str, id: &str) {
-        let mut command = Command::new(program("pkcs11-tool", "opensc"));
-        command.arg("--module").arg(softhsm_module()).args([
-            "--token-label",
-            TOKEN_LABEL,
-            "--login",
-            "--pin",
-            PIN,
-        ]);
-        command.args([
-            "--keygen",
-            "--key-type",
-            "AES:32",
-            "--label",
-            label,
-            "--id",
-            id,
-        ]);
-        command.args(["--sensitive", "--private", "--usage-decrypt"]);
-        self.run(&mut command);
+        let key = json!({
+            "module": softhsm_module(),
+            "label": TOKEN_LABEL,
+            "pin": PIN,
+            "key_label": label,
+            "key_id": id,
+        });
+        self.call("generate_key", key);
     }
 
     /// Removes the key under `label`.
@@ -208,7 +186,7 @@ impl Token {
     /// A copy of this token in `dir`, replacing what is there.
     #[must_use]
     pub fn copy_to(&self, dir: &Path) -> Self {
-        let copy = Self::describe(dir);
+        let copy = Self::existing(dir);
         copy.restore_from(self);
         copy
     }

@@ -6,6 +6,8 @@
 //! Invariants
 //! - Nothing here links to the server: a test sees only what a client, an operator or a thief can
 //!   see.
+//! - Certificates, tokens, configurations, commands and initialization come from
+//!   `deploy/launcher/`, which also starts the demo. This crate owns the processes and the faults.
 //! - Servers listen on 127.0.0.1 or in their own network namespaces. They exit with the [`Cluster`]
 //!   that started them, even if a test panics.
 //! - At most one cluster per core runs at a time (but at least two may), with any test runner. More
@@ -37,6 +39,7 @@ pub mod fixture;
 pub mod haproxy;
 pub mod history;
 pub mod hsm;
+mod launcher;
 pub mod logs;
 pub mod machine;
 pub mod nemesis;

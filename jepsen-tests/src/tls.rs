@@ -2,17 +2,16 @@
 //! this machine share.
 
 use std::{
-    fs,
     net::IpAddr,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
-};
 use rustls::{ClientConfig, RootCertStore};
+use rustls_pki_types::{CertificateDer, pem::PemObject as _};
+use serde_json::json;
+
+use crate::launcher;
 
 /// The certificate files, and a client configuration that trusts them.
 #[derive(Clone, Debug)]
@@ -33,34 +32,13 @@ impl Tls {
     /// Generates a CA and a server certificate in `dir`, for this machine and for `addresses`.
     #[must_use]
     pub fn make(dir: &Path, addresses: &[IpAddr]) -> Self {
-        let ca_key = KeyPair::generate().expect("key of the CA");
-        let mut ca = CertificateParams::new(Vec::new()).expect("no names");
-        ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        ca.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        ca.distinguished_name
-            .push(DnType::CommonName, "Strongroom test CA");
-        let ca_cert = ca.self_signed(&ca_key).expect("signing the CA");
-        let issuer = Issuer::from_params(&ca, &ca_key);
+        let arguments = json!({"directory": dir, "addresses": addresses});
+        launcher::call("certificates", &arguments);
 
-        let key = KeyPair::generate().expect("key of the server");
-        let mut names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
-        names.extend(addresses.iter().map(ToString::to_string));
-        let mut server = CertificateParams::new(names).expect("names of this machine");
-        server.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        server
-            .distinguished_name
-            .push(DnType::CommonName, "localhost");
-        let cert = server
-            .signed_by(&key, &issuer)
-            .expect("signing the server's certificate");
-
-        let write = |name: &str, text: String| {
-            let path = dir.join(name);
-            fs::write(&path, text).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-            path
-        };
+        let ca_file = dir.join("ca.pem");
+        let ca = CertificateDer::from_pem_file(&ca_file).expect("the CA's certificate");
         let mut roots = RootCertStore::empty();
-        roots.add(ca_cert.der().clone()).expect("our own CA");
+        roots.add(ca).expect("our own CA");
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let client = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -68,11 +46,49 @@ impl Tls {
             .with_root_certificates(roots)
             .with_no_client_auth();
         Self {
-            ca_file: write("ca.pem", ca_cert.pem()),
-            cert_file: write("server.pem", cert.pem()),
-            key_file: write("server-key.pem", key.serialize_pem()),
-            both_file: write("both.pem", cert.pem() + &key.serialize_pem()),
+            ca_file,
+            cert_file: dir.join("server.pem"),
+            key_file: dir.join("server-key.pem"),
+            both_file: dir.join("lb.pem"),
             client: Arc::new(client),
+        }
+    }
+
+    /// The directory of the files.
+    pub(crate) fn dir(&self) -> &Path {
+        self.ca_file.parent().expect("a directory")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, SystemTime};
+
+    use rustls::client::{WebPkiServerVerifier, danger::ServerCertVerifier as _};
+    use rustls_pki_types::UnixTime;
+
+    use super::*;
+
+    #[test]
+    fn a_node_with_a_shifted_clock_accepts_the_certificate_for_every_address() {
+        let dir = tempfile::tempdir().unwrap();
+        let tls = Tls::make(dir.path(), &[[192, 0, 2, 1].into()]);
+        let read = |file| CertificateDer::from_pem_file(file).unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add(read(&tls.ca_file)).unwrap();
+        let provider = Arc::clone(tls.client.crypto_provider());
+        let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), provider);
+        let (verifier, cert) = (verifier.build().unwrap(), read(&tls.cert_file));
+
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap();
+        // The largest shift of `suite/preload.c`.
+        let shift = Duration::from_secs(128 * 60);
+        for time in [now - shift, now + shift].map(UnixTime::since_unix_epoch) {
+            for name in ["localhost", "127.0.0.1", "192.0.2.1"] {
+                let name = name.try_into().unwrap();
+                let verified = verifier.verify_server_cert(&cert, &[], &name, &[], time);
+                verified.unwrap();
+            }
         }
     }
 }

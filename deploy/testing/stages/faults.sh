@@ -21,7 +21,7 @@ check_workloads() {
 
 prepare_faults() {
   ensure_packages "${RUN_PACKAGES[@]}" gcc libc6-dev redis-server
-  if has_loop_devices; then ensure_packages iproute2 nftables e2fsprogs xfsprogs python3; fi
+  if has_loop_devices; then ensure_packages iproute2 nftables e2fsprogs xfsprogs; fi
 }
 run_faults() {
   if has_loop_devices; then

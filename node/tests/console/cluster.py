@@ -87,7 +87,7 @@ class Cluster(Api):
         config = launcher.HAPROXY_CONFIG.read_text()
         config = config.replace("\nbackend nodes\n", "\nbackend nodes\n    timeout connect 20s\n    timeout check 20s\n    stats uri /balancer\n")
         (self.home / "haproxy.cfg").write_text(re.sub(r" inter \w+", " inter 20s", config))
-        self.balancer = launcher.haproxy(self.home / "haproxy.cfg", self.port, self.home, self.nodes, self.home / "haproxy.log")
+        self.balancer = launcher.haproxy(self.home / "haproxy.cfg", self.port, self.home, [node.host_port for node in self.nodes], self.home / "haproxy.log")
         self.balancer.start()
         wait_for(lambda: listens(self.port))
         self.heal()
