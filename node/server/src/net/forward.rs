@@ -530,7 +530,7 @@ mod tests {
             ..RaftRole::default()
         };
         let (sender, receiver) = watch::channel(role(Some(1)));
-        let mut waiting = std::pin::pin!(wait_for_successor(receiver, 1));
+        let mut waiting = std::pin::pin!(wait_for_successor(receiver, RaftId(1)));
         assert!((&mut waiting).now_or_never().is_none());
         // An election is in progress.
         sender.send_replace(role(None));
