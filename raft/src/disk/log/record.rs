@@ -104,9 +104,12 @@ impl LogRecordHeader {
         }
     }
 
-    /// Decodes the header at the start of `bytes`, if it is intact and was written to `location`.
-    pub(super) fn decode_at(bytes: &[u8], location: RecordLocation) -> Option<Self> {
-        let RecordLocation { segment, offset } = location;
+    /// Decodes the header at the start of `bytes`, if it is intact and was written to this
+    /// `segment` and `offset`.
+    pub(super) fn decode_at(
+        bytes: &[u8],
+        RecordLocation { segment, offset }: RecordLocation,
+    ) -> Option<Self> {
         let (checksum, rest) = bytes
             .get(..HEADER_BYTES)?
             .strip_prefix(MAGIC)?
