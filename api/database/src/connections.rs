@@ -2,7 +2,7 @@
 //! server connects.
 //!
 //! A new password is stored before it is set in the database. Until it is known whether the
-//! database has the old or the new one, both are tried.
+//! database has the old or the new one, drivers try to log in with both.
 //!
 //! A username template is *extended* if it has syntax that version 0.1.0 rejects.
 //!

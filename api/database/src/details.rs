@@ -1,5 +1,5 @@
-//! The `connection_details` of a response. Vault returns them as they were written, and clients
-//! depend on their types.
+//! The `connection_details` of a response. Vault returns each detail as the client wrote it, and
+//! clients depend on its JSON type.
 //!
 //! A *spelling* is the JSON in which a client wrote a detail, such as `"1h"` or `"5"`. It is stored
 //! only if it differs from the canonical form.
@@ -53,7 +53,8 @@ pub(crate) fn record_spellings(
     Ok(())
 }
 
-/// The details in the types that the Terraform provider writes, and requires when it reads.
+/// The details in their canonical form: the JSON types that Vault's Terraform provider sends, and
+/// requires in a response.
 fn canonical_details(connection: &DatabaseConnection) -> Result<Map<String, Value>, Failure> {
     let mut details = fields::to_object(connection)?;
     details.retain(|name, value| !value.is_null() && RETURNED_FIELDS.contains(&name.as_str()));

@@ -6,8 +6,8 @@
 use async_trait::async_trait;
 use strongroom_kit::{Failure, Secret, lease::EXTERNAL_CALL_TIMEOUT};
 
-/// Starts each statement of [`DatabaseDriver::exact_revocation_statements`]. Leases store it, so it
-/// cannot change.
+/// Starts each statement of [`DatabaseDriver::exact_revocation_statements`]. Stored leases contain
+/// this text, so it must not change.
 pub(crate) const GENERATED_SQL_MARKER: &str = "/* generated */ ";
 
 /// A user to create.
@@ -54,8 +54,8 @@ impl CreateUserError {
     }
 }
 
-/// Manages the users of one database. `statements` are the operator's; if they are empty, the
-/// driver's defaults apply.
+/// Manages the users of one database. `statements` are those that the operator has configured; if
+/// they are empty, the driver's defaults apply.
 #[async_trait]
 pub(crate) trait DatabaseDriver: Send + Sync {
     /// Checks that the database is reachable and accepts the login.
@@ -126,7 +126,7 @@ pub(crate) fn none_if_rejected<T>(outcome: Result<T, Failure>) -> Result<Option<
     }
 }
 
-/// The error for a URL that names a file or Unix socket outside the root namespace.
+/// The error for a URL that names a file or Unix socket, in a mount outside the root namespace.
 pub(crate) fn root_namespace_only() -> Failure {
     Failure::bad_request(
         "connection_url can name files and Unix sockets only in the root namespace: use TCP, and \

@@ -1,4 +1,5 @@
-//! Stores the connections and static roles of another server, without calling a database.
+//! Stores the connections and static roles of an import from Vault or OpenBao, without calling a
+//! database.
 //!
 //! `spellings` keeps the JSON form in which a client wrote each setting, so that reads return that
 //! form.
@@ -21,13 +22,13 @@ use crate::{
     rotation,
 };
 
-/// Why a stored connection does not work as it did.
+/// Why an imported connection does not work as it did on the source server.
 pub enum ConnectionImportProblem {
-    /// Every use of the connection fails with this error. The exception is a missing file, which
-    /// the server may have although the importer does not.
+    /// Every use of the connection fails with this error. The exception is an error about a missing
+    /// file: the file may exist on the nodes, although not where the import runs.
     Invalid(Failure),
-    /// A restriction would not be enforced, so `allowed_roles` was emptied and no role can use the
-    /// connection.
+    /// The driver rejects a setting, such as a restriction that it cannot enforce, so
+    /// `allowed_roles` was emptied and no role can use the connection.
     Unenforced(Failure),
 }
 
@@ -35,8 +36,8 @@ pub enum ConnectionImportProblem {
 pub struct StoredConnection {
     /// Names of the fields that were ignored, because connections do not have them.
     pub ignored: Vec<String>,
-    /// The problem that keeps the connection from working as it did, if any. The connection is
-    /// stored regardless, because this may be the only copy of its password.
+    /// The problem that keeps the connection from working as on the source server, if any. The
+    /// connection is stored regardless, because this may be the only copy of its password.
     pub obstacle: Option<ConnectionImportProblem>,
 }
 

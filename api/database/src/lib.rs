@@ -1,7 +1,7 @@
 //! The `database` secrets engine: dynamic database users that last as long as a lease, and password
 //! rotation for existing users.
 //!
-//! Each part uses only those below it.
+//! Each file or folder uses only those below it.
 //!
 //! | file | |
 //! |---|---|
@@ -20,10 +20,10 @@
 //! | `statements.rs` | splits SQL statements and fills in their placeholders; `statements/scanner.rs` tracks their quotes and comments |
 //!
 //! Invariants
-//! - The intent to create a user or to rotate a password is stored before the database is changed.
-//!   After a crash the leader revokes the user, or finishes the rotation. Two cases store no
-//!   intent: the first rotation of a new static role, and creation statements for a user that
-//!   already exists.
+//! - A provisional lease for a new user, or the pending password of a rotation, is stored before
+//!   the database is changed. After a crash the leader revokes the user, or finishes the rotation.
+//!   Two cases store neither: the first rotation of a new static role, and creation statements for
+//!   a user that already exists.
 //! - A driver's default revocation succeeds only once it has dropped the user or found none. A
 //!   role's own `revocation_statements` succeed if the database accepts them. A failed creation
 //!   never revokes a user that is known to have existed.

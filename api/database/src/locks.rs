@@ -22,8 +22,8 @@ enum DatabaseLockKey {
 static LOCKS: LazyLock<Mutex<HashMap<DatabaseLockKey, Weak<AsyncMutex<()>>>>> =
     LazyLock::new(Mutex::default);
 
-/// The lock for the creation of a user. It covers the namespace, because several connections may
-/// lead to one database.
+/// The lock for the creation of a user. All mounts of a namespace share it, because several
+/// connections may point to the same database.
 pub(crate) fn for_user(cx: Cx<'_>, name: &str) -> NamedLock {
     get_or_create(DatabaseLockKey::User {
         namespace: cx.request.mounts.namespace_id().to_owned(),

@@ -77,8 +77,9 @@ pub(crate) struct LeasedDatabaseUser {
     username: String,
     role: String,
     db_name: String,
-    // The fallback for a role that is gone or now uses another connection. Generated statements
-    // also apply while the role has none.
+    // The role's revocation statements at the time of creation, used if the role is deleted or now
+    // uses another connection; or statements that the driver generated, which are also used while
+    // the role has none.
     /// The role's when the user was created, for when the role is gone; or those of
     /// [`DatabaseDriver::exact_revocation_statements`].
     #[serde(default)]
@@ -174,8 +175,8 @@ pub(crate) async fn issue_credentials(
         expiration: &expiration,
     };
     if user_existed == Some(true) {
-        // The statements may be meant for an existing user. If they fail, that user must not be
-        // revoked, so no lease is committed in advance.
+        // The creation statements may be written to modify an existing user. If they fail, that
+        // user must not be revoked, so no lease is committed in advance.
         let created = with_database_timeout(async {
             Ok(driver.create_user(&role.creation_statements, user).await)
         });
@@ -214,8 +215,8 @@ async fn create_leased_user(
         return Ok(());
     };
 
-    // Delete the lease without revoking it only if nothing was created. Statements can commit by
-    // themselves, so also ask whether the user exists.
+    // Delete the lease without revoking it only if nothing was created. The creation statements may
+    // have committed before one failed, so also check whether the user exists.
     if !may_have_created
         && matches!(
             with_database_timeout(driver.user_exists(name)).await,

@@ -27,10 +27,10 @@ use crate::{
 
 /// Seconds after which a failed rotation is retried.
 const RETRY_DELAY_SECONDS: u64 = 10;
-/// Seconds after which an interrupted rotation is resumed, as by a new leader or a promoted DR
-/// secondary. One that is still in flight holds the role's lock, and is skipped.
+/// Seconds after which an interrupted rotation is resumed, for example by a new leader or a
+/// promoted DR secondary. A rotation that is still in flight holds the role's lock, and is skipped.
 const RESUME_DELAY_SECONDS: u64 = 2;
-/// The stored name of the due index.
+/// The storage folder of the due index.
 const DUE_INDEX_FOLDER: &str = "turn";
 /// Concurrent rotations in one database: the default of `max_open_connections`.
 const MAX_CONCURRENT_PER_DATABASE: usize = 4;
@@ -307,8 +307,8 @@ async fn begin_rotation(
     cx.store.commit_now().await.map(|()| None)
 }
 
-/// Postpones a role whose rotation has failed. Returns the failure instead if it is the cluster's,
-/// such as a write conflict or a lost leadership.
+/// Postpones a role whose rotation has failed. Returns the failure instead if it comes from this
+/// cluster and not from the role or its database, such as a write conflict or lost leadership.
 async fn retry_later(cx: Cx<'_>, name: &str, failure: Failure) -> Result<(), Failure> {
     if let Failure::Internal(error) = &failure {
         tracing::warn!(error, "failed to rotate the password of a static role");
@@ -333,7 +333,7 @@ mod tests {
     use crate::table::TABLE;
 
     #[tokio::test]
-    async fn records_of_a_newer_version_are_kept_and_stop_no_other_rotation() {
+    async fn records_with_unknown_fields_are_kept_and_do_not_stop_the_periodic_task() {
         let (mount, no_fields) = (TestMount::new(&TABLE), RequestFields::default());
         let prepare = async |cx: Cx<'_>| {
             let newer = || Some(br#"{"since_ms":0,"newer":1}"#.to_vec().into());

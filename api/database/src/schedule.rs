@@ -81,7 +81,7 @@ impl CronSchedule {
         let is_weekday = self
             .weekdays
             .contains(date.weekday().to_sunday_zero_offset());
-        // As in cron: if both are restricted, either is enough.
+        // As in cron: if neither day field is a wildcard, a date needs to match only one of them.
         let matches = match self.days.is_wildcard || self.weekdays.is_wildcard {
             true => is_day && is_weekday,
             false => is_day || is_weekday,
@@ -167,13 +167,13 @@ mod tests {
     /// Monday, 2026-12-28 07:50:04 UTC.
     const NOW: u64 = 1_798_444_204;
 
-    fn wait(schedule: &str) -> Result<u64, Failure> {
+    fn seconds_until_next(schedule: &str) -> Result<u64, Failure> {
         Ok(CronSchedule::parse(schedule)?.next_after(NOW)? - NOW)
     }
 
     /// The results are those of Vault 2.0.1.
     #[test]
-    fn the_next_time_is_vaults() {
+    fn the_next_scheduled_time_matches_vault() {
         for (schedule, want) in [
             ("0 0 * * SAT", 403_796),
             ("CRON_TZ=UTC 0 3 * * *", 68_996),
@@ -186,14 +186,14 @@ mod tests {
             (" 0,,5  0 * * * ", 58_196),
             ("0 0 29 2 *", 36_950_996),
         ] {
-            assert_eq!(wait(schedule), Ok(want), "{schedule}");
+            assert_eq!(seconds_until_next(schedule), Ok(want), "{schedule}");
         }
     }
 
     #[test]
     fn a_time_zone_is_honored_or_rejected() {
         let want = TimeZone::get("Europe/Berlin").ok().map(|_| 68_996 - 3600);
-        assert_eq!(wait("TZ=Europe/Berlin 0 3 * * *").ok(), want);
+        assert_eq!(seconds_until_next("TZ=Europe/Berlin 0 3 * * *").ok(), want);
     }
 
     #[test]
@@ -203,14 +203,14 @@ mod tests {
             "", "@daily", "* * * * * *", "0 0 * *", "0 0 * * 7", "0 0 L * *", "*/0 * * * *", "5-1 * * * *", "60 * * * *", ", * * * *",
             "0 0 30 2 *", "TZ=No/Where * * * * *",
         ] {
-            assert!(wait(schedule).is_err(), "{schedule}");
+            assert!(seconds_until_next(schedule).is_err(), "{schedule}");
         }
     }
 
     proptest! {
         #[test]
-        fn the_next_time_is_later(schedule in "([*?0-9]{1,2}([-/,][0-9]{1,2})? ){5}") {
-            prop_assert_ne!(wait(&schedule), Ok(0));
+        fn the_next_time_is_after_now(schedule in "([*?0-9]{1,2}([-/,][0-9]{1,2})? ){5}") {
+            prop_assert_ne!(seconds_until_next(&schedule), Ok(0));
         }
     }
 }

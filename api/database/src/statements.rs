@@ -3,7 +3,8 @@
 //!
 //! Invariants
 //! - Statements are split before values are inserted, so no value affects where they are split.
-//! - A value that is inserted between quotes cannot leave them, and one in a comment cannot end it.
+//! - A value that is inserted between quotes cannot close them, and a value in a comment cannot end
+//!   the comment.
 //!
 //! Limits
 //! - A value is escaped once, for the quotes that directly contain it: not again for SQL inside a
@@ -214,10 +215,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn statements_end_at_semicolons_that_are_no_text() {
+    fn statements_end_at_semicolons_outside_quotes() {
         let texts = |all: &[&str]| {
             all.iter()
-                .map(|character| (*character).to_owned())
+                .map(|text| (*text).to_owned())
                 .collect::<Vec<_>>()
         };
         for (text, want) in [
@@ -240,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn values_stay_where_they_are_put() {
+    fn values_are_escaped_and_not_scanned_for_placeholders() {
         let values = [("name", "v-{{password}}"), ("password", r#"a'b"\c"#)];
         for (dialect, want) in [
             (
@@ -375,7 +376,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_value_leaves_its_quotes(value in ".*") {
+        fn no_value_closes_the_quotes_around_it(value in ".*") {
             let filled = fill_placeholders("SET '{{v}}'; x", &[("v", &value)], SqlDialect::Postgresql);
             let filled = [filled.to_string()];
             let statements = split_statements(&filled, SqlDialect::Postgresql, |_| false);

@@ -23,7 +23,7 @@ const MIN_PERIOD_SECONDS: u64 = 5;
 /// The shortest `rotation_window`, as in Vault.
 const MIN_WINDOW_SECONDS: u64 = 3600;
 
-/// A value too large for a signed time is shown as the Unix epoch.
+/// A value too large for an `i64` is shown as the Unix epoch.
 fn format_rfc3339(ms: u64) -> String {
     rfc3339(if i64::try_from(ms).is_ok() { ms } else { 0 })
 }
@@ -143,8 +143,8 @@ pub(crate) async fn write_static_role(
     require_password_credential(&role.credential_type)?;
 
     let Some(old) = old else {
-        // The first rotation proves that the user exists, and invalidates the password that others
-        // know.
+        // The first rotation proves that the user exists, and invalidates its previous password,
+        // which people may know.
         return rotation::rotate_initial(cx, name, role).await;
     };
 

@@ -39,7 +39,8 @@ enum TestDatabaseKind {
 }
 
 impl TestDatabaseKind {
-    /// The system user that runs the database if the tests run as root, which it refuses to run as.
+    /// The system user that runs the database if the tests run as root, because databases refuse to
+    /// run as root.
     fn system_user(self) -> &'static str {
         match self {
             Self::Postgresql => "postgres",

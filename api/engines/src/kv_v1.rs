@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lease_comes_from_the_secret_if_it_names_one() {
+    fn the_lease_duration_is_the_ttl_or_lease_field_of_the_secret() {
         for (json, want) in [
             (r#"{"a":"b"}"#, None),
             (r#"{"ttl":"1h"}"#, Some(3600)),
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_keep_their_digits() {
+    fn numbers_keep_their_full_precision() {
         let table = endpoints();
         let mount = TestMount::new(&table);
         let secret = r#"{"big":12345678901234567890123,"n":1.10}"#;
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn making_takes_another_right_than_changing() {
+    fn a_new_secret_needs_create_and_an_existing_one_needs_update() {
         let table = endpoints();
         let mut mount = TestMount::new(&table);
         let mut put = |rights| {

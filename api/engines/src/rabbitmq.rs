@@ -373,8 +373,8 @@ async fn revoke_credentials(cx: Cx<'_>, lease_data: RabbitMqLeaseData) -> Result
         .send(OutboundRequest::delete(&url, &trust))
         .await?
     {
-        // A 404 proves that the user is gone only if it comes from the broker, which a successful
-        // login confirms.
+        // A 404 proves that the user is gone only if it comes from the broker and not from a proxy
+        // or a wrong URL. A successful login confirms that.
         NOT_FOUND => connection.verify_login().await,
         status => check_status("delete the user", status),
     }

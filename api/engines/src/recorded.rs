@@ -18,12 +18,12 @@ fn replay_recording(table: &Endpoints, recording: &str) {
 }
 
 #[test]
-fn kv_v1_answers_as_the_real_server() {
+fn kv_v1_responses_match_openbao() {
     replay_recording(&crate::tables::KV_V1, include_str!("../recorded/kv_v1.txt"));
 }
 
 #[test]
-fn the_cubbyhole_answers_as_the_real_server() {
+fn cubbyhole_responses_match_openbao() {
     replay_recording(
         &crate::tables::CUBBYHOLE,
         include_str!("../recorded/cubbyhole.txt"),
@@ -31,6 +31,6 @@ fn the_cubbyhole_answers_as_the_real_server() {
 }
 
 #[test]
-fn kv_v2_answers_as_the_real_server() {
+fn kv_v2_responses_match_openbao() {
     replay_recording(&crate::tables::KV_V2, include_str!("../recorded/kv_v2.txt"));
 }

@@ -3,8 +3,8 @@
 //! A *link* of an entity is a group that it is a member of, or an entity that was merged into it.
 //! Each link has one index entry.
 //!
-//! Invariant: if an entity takes several batches, the first disables it. Its tokens could otherwise
-//! gain capabilities when it leaves a group with a `deny` policy.
+//! Invariant: if deleting an entity takes several batches, the first batch disables it. Its tokens
+//! could otherwise gain capabilities when it leaves a group with a `deny` policy.
 
 use std::slice::from_ref;
 
@@ -65,8 +65,8 @@ pub(super) async fn delete_entities(
     save_records(store, &batch, &[])
 }
 
-/// Deletes the entities atomically. Returns `false` if that is too large: the transaction is then
-/// empty.
+/// Deletes the entities atomically. Returns `false` if the deletion does not fit one Raft entry:
+/// the transaction is then empty.
 async fn try_delete_atomically(store: &Transaction<'_>, ids: &[String]) -> Result<bool, Failure> {
     let mut entities = Vec::new();
     let mut paths = 0;

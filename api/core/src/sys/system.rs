@@ -30,8 +30,8 @@ use crate::{
 /// Handlers get it as `cx.engine`.
 pub(crate) struct Sys {
     pub(crate) node: Arc<dyn LocalNode>,
-    /// `None` while the node is sealed. Then only the endpoints that every node handles locally are
-    /// called.
+    /// `None` while the node is sealed. Then only the endpoints that are never forwarded, such as
+    /// `sys/health`, are called.
     pub(crate) unsealed_core: Option<Arc<Core>>,
     /// The namespace that the request runs in.
     pub(crate) namespace: Namespace,
@@ -39,7 +39,7 @@ pub(crate) struct Sys {
     /// moved to the namespace of the token or lease that it refers to.
     pub(crate) original_namespace: Namespace,
     /// Identifies the commands that the endpoint commits itself, and stays the same when the
-    /// request is sent again. It is derived from the ID of the pipeline's final commit, and differs
+    /// request is sent again. It is derived from the ID of the request's final command, and differs
     /// from it.
     pub(crate) request_id: RequestId,
     /// When the request times out.
@@ -74,7 +74,7 @@ pub(crate) struct HandlerEffects {
     pub(crate) updated_token: Option<(String, Box<TokenEntry>)>,
     /// An earlier response to wrap instead of the handler's.
     pub(crate) rewrapped: Option<RewrappedResponse>,
-    /// The mount that produced the response, if it was wrapped before.
+    /// The mount that originally produced the response, if it was stored under a wrapping token.
     pub(crate) response_origin: Option<ResponseOrigin>,
     /// A `wrap_info` that is returned as it is, with no stored wrapping token or response: the
     /// activation token of a DR secondary.
@@ -160,7 +160,8 @@ impl Sys {
         self.effects().updated_token = Some((id.to_owned(), Box::new(entry.clone())));
     }
 
-    /// Records that `origin` produced the response earlier.
+    /// Records the mount that originally produced a response that was stored under a wrapping
+    /// token.
     pub(crate) fn set_response_origin(&self, origin: ResponseOrigin) {
         self.effects().response_origin = Some(origin);
     }

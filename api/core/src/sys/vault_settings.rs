@@ -1,8 +1,8 @@
 //! Settings of Vault that version 0.1.0 accepts and drops, and that can be stored only from the
 //! feature level of [`Feature::VaultSettings`] on.
 //!
-//! Until the upgrade to that level is finalized, a request with one must still succeed. None of
-//! them restricts anything, so they are dropped with a warning.
+//! Until the upgrade to that level is finalized, a request with such a setting must still succeed.
+//! None of these settings is a security restriction, so they are dropped with a warning.
 
 use strongroom_kit::{Cx, Feature, Response};
 

@@ -1,7 +1,7 @@
 //! The driver for MySQL and MariaDB.
 //!
-//! Each statement commits on its own, so whatever a failed creation leaves behind is revoked like
-//! any other user.
+//! Each statement commits on its own, so a failed creation can leave a partly created user. It is
+//! revoked like any other user.
 
 mod accounts;
 mod connector;
@@ -97,14 +97,15 @@ impl MySqlDriver {
         values.ok_or_else(|| rejected("the database returned a value that is not text"))
     }
 
-    /// The hosts of a user's accounts. `None`: the connection's user may not read them.
+    /// The hosts of a user's accounts. `None` if the connection's user lacks the privilege to read
+    /// them.
     async fn query_account_hosts(&self, name: &str) -> Result<Option<Vec<String>>, Failure> {
         let query = "SELECT Host FROM mysql.user WHERE User = '{{name}}'";
         none_if_rejected(self.query_column(query, name).await)
     }
 
     /// The default revocation: drops every account of a user. If the accounts cannot be listed, it
-    /// tries the likely hosts, and fails unless one of them had an account.
+    /// tries `%` and the hosts in the creation statements, and fails unless it dropped an account.
     async fn drop_accounts(&self, revocation: DatabaseUserRevocation<'_>) -> Result<(), Failure> {
         let name = revocation.name;
         if let Some(hosts) = self.query_account_hosts(name).await? {
@@ -170,7 +171,7 @@ fn to_failure(error: &Error) -> Failure {
     }
 }
 
-/// No text is treated as one block: MySQL statements are always split at semicolons.
+/// Always false: unlike PostgreSQL's, MySQL's statements are always split at semicolons.
 fn is_single_statement(_: &str) -> bool {
     false
 }

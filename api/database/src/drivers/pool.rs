@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn connections_are_used_again_and_bounded() {
+    async fn connections_are_reused_and_limited_in_number() {
         let pool = DatabasePool::new(ConnectionPoolLimits {
             max_open: 2,
             max_idle: 1,
@@ -193,12 +193,13 @@ mod tests {
         pool.release(one);
         pool.release(two);
         assert_eq!(pool.acquire(|_| true, open()).await.unwrap().conn, 0);
-        // The second was not kept, the first was not given back.
-        let bad = pool.acquire(|_| true, open()).await.unwrap();
-        assert_eq!(bad.conn, 2);
-        pool.release(bad);
+        // A new connection: 1 was closed because of `max_idle`, and 0 was dropped without a
+        // release.
+        let unusable = pool.acquire(|_| true, open()).await.unwrap();
+        assert_eq!(unusable.conn, 2);
+        pool.release(unusable);
         assert_eq!(
-            pool.acquire(|link| *link != 2, open()).await.unwrap().conn,
+            pool.acquire(|conn| *conn != 2, open()).await.unwrap().conn,
             3
         );
     }

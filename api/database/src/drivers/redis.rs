@@ -67,9 +67,7 @@ pub(crate) struct RedisDriver {
 impl RedisDriver {
     pub(crate) fn new(connection: &DatabaseConnection) -> Result<Self, Failure> {
         let missing = |field: &str| Failure::BadRequest(format!("{field} cannot be empty"));
-        let non_empty = |non_empty: &Option<String>| {
-            non_empty.clone().filter(|non_empty| !non_empty.is_empty())
-        };
+        let non_empty = |value: &Option<String>| value.clone().filter(|text| !text.is_empty());
         let tls = if connection.tls == Some(true) {
             let verification = match connection.insecure_tls {
                 Some(true) => ServerVerificationMode::None,

@@ -276,9 +276,7 @@ pub(super) async fn patch_secret(
         });
     };
 
-    let flattened_changes = changes
-        .as_array()
-        .map(|flattened_changes| flatten_objects(flattened_changes));
+    let flattened_changes = changes.as_array().map(|list| flatten_objects(list));
     let data = match flattened_changes.as_deref().or(changes.as_object()) {
         Some(changes) => {
             let patched = RequestFields::from(merge_patch(&*parse_secret(&current_data)?, changes));

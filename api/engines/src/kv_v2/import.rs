@@ -1,4 +1,4 @@
-//! Imports secrets from another server, preserving their version numbers and timestamps.
+//! Imports secrets from Vault or OpenBao, preserving their version numbers and timestamps.
 //!
 //! The data of each version is a separate write, so that a long history is never in memory as a
 //! whole.
@@ -18,7 +18,7 @@ use super::{
 pub struct KvActor {
     /// Display name of the caller's token.
     pub display_name: String,
-    /// The caller's ID in client counts.
+    /// The ID under which Vault counts the caller as a client.
     pub client_id: String,
     /// The caller's entity ID. Empty if it had no entity.
     pub entity_id: String,
@@ -48,7 +48,8 @@ pub struct KvHistory {
     pub versions: Vec<KvVersion>,
     /// Number of the latest version. 0 if the secret only has metadata.
     pub current_version: u64,
-    /// Number of the oldest retained version. 0 until a version has been pruned.
+    /// Number of the oldest retained version. 0 until the secret has reached its maximum number of
+    /// versions.
     pub oldest_version: u64,
     /// Creation time of the secret.
     pub created: u64,
@@ -96,8 +97,8 @@ fn validated_write(path: String, data: ZeroizingVec) -> Result<StorageWrite, Fai
     })
 }
 
-/// Returns the write that stores a secret of KV version 1. `path` must be one that a request can
-/// name.
+/// Returns the write that stores a secret of KV version 1. `path` must be valid as the path of a
+/// secret in a request.
 pub fn kv_v1_secret(path: &str, data: ZeroizingVec) -> Result<StorageWrite, Failure> {
     validated_write(path.to_owned(), data)
 }

@@ -3,7 +3,8 @@
 //!
 //! The metadata (in Vault, the *key metadata* or *key*) is rewritten with every version, so it is
 //! stored as a protocol buffer, which takes a fifth of the size of JSON. The JSON that earlier
-//! builds stored is still read: it begins with `{`, which no encoded [`KvKeyMetadataProto`] does.
+//! builds of Strongroom stored is still read: it begins with `{`, which no encoded
+//! [`KvKeyMetadataProto`] does.
 //!
 //! A *slot* is the numbered storage entry that holds the data of one version: see `versions.rs`.
 

@@ -1,7 +1,7 @@
 //! The KV secrets engine, version 2: every write of a secret creates a version, and older versions
 //! stay readable.
 //!
-//! Records are stored in the mount's folder `.`, which no client can name:
+//! Records are stored in the mount's folder `.`, which no request path can address:
 //! - `./config`: [`KvConfig`];
 //! - `./keys/<path>`: [`KvKeyMetadata`], the metadata of a secret;
 //! - `./versions/<path>.<slot>`: the data of a version, in a numbered entry that later versions
@@ -16,8 +16,10 @@
 //!   when the secret first changes. Upgrading a mount is therefore instant, however many secrets it
 //!   holds.
 //!
-//! The first argument of `vault_equivalents` is the prefix that the endpoint's path shares with
-//! Vault's paths; a policy rule must spell out more to name the endpoint.
+//! The first argument of `vault_equivalents` is the prefix that an added endpoint's path shares
+//! with Vault's paths. A policy rule that spells out more of the path than that prefix grants the
+//! endpoint even without its equivalents. In an equivalent, `+` stands for every entry of the
+//! folder.
 
 mod attribution;
 mod config;

@@ -2,7 +2,7 @@
 //!
 //! The data of a version is stored in a *slot*, a numbered storage entry of the secret. A new
 //! version reuses the slot of a version that it prunes, so that a frequently written secret
-//! overwrites entries instead of leaving a trail of deleted ones.
+//! overwrites entries instead of deleting one and creating another with each write.
 //!
 //! Invariants
 //! - Versions are consecutive, oldest first, and no two have the same slot.

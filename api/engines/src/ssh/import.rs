@@ -1,4 +1,4 @@
-//! Imports issuers from another server, preserving their IDs.
+//! Imports issuers from Vault or OpenBao, preserving their IDs.
 
 use strongroom_kit::{Cx, Failure, Secret};
 

@@ -313,8 +313,8 @@ pub(super) async fn create_issuer(
     })
 }
 
-/// Creates or imports the default issuer. If there is one, any other key is refused, because hosts
-/// trust only the existing key.
+/// Creates or imports the default issuer. If the mount already has a default issuer, any other key
+/// is refused, because hosts trust only the existing key.
 pub(super) async fn create_default_issuer(
     cx: Cx<'_>,
     mut params: CreateSshIssuerRequest,
@@ -322,7 +322,8 @@ pub(super) async fn create_default_issuer(
     if let Some(id) = default_issuer_id(cx.store).await? {
         let current = cx.store.get_or_not_found::<SshIssuer>(&id).await?;
         if !params.has_same_key_as(cx, &current).await? {
-            // bank-vaults ignores an error with the text "delete them before reconfiguring".
+            // The configuration tool bank-vaults ignores an error with the text "delete them before
+            // reconfiguring".
             return Err(Failure::bad_request(
                 "this mount already has CA keys: rotate them with issuers/import, or delete them \
                  before reconfiguring",

@@ -16,8 +16,9 @@
 //!   `disable_sealwrap` suspends seal wrap.
 //! - The engine stores an OTP only as its hash, and deletes it on first use.
 //!
-//! The first argument of `vault_equivalents` is the prefix that the endpoint's path shares with
-//! Vault's paths; a policy rule must spell out more to name the endpoint.
+//! The first argument of `vault_equivalents` is the prefix that an added endpoint's path shares
+//! with Vault's paths. A policy rule that spells out more of the path than that prefix grants the
+//! endpoint even without its equivalents.
 
 pub(crate) mod import;
 mod issuers;

@@ -295,8 +295,8 @@ pub(super) async fn write_role(cx: Cx<'_>, update: PartialUpdate<SshRole>) -> Re
 
     role.normalize_and_validate()?;
     // `splits_metadata` is a third state of `allow_commas_in_identity_templates`, for a request
-    // that omits it: only metadata templates may expand to lists. Older nodes cannot read the
-    // field, so it needs the feature level.
+    // that omits it: only metadata templates may expand to lists. Nodes of version 0.1.0 cannot
+    // read the field, so it needs `Feature::VaultSettings`.
     role.splits_metadata = !update.has_field(ALLOW_COMMAS_FIELD)
         && role.has_metadata_template()
         && cx.store.feature_level() >= Feature::VaultSettings.level();
@@ -310,7 +310,8 @@ pub(super) async fn read_role(
     check_name_allowing_at_sign(&role)?;
     let role: SshRole = cx.store.get_or_not_found(&role).await?;
     let mut response = fields::to_object(&role)?;
-    // Neither true nor false describes such a role, and writing either back would change it.
+    // Omit `allow_commas_in_identity_templates` for a role with `splits_metadata`: neither value
+    // describes the role, and a client that wrote either back would change it.
     if response.remove("splits_metadata").is_some() {
         response.remove(ALLOW_COMMAS_FIELD);
     }

@@ -313,7 +313,8 @@ async fn allowed_principals(
             continue;
         }
 
-        // An identity value expands to a wildcard or a list only if the role allows it.
+        // The result of an identity template counts as a wildcard or a list only if the role allows
+        // that.
         if name == "*" && role.allow_wildcards_in_identity_templates {
             return Ok(SshAllowedPrincipals::Any);
         }
@@ -394,10 +395,7 @@ fn resolve_key_id(
         return Ok(params.key_id.clone());
     }
 
-    let display_name = cx
-        .request
-        .caller
-        .map_or("", |display_name| display_name.display_name);
+    let display_name = cx.request.caller.map_or("", |caller| caller.display_name);
     let template = match role.key_id_format.as_str() {
         "" if display_name.is_empty() => "vault-{{public_key_hash}}",
         "" => "vault-{{token_display_name}}-{{public_key_hash}}",

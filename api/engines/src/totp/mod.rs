@@ -412,7 +412,7 @@ async fn validate_code(cx: Cx<'_>, params: ValidateTotpCodeRequest) -> Result<Re
         ));
     }
 
-    // Codes of older time steps are no longer accepted, so they cannot be replayed.
+    // Codes of older time steps are no longer accepted, so their use need not stay recorded.
     let oldest = code_settings
         .time_step(cx.now())
         .saturating_sub(code_settings.skew);

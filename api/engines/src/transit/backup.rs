@@ -447,8 +447,8 @@ pub(super) async fn backup_key(
         ));
     }
     if !key.allow_plaintext_backup {
-        // Status 500, here and when `restore` finds an existing key, because clients such as hvac
-        // expect it.
+        // `Refused` has the status 500, which clients such as hvac expect here and when `restore`
+        // finds an existing key.
         return Err(Failure::Refused(
             "plaintext backup is disallowed on the policy".to_owned(),
         ));
@@ -563,8 +563,8 @@ pub(super) async fn restore_key(
 
     let (mut key, versions) = Box::pin(document.into_key_and_versions()).await?;
     key.check_fips_approved()?;
-    // Older nodes cannot read `has_parameter_set`. Without it, the same key is stored under its
-    // `mldsa-*` type name.
+    // Older nodes cannot read `has_parameter_set`. Without that flag, the same key is stored under
+    // its `mldsa-*` type name.
     key.has_parameter_set &= cx.store.feature_level() >= Feature::VaultSettings.level();
 
     if let Some(mut existing) = cx.store.get::<TransitKeyMetadata>(&name).await? {

@@ -398,8 +398,8 @@ impl TransitDecryptRequest {
     /// Returns the items, each with the padding of its ciphertext in `padding_scheme`, and a
     /// warning if a padding is ignored.
     ///
-    /// Only the endpoint's own field selects PKCS #1 v1.5, so that a policy can deny it by that
-    /// name, as in Vault.
+    /// Only `padding_scheme` selects PKCS #1 v1.5 for `decrypt`, and only `decrypt_padding_scheme`
+    /// for `rewrap`, so that a policy can deny that padding by denying one parameter, as in Vault.
     fn take_items(
         &mut self,
         endpoint: TransitDecryptEndpoint,

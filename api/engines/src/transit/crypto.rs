@@ -1,5 +1,5 @@
-//! The result types of all cryptographic operations: secret bytes, and one error that reveals
-//! nothing.
+//! The result types of all cryptographic operations: secret bytes, and a generic error that omits
+//! the cause, so that it reveals nothing about a key.
 
 use strongroom_kit::Failure;
 use zeroize::Zeroizing;

@@ -41,14 +41,15 @@ use super::{
 const HKDF_ZERO_SALT: [u8; 32] = [0; 32];
 
 impl TransitCurve {
-    /// Whether the FIPS module also hashes the message. It counts an ECDSA operation as
-    /// FIPS-approved only in that case.
+    /// Whether to pass the message to the FIPS module instead of its digest. The module counts an
+    /// ECDSA operation as FIPS-approved only if it hashes the message itself.
     fn hashes_in_fips_module(&self, options: &TransitSignatureOptions) -> bool {
         fips::ENABLED && !options.prehashed && options.hash == self.hash_name
     }
 
     /// Truncates or left-pads `hash` to the length of the curve's own hash. ECDSA uses only as many
-    /// leading bits as the curve has, so any hash can be substituted this way.
+    /// leading bits of a digest as the curve's order has, so the signature is valid for the
+    /// original `hash`.
     fn fit_digest(&self, hash: &[u8]) -> Result<digest::Digest, Failure> {
         let len = self.hash.output_len();
         let truncated = hash.get(..len).unwrap_or(hash);
@@ -144,7 +145,7 @@ pub(super) struct TransitKeyMaterial<'k> {
 }
 
 impl<'k> TransitKeyMaterial<'k> {
-    /// Wraps a secret, without derivation and with default options.
+    /// Creates the material for a secret, without derivation and with default options.
     pub(super) fn new(kind: TransitKeyType, key: &'k [u8]) -> Self {
         Self {
             kind,
@@ -360,8 +361,8 @@ impl<'k> TransitKeyMaterial<'k> {
                     return Ok(signature.map_err(crypto_failure)?.as_ref().to_vec());
                 }
                 let hash = curve.fit_digest(&options.message_digest(message)?)?;
-                // Match by reference to avoid a move: the value has room for any kind of signature,
-                // and takes kilobytes.
+                // Match by reference to avoid a move: aws-lc-rs's signature type is sized for its
+                // largest algorithm, and takes kilobytes.
                 match &pair.sign_digest(&hash) {
                     Ok(signature) => Ok(signature.as_ref().to_vec()),
                     Err(error) => Err(crypto_failure(error)),
@@ -538,7 +539,7 @@ impl<'k> TransitKeyMaterial<'k> {
         };
 
         // Reject explicit curve parameters: `id-ecPublicKey` followed by a SEQUENCE instead of a
-        // curve's OID. The library accepts some, but RFC 5480 §2.1.1 forbids all.
+        // curve's OID. aws-lc-rs accepts some, but RFC 5480 §2.1.1 forbids all.
         if memchr::memmem::find(peer_public_key, b"\x2a\x86\x48\xce\x3d\x02\x01\x30").is_some() {
             return Ok(None);
         }

@@ -2,7 +2,7 @@
 //! message.
 //!
 //! A ciphertext is `encapsulation | nonce 12 | ciphertext | tag 16`, with lengths in bytes. A
-//! private key is stored as the expanded decapsulation key, because the library neither accepts nor
+//! private key is stored as the expanded decapsulation key, because aws-lc-rs neither accepts nor
 //! returns seeds.
 //!
 //! Source: FIPS 203 §6.1 and table 3; NIST SP 800-227 (KEM-DEM).
@@ -92,7 +92,7 @@ impl MlKemParameterSet {
         Ok(self.to_spki(raw_key.ok_or(()).map_err(crypto_failure)?))
     }
 
-    /// Validates a public key by encapsulating to it, because the library checks a key only when it
+    /// Validates a public key by encapsulating to it, because aws-lc-rs checks a key only when it
     /// uses it.
     pub(super) fn is_valid_public_key(&self, spki: &[u8]) -> bool {
         self.encapsulate(spki).is_ok()

@@ -28,8 +28,10 @@
 //!   it: for `encrypt`, a missing plaintext or a context in only some items, and for `verify`, a
 //!   signature in only some. Any other error fails the whole request.
 //!
-//! The first argument of `vault_equivalents` is the prefix that the endpoint's path shares with
-//! Vault's paths; a policy rule must spell out more to name the endpoint.
+//! The first argument of `vault_equivalents` is the prefix that an added endpoint's path shares
+//! with Vault's paths. A policy rule that spells out more of the path than that prefix grants the
+//! endpoint even without its equivalents. In an equivalent, `?name` is a flag that the request
+//! would set.
 
 mod agreement;
 mod backup;

@@ -386,8 +386,8 @@ impl LoadedTransitKey {
             .unwrap_or_default();
         let period_ms = key.auto_rotate_period.0.saturating_mul(1000);
         // `is_import_rehearsal`: an import from Vault or OpenBao, or a paused restore, is not yet
-        // activated. The source would lack the new version, and discarding this data would destroy
-        // it.
+        // activated. The cluster that the data came from may still be in use and would lack the new
+        // key version, which would be lost if this copy is discarded.
         let may_rotate = (!key.imported || key.allow_rotation) && !cx.store.is_import_rehearsal();
         let is_due = period_ms > 0 && cx.request.now_ms >= created_ms.saturating_add(period_ms);
 

@@ -1,8 +1,8 @@
 //! RSA signatures, with every hash that Vault accepts for them.
 //!
-//! aws-lc-rs signs whatever it supports. It has few hashes, so the `rsa` crate signs the rest. That
-//! crate also verifies, because verification involves no secret and the crate can detect the salt
-//! length. The `fips` build verifies in the FIPS module where it can.
+//! aws-lc-rs signs with the hashes and salt lengths that it supports, and the `rsa` crate with all
+//! others. That crate also verifies, because verification involves no secret and the crate can
+//! detect the salt length. The `fips` build verifies in the FIPS module where it can.
 
 use aws_lc_rs::{
     digest,

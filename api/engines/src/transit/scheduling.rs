@@ -77,7 +77,8 @@ impl LoadedTransitKey {
         if !needs_cpu_pool {
             items.process(partial_failure_status, operation)
         } else if items.len() == 1 {
-            // Single items have their own queue, so they do not wait behind batches.
+            // The CPU pool has a separate queue for single operations, so they do not wait behind
+            // batches.
             Box::pin(run_on_cpu_pool(move || {
                 items.process(partial_failure_status, operation)
             }))

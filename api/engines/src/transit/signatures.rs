@@ -191,7 +191,7 @@ impl TransitSignatureRequest {
                 kind.name()
             ));
         }
-        // Vault refuses this, and OpenBao signs the input as a message.
+        // Vault refuses `prehashed` for these key types, and OpenBao signs the input as a message.
         if self.prehashed && !signs_digests(kind) {
             warnings.push(format!(
                 "prehashed is ignored: key type {} makes pure signatures, so the input is treated \

@@ -1,5 +1,5 @@
-//! Options and input that Vault 2.0 takes. `recorded/transit_pkcs1v15.json` has a key of that
-//! server and a ciphertext by it.
+//! Tests of the options and input formats that Vault 2.0 accepts. `recorded/transit_pkcs1v15.json`
+//! has the backup of an RSA key from Vault, and a ciphertext that Vault encrypted with that key.
 
 use serde_json::{Value, json};
 use strongroom_kit::{
@@ -12,20 +12,20 @@ use strongroom_kit::{
 const HELLO: &str = "aGVsbG8=";
 
 async fn write(mount: &TestMount<'_>, path: &str, body: Value) -> (Value, Response) {
-    let answer = mount.run(Write, path, &body).await;
-    let answer = answer.unwrap_or_else(|error| panic!("{path}: {error}"));
-    let data = answer
+    let response = mount.run(Write, path, &body).await;
+    let response = response.unwrap_or_else(|error| panic!("{path}: {error}"));
+    let data = response
         .data
         .as_ref()
         .map(|data| serde_json::from_slice(data).unwrap());
-    (data.unwrap_or_default(), answer)
+    (data.unwrap_or_default(), response)
 }
 
 async fn data(mount: &TestMount<'_>, path: &str, body: Value) -> Value {
     write(mount, path, body).await.0
 }
 
-async fn refuses(mount: &TestMount<'_>, path: &str, body: Value, text: &str) {
+async fn assert_rejected(mount: &TestMount<'_>, path: &str, body: Value, text: &str) {
     match mount.run(Write, path, &body).await {
         Err(Failure::BadRequest(why)) => assert!(why.contains(text), "{path} {body}: {why}"),
         other => panic!("{path} {body}: {other:?}"),
@@ -54,17 +54,21 @@ async fn paddings(mount: &TestMount<'_>, ciphertext: &Value, plaintext: &str) ->
 }
 
 const PKCS1: [&str; 1] = ["pkcs1v15"];
-/// Version 0.1.0 made such ciphertexts for requests that named PKCS #1 v1.5.
+/// An OAEP ciphertext decrypts with either `padding_scheme`, because version 0.1.0 used OAEP even
+/// for requests that named PKCS #1 v1.5.
 const OAEP: [&str; 2] = ["", "pkcs1v15"];
 
 #[tokio::test]
 async fn every_endpoint_uses_the_padding_scheme() {
-    let (mount, of_vault) = with_rsa_key().await;
-    let body = json!({"ciphertext": of_vault, "padding_scheme": "pkcs1v15"});
+    let (mount, vault_ciphertext) = with_rsa_key().await;
+    let body = json!({"ciphertext": vault_ciphertext, "padding_scheme": "pkcs1v15"});
     assert_eq!(data(&mount, "decrypt/rsa", body).await["plaintext"], HELLO);
     let body = json!({"plaintext": HELLO, "padding_scheme": "pkcs1v15"});
-    let ours = data(&mount, "encrypt/rsa", body).await;
-    assert_eq!(paddings(&mount, &ours["ciphertext"], HELLO).await, PKCS1);
+    let encrypted = data(&mount, "encrypt/rsa", body).await;
+    assert_eq!(
+        paddings(&mount, &encrypted["ciphertext"], HELLO).await,
+        PKCS1
+    );
     let key = data(
         &mount,
         "datakey/plaintext/rsa",
@@ -81,16 +85,19 @@ async fn every_endpoint_uses_the_padding_scheme() {
         PKCS1
     );
 
-    let body = json!({"ciphertext": of_vault, "decrypt_padding_scheme": "pkcs1v15"});
+    let body = json!({"ciphertext": vault_ciphertext, "decrypt_padding_scheme": "pkcs1v15"});
     let oaep = data(&mount, "rewrap/rsa", body).await;
     assert_eq!(paddings(&mount, &oaep["ciphertext"], HELLO).await, OAEP);
     let body = json!({"ciphertext": oaep["ciphertext"], "encrypt_padding_scheme": "pkcs1v15"});
-    let back = data(&mount, "rewrap/rsa", body).await;
-    assert_eq!(paddings(&mount, &back["ciphertext"], HELLO).await, PKCS1);
+    let rewrapped = data(&mount, "rewrap/rsa", body).await;
+    assert_eq!(
+        paddings(&mount, &rewrapped["ciphertext"], HELLO).await,
+        PKCS1
+    );
 }
 
 #[tokio::test]
-async fn a_padding_that_is_not_used_gives_a_warning() {
+async fn an_ignored_padding_scheme_causes_a_warning() {
     let (mount, _) = with_rsa_key().await;
     let body = json!({"batch_input": [{"plaintext": HELLO}], "padding_scheme": "pkcs1v15"});
     let (batch, response) = write(&mount, "encrypt/rsa", body).await;
@@ -102,9 +109,12 @@ async fn a_padding_that_is_not_used_gives_a_warning() {
 
     mount.data.set_feature_level(1);
     let body = json!({"plaintext": HELLO, "padding_scheme": "pkcs1v15"});
-    let (sealed, response) = write(&mount, "encrypt/rsa", body).await;
+    let (encrypted, response) = write(&mount, "encrypt/rsa", body).await;
     assert!(response.warnings[0].contains("feature level 2"));
-    assert_eq!(paddings(&mount, &sealed["ciphertext"], HELLO).await, OAEP);
+    assert_eq!(
+        paddings(&mount, &encrypted["ciphertext"], HELLO).await,
+        OAEP
+    );
 }
 
 #[tokio::test]
@@ -132,14 +142,14 @@ async fn options_that_cannot_be_honored_are_refused() {
         )
         .await;
         (body["plaintext"], body[field]) = (HELLO.into(), value.into());
-        // Its name in `rewrap`.
+        // `rewrap` takes the ciphertext's padding as `decrypt_padding_scheme`.
         body["decrypt_padding_scheme"] = body["padding_scheme"].clone();
         for path in ["encrypt", "decrypt", "rewrap", "datakey/wrapped"] {
-            refuses(&mount, &format!("{path}/{key}"), body.clone(), text).await;
+            assert_rejected(&mount, &format!("{path}/{key}"), body.clone(), text).await;
         }
     }
     let body = json!({"plaintext": HELLO, "padding_scheme": "other"});
-    refuses(&mount, "encrypt/rsa", body, "padding_scheme").await;
+    assert_rejected(&mount, "encrypt/rsa", body, "padding_scheme").await;
 
     let mut item = data(
         &mount,
@@ -149,7 +159,7 @@ async fn options_that_cannot_be_honored_are_refused() {
     .await;
     (item["plaintext"], item["nonce"]) = (HELLO.into(), HELLO.into());
     for path in ["encrypt/aes", "rewrap/aes", "datakey/wrapped/aes"] {
-        refuses(&mount, path, item.clone(), "nonce").await;
+        assert_rejected(&mount, path, item.clone(), "nonce").await;
     }
     for path in ["encrypt/aes", "rewrap/aes"] {
         let batch = data(&mount, path, json!({"batch_input": [item]})).await;
@@ -162,7 +172,7 @@ async fn options_that_cannot_be_honored_are_refused() {
 }
 
 #[tokio::test]
-async fn a_pure_signature_has_no_context_and_no_hash() {
+async fn ed25519_and_ml_dsa_reject_signature_context_and_ignore_prehashed() {
     let mount = TestMount::new(&crate::tables::TRANSIT);
     for kind in ["ed25519", "mldsa-44"] {
         data(&mount, &format!("keys/{kind}"), json!({"type": kind})).await;
@@ -172,7 +182,7 @@ async fn a_pure_signature_has_no_context_and_no_hash() {
         let item =
             json!({"input": HELLO, "signature": signed["signature"], "signature_context": HELLO});
         for path in [format!("sign/{kind}"), format!("verify/{kind}")] {
-            refuses(
+            assert_rejected(
                 &mount,
                 &path,
                 item.clone(),
@@ -196,7 +206,7 @@ async fn a_pure_signature_has_no_context_and_no_hash() {
 }
 
 #[tokio::test]
-async fn a_batch_of_signatures_names_the_public_key_as_vault_does() {
+async fn batch_signatures_also_return_the_public_key_in_vaults_field_publickey() {
     let mount = TestMount::new(&crate::tables::TRANSIT);
     data(
         &mount,
@@ -241,7 +251,7 @@ async fn an_empty_ciphertext_fails_only_its_own_item() {
 }
 
 #[tokio::test]
-async fn a_batch_of_5000_reads_as_much_as_a_batch_of_one() {
+async fn a_batch_of_5000_needs_as_many_storage_reads_as_a_batch_of_one() {
     let mount = TestMount::new(&crate::tables::TRANSIT);
     let mut item = data(&mount, "encrypt/k", json!({"plaintext": HELLO})).await;
     item["hmac"] = data(&mount, "hmac/k", json!({"input": HELLO})).await["hmac"].take();
@@ -250,25 +260,26 @@ async fn a_batch_of_5000_reads_as_much_as_a_batch_of_one() {
         let mut reads = Vec::new();
         for count in [1, 5000] {
             let body = json!({"batch_input": vec![&item; count]});
-            let (response, gathered) = mount.run_uncommitted(Write, path, &body).await.unwrap();
+            let (response, read_write_set) =
+                mount.run_uncommitted(Write, path, &body).await.unwrap();
             let batch: Value = serde_json::from_slice(&response.data.unwrap()).unwrap();
             let results = batch["batch_results"].as_array().unwrap().iter();
             assert_eq!(
                 results.filter(|result| result["error"].is_null()).count(),
                 count
             );
-            reads.push(gathered.reads.len());
+            reads.push(read_write_set.reads.len());
         }
         assert_eq!(reads[0], reads[1], "{path}");
     }
 }
 
 #[tokio::test]
-async fn values_may_come_from_files() {
+async fn values_may_have_a_byte_order_mark_line_breaks_and_indentation() {
     let mount = TestMount::new(&crate::tables::TRANSIT);
-    let saved = |value: &Value| format!("\u{feff}{}\r\n", value.as_str().unwrap());
-    let sealed = data(&mount, "encrypt/k", json!({"plaintext": HELLO})).await;
-    let body = json!({"ciphertext": saved(&sealed["ciphertext"])});
+    let as_file_content = |value: &Value| format!("\u{feff}{}\r\n", value.as_str().unwrap());
+    let encrypted = data(&mount, "encrypt/k", json!({"plaintext": HELLO})).await;
+    let body = json!({"ciphertext": as_file_content(&encrypted["ciphertext"])});
     assert_eq!(data(&mount, "decrypt/k", body).await["plaintext"], HELLO);
 
     let key = data(&mount, "keys/ec", json!({"type": "ecdsa-p256"})).await;
@@ -280,25 +291,26 @@ async fn values_may_come_from_files() {
     data(&mount, "keys/public/import", body).await;
     for form in ["asn1", "jws"] {
         let mut body = json!({"input": "aGVsbG8=\n", "marshaling_algorithm": form});
-        body["signature"] = saved(&data(&mount, "sign/ec", body.clone()).await["signature"]).into();
+        body["signature"] =
+            as_file_content(&data(&mount, "sign/ec", body.clone()).await["signature"]).into();
         assert_eq!(data(&mount, "verify/public", body).await["valid"], true);
     }
 
     let hmac = data(&mount, "hmac/k", json!({"input": ""})).await;
-    let body = json!({"input": "", "hmac": saved(&hmac["hmac"])});
+    let body = json!({"input": "", "hmac": as_file_content(&hmac["hmac"])});
     assert_eq!(data(&mount, "verify/k", body).await["valid"], true);
-    refuses(&mount, "hmac/k", json!({}), "missing input for HMAC").await;
+    assert_rejected(&mount, "hmac/k", json!({}), "missing input for HMAC").await;
 }
 
 #[tokio::test]
-async fn ml_dsa_reads_back_as_it_was_requested() {
+async fn an_ml_dsa_key_reports_the_type_name_that_it_was_created_with() {
     let mount = TestMount::new(&crate::tables::TRANSIT);
     let request = json!({"type": "ml-dsa", "parameter_set": "65", "exportable": true, "allow_plaintext_backup": true});
     data(&mount, "keys/k", request.clone()).await;
     let backup = mount.data(Read, "backup/k", "{}").unwrap();
     data(&mount, "restore/again", backup.clone()).await;
     mount.data.set_feature_level(1);
-    refuses(&mount, "keys/other", request, "feature level 2").await;
+    assert_rejected(&mount, "keys/other", request, "feature level 2").await;
     data(&mount, "restore/old", backup).await;
     let signature = data(&mount, "sign/k", json!({"input": HELLO})).await["signature"].take();
     for (name, want) in [
@@ -315,7 +327,7 @@ async fn ml_dsa_reads_back_as_it_was_requested() {
         );
     }
     mount.data.set_feature_level(2);
-    refuses(
+    assert_rejected(
         &mount,
         "keys/other",
         json!({"type": "ml-dsa"}),
@@ -327,7 +339,7 @@ async fn ml_dsa_reads_back_as_it_was_requested() {
 }
 
 #[tokio::test]
-async fn a_backup_has_vaults_number_for_an_hmac_key() {
+async fn hmac_and_xchacha20_keys_share_a_backup_type_number_and_are_both_restored() {
     let mount = TestMount::new(&crate::tables::TRANSIT);
     for kind in ["hmac", "xchacha20-poly1305"] {
         let body = json!({"type": kind, "key_size": 32, "exportable": true, "allow_plaintext_backup": true});
@@ -349,15 +361,15 @@ async fn a_backup_has_vaults_number_for_an_hmac_key() {
 }
 
 #[tokio::test]
-async fn only_the_field_of_the_endpoint_selects_pkcs1v15() {
-    let (mount, of_vault) = with_rsa_key().await;
+async fn decrypt_and_rewrap_ignore_each_others_padding_field() {
+    let (mount, vault_ciphertext) = with_rsa_key().await;
     let oaep = data(&mount, "encrypt/rsa", json!({"plaintext": HELLO})).await;
     for (path, field) in [
         ("decrypt/rsa", "decrypt_padding_scheme"),
         ("rewrap/rsa", "padding_scheme"),
     ] {
-        let body = json!({"ciphertext": of_vault, field: "pkcs1v15"});
-        refuses(&mount, path, body, "decryption error").await;
+        let body = json!({"ciphertext": vault_ciphertext, field: "pkcs1v15"});
+        assert_rejected(&mount, path, body, "decryption error").await;
         let body = json!({"ciphertext": oaep["ciphertext"], field: "pkcs1v15"});
         let (_, response) = write(&mount, path, body).await;
         assert_eq!(response.warnings.len(), 1, "{path}");

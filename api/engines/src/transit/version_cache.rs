@@ -77,17 +77,17 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_version_is_found_by_its_very_key_and_not_for_long() {
-        static RECENT: KeyVersionCache<&str, u32> = KeyVersionCache::new();
+    async fn entries_are_keyed_by_metadata_address_limited_in_number_and_expire() {
+        static CACHE: KeyVersionCache<&str, u32> = KeyVersionCache::new();
         let (metadata, equal) = (Arc::new("key"), Arc::new("key"));
         for version_number in (1..).take(MAX_ENTRIES + 1) {
-            RECENT.insert(&metadata, version_number, &Arc::new(version_number));
+            CACHE.insert(&metadata, version_number, &Arc::new(version_number));
         }
-        assert_eq!(RECENT.lock_entries().len(), MAX_ENTRIES);
-        assert_eq!(RECENT.get(&metadata, 2).as_deref(), Some(&2));
-        assert_eq!(RECENT.get(&equal, 2), None);
+        assert_eq!(CACHE.lock_entries().len(), MAX_ENTRIES);
+        assert_eq!(CACHE.get(&metadata, 2).as_deref(), Some(&2));
+        assert_eq!(CACHE.get(&equal, 2), None);
         tokio::time::sleep(CACHE_TTL).await;
-        // A second time: the tasks set their timers only during the first.
+        // Sleep again: the removal tasks start their timers only during the first sleep.
         tokio::time::sleep(2 * CACHE_TTL).await;
         assert_eq!(Arc::strong_count(&metadata), 1);
     }

@@ -65,8 +65,8 @@ async fn read_backend_status(
 ) -> Result<PlainJson<SealBackendStatusResponse>, Failure> {
     let node = &cx.engine.node;
     let status = node.seal_status();
-    // The last check of whether this node could auto-unseal. Its `why` is the error, if it could
-    // not.
+    // The last unseal trial, which checks whether this node could auto-unseal. Its `why` is the
+    // error, if it could not.
     let trial = node.health().unseal_trial();
     let failed_trial = trial.as_ref().filter(|trial| trial.has_failed());
     let failed_ms = failed_trial.map(|failed_trial| failed_trial.since_ms);
@@ -113,8 +113,8 @@ async fn read_backend_status(
     let fully_wrapped = match node.core() {
         Some(core) => {
             // `behind` lists the nodes that need an older seal key, and `waits_for` is what blocks
-            // a seal key rotation. Check the keys first: a key that becomes active in between
-            // starts another rewrap.
+            // a seal key rotation. Read the keys before the rewrap status: a seal key that becomes
+            // active between the two reads starts another rewrap.
             node.key_management()
                 .keys()
                 .await
@@ -137,16 +137,16 @@ async fn read_backend_status(
     }))
 }
 
-/// `sys/init` status. The `initializing` field is for other nodes, and is present only while a
-/// cluster is being initialized.
+/// `sys/init` status. `initializing` is present only while this node initializes a cluster. It has
+/// the ID of that attempt, and other nodes check it before they initialize one themselves.
 async fn read_init_status(cx: SysContext<'_>, (): ()) -> Result<PlainJson<Value>, Failure> {
     let lifecycle = cx.engine.node.lifecycle();
     let Some(initialized) = lifecycle.is_initialized().await else {
         let reason = "the node is starting and does not know yet whether it is initialized";
         return Err(Failure::Unavailable(reason.to_owned()));
     };
-    // Read the attempt's ID after `initialized`. It stays set after a success, so an attempt that
-    // succeeds in between is still reported.
+    // Read the attempt's ID after `initialized`. The ID stays set after a success, so an attempt
+    // that succeeds between the two reads is still reported.
     let body = match lifecycle.initializing() {
         Some(attempt_id) if !initialized => {
             json!({ "initialized": initialized, "initializing": attempt_id })
@@ -207,9 +207,9 @@ async fn unseal(
 
         let needs_share = !status.recovery_seal || params.migrate;
         let share = if needs_share {
-            // An unsealed node may wait for a snapshot's unseal keys, whose threshold can differ
-            // from the cluster's (`t`). The length of a share depends only on whether the threshold
-            // is 1, so both lengths are accepted.
+            // During a restore, an unsealed node may wait for the snapshot's unseal keys, whose
+            // threshold can differ from the cluster's (`t`). The length of a share depends only on
+            // whether the threshold is 1, so both lengths are accepted.
             let other_threshold = if status.t > 1 { 1 } else { 2 };
             match decode_share(text, status.t as usize) {
                 Err(error) if !status.sealed => {
@@ -481,7 +481,7 @@ impl HealthCodes {
                 .ok_or(Failure::BadParameter),
         };
 
-        // This one has no effect, but must be valid.
+        // `performancestandbycode` has no effect, but must be valid.
         code(&params.performancestandbycode, 200)?;
         let sealed = code(&params.sealedcode, 503)?;
         Ok(Self {
@@ -570,14 +570,15 @@ async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Respon
         // only hold and then reject.
         (true, false) if has_no_leader => codes.ha_unhealthy,
         (true, false) if is_damaged => codes.damaged,
-        // Otherwise an orchestrator that replaces nodes would stop the next old one before this one
-        // can vote, and the cluster would lose its quorum.
+        // This node has just joined. If it reported healthy, an orchestrator that replaces nodes
+        // would stop the next old node before this one is a voter, and the cluster would lose its
+        // quorum.
         (true, false) if awaits_promotion => codes.ha_unhealthy,
         (true, false) => match seal_unhealthy {
             Some(code) => code,
             None if dr_mode == Some(DrMode::Secondary) || is_fenced => codes.dr_secondary,
-            // Not on a DR secondary: it gets no clients anyway, and its operators must reach it to
-            // learn what blocks a promotion.
+            // After the arm above, because a DR secondary serves no clients anyway, and its
+            // operators must reach it to learn what blocks its promotion to primary.
             None if is_audit_failing => codes.audit_unhealthy,
             None if standby && !standby_ok => codes.standby,
             None => codes.active,
@@ -720,7 +721,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn init_parameters_are_checked_in_the_real_servers_words() {
+    fn init_parameters_for_auto_unseal_are_validated() {
         let recovery = "invalid recovery configuration: ";
         for (json, want) in [
             (r#"{"recovery_shares":5,"recovery_threshold":3}"#, ""),
@@ -771,9 +772,9 @@ mod tests {
         }
     }
 
-    /// Answers of `bao server` without a `seal` stanza.
+    /// The expected messages are those of OpenBao's `bao server` without a `seal` stanza.
     #[test]
-    fn init_with_unseal_keys_is_checked_in_the_real_servers_words() {
+    fn init_parameters_for_unseal_keys_are_validated_with_openbaos_messages() {
         for (json, want) in [
             (r#"{"secret_shares":5,"secret_threshold":3}"#, ""),
             (

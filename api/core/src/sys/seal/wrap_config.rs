@@ -1,4 +1,6 @@
-//! `sys/sealwrap/config`: the cluster's default seal wrap mode.
+//! `sys/sealwrap/config`: the cluster's default seal wrap mode, such as envelope or direct. The
+//! first argument of `vault_equivalents` is the prefix that an added endpoint's path shares with
+//! Vault's paths.
 
 use strongroom_kit::{Data, Endpoint, Failure, Feature, PartialUpdate, Placement, read, write};
 

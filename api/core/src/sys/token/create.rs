@@ -1,5 +1,5 @@
-//! `auth/token/create`, `create-orphan` and `create/<role>`: what a new token gets from the
-//! request, its parent and its role.
+//! `auth/token/create`, `create-orphan` and `create/<role>`: derives a new token's properties from
+//! the request, the parent token and the token role.
 //!
 //! Invariants
 //! - Without `sudo` or a role, a token gets no policy that its parent lacks.
@@ -8,10 +8,11 @@
 //!   role.
 //! - Through a role, only the role decides whether the token is an orphan.
 //!
-//! Source: the behavior of Vault 2.0.1, which `api/tests/oracle/token` compares.
+//! Source: the behavior of Vault 2.0.1, with which `api/tests/oracle/token` compares this code.
 //!
-//! A *parent marker* records that a token has children. A name's *case forms* are its lower case as
-//! in Vault and as in version 0.2.0.
+//! A *parent marker* records that a token has children. A name's *case forms* are its two
+//! lower-case spellings, Vault's and that of Strongroom 0.2.0, which differ in two non-ASCII
+//! letters.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -78,7 +79,7 @@ pub(super) struct CreateTokenRequest {
 }
 
 impl CreateTokenRequest {
-    /// Corrects the fields that Vault reads differently here than at other endpoints.
+    /// Parses again the fields that Vault parses differently at this endpoint than at others.
     fn with_vault_parsing(mut self, raw_fields: &RequestFields) -> Result<Self, Failure> {
         let text = |name: &str| {
             let text = raw_fields.get(name).and_then(Value::as_str);
@@ -99,7 +100,7 @@ impl CreateTokenRequest {
             ("explicit_max_ttl", self.explicit_max_ttl),
             ("period", self.period),
         ] {
-            // Rounded down to 0, it would mean no limit.
+            // A duration below one second is rounded down to 0, which would mean no limit.
             let is_nonzero = |text: &str| text.contains(|digit| matches!(digit, '1'..='9'));
             if seconds.0 == 0 && text(name).is_some_and(is_nonzero) {
                 return Err(Failure::BadRequest(format!("{name} must be at least 1s")));
@@ -364,8 +365,8 @@ impl TokenBuilder<'_> {
             }
         };
 
-        // The request's flag always removes `default`. The role's flag removes it unless the
-        // request or the role names it.
+        // The request's `no_default_policy` always removes `default`. The role's
+        // `token_no_default_policy` removes it unless the request or the role lists that policy.
         let allowed = role.map_or(&[][..], |role| &role.allowed_policies);
         let is_named = has_default_policy(&params.policies) || has_default_policy(allowed);
         if params.no_default_policy || !(with_default || is_named) {
@@ -387,7 +388,8 @@ impl TokenBuilder<'_> {
         Err(Failure::bad_request(refusal))
     }
 
-    /// Sets the TTL and what governs renewals. Returns a warning if the TTL was capped.
+    /// Sets the TTL, the explicit maximum TTL, the period and whether the token is renewable.
+    /// Returns a warning if the TTL was capped.
     fn set_lifetime(&self, entry: &mut TokenEntry) -> Result<Option<String>, Failure> {
         let params = &self.params;
         let role = self.role.as_ref();
@@ -453,7 +455,8 @@ impl TokenBuilder<'_> {
     fn custom_id(&self) -> Result<Option<&str>, Failure> {
         match self.params.id.reveal() {
             "" => Ok(None),
-            // Token IDs are global: a namespace could discover or take those of another.
+            // Token IDs are unique across namespaces: by choosing IDs, a caller could learn which
+            // ones another namespace uses, or occupy them.
             _ if !self.cx.engine.namespace.is_root() => Err(Failure::bad_request(
                 "a token's id can be chosen only in the root namespace",
             )),
@@ -523,7 +526,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_for_people_are_plain() {
+    fn display_names_are_prefixed_and_sanitized() {
         for (given, want) in [
             ("", "token"),
             ("bob x!", "token-bob-x"),

@@ -133,8 +133,8 @@ fn describe_caller_token(cx: Cx<'_, Sys>) -> Result<Data<TokenLookupResponse>, F
     let token = cx.engine.token.as_ref().map_or("", |token| token.as_str());
     let entry = &caller.cached_token.entry;
     let mut response = describe_token(entry, token, policies, cx.request.now_ms);
-    // This lookup counts as a use. 0 means unlimited, so the last use is reported as -1, which
-    // clients know.
+    // This lookup counts as a use. 0 means unlimited, so a token with no use left reports -1, which
+    // Vault's clients understand.
     response.num_uses = match response.num_uses {
         0 => 0,
         1 => -1,
@@ -411,7 +411,7 @@ async fn revoke_self(cx: Cx<'_, Sys>, (): ()) -> Result<Response, Failure> {
     revoke_token(cx, &cached_token.id, &cached_token.entry).await
 }
 
-/// Succeeds if there is no such token, because the goal that it is not valid is already met.
+/// Revokes the token in the request body. Succeeds if there is no such token.
 async fn revoke_named_token(
     cx: Cx<'_, Sys>,
     TokenOperationRequest { token, .. }: TokenOperationRequest,
@@ -435,8 +435,8 @@ async fn revoke_accessor(
     }
 }
 
-/// Orphans the children in batches, and then revokes the token. An interruption leaves some of them
-/// orphans, and a retry continues.
+/// Orphans the children in batches, and then revokes the token. After an interruption only some
+/// children are orphans, and a retry of the request orphans the rest.
 async fn revoke_orphan(
     cx: Cx<'_, Sys>,
     TokenOperationRequest { token, .. }: TokenOperationRequest,

@@ -1,5 +1,5 @@
-//! The steps of `auth/token/revoke-orphan`. Each has its own deadline, so that they can outlive
-//! their request.
+//! The steps of `auth/token/revoke-orphan`. Each command has its own deadline, so that the work can
+//! continue after the request has timed out.
 //!
 //! `commit_maintenance` commits a batch without the limit of `max_entry_size`.
 
@@ -34,7 +34,8 @@ pub(super) async fn has_many_children(storage: &Storage, id: &str) -> Result<boo
     Ok(keys.len() > CHILDREN_PER_COMMAND)
 }
 
-/// Turns the children of the token `id` into orphans, as long as it is valid.
+/// Turns the children of the token `id` into orphans. Fails if that token expires or is revoked
+/// meanwhile.
 pub(super) async fn orphan_children(
     storage: &Storage,
     id: &str,

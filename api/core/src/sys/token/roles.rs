@@ -91,7 +91,8 @@ impl StoredRecord for TokenRole {
 // Version 0.1.0 stored the lists as they were sent, so they are normalized again wherever they are
 // used.
 impl TokenRole {
-    /// Whether its policy lists replace the rule that a token gets only policies of its parent.
+    /// Whether the role's policy lists replace the rule that a token gets only policies of its
+    /// parent.
     pub(super) fn limits_policies(&self) -> bool {
         self.has_allow_list()
             || !normalize_names(&self.disallowed_policies).is_empty()
@@ -99,13 +100,13 @@ impl TokenRole {
     }
 
     /// Whether the role has an allow list. A list of blank names, which version 0.1.0 could store,
-    /// counts as one: it has always allowed nothing.
+    /// counts as an allow list that allows no policy, as it did in that version.
     fn has_allow_list(&self) -> bool {
         !self.allowed_policies.is_empty() || !self.allowed_policies_glob.is_empty()
     }
 
-    /// The policies of a new token. Without `requested` ones it gets all allowed ones, or else the
-    /// `inherited` ones.
+    /// The policies of a new token. If `requested` is empty, the token gets the role's
+    /// `allowed_policies`, or the `inherited` policies if the role has no allow list.
     pub(super) fn resolve_policies(
         &self,
         requested: &[String],
@@ -116,15 +117,19 @@ impl TokenRole {
         let is_disallowed = |name: &str| {
             let names = &self.disallowed_policies;
             let globs = &self.disallowed_policies_glob;
-            // `case_insensitive_key` is the same for both lower-case forms of a name, either of
-            // which resolves to its policy.
-            let loose = |names: &[String]| -> Vec<String> {
+            // A policy is found by either lower-case form of its name (see `both_case_forms`), so
+            // both must be disallowed. `case_insensitive_key` is the same for both.
+            let to_keys = |names: &[String]| -> Vec<String> {
                 normalize_names(names)
                     .iter()
                     .map(|name| name.case_insensitive_key())
                     .collect()
             };
-            matches(&name.case_insensitive_key(), &loose(names), &loose(globs))
+            matches(
+                &name.case_insensitive_key(),
+                &to_keys(names),
+                &to_keys(globs),
+            )
         };
 
         let with_default = with_default && !is_disallowed(DEFAULT_POLICY);
@@ -178,7 +183,8 @@ impl TokenRole {
             .any(|alias| matches(alias, &[], &glob_forms))
     }
 
-    /// Normalizes the lists that a request has sent.
+    /// Normalizes the role's lists; the two lists of allowed policies only if the request sent
+    /// them.
     pub(super) fn normalize(&mut self, was_sent: impl Fn(&str) -> bool) {
         for (field, list) in [
             ("allowed_policies", &mut self.allowed_policies),

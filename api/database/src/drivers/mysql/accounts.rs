@@ -27,7 +27,8 @@ pub(super) fn account_hosts(creation_statements: &[String]) -> BTreeSet<String> 
     hosts
 }
 
-/// The host, if the username between `before` and `after` is that of an account.
+/// The host of the account, if the username between the SQL texts `before` and `after` names an
+/// account and not, for example, a database.
 fn parse_host(before: &str, after: &str) -> Option<String> {
     // Inside a string, as for `PREPARE`, a quote is doubled or follows a backslash.
     let is_quote = |character: char| character == '\\' || QUOTES.contains(&character);
@@ -61,7 +62,7 @@ mod tests {
 
     #[test]
     #[rustfmt::skip]
-    fn hosts_are_found_in_every_spelling() {
+    fn hosts_are_found_in_every_syntax_of_an_account_name() {
         for (statements, want) in [
             ("CREATE USER '{{name}}'@'10.%' IDENTIFIED BY '{{password}}'; GRANT ALL ON `{{name}}`.* TO '{{name}}'@'10.%'", &["10.%"][..]),
             ("create user {{ username }}@localhost, `{{name}}` @ \"::1\"", &["::1", "localhost"]),

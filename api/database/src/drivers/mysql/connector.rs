@@ -27,9 +27,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const SESSION_INIT_SQL: &str = "SET SESSION lock_wait_timeout = 20";
 /// The user or password is wrong.
 const ER_ACCESS_DENIED: u16 = 1045;
-/// Errors for a session setting that no session can have: an unknown column, a syntax error, an
-/// unknown character set or variable, a global variable, a wrong value or type, a read-only
-/// variable, an unknown collation or time zone.
+/// Errors that mean that a session setting is invalid, so that a retry cannot succeed: an unknown
+/// column, a syntax error, an unknown character set or variable, a global variable, a wrong value
+/// or type, a read-only variable, an unknown collation or time zone.
 const INVALID_SETTING_CODES: [u16; 10] =
     [1054, 1064, 1115, 1193, 1229, 1231, 1232, 1238, 1273, 1298];
 /// `mysql_async` requires a root certificate even if it verifies nothing. The private key of this
@@ -45,13 +45,13 @@ Jj+j54ICAw==
 -----END CERTIFICATE-----
 ";
 
-/// How a new session treats a setting of `connection_url` that the server does not have.
+/// How a new session treats a setting of `connection_url` that the MySQL server rejects as invalid.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum InvalidSessionSettingPolicy {
     /// Connecting fails.
     Reject,
-    /// The setting is skipped: version 0.1.0 stored any setting, and its leases must still be
-    /// revoked.
+    /// The setting is skipped: version 0.1.0 stored connections with invalid settings, and the
+    /// users that they created must still be revoked.
     Skip,
 }
 
@@ -62,7 +62,7 @@ pub(super) struct MySqlConnector {
     /// Whether a server without TLS is accepted.
     allows_plaintext: bool,
     connect_timeout: Duration,
-    /// Session settings, each with its alternatives: the first statement that succeeds counts.
+    /// Session settings, each with its alternatives: they are tried in order until one succeeds.
     session_statements: Vec<Vec<String>>,
     unsupported_parameter: Option<&'static str>,
     /// Whether a parameter has a value that version 0.1.0 rejects.
@@ -274,7 +274,7 @@ fn ssl_options(
         .with_client_identity(client_pem.map(client_identity).transpose()?))
 }
 
-/// Encodes the PEM again, because the reader of `mysql_async` is stricter than ours.
+/// Encodes the PEM again, because the PEM parser of `mysql_async` is stricter than the kit's.
 fn client_identity(client_pem: PemSetting<'_>) -> Result<ClientIdentity, Failure> {
     let certificates = certified_key(client_pem, client_pem)?.cert;
     let blocks = certificates

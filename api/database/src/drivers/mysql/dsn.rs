@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_in_the_notation_that_operators_know() {
+    fn credentials_address_and_tls_mode_are_parsed() {
         for (text, want) in [
             (
                 "{{username}}:{{password}}@tcp(db.x:3307)/",
@@ -183,14 +183,14 @@ mod tests {
             ),
             ("/", ("", "", "127.0.0.1", None, None, TlsMode::Off)),
         ] {
-            let place = Dsn::parse(text).unwrap();
+            let dsn = Dsn::parse(text).unwrap();
             let got = (
-                place.user.as_str(),
-                place.password.as_str(),
-                place.host.as_str(),
-                place.port,
-                place.socket.as_deref(),
-                place.tls,
+                dsn.user.as_str(),
+                dsn.password.as_str(),
+                dsn.host.as_str(),
+                dsn.port,
+                dsn.socket.as_deref(),
+                dsn.tls,
             );
             assert_eq!(got, want, "{text}");
         }
@@ -217,7 +217,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_is_written_is_refused_or_read(text in ".*") {
+        fn no_input_panics(text in ".*") {
             let _ = Dsn::parse(&text);
         }
     }

@@ -39,8 +39,8 @@ const TOKIO_POSTGRES_PARAMETERS: [&str; 12] = [
     "connect_timeout", "tcp_user_timeout", "keepalives", "keepalives_idle", "keepalives_interval",
     "keepalives_retries",
 ];
-/// Parameters of Vault's driver and of libpq that have no effect here: statements are never
-/// prepared, and always UTF-8.
+/// Parameters of Vault's PostgreSQL driver and of libpq that have no effect here: statements are
+/// never prepared, and always UTF-8.
 #[rustfmt::skip]
 const IGNORED_PARAMETERS: [&str; 9] = [
     "default_query_exec_mode", "statement_cache_capacity", "description_cache_capacity",
@@ -410,7 +410,7 @@ mod tests {
 
     #[test]
     #[rustfmt::skip]
-    fn passwords_with_any_characters_arrive() {
+    fn special_characters_in_credentials_are_preserved() {
         let (url, keywords) = ("postgresql://{{username}}:{{password}}@h:5/db", "host=h user={{username}} password={{password}}");
         for (url, disable_escaping, password, want) in [
             (url, false, "p/w:?#%41@ä", &["p/w:?#%41@ä"][..]),
@@ -428,7 +428,7 @@ mod tests {
 
     #[test]
     #[rustfmt::skip]
-    fn files_and_sockets_are_for_the_root_namespace() {
+    fn files_and_sockets_are_allowed_only_in_the_root_namespace() {
         for url in [
             "host=/s", "host=h,/s", "host=h\nhost = '/s'", "host=/s hostaddr=127.0.0.1", "postgres://%2Fs", "postgres://h?host=%2Fs",
             "host=h\nsslrootcert=/f", "host=h\tsslcert = /f", "postgres://h?ssl%6bey=/f", "host=h sslkey={{username}}",

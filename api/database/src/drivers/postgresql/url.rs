@@ -1,8 +1,8 @@
 //! Parses a PostgreSQL connection string, a URL or `keyword=value` pairs, into its parameters.
 //!
 //! Invariants
-//! - This is the only parser of the string, so no parameter is seen by one reader and missed by
-//!   another.
+//! - This is the only parser of the string, so validation and the connection cannot disagree about
+//!   its parameters.
 //! - The username is inserted after parsing, so it cannot add a parameter. `{{password}}` is left
 //!   as it is.
 //! - No error quotes any part of the string.
@@ -66,7 +66,8 @@ impl ConnectionStringParameters {
         values.map(|(name, value)| (name, value.to_string()))
     }
 
-    /// A repeated parameter extends a list, and replaces any other value.
+    /// A repeated `host`, `hostaddr` or `port` is appended to its list. Any other repeated
+    /// parameter replaces the earlier value, except a weaker `sslmode` in a URL.
     fn add(&mut self, name: &str, value: Zeroizing<String>) {
         let strictness = |mode: &str| SSL_MODES.iter().position(|candidate| *candidate == mode);
         match (name, self.values.get_mut(name)) {
@@ -154,8 +155,8 @@ fn is_parameter_name(text: &str) -> bool {
     !text.is_empty() && text.chars().all(is_part)
 }
 
-/// Splits what follows the scheme at the `@`. A password may have an unescaped `/` or `@`, and so
-/// may a value in the query.
+/// Splits a URL without its scheme into `user:password` and the rest, at the `@` between them. A
+/// password may have an unescaped `/` or `@`, and so may a value in the query.
 fn split_user_info(text: &str) -> (&str, &str) {
     let is_in_query = |before: &str| {
         before
@@ -207,7 +208,7 @@ mod tests {
 
     #[test]
     #[rustfmt::skip]
-    fn both_forms_are_parsed() {
+    fn urls_and_keyword_value_pairs_are_parsed() {
         for (text, want) in [
             ("host=h\nsslmode=require", "host=h;sslmode=require"),
             ("\thost = h\tsslmode\n=\n'require'\n", "host=h;sslmode=require"),

@@ -2,11 +2,12 @@
 //! token, replacing the shares, and rotating the root key.
 //!
 //! In: shares, one per request. Out: the progress, and with the last share the result of the
-//! operation. An *attempt* is one such operation from its start until its last share.
+//! operation. An *attempt* is one such operation from its start until its last share. Each kind of
+//! operation has an *attempt slot*, which holds its current attempt.
 //!
 //! A caller whose token allows an endpoint may use it on any listener. A caller without a token
-//! needs a listener that accepts shares alone. Without that option, a lost root token could never
-//! be replaced.
+//! needs a listener that is configured to accept shares without one. Without such a listener, a
+//! lost root token could never be replaced.
 //!
 //! Invariants
 //! - There is one attempt of each kind at a time, in the leader's memory. It ends when that node
@@ -14,9 +15,9 @@
 //! - Until the threshold is reached, nothing reveals whether a share is correct. After that, only
 //!   whether all of them were.
 //! - A caller without a token cannot cancel or obstruct an attempt that was started with one
-//!   (CVE-2026-5807), unless it has been inactive for [`ATTEMPT_PROTECTION_PERIOD`], because its
-//!   token may no longer exist.
-//! - Guessing keys costs the HSM at most one call per second for each kind of attempt.
+//!   (CVE-2026-5807), unless it has been inactive for [`ATTEMPT_PROTECTION_PERIOD`], because the
+//!   token that started it may no longer exist.
+//! - A caller that guesses shares causes at most one HSM call per second for each kind of attempt.
 //! - Shares are zeroized when the attempt is dropped.
 
 pub(in crate::sys) mod generate_root;
@@ -248,8 +249,8 @@ impl<P> AttemptSlotState<P> {
     /// Fails unless a new attempt can start now.
     fn check_may_begin(&self, has_token: bool, operation_name: &str) -> Result<(), Failure> {
         match &self.attempt {
-            // The current attempt can be replaced if anyone could have started it, or if its token
-            // may no longer exist.
+            // A caller with a token may replace an attempt that was started without one. Any caller
+            // may replace an attempt that was started with a token and is no longer protected.
             Some(attempt) if has_token && !attempt.was_started_with_token => Ok(()),
             Some(attempt) if attempt.was_started_with_token && !attempt.requires_token() => Ok(()),
             Some(_) => Err(Failure::BadRequest(format!(
@@ -314,8 +315,8 @@ impl<P> AttemptSlotState<P> {
             Ok(Some(value)) => Ok(value),
             Ok(None) => {
                 self.last_rejected_at = Some(Instant::now());
-                // The request must not be executed again, because this share would become the first
-                // of the next set.
+                // The request must not be executed again, because its share would then count as the
+                // first of a new set of shares.
                 cx.engine.mark_changed_outside_command();
                 tracing::warn!("the submitted shares do not reconstruct the recovery key");
                 Err(Failure::BadRequest(format!(
@@ -338,7 +339,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_attempt_whose_token_may_be_gone_does_not_stay_in_the_way() {
+    fn an_attempt_started_with_a_token_requires_one_until_its_protection_expires() {
         for (has_token, idle, allowed) in [
             (false, Duration::ZERO, true),
             (true, Duration::ZERO, false),
@@ -360,11 +361,11 @@ mod tests {
     }
 
     #[test]
-    fn a_share_counts_once_and_the_last_one_can_come_again() {
-        let share = |of: u8| Zeroizing::new(vec![of; 33]);
+    fn a_duplicate_share_is_ignored_and_the_last_share_can_be_resubmitted() {
+        let share = |byte: u8| Zeroizing::new(vec![byte; 33]);
         let mut collection = ShareCollection::new();
-        for (of, progress) in [(1, 1), (1, 1), (2, 2)] {
-            assert!(collection.add_share(share(of), 3).is_none());
+        for (byte, progress) in [(1, 1), (1, 1), (2, 2)] {
+            assert!(collection.add_share(share(byte), 3).is_none());
             assert_eq!(collection.progress(), progress);
         }
         let all = collection.add_share(share(3), 3).unwrap();
@@ -375,8 +376,8 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_shared_so_that_it_can_be_had_again() {
-        for (shares, threshold, why) in [
+    fn share_count_and_threshold_are_validated() {
+        for (shares, threshold, expected_error) in [
             (1, 1, ""),
             (5, 3, ""),
             (255, 255, ""),
@@ -389,44 +390,62 @@ mod tests {
             (3, 1, "greater than one for multiple"),
         ] {
             match validate_shamir_config(shares, threshold) {
-                Ok(got) => assert_eq!((why, got.shares.into()), ("", shares)),
-                Err(error) => assert!(!why.is_empty() && error.contains(why), "{error}"),
+                Ok(got) => assert_eq!((expected_error, got.shares.into()), ("", shares)),
+                Err(error) => assert!(
+                    !expected_error.is_empty() && error.contains(expected_error),
+                    "{error}"
+                ),
             }
         }
     }
 
     #[test]
-    fn only_the_own_listeners_setting_counts() {
-        let open = UnauthenticatedShareAccess {
+    fn the_header_allows_shares_without_a_token_only_in_a_forwarded_request() {
+        let root_token_allowed = UnauthenticatedShareAccess {
             for_root_token: true,
             for_rekey: false,
         };
-        let shut = UnauthenticatedShareAccess::default();
-        for (path, here, forged, suffice) in [
-            ("sys/generate-root/attempt", Some(open), false, true),
-            ("sys/generate-root-token/update", Some(shut), true, false),
-            ("sys/rekey/init", Some(open), true, false),
-            ("sys/rotate/recovery/init", Some(open), false, false),
+        let none_allowed = UnauthenticatedShareAccess::default();
+        for (path, listener_setting, has_header, is_allowed) in [
+            (
+                "sys/generate-root/attempt",
+                Some(root_token_allowed),
+                false,
+                true,
+            ),
+            (
+                "sys/generate-root-token/update",
+                Some(none_allowed),
+                true,
+                false,
+            ),
+            ("sys/rekey/init", Some(root_token_allowed), true, false),
+            (
+                "sys/rotate/recovery/init",
+                Some(root_token_allowed),
+                false,
+                false,
+            ),
             ("sys/rotate/recovery/init", None, true, true),
             ("sys/rotate/recovery/init", None, false, false),
-            ("sys/mounts", Some(open), false, false),
+            ("sys/mounts", Some(root_token_allowed), false, false),
         ] {
             let mut headers = HeaderMap::new();
-            if forged {
+            if has_header {
                 headers.insert(
                     UNAUTHENTICATED_SHARES_HEADER.clone(),
                     HeaderValue::from_static("true"),
                 );
             }
             assert_eq!(
-                resolve_unauthenticated_access(path, &mut headers, here),
-                suffice,
+                resolve_unauthenticated_access(path, &mut headers, listener_setting),
+                is_allowed,
                 "{path}"
             );
-            if here.is_some() && is_share_endpoint(path) {
+            if listener_setting.is_some() && is_share_endpoint(path) {
                 assert_eq!(
                     headers.contains_key(&UNAUTHENTICATED_SHARES_HEADER),
-                    suffice,
+                    is_allowed,
                     "{path}"
                 );
             }

@@ -8,12 +8,14 @@
 //! - One command replaces the old key with the new one, so either the old or the new shares are
 //!   valid.
 //! - With `require_verification`, that command waits until a threshold of new shares has been
-//!   submitted, so they cannot be lost before they become valid.
+//!   submitted, which proves that operators have received the new shares before the old ones become
+//!   invalid.
 //! - Until then the new key is only in the leader's memory. A response contains only its shares;
 //!   with a threshold of one, the single share is the key itself.
 //!
 //! `recovery_key_rows` returns the storage writes that replace the key, and `add_up_to` checks that
-//! shares combine to a key.
+//! shares combine to a key. The first argument of `vault_equivalents` is the prefix that an added
+//! endpoint's path shares with Vault's paths.
 
 use std::collections::BTreeMap;
 
@@ -50,8 +52,8 @@ pub(super) const PATH_PREFIXES: &[&str] = &[
 /// keys or the barrier keys.
 const MAX_CONFLICT_ATTEMPTS: usize = 8;
 
-// Submitting a share is not idempotent: if a rejected share were submitted again, it would become
-// the first of the next set.
+// Submitting a share is not idempotent: if a rejected share were submitted again, it would count as
+// the first of a new set of shares.
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use Placement::Leader;
@@ -121,7 +123,7 @@ fn is_legacy_path(path: &str) -> bool {
 
 /// Determines what the request's path replaces. With auto-unseal (`recovery_seal`), a path with
 /// `recovery` replaces the recovery key and any other the root key. With unseal keys, only the
-/// latter paths work, and replace the unseal key.
+/// paths without `recovery` work, and they replace the unseal key.
 fn rekey_context(cx: SysContext<'_>) -> Result<RekeyContext<'_>, Failure> {
     let path = cx.request.path;
     let status = cx.engine.node.seal_status();
@@ -313,7 +315,7 @@ async fn start_rekey(cx: SysContext<'_>, params: StartRekeyRequest) -> Result<Re
     state.check_may_begin(has_token, context.operation_name)?;
     state.begin(cx, has_token, params);
     if issues_first_shares {
-        // There are no current shares that would have to authorize it.
+        // The cluster has no shares yet, so none are required to authorize the rekey.
         return match issue_first_shares(cx, &state).await {
             Ok(issued) => complete_rekey(cx, &mut state, issued, threshold).await,
             Err(error) => {
@@ -466,16 +468,17 @@ async fn complete_rekey(
     rekey_response(cx, response)
 }
 
-/// Revokes a DR secondary's operation tokens, and warns about everything that still needs the old
-/// shares.
+/// On a DR secondary, revokes the DR operation tokens that were generated with the old shares.
+/// Returns warnings about the nodes and DR secondaries that may still need those shares.
 async fn retire_old_shares(cx: SysContext<'_>) -> Vec<String> {
     let mut warnings = old_unseal_key_warnings(cx).await;
     warnings.extend(crate::sys::replication::after_rekey(cx.engine).await);
     warnings
 }
 
-/// Warns about nodes that have missed the new unseal keys. A sealed node knows only what is on its
-/// own disk, so operators must learn of these nodes before they destroy the old keys.
+/// Warns about nodes that have not yet stored the rekey. A sealed node unseals with the seal bundle
+/// on its own disk, which still needs the old unseal keys, so operators must learn of these nodes
+/// before they destroy the old keys.
 async fn old_unseal_key_warnings(cx: SysContext<'_>) -> Vec<String> {
     let sys = cx.engine;
     let lagging_nodes = sys
@@ -550,9 +553,9 @@ pub(in crate::sys) async fn encrypt_shares_with_pgp(
         let text = Zeroizing::new(hex::encode(&share));
         key.encrypt(text.as_bytes()).map(Zeroizing::new)
     });
-    // Unlike a request's job, a background job is not rejected when the CPU pool is full. That
-    // matters to `sys/init`, which calls this when the cluster is already initialized and these are
-    // the only copies of the shares.
+    // `run_background`, unlike `run_on_cpu_pool`, does not fail when the CPU pool is full. That
+    // matters to `sys/init`, which calls this after it has initialized the cluster, with the only
+    // copies of the shares.
     run_background(move || encrypted.collect()).await?
 }
 
