@@ -26,8 +26,8 @@ pub struct LoginEntity {
 
 /// Finds or creates the entity that logs in as `alias` through the mount with this accessor, and
 /// updates the alias's metadata. The entity's external groups of this mount become exactly those of
-/// `group_aliases`, and it leaves external groups that have no alias. Writes only if something
-/// changes.
+/// `group_aliases`, and the entity is removed from any external group that has no alias. Writes
+/// only if something changes.
 pub async fn resolve_login_entity(
     store: &Transaction<'_>,
     now_ms: u64,
@@ -75,10 +75,10 @@ pub async fn resolve_login_entity(
 /// Updates an entity's external groups when one of its tokens is renewed. The mount with this
 /// accessor issued that token at `issued_ms`. Returns whether the groups have changed.
 ///
-/// Without `group_aliases` the groups of the login are not known, so the entity only leaves those
-/// whose alias was deleted or has changed since. A changed alias still counts if its name is among
-/// `login_group_aliases`, which only imported tokens have. Those names never make the entity join a
-/// group.
+/// `group_aliases` is `None` if the auth method does not look up groups at renewal. The entity then
+/// joins no group, and leaves those whose alias was deleted, or was updated after `issued_ms`. It
+/// stays despite an update if the alias's name is in `login_group_aliases`: the group names of the
+/// original login, which only imported tokens record.
 pub async fn refresh_groups(
     store: &Transaction<'_>,
     entity_id: &str,
@@ -226,7 +226,7 @@ pub async fn effective_policies(
     };
     let groups = groups.into_iter().map(attributes).collect();
 
-    // Of several aliases of one mount, the first counts.
+    // Reversed, so that the map keeps the first of several aliases of one mount.
     let aliases = entity.aliases.into_iter().rev().map(|alias| {
         let attributes = AliasAttributes {
             id: alias.id,

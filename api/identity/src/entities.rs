@@ -82,7 +82,7 @@ pub(crate) async fn write_entity(
 
     let is_by_name = cx.request.path.starts_with("entity/name/");
     if is_by_name {
-        // A policy that grants the path of one name must not reach another entity through `id`.
+        // A policy for `entity/name/NAME` must not allow changing another entity through `id`.
         params.id.clear();
     }
     let selected_by_id = match params.id.as_str() {
@@ -97,7 +97,7 @@ pub(crate) async fn write_entity(
         external_id => find_by_external_id(store, external_id).await?,
     };
     let external_id_owner = with_external_id.as_ref().map(|entity| entity.id.clone());
-    // Nor must such a policy reach another entity through `external_id`.
+    // For the same reason, `external_id` selects no entity on that path.
     let selected_by_id = if is_by_name {
         selected_by_id
     } else {

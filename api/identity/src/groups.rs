@@ -1,7 +1,7 @@
 //! `group/…`: entities that share policies, and groups of groups.
 //!
 //! At feature level 1 a group's record lists its subgroups *inline*; from level 2 on they move to
-//! an index outside it.
+//! the *subgroup index*, which has a storage entry for each (`subgroups.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,8 +62,8 @@ struct GroupUpdate {
     member_changes: GroupMembershipChanges,
 }
 
-/// How often a request starts over: after it has committed removals in batches, or when a change
-/// turns out not to fit one Raft entry.
+/// How many times a request may start over, which it does after it has removed members in batches,
+/// or when a change turns out not to fit one Raft entry.
 const MAX_RETRIES: usize = 4;
 
 /// Creates or updates a group.
@@ -109,7 +109,7 @@ pub(crate) async fn write_group(
 async fn prepare_update(cx: Cx<'_>, mut params: WriteGroupRequest) -> Result<GroupUpdate, Failure> {
     let store = cx.store;
     if cx.request.path.starts_with("group/name/") {
-        // A policy that grants the path of one name must not reach another group through `id`.
+        // A policy for `group/name/NAME` must not allow changing another group through `id`.
         params.id = None;
     }
     if params.id.is_none() && params.name.as_deref() == Some("") {
@@ -153,8 +153,8 @@ async fn prepare_update(cx: Cx<'_>, mut params: WriteGroupRequest) -> Result<Gro
     }
 
     if new.external {
-        // `null` is what a read returns for no members. It must not remove those that logins have
-        // added.
+        // A read returns `null` for no members, and clients write that back. It must not remove the
+        // members that logins have added since.
         let is_null = |name: &str| {
             cx.request
                 .fields
@@ -313,8 +313,8 @@ pub(crate) async fn delete_group_by_name(
     unlink_and_delete(cx, group).await
 }
 
-/// Deletes a group and its links to other groups. Member entities keep its ID until their next
-/// login.
+/// Deletes a group and its links to other groups. The records of its member entities keep the
+/// group's ID, without effect, until their next login.
 async fn unlink_and_delete(cx: Cx<'_>, mut current: Option<Group>) -> Result<(), Failure> {
     if let Some(group) = &current {
         let mut is_stale = false;

@@ -58,7 +58,7 @@ pub struct ImportedEntity {
     pub disabled: bool,
     /// Its ID in another system, or empty.
     pub external_id: String,
-    /// Of several aliases of one mount, templates use the first.
+    /// Its aliases. If several belong to one mount, identity templates use the first.
     pub aliases: Vec<ImportedAlias>,
     /// IDs of the groups that it is a direct member of.
     pub groups: BTreeSet<String>,
@@ -142,7 +142,7 @@ pub fn entity(store: &Transaction<'_>, entity: ImportedEntity) -> Result<(), Fai
     records::save_records(store, &[], &[stored])
 }
 
-/// Stores a group with its alias and the links from its parents.
+/// Stores a group with its alias, and adds it to the subgroup index of each of its parents.
 pub fn group(store: &Transaction<'_>, group: ImportedGroup) -> Result<(), Failure> {
     check_id(&group.id)?;
     for parent in &group.parents {

@@ -29,8 +29,8 @@ use super::{
     subgroups,
 };
 
-/// The limit for a batch and the group's own links together: a little less than the default
-/// `max_entry_size`.
+/// The limit for a batch plus the links in the group's record, which the batch rewrites: a little
+/// less than the default `max_entry_size`.
 const RAFT_ENTRY_BUDGET_BYTES: usize = 896 << 10;
 /// The size of a link to another group in a group's record.
 const LINK_BYTES: usize = 39;
@@ -39,7 +39,7 @@ const LINK_BYTES: usize = 39;
 const MEMBER_OVERHEAD_BYTES: usize = 700;
 /// By how much [`MEMBER_OVERHEAD_BYTES`] may be too high.
 const OVERHEAD_MARGIN_BYTES: usize = 500;
-/// How often a batch is attempted, because it can conflict with logins of its entities.
+/// How many times a batch is attempted, because it can conflict with logins of its entities.
 const MAX_BATCH_ATTEMPTS: usize = 8;
 /// How many ancestors the search for a cycle reads before it lists subgroups, which may be many.
 const ANCESTORS_BEFORE_DESCENT: usize = 64;
@@ -50,8 +50,8 @@ pub(super) struct GroupMembershipChanges {
     now_ms: u64,
     /// The room in one Raft entry besides the group's record.
     available_bytes: usize,
-    /// Whether the group's record would outgrow an entry, so that a batch before the last would
-    /// fail.
+    /// Whether listing the new subgroups would make the group's record too large for an entry, so
+    /// that the change would fail partway through its batches.
     exceeds_entry_size: bool,
     /// Whether subgroups that join get an entry in the subgroup index (`has_subgroup_rows`),
     /// instead of being listed in the group's record.
@@ -252,7 +252,7 @@ impl GroupMembershipChanges {
     }
 
     /// Whether the changes seem to need batches, but could fit one entry. Only an attempt can
-    /// decide: sizes are estimates, and the limit is a setting.
+    /// decide: sizes are estimates, and `max_entry_size` is configurable.
     pub(super) fn is_worth_atomic_attempt(&self) -> bool {
         let bytes = self.estimated_bytes(GroupMemberKind::Entity)
             + self.estimated_bytes(GroupMemberKind::Subgroup);
@@ -269,8 +269,8 @@ impl GroupMembershipChanges {
         commit_if_fits(store).await
     }
 
-    /// Fails if the changes cannot be made in batches, or if a member could lack the group's `deny`
-    /// rules between them.
+    /// Fails if the changes cannot be made in batches, or if an entity that is a direct or indirect
+    /// member before and after could escape the group's `deny` rules between two batches.
     fn check_batching_is_safe(&self) -> Result<(), Failure> {
         if self.exceeds_entry_size {
             return Err(Failure::EntryTooLarge(format!(

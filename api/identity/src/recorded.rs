@@ -3,8 +3,8 @@
 //! too.
 //!
 //! A recording has a request in one line (`PUT data/a {"data":{}}`) and its response in the next:
-//! the status, then the body without the fields that the pipeline adds. Times are written `TIME`,
-//! and long messages are Strongroom's own.
+//! the status, then the body without the fields that the core adds, such as `request_id`.
+//! Timestamps are replaced by `TIME`, and long messages by Strongroom's own wording.
 
 use serde_json::{Map, Value, json};
 use strongroom_kit::{Failure, Operation, Response, testing::TestMount};

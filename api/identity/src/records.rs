@@ -215,7 +215,7 @@ fn alias_name_index_path<R: IdentityRecord>(mount_accessor: &str, name: &str) ->
     [R::FOLDER, "-alias-name/", &mount, "/", &name].concat()
 }
 
-/// The folder in which each entity alias of an auth method has exactly one value.
+/// The folder that has exactly one storage entry for each entity alias of an auth method.
 #[must_use]
 pub fn entity_alias_folder(mount_accessor: &str) -> String {
     let mut folder = alias_name_index_path::<Entity>(mount_accessor, "");
@@ -258,8 +258,8 @@ impl IdentityNameKey<'_> {
         }])
     }
 
-    /// Uses the legacy case form of the name at every feature level, so that records of all
-    /// versions are found alike.
+    /// Uses the legacy case form of the name at every feature level, so that a record is found
+    /// whichever version of the server wrote it.
     fn index_path<R: IdentityRecord>(self) -> String {
         match self.mount_accessor {
             Some(mount_accessor) => alias_name_index_path::<R>(mount_accessor, self.name),
@@ -300,7 +300,7 @@ impl IdentityNameKey<'_> {
             return Ok(id.map(|id| String::from_utf8_lossy(&id).into_owned()));
         }
         // Version 0.2.0 leaves the folded index entry of an imported record behind when it renames
-        // the record, so the name is checked.
+        // the record, so check that the record still has this name.
         let record = find_by_index_path::<R>(store, &self.folded_index_path::<R>()).await?;
         let is_same = |key: IdentityNameKey<'_>| {
             key.mount_accessor == self.mount_accessor && key.name.fold_case() == folded
@@ -354,9 +354,9 @@ pub(crate) fn storage_entries<R: IdentityRecord>(
     Ok(entries)
 }
 
-/// Replaces the records `before` with `after`, and updates their index entries. Records that take a
-/// name or alias from each other must be saved in one call. Do all reads first: a later read has to
-/// scan the transaction's writes.
+/// Replaces the records `before` with `after`, and updates their index entries. If a name or alias
+/// moves from one record to another, both must be saved in one call. Do all reads first: a later
+/// read has to scan the transaction's writes.
 pub(crate) fn save_records<R: IdentityRecord>(
     store: &Transaction<'_>,
     before: &[R],
@@ -429,7 +429,7 @@ pub(crate) async fn stored_len<R: IdentityRecord>(
     if id.len() > 64 || !is_generic_name(id) {
         return Ok(None);
     }
-    // Callers loop over many records, and a read from memory does not yield.
+    // Let other tasks run: callers loop over many records, and a read from memory never yields.
     consume_budget().await;
     let stored = store
         .read_untracked(&[R::FOLDER, "/", id].concat(), false)
@@ -624,5 +624,5 @@ impl Group {
     }
 }
 
-/// The folder in which each entity has exactly one value.
+/// The folder that has exactly one storage entry for each entity.
 pub const ENTITY_FOLDER: &str = Entity::FOLDER;

@@ -29,7 +29,7 @@ use super::records::{BATCH_BYTES, ENCRYPTED_PATH_BYTES, Group, commit_if_fits};
 
 /// Has a folder for each group, with a link entry for each of its subgroups.
 const SUBGROUP_FOLDER: &str = "subgroup";
-/// A list up to this length costs too little to be worth the commits that convert it.
+/// An inline list up to this length is cheap to read, so it is not converted to link entries.
 const MAX_UNCONVERTED_LIST_LEN: usize = 32;
 
 /// The path of the link entry from `parent` to its subgroup `id`.
@@ -127,7 +127,7 @@ pub(super) async fn move_inline_list_to_index(
 /// Whether the group's record lists enough subgroups to convert. The read is not a precondition of
 /// the commit.
 async fn has_long_list(store: &Transaction<'_>, id: &str) -> Result<bool, Failure> {
-    // Called for each of many parents, and a read from memory does not yield.
+    // Let other tasks run: this is called for many parents, and a read from memory never yields.
     consume_budget().await;
     let path = [<Group as StoredRecord>::FOLDER, id].join("/");
     let stored = store.read_untracked(&path, false).await?;

@@ -212,7 +212,7 @@ mod tests {
 
     /// RFC 6238, appendix B.
     #[test]
-    fn codes_are_those_of_the_standard() {
+    fn codes_match_the_rfc_test_vectors() {
         let seed = |len| {
             b"1234567890"
                 .iter()
@@ -242,11 +242,11 @@ mod tests {
                 };
                 let step = parameters.time_step(time);
                 assert_eq!(*parameters.code(&seed(len), step), want);
-                for (later, entry) in [(0, true), (30, true), (60, false)] {
-                    let entry = entry.then_some(step);
+                for (delay_secs, is_accepted) in [(0, true), (30, true), (60, false)] {
+                    let expected_step = is_accepted.then_some(step);
                     assert_eq!(
-                        parameters.find_matching_step(&seed(len), want, time + later),
-                        entry
+                        parameters.find_matching_step(&seed(len), want, time + delay_secs),
+                        expected_step
                     );
                 }
             }

@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn single_addresses_are_shown_without_a_length() {
+    fn single_addresses_are_normalized_without_a_prefix_length() {
         let mut cidrs = texts("127.0.0.1/32 10.1.2.3/8 ::1/128 1.2.3.4 0::/0 nonsense");
         normalize(&mut cidrs);
         assert_eq!(
@@ -103,8 +103,8 @@ mod tests {
     }
 
     #[test]
-    fn blocks_lie_in_others() {
-        for (cidrs, others, want) in [
+    fn is_subset_requires_each_cidr_to_be_inside_an_allowed_one() {
+        for (cidrs, allowed, want) in [
             ("1.1.1.1 ::1", "", true),
             ("", "10.0.0.0/8", true),
             ("10.1.0.0/16 9.9.9.9", "10.0.0.0/8 9.9.9.9/32", true),
@@ -113,9 +113,9 @@ mod tests {
             ("10.1.0.0/16", "nonsense", false),
         ] {
             assert_eq!(
-                is_subset(&texts(cidrs), &texts(others)),
+                is_subset(&texts(cidrs), &texts(allowed)),
                 want,
-                "{cidrs:?} in {others:?}"
+                "{cidrs:?} in {allowed:?}"
             );
         }
     }

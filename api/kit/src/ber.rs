@@ -1,7 +1,7 @@
 //! Validates the lengths in untrusted ASN.1 (BER or DER) before it is parsed.
 //!
-//! `yasna` adds the length of a skipped value to its position without an overflow check. A huge
-//! length makes it panic, or move backwards and loop forever.
+//! The `yasna` parser adds the length of a skipped value to its position without an overflow check.
+//! A huge length makes it panic, or move backwards and loop forever.
 
 const MAX_DEPTH: usize = 32;
 const CONSTRUCTED: u8 = 0x20;

@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn names_have_vaults_form_and_the_legacy_one() {
-        for (name, folded, legacy, loose) in [
+        for (name, folded, legacy, insensitive_key) in [
             ("Web-Ä", "web-ä", "web-ä", "web-ä"),
             ("İK", "ik", "i\u{307}k", "ik"),
             ("i\u{307}k", "i\u{307}k", "i\u{307}k", "ik"),
@@ -124,7 +124,7 @@ mod tests {
             assert_eq!(name.case_forms(2), [legacy, folded]);
             assert_eq!(
                 [name, folded, legacy].map(str::case_insensitive_key),
-                [loose; 3]
+                [insensitive_key; 3]
             );
         }
     }

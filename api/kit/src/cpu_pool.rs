@@ -14,11 +14,13 @@
 //! Invariants
 //! - Each call site that submits work, identified by the type of its closure, has its own queue.
 //!   The queues are served round-robin, and are bounded except for those of [`run_background`].
-//! - There is one more thread than a single queue, or all long work together, may occupy.
+//! - Neither a single queue nor all long work together may occupy every thread: one remains for
+//!   other work.
 //! - Work that has not started is removed from its queue when the future that waits for it is
 //!   dropped.
 //!
-//! Tokio does not track these threads, so a paused clock advances while a test waits for them.
+//! Tokio does not track these threads, so in a test that pauses Tokio's clock, time auto-advances
+//! while the test waits for a job.
 
 mod in_place;
 mod pool;

@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_what_clients_send() {
+    fn parses_the_duration_formats_of_clients() {
         for (text, want) in [
             ("0", Some(0)),
             ("3600", Some(3600)),

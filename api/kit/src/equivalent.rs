@@ -1,14 +1,15 @@
 //! Maps endpoints that Vault lacks ("added endpoints") to their equivalents in Vault, for
 //! authorization.
 //!
-//! A policy written for Vault can cover an added endpoint with a wildcard, but its exceptions name
-//! only Vault's paths. The row therefore declares the Vault operations that have the same effect.
-//! The caller must be allowed those too, unless a policy rule *names* the added endpoint: it spells
-//! out more of the path than the endpoint shares with Vault's paths. The core enforces this; this
-//! module computes the paths.
+//! A policy written for Vault can cover an added endpoint with a wildcard, but its exceptions to
+//! the wildcard, such as `deny` rules, name only Vault's paths. The endpoint's row therefore
+//! declares the Vault operations that have the same effect. The caller must be allowed those too,
+//! unless a policy rule *names* the added endpoint: it spells out more of the path than the
+//! endpoint shares with Vault's paths. The core enforces this; this module computes the paths.
 //!
 //! In a path template, `{name}` is a path parameter or request field, a final `+` stands for every
-//! entry of the folder, and a final `?name` is a flag that the request would set.
+//! entry of the folder, and a final `?name` is a boolean field that the request to Vault would set
+//! to true.
 
 use serde_json::{Map, Value};
 

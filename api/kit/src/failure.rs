@@ -75,12 +75,12 @@ pub enum Failure {
     /// A stale read reached a node that has not yet applied the index that the client has seen.
     #[error("required index state not present")]
     BehindIndex,
-    /// Too much work is in flight. Nothing was written. Counted but not logged, because a log line
-    /// per request would add to the load.
+    /// Too much work is in flight. Nothing was written. Counted in a metric but not logged, because
+    /// a log line per request would add to the load.
     #[error("{0}")]
     Overloaded(&'static str),
-    /// The disk is nearly full. Nothing was written. Counted per request, and logged by the disk
-    /// monitor.
+    /// The disk is nearly full. Nothing was written. Each rejected request is counted in a metric;
+    /// only the task that monitors disk space logs the condition.
     #[error("{0}")]
     NoRoom(String),
     /// A write conflict: a precondition of the commit failed because of a concurrent change.

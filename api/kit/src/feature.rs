@@ -22,17 +22,17 @@ pub enum Feature {
     /// The level is recorded in the seal configuration and in every `node.json`, which prevents
     /// older versions from starting.
     DowngradeProtection,
-    /// A rewrap records which values it could not read, so that its count of the values under each
-    /// seal key can include them.
+    /// A rewrap, which re-encrypts stored values under the current keys, includes the values that
+    /// it could not read in its count of the values under each seal key version.
     SealKeyTracking,
-    /// Every node maintains the versions of the folders that logins list, so a follower can make a
-    /// listing a precondition of its commit.
+    /// The storage folders that logins list have a [version](crate::StoredRecord::VERSIONED) that
+    /// every change updates, so a follower can make a listing a precondition of its commit.
     FolderVersions,
     /// Settings of auth methods and PKI roles: `alias_metadata`, `allowed_organizations`,
     /// `ocsp_this_update_max_age`, `use_annotations_as_alias_metadata` and `serial_number_source`.
-    /// Tokens of `cert` are bound to their certificate's key IDs.
+    /// A token from a `cert` login records its certificate's key identifiers, which renewals check.
     RoleConstraints,
-    /// Console sessions are stored on the server, and their cookies are marked accordingly.
+    /// Console sessions are stored on the server, and a session's cookie says whether it is stored.
     ConsoleSessions,
     /// Further settings and records of engines, auth methods and `sys` that Vault has.
     /// `node/schema/level-2.txt` lists them.

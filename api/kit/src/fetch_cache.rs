@@ -31,7 +31,7 @@ pub struct CacheMaxAges {
 
 /// A bounded LRU cache of fetched values of type `T`, and of recent fetch errors of type `E`.
 pub struct FetchCache<T, E> {
-    /// One slot for each key.
+    /// The cache entry ("slot") of each key.
     slots: Mutex<HashMap<String, Arc<FetchCacheSlot<T, E>>>>,
     capacity: usize,
 }
@@ -179,59 +179,104 @@ mod tests {
 
     use super::*;
 
-    const NOW: CacheMaxAges = CacheMaxAges {
+    const ALWAYS_EXPIRED: CacheMaxAges = CacheMaxAges {
         fresh: Duration::ZERO,
         usable: Duration::ZERO,
     };
-    const EVER: CacheMaxAges = CacheMaxAges {
+    const NEVER_EXPIRED: CacheMaxAges = CacheMaxAges {
         fresh: Duration::MAX,
         usable: Duration::MAX,
     };
 
     #[tokio::test]
-    async fn one_fetches_for_all() {
-        let (memory, fetched) = (FetchCache::<u32, ()>::new(2), AtomicU32::new(0));
+    async fn concurrent_lookups_share_one_fetch_and_the_lru_key_is_evicted() {
+        let (cache, fetched) = (FetchCache::<u32, ()>::new(2), AtomicU32::new(0));
         let fetch = || async {
             tokio::task::yield_now().await;
             Ok(fetched.fetch_add(1, Relaxed))
         };
         let (one, other) = tokio::join!(
-            memory.get_or_fetch("a", EVER, fetch()),
-            memory.get_or_fetch("a", EVER, fetch())
+            cache.get_or_fetch("a", NEVER_EXPIRED, fetch()),
+            cache.get_or_fetch("a", NEVER_EXPIRED, fetch())
         );
         assert_eq!((*one.unwrap(), *other.unwrap()), (0, 0));
-        assert_eq!(*memory.get_or_fetch("b", EVER, fetch()).await.unwrap(), 1);
-        assert_eq!(*memory.get_or_fetch("a", NOW, fetch()).await.unwrap(), 2);
-        assert_eq!(*memory.get_or_fetch("a", EVER, fetch()).await.unwrap(), 2);
-        // `b` makes room for `c`.
-        assert_eq!(*memory.get_or_fetch("c", EVER, fetch()).await.unwrap(), 3);
-        assert_eq!(*memory.get_or_fetch("a", EVER, fetch()).await.unwrap(), 2);
-        assert_eq!(*memory.get_or_fetch("b", EVER, fetch()).await.unwrap(), 4);
+        assert_eq!(
+            *cache
+                .get_or_fetch("b", NEVER_EXPIRED, fetch())
+                .await
+                .unwrap(),
+            1
+        );
+        assert_eq!(
+            *cache
+                .get_or_fetch("a", ALWAYS_EXPIRED, fetch())
+                .await
+                .unwrap(),
+            2
+        );
+        assert_eq!(
+            *cache
+                .get_or_fetch("a", NEVER_EXPIRED, fetch())
+                .await
+                .unwrap(),
+            2
+        );
+        // Caching `c` evicts `b`, the least recently used key.
+        assert_eq!(
+            *cache
+                .get_or_fetch("c", NEVER_EXPIRED, fetch())
+                .await
+                .unwrap(),
+            3
+        );
+        assert_eq!(
+            *cache
+                .get_or_fetch("a", NEVER_EXPIRED, fetch())
+                .await
+                .unwrap(),
+            2
+        );
+        assert_eq!(
+            *cache
+                .get_or_fetch("b", NEVER_EXPIRED, fetch())
+                .await
+                .unwrap(),
+            4
+        );
     }
 
     #[tokio::test]
-    async fn what_fails_is_not_tried_again_at_once_and_the_last_response_counts() {
-        let (memory, tried) = (FetchCache::<u32, u32>::new(2), AtomicU32::new(0));
+    async fn a_failed_fetch_is_cached_and_a_stale_value_is_used_instead() {
+        let (cache, tried) = (FetchCache::<u32, u32>::new(2), AtomicU32::new(0));
         let fail = || async { Err(tried.fetch_add(1, Relaxed)) };
         for _ in 0..3 {
-            assert_eq!(memory.get_or_fetch("a", EVER, fail()).await, Err(0));
+            assert_eq!(cache.get_or_fetch("a", NEVER_EXPIRED, fail()).await, Err(0));
         }
-        memory.clear_failure("a");
-        assert_eq!(memory.get_or_fetch("a", EVER, fail()).await, Err(1));
-        memory.clear_failure("a");
+        cache.clear_failure("a");
+        assert_eq!(cache.get_or_fetch("a", NEVER_EXPIRED, fail()).await, Err(1));
+        cache.clear_failure("a");
         assert_eq!(
-            *memory
-                .get_or_fetch("a", NOW, async { Ok(7) })
+            *cache
+                .get_or_fetch("a", ALWAYS_EXPIRED, async { Ok(7) })
                 .await
                 .unwrap(),
             7
         );
-        let old = CacheMaxAges {
+        let stale_but_usable = CacheMaxAges {
             usable: Duration::MAX,
-            ..NOW
+            ..ALWAYS_EXPIRED
         };
-        assert_eq!(*memory.get_or_fetch("a", old, fail()).await.unwrap(), 7);
-        assert_eq!(memory.get_or_fetch("a", NOW, fail()).await, Err(2));
+        assert_eq!(
+            *cache
+                .get_or_fetch("a", stale_but_usable, fail())
+                .await
+                .unwrap(),
+            7
+        );
+        assert_eq!(
+            cache.get_or_fetch("a", ALWAYS_EXPIRED, fail()).await,
+            Err(2)
+        );
         assert_eq!(tried.load(Relaxed), 3);
     }
 }

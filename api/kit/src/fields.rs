@@ -133,7 +133,7 @@ pub fn wipe(value: &mut Value) {
 }
 
 /// Clears the string first: `zeroize` wipes the contents byte by byte, but spare capacity as one
-/// block.
+/// block, which is faster.
 fn wipe_text(text: &mut String) {
     text.clear();
     text.zeroize();
@@ -638,7 +638,7 @@ impl<'a> RawField<'a> {
             .filter(|item| !item.is_empty())
             .collect();
         // A string such as `","`, which `"$A,$B"` yields in a shell with empty variables, must not
-        // clear a list that restricts something.
+        // clear a list of restrictions, such as bound CIDRs. It yields one empty item instead.
         if items.is_empty() && !text.is_empty() {
             items.push("");
         }
@@ -1024,7 +1024,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_leaves_alone_what_was_not_sent() {
+    fn a_partial_update_keeps_fields_that_were_not_sent() {
         let (change, unknown_fields) =
             take::<PartialUpdate<Role>>(r#"{"count":"9","more":1}"#).unwrap();
         assert_eq!(
@@ -1042,7 +1042,7 @@ mod tests {
     }
 
     #[test]
-    fn null_in_a_change_empties_all_but_durations_and_structs() {
+    fn null_in_a_partial_update_empties_all_but_durations_and_structs() {
         let kept = || Role {
             ttl: Seconds(5),
             inner: Inner { cas: Some(1) },
@@ -1107,7 +1107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_empties_a_field_that_is_omitted_when_empty() {
+    fn a_partial_update_empties_a_field_that_is_not_serialized_when_empty() {
         #[derive(Default, Serialize, Deserialize, JsonSchema)]
         #[serde(default)]
         struct Sparse {
@@ -1140,7 +1140,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_name_counts_until_the_new_one_is_used() {
+    fn the_old_name_of_a_renamed_field_applies_until_the_new_one_is_sent() {
         let (mut old, mut new) = (None, 1);
         for (sent, want) in [
             (r#"{"perhaps":2}"#, (Some(2), 2)),
@@ -1170,7 +1170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_map_can_take_pairs_between_commas() {
+    fn a_map_can_be_given_as_comma_separated_pairs() {
         #[derive(Deserialize, JsonSchema)]
         struct Options {
             #[serde(deserialize_with = "comma_pairs")]
@@ -1183,7 +1183,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_do_not_print() {
+    fn debug_output_omits_secrets() {
         let secret = Secret::from("hunter2".to_owned());
         let fields =
             RequestFields::from(Map::from_iter([("a".to_owned(), Value::from("hunter2"))]));

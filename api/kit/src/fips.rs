@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_fips_build_has_a_module_and_refuses() {
+    fn only_the_fips_build_has_a_fips_module_and_rejects_unapproved_cryptography() {
         assert_eq!(aws_lc_rs::try_fips_mode().is_ok(), ENABLED);
         assert_eq!(module().is_some(), ENABLED);
         assert_eq!(check_hmac_key(13).is_err(), ENABLED);
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn the_manual_lists_what_the_fips_build_leaves_outside() {
+    fn the_manual_lists_every_algorithm_outside_the_fips_module() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/hsm/fips.md");
         let manual = std::fs::read_to_string(path).unwrap();
         for NonFipsAlgorithm { name, purpose, .. } in

@@ -31,7 +31,7 @@ mod tests {
     use super::matches;
 
     #[test]
-    fn stars_stand_for_anything() {
+    fn a_star_matches_any_characters() {
         for (pattern, text, want) in [
             ("", "", true),
             ("", "a", false),

@@ -20,8 +20,9 @@ use self::syntax::HclDialect;
 pub use crate::compat::hcl::*;
 use crate::{Failure, feature::Feature};
 
-/// Limit on the label bytes that lists of blocks may repeat. Callers copy the label for each block,
-/// so a short input could otherwise exhaust memory.
+/// Limit on the total size of the labels that a list of blocks shares, as in JSON's
+/// `{"path": {"LABEL": [{…}, {…}]}}`. Callers copy the label for each block, so a short input could
+/// otherwise exhaust memory.
 const MAX_REPEATED_LABEL_BYTES: usize = 1 << 20;
 
 /// A syntax or validation error, with its line.
@@ -212,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_what_people_write() {
+    fn parses_common_hcl_and_json_syntax() {
         let want = json!({ "path": { "a/*": { "capabilities": ["read", "list"], "n": 5 } } });
         for text in [
             "path \"a/*\" {\n  capabilities = [\"read\", \"list\"]\n  n = 5\n}",
@@ -277,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_is_wrong_and_where() {
+    fn errors_have_a_reason_and_a_line() {
         for (text, want) in [
             ("path \"sec", "literal not terminated on line 1"),
             ("a = 1\nb = \"x\ny\"", "literal not terminated on line 2"),
@@ -333,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_blocks_cannot_multiply_a_long_label() {
+    fn too_many_blocks_that_share_a_long_label_are_rejected() {
         let found = |blocks: usize| {
             let text = json!({ "path": { "a".repeat(1024): vec![json!({}); blocks] } });
             let items = parse(&text.to_string()).unwrap();
@@ -349,7 +350,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(100))]
 
         #[test]
-        fn no_text_is_too_much(text in r#"(a|path|"|\\|\{|\}|\[|\]|=|:|,|#|/|\*|<|\n| |-|1|ä|true|<<a\n|\(|\)|u|x|0){0,60}|\PC{0,40}"#) {
+        fn no_input_causes_a_panic(text in r#"(a|path|"|\\|\{|\}|\[|\]|=|:|,|#|/|\*|<|\n| |-|1|ä|true|<<a\n|\(|\)|u|x|0){0,60}|\PC{0,40}"#) {
             let _ = parse(&text);
             let _ = syntax::tokens(&text, HclDialect::Configuration);
         }

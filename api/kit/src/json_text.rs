@@ -58,7 +58,8 @@ impl ZeroizingJsonWriter {
         let capacity = (2 * self.0.capacity()).max(self.0.len() + additional + Self::SPARE_BYTES);
         let mut larger = Zeroizing::new(Vec::with_capacity(capacity));
         larger.extend_from_slice(&self.0);
-        // Clear first: `zeroize` wipes the contents byte by byte, but spare capacity as one block.
+        // Clear first: `zeroize` wipes the contents byte by byte, but spare capacity as one block,
+        // which is faster.
         self.0.clear();
         self.0 = larger;
     }
@@ -177,13 +178,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_sent_is_written_as_serde_json_does_it(value in value()) {
+        fn any_value_is_encoded_as_by_serde_json(value in value()) {
             let text = String::from_utf8(super::value_to_json_bytes(&value).unwrap().to_vec());
             prop_assert_eq!(text.unwrap(), value.to_string());
         }
 
         #[test]
-        fn a_text_is_the_same_however_often_it_has_grown(lengths in vec(0..3000_usize, 0..8)) {
+        fn growing_the_buffer_does_not_change_the_output(lengths in vec(0..3000_usize, 0..8)) {
             let strings: Vec<_> = lengths.iter().map(|len| "\"é".repeat(len % 7) + &"x".repeat(*len)).collect();
             prop_assert_eq!(super::to_json_bytes(&strings).unwrap().to_vec(), serde_json::to_vec(&strings).unwrap());
         }

@@ -35,9 +35,9 @@ pub struct Lease {
     pub max_ttl: u64,
     /// Whether the lease can be renewed.
     pub renewable: bool,
-    /// The name of the external system that holds the credential, or `-`. While that system is
-    /// unreachable ([`Failure::Away`]), its other revocations are postponed. Must be a single path
-    /// segment.
+    /// The name of the external system that holds the credential, or `-` if the engine names none.
+    /// While that system is unreachable ([`Failure::Away`]), its other revocations are postponed.
+    /// Must be a single path segment.
     pub system: String,
     /// A JSON object with the data that the engine needs for renewal and revocation. It must not
     /// contain secrets.
@@ -189,7 +189,7 @@ mod tests {
             longest: 1000,
             ..TtlCalculation::default()
         };
-        for (wanted, want) in [
+        for (calculation, want) in [
             (mount, Some(100)),
             (TtlCalculation { ttl: 50, ..mount }, Some(50)),
             (
@@ -287,8 +287,8 @@ mod tests {
                 None,
             ),
         ] {
-            let got = wanted.ttl().ok().map(|(ttl, _)| ttl);
-            assert_eq!(got, want, "{wanted:?}");
+            let got = calculation.ttl().ok().map(|(ttl, _)| ttl);
+            assert_eq!(got, want, "{calculation:?}");
         }
     }
 

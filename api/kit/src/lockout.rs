@@ -64,9 +64,9 @@ impl FailedLogins {
 /// Waits until no other login of this user is in flight on this node. Returns `None` if the mount
 /// has no lockout.
 ///
-/// Auth methods that verify the password in an external system need this, because retrying a
-/// transaction cannot undo its password guess. The server's limits on requests in flight bound the
-/// number of waiters and their waiting time.
+/// Auth methods that verify the password in an external system need this: concurrent logins would
+/// each send a guess there before any failure is counted, and a write conflict cannot undo that.
+/// The server's limits on requests in flight bound the number of waiters and their waiting time.
 pub async fn acquire_login_lock(cx: Cx<'_>, name: &str) -> Option<OwnedMutexGuard<()>> {
     static LOGIN_LOCKS: Mutex<BTreeMap<String, Weak<Mutex<()>>>> =
         Mutex::const_new(BTreeMap::new());

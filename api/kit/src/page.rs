@@ -155,7 +155,7 @@ mod tests {
 
     use super::*;
 
-    fn cut(after: &str, limit: Option<usize>) -> Result<Value, Failure> {
+    fn paginate(after: &str, limit: Option<usize>) -> Result<Value, Failure> {
         let data =
             json!({ "keys": ["c", "a", "b"], "key_info": { "a": 1, "b": 2, "c": 3 }, "other": 4 });
         let after = after.to_owned();
@@ -164,10 +164,13 @@ mod tests {
     }
 
     #[test]
-    fn a_response_is_sorted_and_cut_with_its_key_info() {
+    fn keys_and_key_info_are_sorted_and_trimmed_to_the_page() {
         let want = json!({ "keys": ["b"], "key_info": { "b": 2 }, "other": 4 });
-        assert_eq!(cut("aa", Some(1)), Ok(want));
-        assert_eq!(cut("", Some(9)).unwrap()["keys"], json!(["a", "b", "c"]));
-        assert_eq!(cut("c", None), Err(Failure::NotFound));
+        assert_eq!(paginate("aa", Some(1)), Ok(want));
+        assert_eq!(
+            paginate("", Some(9)).unwrap()["keys"],
+            json!(["a", "b", "c"])
+        );
+        assert_eq!(paginate("c", None), Err(Failure::NotFound));
     }
 }

@@ -37,8 +37,8 @@ rule "charset" { charset = "-" min-chars = 1 }
 const ALLOWED_LENGTHS: std::ops::RangeInclusive<usize> = 4..=100;
 /// Far more than a list of all typeable characters needs.
 const MAX_POLICY_BYTES: usize = 64 * 1024;
-/// A policy is accepted only if it yields a password within this many attempts. One that barely
-/// passes almost never needs [`MAX_ATTEMPTS`].
+/// A policy is accepted only if it yields a password within this many attempts. Even a policy that
+/// barely passes then almost never exhausts [`MAX_ATTEMPTS`], the limit in later use.
 const MAX_VALIDATION_ATTEMPTS: u32 = 5_000;
 const MAX_ATTEMPTS: u32 = 100_000;
 /// Up to this many attempts are cheaper on the request's thread than in the CPU pool.
@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn passwords_are_as_the_policy_wants() {
+    fn generated_passwords_satisfy_the_policy() {
         for (policy, length, rules) in [
             (
                 r#"length = 20 rule "charset" { charset = "abcde" }"#,

@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_block_is_read_however_it_was_saved() {
+    fn a_block_is_decoded_despite_line_endings_indentation_and_surrounding_text() {
         let der: Vec<u8> = (0..200).collect();
         let plain = encode("CERTIFICATE", &der).to_string();
         for text in [
@@ -197,8 +197,8 @@ mod tests {
         ] {
             assert_eq!(first(&text).as_deref(), Some(&der), "{text}");
         }
-        let glued = [plain.trim(), &plain].concat();
-        assert_eq!(certificates(&glued).unwrap().len(), 2);
+        let without_line_break = [plain.trim(), &plain].concat();
+        assert_eq!(certificates(&without_line_break).unwrap().len(), 2);
     }
 
     #[test]
@@ -210,12 +210,12 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_named() {
+    fn each_kind_of_unusable_input_has_its_own_error() {
         let plain = encode("CERTIFICATE", b"abc").to_string();
-        let cut = &plain[..plain.len() - 9];
-        assert_eq!(certificates(cut), Err(PemError::Unterminated));
+        let truncated = &plain[..plain.len() - 9];
+        assert_eq!(certificates(truncated), Err(PemError::Unterminated));
         assert_eq!(
-            certificates(&format!("{cut}\n{plain}")),
+            certificates(&format!("{truncated}\n{plain}")),
             Err(PemError::Unterminated)
         );
         assert_eq!(

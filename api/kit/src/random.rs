@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn random_names_have_the_length_and_alphabet_clients_expect() {
+    fn base62_strings_have_the_requested_length_and_alphabet() {
         for len in [0, 1, 24, 200] {
             let text = base62(len).unwrap();
             assert_eq!(text.len(), len);

@@ -7,8 +7,8 @@
 //! Invariants
 //! - The error contains nothing from the record, not even a field's name, because the keys of a map
 //!   are user data.
-//! - `flatten`, `untagged` and `tag` buffer their input, which hides unknown fields from this
-//!   decoder. The test of the `schema` crate rejects them in stored types.
+//! - Serde's attributes `flatten`, `untagged` and `tag` buffer their input, which hides unknown
+//!   fields from this decoder. A test in `node/schema` rejects them in stored types.
 
 use serde::de::DeserializeOwned;
 

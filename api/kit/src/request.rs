@@ -79,7 +79,8 @@ impl Capabilities {
     pub const SUDO: Self = Self(1 << 6);
     /// `patch`: a partial update of an existing object.
     pub const PATCH: Self = Self(1 << 7);
-    /// Every capability above except `deny`. It lacks `recover`, which only the core knows.
+    /// Every capability above except `deny`. It lacks `recover`, the capability for loaded
+    /// snapshots, which only the core defines and checks.
     pub const ROOT: Self = Self(0b1111_1110);
 
     /// Whether the set includes all of `required`.

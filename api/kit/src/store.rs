@@ -42,7 +42,7 @@ pub struct StoredValue {
     pub written_at: u64,
 }
 
-/// A parsed value that requests share.
+/// A parsed value that requests share through a cache.
 pub type ParsedValue = Arc<dyn Any + Send + Sync>;
 /// Parses a stored value, and returns it with its size in memory in bytes. The error names the kind
 /// of entry that is malformed.
@@ -137,14 +137,15 @@ pub trait StorageView: Send + Sync {
     }
 
     /// Whether an engine may keep the mount's secrets in memory for later requests. False for a
-    /// mount with direct seal wrap whose cache is off.
+    /// mount with direct seal wrap whose cache of decrypted values is disabled.
     fn may_cache_secrets(&self) -> bool {
         true
     }
 
     /// Whether an import (a "rehearsal") or a paused restore is not yet activated, so that the
     /// cluster that the data came from may still be in use. No key may be rotated then: that
-    /// cluster lacks the new version, and discarding an import destroys it.
+    /// cluster would lack the new key version, and discarding the import would destroy the only
+    /// copy of it.
     fn is_import_rehearsal(&self) -> bool {
         false
     }
@@ -208,7 +209,7 @@ pub trait StoredRecord: Serialize + DeserializeOwned + Send + Sync + 'static {
     const WRAPPED: bool = false;
     /// Whether the folder has a version that every change rewrites, so that a listing can be a
     /// precondition of the commit. Use it for small folders whose content decides who may log in. A
-    /// write request that lists any other folder is executed on the leader.
+    /// write request that lists an unversioned folder is executed on the leader.
     const VERSIONED: bool = false;
 }
 
@@ -323,9 +324,9 @@ impl<'a> Transaction<'a> {
     /// Commits the writes so far, provided that nothing that was read has changed. On a follower it
     /// fails with [`Failure::NotLeader`], and the request is executed again on the leader.
     ///
-    /// Call it before changing an external system, with a record of that intent among the writes,
-    /// so that a crash leaves a trace for recovery. The rest of the request is a new transaction,
-    /// and the handler finds the intent record if it is retried.
+    /// Call it before changing an external system, with a record of the planned change among the
+    /// writes, so that the engine can recover after a crash. The rest of the request is a new
+    /// transaction, and the handler finds that record if it is retried.
     pub async fn commit_now(&self) -> Result<(), Failure> {
         let read_write_set = std::mem::take(&mut *self.read_write_set());
         self.storage.commit(read_write_set, None).await
@@ -608,25 +609,28 @@ mod tests {
         const FOLDER: &str = "counts";
     }
 
-    fn shared(store: &Transaction<'_>) -> Result<Option<u8>, Failure> {
+    fn read_cached(store: &Transaction<'_>) -> Result<Option<u8>, Failure> {
         let record = store.get_cached::<Count>("a").now_or_never().unwrap();
         Ok(record?.map(|count| count.0))
     }
 
     #[test]
-    fn a_request_rests_on_a_shared_value_and_sees_its_own_changes_of_it() {
-        let rows = MemoryStorageView::default();
-        let [first, second] = [(); 2].map(|()| Transaction::new(&rows));
-        assert_eq!([shared(&first), shared(&second)], [Ok(None), Ok(None)]);
+    fn a_cached_read_is_a_precondition_and_sees_the_transactions_own_writes() {
+        let storage = MemoryStorageView::default();
+        let [first, second] = [(); 2].map(|()| Transaction::new(&storage));
+        assert_eq!(
+            [read_cached(&first), read_cached(&second)],
+            [Ok(None), Ok(None)]
+        );
         first.remove::<Count>("a");
-        assert_eq!(shared(&first), Ok(None));
+        assert_eq!(read_cached(&first), Ok(None));
         first.write("counts/a".to_owned(), Some(empty_value()), false);
-        assert_eq!(shared(&first), Err(malformed("counts")));
+        assert_eq!(read_cached(&first), Err(malformed("counts")));
         first.put("a", &Count(1)).unwrap();
-        assert_eq!(shared(&first), Ok(Some(1)));
+        assert_eq!(read_cached(&first), Ok(Some(1)));
         second.put("a", &Count(2)).unwrap();
-        assert!(rows.commit(first.finish()));
-        assert!(!rows.commit(second.finish()));
-        assert_eq!(shared(&Transaction::new(&rows)), Ok(Some(1)));
+        assert!(storage.commit(first.finish()));
+        assert!(!storage.commit(second.finish()));
+        assert_eq!(read_cached(&Transaction::new(&storage)), Ok(Some(1)));
     }
 }

@@ -169,8 +169,8 @@ impl<E: Sync + 'static> Endpoint<E> {
     /// wildcard there, such as `issue*`, grants it only if `operations` are allowed too.
     ///
     /// In the path of an operation, `{name}` is a path parameter or, as the last segment, a request
-    /// field. A final `+` stands for every entry of the folder. A final `?name` is a flag that the
-    /// request to Vault would set.
+    /// field. A final `+` stands for every entry of the folder. A final `?name` is a boolean field
+    /// that the request to Vault would set to true.
     #[must_use]
     pub fn vault_equivalents(
         mut self,
@@ -834,8 +834,8 @@ impl<E: Sync + 'static> Endpoints<E> {
                 endpoint.row.auth
             });
 
-        // A row that requires no capability is checked with all capabilities, so that every check
-        // below passes. The handler still sees the token's real capabilities.
+        // If the row requires no capability, the caller is treated as having all of them, so that
+        // every check below passes. The handler still sees the token's real capabilities.
         let token_capabilities = request.rights;
         let (capabilities, also_required) = match (auth, token_capabilities) {
             (

@@ -99,7 +99,7 @@ pub async fn random(
     };
     let mut response = run_on_cpu_pool_if(count > MAX_INLINE_BYTES, generate).await??;
 
-    // An unknown value is only a warning, because version 0.1.0 accepted any value.
+    // An unknown `drbg` value causes only a warning, because version 0.1.0 accepted any value.
     if !uses_drbg && !params.drbg.is_empty() {
         response = response.with_warning("drbg is ignored: it must be \"auto\" or \"hmacdrbg\"");
     }

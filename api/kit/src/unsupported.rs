@@ -48,9 +48,9 @@ impl UnsupportedField {
         }
     }
 
-    /// Sets the value that describes Strongroom's behavior, if that is not `false`, 0 or empty. It
-    /// can be a word, a number, a duration or `true`. An empty value is still accepted, and so are
-    /// 0 and `false` unless `default` is `true`.
+    /// Sets the field's default: the value that matches what Strongroom does, if that is not
+    /// `false`, 0 or empty. It can be a word, a number, a duration or `true`. An empty value is
+    /// still accepted, and so are 0 and `false` unless `default` is `true`.
     #[must_use]
     pub const fn with_default(mut self, default: &'static str) -> Self {
         self.default = Some(default);

@@ -19,8 +19,8 @@ use crate::{
     responses::list_or_not_found,
 };
 
-/// The auth methods that have logins. A test of the API compares this with the methods that can be
-/// enabled.
+/// The types of all auth methods that have a login endpoint. A test in `api/tests` compares this
+/// list with the auth methods that can be enabled.
 const AUTH_METHOD_TYPES: [&str; 11] = [
     "approle",
     "aws",
@@ -203,8 +203,8 @@ pub(crate) async fn write_enforcement(
     store.put(&params.name, &new)
 }
 
-/// Rejects references to methods and targets that do not exist, because they would never be
-/// enforced.
+/// Rejects references to MFA methods, auth methods, groups and entities that do not exist, because
+/// they would never be enforced.
 async fn validate_enforcement(
     cx: Cx<'_>,
     enforcement: &LoginEnforcementRecord,

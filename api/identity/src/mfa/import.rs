@@ -74,8 +74,8 @@ pub fn totp_method(store: &Transaction<'_>, method: TotpMethod) -> Result<(), Fa
     store.put(&stored.id, &stored)
 }
 
-/// Stores an entity's TOTP secret, which is in base32, with the settings that its authenticator app
-/// has.
+/// Stores an entity's TOTP secret, which is in base32, with the settings that the user's
+/// authenticator app was enrolled with.
 pub fn totp_secret(
     store: &Transaction<'_>,
     method_id: &str,
@@ -95,14 +95,14 @@ pub fn totp_secret(
     )
 }
 
-/// A login enforcement. Its targets need not exist.
+/// A login enforcement. The mounts, groups and entities that it names need not exist.
 #[derive(Debug, Default)]
 pub struct LoginEnforcement {
     /// Its ID.
     pub id: String,
     /// Its name.
     pub name: String,
-    /// If none of these methods exists, the logins that it selects are refused.
+    /// IDs of its MFA methods. If none of them exists, the logins that it selects are refused.
     pub method_ids: Vec<String>,
     /// Selects logins by their auth mount.
     pub accessors: Vec<String>,

@@ -101,7 +101,8 @@ pub async fn validate_mfa(
     passcodes: &MfaPasscodes,
     now: u64,
 ) -> Result<MfaOutcome, Failure> {
-    // Enforcements may share a method, and checking its passcode again would count as a replay.
+    // Enforcements may share a method, and a second check would reject its passcode as already
+    // used.
     let mut outcomes: BTreeMap<&str, Result<(), String>> = BTreeMap::new();
     for (name, MfaConstraintAny { any }) in constraints {
         let mut errors = Vec::new();
@@ -265,8 +266,8 @@ pub async fn store_pending_login(
     Ok(id)
 }
 
-/// Finds an unexpired pending login. Also returns its record name, which the caller removes when
-/// the login completes.
+/// Finds an unexpired pending login. Also returns its record name, so that the caller can delete
+/// the record when the login completes.
 pub async fn find_pending_login(
     store: &Transaction<'_>,
     id: &str,

@@ -9,8 +9,9 @@ use super::{
 use crate::records::Entity;
 
 /// Moves the secrets of `sources` to the entity `target_id`, with their used codes and lockouts.
-/// Secrets for an ancestor namespace's methods are not moved. `force` replaces a secret that the
-/// target has. Returns a warning for each secret that was discarded instead.
+/// Secrets for an ancestor namespace's methods are not moved. If the target already has a secret
+/// for a method, `force` replaces it. Otherwise the source's is discarded, and a warning is
+/// returned.
 pub(crate) async fn merge_secrets(
     store: &Transaction<'_>,
     sources: &[Entity],
@@ -50,7 +51,8 @@ pub(crate) async fn merge_secrets(
 }
 
 /// Makes the enforcements that name one of `sources` name `target_id` instead, because the logins
-/// of the sources now resolve to the target. Returns a warning for each that is new to the target.
+/// of the sources now resolve to the target. Returns a warning for each enforcement that did not
+/// name the target before.
 pub(crate) async fn merge_enforcements(
     store: &Transaction<'_>,
     sources: &[Entity],

@@ -413,7 +413,7 @@ pub(crate) async fn admin_destroy(
     Ok(())
 }
 
-/// Fails explicitly, so that no operator believes that such a method protects logins.
+/// Rejects Duo, Okta and PingID explicitly, so that no operator believes that they protect logins.
 pub(crate) async fn reject_unsupported_method(
     _: Cx<'_>,
     _: strongroom_kit::UntypedParams,

@@ -2,7 +2,7 @@
 //!
 //! | file | |
 //! |---|---|
-//! | `records.rs` | stored methods, keys and attempts |
+//! | `records.rs` | stored MFA methods, TOTP secrets, used codes and failed attempts |
 //! | `methods.rs` | TOTP methods, and the enrollment of entities |
 //! | `merge.rs` | the secrets and enforcements of merged entities |
 //! | `enforcements.rs` | which logins require MFA |

@@ -1,4 +1,4 @@
-//! The stored TOTP methods, each entity's key, and its recent attempts.
+//! The stored TOTP methods, and each entity's TOTP secret, used codes and failed attempts.
 
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Secret, StoredRecord};

@@ -1,6 +1,6 @@
 //! Stored named keys. Each is a sequence of signing keys: the current one signs, the next is
-//! already published, and retired ones stay published for a verification TTL. That covers all their
-//! tokens, unless an operator shortens it.
+//! already published in the JWKS, and retired ones stay there for the verification TTL. That
+//! outlasts every token that they signed, unless an operator shortens the TTL.
 //!
 //! A key is rotated when it is used after its rotation time, so no timer is needed. Verifiers that
 //! cache the public keys can fetch the next key before it signs, except for a new named key or

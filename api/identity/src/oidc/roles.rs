@@ -103,7 +103,8 @@ pub(crate) async fn write_role(
         ));
     }
     if role.key == DEFAULT_NAME {
-        // Generate the signing keys now, so that verifiers can fetch them before the first token.
+        // Generate the key pairs now, so that verifiers can fetch the public keys before the first
+        // token is issued.
         key.rotate_if_due(store, DEFAULT_NAME, now_ms).await?;
     }
 

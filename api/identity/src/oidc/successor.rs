@@ -1,5 +1,5 @@
-//! Generates one new signing key for all requests that rotate a named key at the same time. Only
-//! one of them commits the rotation.
+//! Lets concurrent requests that rotate the same named key share one newly generated signing key,
+//! the *successor*, instead of each generating its own. Only one of them commits the rotation.
 
 use std::{
     collections::BTreeMap,

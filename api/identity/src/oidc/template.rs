@@ -157,18 +157,18 @@ mod tests {
     use crate::{EntityAttributes, GroupAttributes};
 
     #[test]
-    fn places_are_filled_with_json() {
-        let texts = |value: &str| StringMap::from([("team".to_owned(), value.to_owned())]);
+    fn placeholders_are_replaced_by_json_values() {
+        let team_metadata = |value: &str| StringMap::from([("team".to_owned(), value.to_owned())]);
         let alias = AliasAttributes {
             name: "bob".to_owned(),
-            metadata: texts("m"),
-            custom_metadata: texts("c"),
+            metadata: team_metadata("m"),
+            custom_metadata: team_metadata("c"),
             ..AliasAttributes::default()
         };
         let identity = ResolvedIdentity {
             entity: EntityAttributes {
                 name: r#"Bob","admin":"yes"#.to_owned(),
-                metadata: texts("t"),
+                metadata: team_metadata("t"),
                 aliases: [("a1".to_owned(), alias)].into(),
                 ..EntityAttributes::default()
             },
@@ -178,7 +178,7 @@ mod tests {
             }],
             policies: Vec::new(),
         };
-        let none = || Err("a placeholder has no value");
+        let no_value_error = || Err("a placeholder has no value");
         for (template, want) in [
             ("", Ok(json!({}))),
             (r#"{"a":1}"#, Ok(json!({ "a": 1 }))),
@@ -222,10 +222,10 @@ mod tests {
                 r#"{"a":{{time.now}},"b":{{time.now.plus.1h}},"c":{{time.now.minus.10s}}}"#,
                 Ok(json!({ "a": 100, "b": 3700, "c": 90 })),
             ),
-            (r#"{"a":{{time.now.plus}}}"#, none()),
-            (r#"{"a":{{time.nowhere}}}"#, none()),
-            (r#"{"a":{{identity.nope}}}"#, none()),
-            (r#"{"a":{{identity.entity.metadatax}}}"#, none()),
+            (r#"{"a":{{time.now.plus}}}"#, no_value_error()),
+            (r#"{"a":{{time.nowhere}}}"#, no_value_error()),
+            (r#"{"a":{{identity.nope}}}"#, no_value_error()),
+            (r#"{"a":{{identity.entity.metadatax}}}"#, no_value_error()),
             (r#"{"a":{{identity.entity.name}"#, Err("unbalanced")),
             ("[1]", Err("must be a JSON object")),
         ] {

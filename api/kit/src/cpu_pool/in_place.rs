@@ -1,5 +1,5 @@
-//! Runs heavy work on borrowed data, which cannot wait in the pool's queues: parsing and auditing
-//! large requests.
+//! Runs heavy work on borrowed data, which the pool's queues of `'static` jobs cannot hold: parsing
+//! and auditing large requests.
 //!
 //! The work runs on separate threads, which run the pool's `on_start` and so have its low
 //! scheduling priority. The request's thread blocks, and the runtime moves its other tasks to
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn only_heavy_work_leaves_its_thread_and_it_may_borrow() {
+    async fn only_heavy_work_runs_on_another_thread_and_may_borrow_data() {
         let name = "cpu-pool-large".to_owned();
         let is_moved = || std::thread::current().name() == Some(name.as_str());
         assert!(offload_if_heavy_throttled(true, is_moved).await);

@@ -1,6 +1,6 @@
-//! The inventory behind [`super::outside_module`]. Assessors rely on it: add an entry, here and in
-//! docs/hsm/fips.md, for every new use of cryptography that is not an approved service of the
-//! module.
+//! The inventory behind [`super::outside_module`]. Compliance auditors rely on it: add an entry,
+//! here and in docs/hsm/fips.md, for every new use of cryptography that is not an approved service
+//! of the module.
 //!
 //! *The module* is the FIPS module of AWS-LC.
 
@@ -39,7 +39,7 @@ pub(super) const DEFAULT_BUILD: &[NonFipsAlgorithm] = &[
         "transit keys, and their import and export"),
 ];
 
-/// What remains of [`DEFAULT_BUILD`] in the `fips` build.
+/// The uses in [`DEFAULT_BUILD`] that are not an approved service even in the `fips` build.
 #[rustfmt::skip]
 pub(super) const FIPS_BUILD: &[NonFipsAlgorithm] = &[
     algorithm("AES-256-GCM with an external IV", &[],

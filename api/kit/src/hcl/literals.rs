@@ -1,6 +1,6 @@
 //! Decodes HCL's numbers, escape sequences and heredocs.
 //!
-//! Invariant: a buffer never grows, because that would leave a copy of a secret behind.
+//! Invariant: no buffer is reallocated, because that would leave an unwiped copy of a secret.
 
 use serde_json::Number;
 use zeroize::Zeroizing;

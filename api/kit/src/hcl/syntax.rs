@@ -24,8 +24,8 @@ pub enum HclDialect {
     /// ACL and password policies.
     Policy,
     /// Server configurations. They may also have line breaks in quoted strings and parentheses
-    /// around values, as in HCL 2. Any token that begins with a digit is parsed as a number, which
-    /// the setting then validates.
+    /// around values, as in HCL 2. Any token that begins with a digit is parsed as a number, and is
+    /// validated only when its setting is read.
     Configuration,
 }
 
@@ -344,7 +344,8 @@ impl<'t> HclParser<'t> {
 
     fn parse_number(&mut self) -> Result<Zeroizing<String>, SyntaxError> {
         let mut sign = "";
-        // HCL 2 has an operator where HCL 1 has a sign.
+        // In HCL 2, `-` is an operator, so white space or a comment may separate it from the
+        // digits.
         if self.is_configuration && self.rest.starts_with('-') {
             sign = self.take_token(1);
             self.skip_trivia()?;

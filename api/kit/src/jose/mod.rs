@@ -1,8 +1,8 @@
 //! Internal to Strongroom: the JOSE primitives (RFC 7515, 7518 and 8037) of its auth methods, ACME
 //! server, OIDC provider and cloud clients.
 //!
-//! There is no policy here. Each caller decides which algorithms, headers and key encodings it
-//! accepts.
+//! This module does not validate tokens. Each caller decides which algorithms, headers and key
+//! encodings it accepts.
 
 use aws_lc_rs::{
     error::Unspecified,

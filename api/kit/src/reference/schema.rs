@@ -33,8 +33,8 @@ pub(super) fn to_openapi_schema(schema: &Value, direction: SchemaDirection) -> V
         *description = description.replace('\n', " ");
     }
 
-    // Serde fills an omitted field with its type's empty value. The handler then chooses the
-    // default.
+    // An empty `default` is not published: it is only what serde fills in for an omitted field, and
+    // the handler then chooses the real default.
     if direction == SchemaDirection::Response || schema.get("default").is_some_and(is_empty_value) {
         schema.remove("default");
     }
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_have_enums_durations_and_only_real_defaults() {
+    fn requests_have_enums_durations_and_only_non_empty_defaults() {
         let published = to_openapi_schema(&json_schema_for::<Request>(), SchemaDirection::Request);
         assert_eq!(
             published["properties"],

@@ -24,8 +24,8 @@ impl TreeWalkStep {
 }
 
 impl Transaction<'_> {
-    /// A page of the `T`s, with their names. It is short only at the end of the list, even if
-    /// records are deleted meanwhile.
+    /// A page of the `T`s, with their names. It has fewer than `limit` records only at the end of
+    /// the list, even if records are deleted meanwhile.
     pub async fn records_page<T: Storable>(
         &self,
         page: &Page,
@@ -116,14 +116,15 @@ mod tests {
 
     #[test]
     fn a_page_of_records_is_filled_past_names_without_a_record() {
-        let rows = MemoryStorageView::default();
-        let store = Transaction::new(&rows);
-        // Like a record that was just deleted, a folder is listed and cannot be read.
+        let storage = MemoryStorageView::default();
+        let store = Transaction::new(&storage);
+        // The folders `a/` and `c/` stand in for records that were just deleted: they are listed,
+        // but reading them finds nothing.
         for name in ["a/x", "b", "c/x", "d", "e"] {
             store.put(name, &Item { number: 1 }).unwrap();
         }
-        assert!(rows.commit(store.finish()));
-        let store = Transaction::new(&rows);
+        assert!(storage.commit(store.finish()));
+        let store = Transaction::new(&storage);
         for (limit, want) in [(1, "b"), (2, "b d"), (4, "b d e")] {
             let page = Page {
                 after: String::new(),
@@ -137,20 +138,20 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_page_of_a_tree_is_that_of_its_sorted_names(
+        fn a_tree_page_equals_the_page_of_all_sorted_full_names(
             names in btree_set("[ab-]{1,2}(/[ab-]{1,2}){0,2}", 0..30),
             folder in "a?",
             after in "[ab/.-]{0,6}",
             limit in option::of(1..5_usize),
         ) {
-            let rows = MemoryStorageView::default();
-            let store = Transaction::new(&rows);
+            let storage = MemoryStorageView::default();
+            let store = Transaction::new(&storage);
             for name in &names {
                 store.put(name, &Item { number: 1 }).unwrap();
             }
-            assert!(rows.commit(store.finish()));
+            assert!(storage.commit(store.finish()));
             let page = Page { after, limit };
-            let store = Transaction::new(&rows);
+            let store = Transaction::new(&storage);
             let found = store.tree_page::<Item>(&folder, &page).now_or_never().unwrap();
             let inside = names.into_iter().filter(|name| folder.is_empty() || name.starts_with("a/"));
             prop_assert_eq!(found.unwrap(), page.select(inside));

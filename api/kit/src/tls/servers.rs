@@ -83,8 +83,8 @@ impl ServerVerifier {
         self
     }
 
-    /// Parses a configured server name. The star of a wildcard becomes a label that only a wildcard
-    /// certificate covers.
+    /// Parses a configured server name. A leading `*` is replaced by the DNS label `_wildcard`, so
+    /// that only a wildcard certificate matches.
     pub fn server_name(name: &str) -> Result<ServerName<'static>, TlsSetupError> {
         let host = name
             .strip_prefix("*.")

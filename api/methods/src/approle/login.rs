@@ -1,8 +1,8 @@
 //! AppRole login and token renewal.
 //!
-//! A login normally takes two reads, and writes only if the secret ID has a limited number of uses.
-//! That write is transactional: it commits only if no other login has used the secret ID since it
-//! was read.
+//! A login normally reads only the role and the secret ID's record, and writes only if the secret
+//! ID has a limited number of uses. That write is transactional: it commits only if no other login
+//! has used the secret ID since it was read.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -95,9 +95,9 @@ async fn consume_secret_id(
         .await?
         .ok_or_else(invalid_credentials)?;
 
-    // The role may have been narrowed since the secret ID was issued. Version 0.2.0 lacked this
-    // check, so it applies only to roles that were marked as strict when they were created or
-    // imported.
+    // The role's `secret_id_bound_cidrs` may have been narrowed since the secret ID was issued.
+    // Version 0.2.0 lacked this check, so it applies only to roles that were marked as strict when
+    // they were created or imported.
     if !addresses::is_subset(
         &entry.record.cidr_list,
         &role.settings.secret_id_bound_cidrs,

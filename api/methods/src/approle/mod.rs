@@ -1,13 +1,15 @@
 //! The AppRole auth method: applications log in with a role ID and a secret ID.
 //!
 //! Storage: each [`AppRole`] is stored under the hash of its role ID, because a login knows only
-//! that ID. The hash is stored under the role's name. For secret IDs, see `secret_id.rs`.
+//! that ID. That hash, the role's *storage key*, is in turn stored under the role's name. For
+//! secret IDs, see `secret_id.rs`.
 //!
 //! Invariants
 //! - A role ID belongs to one role.
 //! - A request to the path of a single setting changes no other setting.
 //!
-//! `strict_logins` marks new roles, whose logins get a CIDR check that version 0.2.0 lacked.
+//! `strict_logins` marks new roles, whose logins get a check that version 0.2.0 lacked: a secret
+//! ID's `cidr_list` must still be within the role's `secret_id_bound_cidrs`.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

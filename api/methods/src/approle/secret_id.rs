@@ -1,8 +1,8 @@
 //! Generates, looks up and destroys secret IDs.
 //!
 //! Invariant: a secret ID is never stored. Its accessor is its HMAC under the role's own key, and
-//! its record is stored under the accessor. A login therefore takes one read and no comparison, and
-//! an accessor cannot be used to log in.
+//! its record is stored under the accessor. Verifying a secret ID therefore takes one read and no
+//! comparison of secrets, and an accessor cannot be used to log in.
 //!
 //! An imported secret ID is stored in the same way, but keeps its original accessor. An empty link
 //! entry in the same folder, named `<accessor>.<record name>`, maps that accessor to the record.

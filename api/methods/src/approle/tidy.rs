@@ -89,8 +89,8 @@ async fn remove_expired_up_to(cx: Cx<'_>, mut commits_left: usize) -> Result<(),
 async fn remove_expired_batch(cx: Cx<'_>, folder: &str, names: &[String]) -> Result<(), Failure> {
     for name in names {
         let index_path = format!("{folder}/{name}");
-        // Registering a custom secret ID again removes this index entry, and the new record must
-        // stay.
+        // If the same custom secret ID was registered again since the listing, this index entry is
+        // gone, and the new record must not be deleted.
         if cx.store.exists(&index_path, false).await? {
             cx.store.write(index_path, None, false);
             cx.store
@@ -98,7 +98,7 @@ async fn remove_expired_batch(cx: Cx<'_>, folder: &str, names: &[String]) -> Res
         }
     }
     match cx.store.commit_now().await {
-        // A write conflict: another tidy has removed them, or the next one will.
+        // A write conflict: another tidy has removed these secret IDs, or the next one will.
         Err(Failure::Overtaken) => Ok(()),
         outcome => outcome,
     }

@@ -2,8 +2,8 @@
 //! host, or as the IAM role that `config/sts` names.
 //!
 //! Invariant: the host's credentials are used only in the root namespace. The administrator of
-//! another namespace chooses the endpoints, and would receive a session token and signed requests
-//! there.
+//! another namespace could set the AWS endpoint URLs to their own server, and would then receive
+//! the host's session token and signed requests.
 //!
 //! A partition is a group of AWS regions; `COMMERCIAL` is the standard one, `aws`. Its
 //! `home_region` hosts its global services.

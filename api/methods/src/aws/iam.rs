@@ -18,8 +18,8 @@ use strongroom_kit::{
 
 use super::account::{AwsAccount, AwsLookupError, AwsQueryApi};
 
-/// The path of a role never changes while it has the same unique ID, so a cached ARN of any age is
-/// used if a lookup fails.
+/// An IAM role's path, which is part of its ARN, never changes while it has the same unique ID, so
+/// a cached ARN of any age is used if a lookup fails.
 const FULL_ARN_CACHE_AGES: CacheMaxAges = CacheMaxAges {
     fresh: Duration::from_secs(24 * 3600),
     usable: Duration::MAX,

@@ -12,7 +12,7 @@ use super::{
 pub struct ImportedRole {
     /// The role's ID, which entity aliases may have as their name.
     pub role_id: String,
-    /// The unique IDs of its principals; `None` if it binds by name.
+    /// The AWS unique IDs of its bound IAM principals; `None` if it matches them by ARN instead.
     pub principal_ids: Option<Vec<String>>,
     /// The HMAC key that signed its existing role tags.
     pub tag_key: Secret,

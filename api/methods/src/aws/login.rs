@@ -39,7 +39,7 @@ pub(super) async fn login(cx: Cx<'_>, params: AwsLoginRequest) -> Result<LoginGr
             "didn't supply required authentication values",
         )),
         (false, true) => Box::pin(iam_login(cx, &params)).await,
-        // Some clients always send the method.
+        // Some clients send `iam_http_request_method` even for an `ec2` login.
         (true, _) if params.iam_request_body.is_empty() && params.iam_request_url.is_empty() => {
             Box::pin(ec2::login(cx, &params)).await
         }

@@ -24,8 +24,8 @@ pub(in crate::aws) struct AccessListEntry {
     role: String,
     /// Empty if, and only if, the instance cannot log in again.
     nonce: Secret,
-    /// The nonce of the first login. It differs from `nonce` after a migration, which must not
-    /// grant access to roles that disallow migration.
+    /// The nonce of the first login. It differs from `nonce` after a migration. Roles that disallow
+    /// migration require this one, so a migration through another role grants no access to them.
     first_nonce: Secret,
     /// When the instance was last started, according to the identity document of its latest login.
     pending_time: String,

@@ -1,8 +1,8 @@
 //! The certificates that verify instance identity documents: AWS's own, and those of
 //! `config/certificate`.
 //!
-//! A certificate only carries a key. Its validity period is not checked: AWS renews certificates
-//! without changing their keys.
+//! A certificate serves only as the container of a public key. Its validity period is not checked:
+//! AWS renews certificates without changing their keys.
 
 use std::sync::LazyLock;
 
@@ -90,7 +90,7 @@ pub(in crate::aws) struct AwsPublicCertificate {
 
 impl StoredRecord for AwsPublicCertificate {
     const FOLDER: &str = "certificate";
-    // A login lists these records, and is conditional on that listing.
+    // A login lists these records, and commits only if that listing is unchanged.
     const VERSIONED: bool = true;
 }
 

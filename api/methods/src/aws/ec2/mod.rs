@@ -6,9 +6,10 @@
 //!   embedded in the message (`document.rs`).
 //! - A login or renewal is accepted only while EC2 reports the instance as running, in the account
 //!   that it claims (`instance.rs`).
-//! - Any process on an instance can read its document, so only the first one to log in can log in
-//!   again (`access_list.rs`). That holds until the instance's entry is removed or, with
-//!   `allow_instance_migration`, until the instance is restarted.
+//! - Any process on an instance can read its document, so later logins must repeat the nonce of the
+//!   instance's first login (`access_list.rs`). That holds until the instance's entry in the
+//!   identity access list is removed or, with `allow_instance_migration`, until the instance is
+//!   restarted.
 
 use std::time::Duration;
 

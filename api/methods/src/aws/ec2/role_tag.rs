@@ -1,12 +1,10 @@
 //! Role tags: values for an EC2 tag that narrow a role for some instances.
 //!
-//! Format:
-//! `v1:NONCE:r=ROLE:d=BOOL:m=BOOL[:p=POLICIES][:i=INSTANCE][:t=SECONDS]:HMAC`,
-//! where `d` is `disallow_reauthentication`, `m` is `allow_instance_migration` and `t` is
-//! `max_ttl`.
-//! The HMAC also covers the role's ID, so a tag becomes invalid when its role is deleted. Base64 is
-//! URL-safe, because a tag appears in the deny list's paths. An imported tag keeps Vault's HMAC,
-//! under a key of its role.
+//! Format: `v1:NONCE:r=ROLE:d=BOOL:m=BOOL[:p=POLICIES][:i=INSTANCE][:t=SECONDS]:HMAC`, where `d` is
+//! `disallow_reauthentication`, `m` is `allow_instance_migration` and `t` is `max_ttl`. The HMAC
+//! also covers the role's ID, so a tag becomes invalid when its role is deleted. Base64 is
+//! URL-safe, because a tag appears in the deny list's paths. A tag that Vault issued before an
+//! import is verified with the HMAC key that was imported with its role.
 
 use aws_lc_rs::{constant_time::verify_slices_are_equal, hmac};
 use base64::{

@@ -119,8 +119,8 @@ async fn remove_expired<T: ExpiringListEntry>(
     let is_expired = |entry: T| entry.expires_ms() < cutoff_ms;
     let mut removed = 0;
     for name in cx.store.names::<T>("").await? {
-        // Only expired entries become conditions of the transaction, so logins of other instances
-        // do not fail it.
+        // Only expired entries are added to the transaction's read set, so logins of other
+        // instances cause no write conflict.
         let path = format!("{}/{name}", T::FOLDER);
         let stored = cx.store.read_untracked(&path, T::WRAPPED).await?;
         let entry = stored.and_then(|stored| record::decode(&stored).ok());
