@@ -38,7 +38,8 @@ const EARLY_REFRESH: Duration = Duration::from_secs(5 * 60);
 const EXPIRY_MARGIN: Duration = Duration::from_secs(15);
 /// The lifetime of a token whose response states none.
 const DEFAULT_LIFETIME_SECS: u64 = 5 * 60;
-/// Outside a cloud, every attempt to reach its metadata service waits for the connection timeout.
+/// Only one retry: outside a cloud, every attempt to reach its metadata service waits for the
+/// connection timeout.
 const METADATA_RETRY: Retry = Retry {
     max_retries: 1,
     ..Retry::DEFAULT
@@ -111,7 +112,7 @@ impl Validity {
     }
 }
 
-/// Identifies `parts` without revealing them.
+/// A SHA-256 hash of `parts`, for a cache key that does not reveal the secrets among them.
 pub(crate) fn fingerprint(parts: &[&str]) -> String {
     let mut hash = Sha256::new();
     for part in parts {
@@ -264,7 +265,8 @@ pub(crate) async fn read_file(path: &str) -> Result<Secret, CredentialsError> {
             .await?;
         Ok(encoding::trimmed(&text).to_owned().into())
     };
-    // A very long path may be a key that was pasted in another encoding, so the error omits it.
+    // A very long "path" may be the secret itself, such as a base64 key that was configured in
+    // place of a file name, so the error omits it.
     let name = if path.len() <= 255 { path } else { "a file" };
     read.await
         .map_err(|error| Misconfigured(format!("reading {name} failed: {error}")))

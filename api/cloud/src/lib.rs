@@ -1,5 +1,5 @@
 //! Internal: the server's own credentials at AWS, Azure and Google Cloud, for auth methods, seals,
-//! buckets and discovery.
+//! backup buckets and the discovery of nodes (`auto_join`).
 #![allow(missing_docs, reason = "an internal crate")]
 #![cfg_attr(
     test,

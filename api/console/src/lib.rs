@@ -13,8 +13,8 @@
 //!   [`ConsoleApi::cookie_key`].
 //! - The token is in an encrypted cookie that no script can read ([`client::session`]). Any
 //!   unsealed node can decrypt it.
-//! - Only forms change state, and only those of the console's own pages ([`cross_site`]). The
-//!   exceptions are the two OpenID Connect redirects, which complete a login or issue an
+//! - Only submitted forms change state, and only those of the console's own pages ([`cross_site`]).
+//!   The exceptions are the two OpenID Connect redirects, which complete a login or issue an
 //!   authorization code ([`oidc`]).
 //! - A KV secret's values are sent to the browser only when the user requests them. Secrets in
 //!   other responses are masked, but are in the page.

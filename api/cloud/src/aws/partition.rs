@@ -75,9 +75,10 @@ pub fn endpoint(service: &str, region: &str) -> Result<String, String> {
     Ok(format!("https://{service}.{region}.{domain}"))
 }
 
-/// Whether a client may name `host` as STS. Other names in these domains may belong to a customer:
-/// `sts.s3-us-west-2` is a bucket. The isolated partitions are excluded, because their domains mean
-/// something else outside their networks.
+/// Whether `host`, from a login to `auth/aws`, is one of AWS's own STS endpoints. Other names in
+/// AWS's domains may belong to a customer: `sts.s3-us-west-2` is a bucket. The isolated partitions
+/// (`aws-iso*`) are excluded, because outside their networks their domain names need not resolve to
+/// AWS.
 pub fn is_sts(host: &str) -> bool {
     let labels: Vec<_> = host.splitn(3, '.').collect();
     let ["sts" | "sts-fips", region, domain] = *labels else {

@@ -6,8 +6,8 @@
 //!
 //! Invariants
 //! - Only the environment of the process names files, or the endpoints that the machine's secrets
-//!   are sent to. Callers of [`AzureCredentials::from_host`] must not pass an authority that a
-//!   mount's settings have named.
+//!   are sent to. Callers of [`AzureCredentials::from_host`] must not pass an Entra ID URL
+//!   (`authority`) from a mount's settings.
 //! - If a configured source fails, that is an error: the next source would be a different identity.
 //! - No error holds a secret or a token.
 
@@ -129,8 +129,8 @@ enum AzureCredentialSource {
     ClientSecret(Secret),
     /// The path of a PEM file with a certificate and its key.
     Certificate(String),
-    /// The path of a token of another issuer. It is read for each exchange, because Kubernetes
-    /// replaces it.
+    /// The path of a token from an issuer that Entra ID trusts. The file is read for each exchange,
+    /// because Kubernetes replaces it.
     FederatedToken(String),
     /// The value of `IDENTITY_HEADER`, which authenticates to `IDENTITY_ENDPOINT`.
     IdentityHeader(Secret),

@@ -1,5 +1,5 @@
-//! Workload identity federation: exchanges a token file of another issuer for an access token (RFC
-//! 8693).
+//! Workload identity federation: exchanges a token from an external identity provider, read from a
+//! file, for a Google access token (RFC 8693).
 
 use serde::Deserialize;
 use serde_json::{Map, Value};

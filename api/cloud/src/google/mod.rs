@@ -1,7 +1,7 @@
 //! Credentials for Google's APIs: a given key, or the machine's Application Default Credentials.
 //!
 //! The machine's sources, in order: `GOOGLE_CREDENTIALS`, `GOOGLE_APPLICATION_CREDENTIALS`,
-//! gcloud's file, the metadata server.
+//! gcloud's `application_default_credentials.json`, the metadata server.
 //!
 //! Invariants
 //! - JSON that is given to [`GoogleCredentials::from_json`] never makes the server read a file or
@@ -44,7 +44,7 @@ const TOKEN_ENDPOINT_NAME: &str = "Google's token endpoint";
 const METADATA_HOST: &str = "169.254.169.254";
 
 /// A Google identity. Its tokens are cached for the whole process, so it can be created for each
-/// use, which picks up replaced files.
+/// use, which also rereads a credential file that has been replaced.
 pub struct GoogleCredentials {
     source: GoogleCredentialSource,
     /// A hash of everything in `source`, which identifies its tokens in the cache.

@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_sentences() {
+    fn api_errors_become_one_message_for_the_user() {
         for (status, errors, want) in [
             (
                 403,

@@ -1,5 +1,5 @@
-//! The console as a client of the API: the trait, calls, and the session cookie. Nothing here
-//! renders HTML.
+//! The console as a client of the API: the trait `ConsoleApi`, functions that call it, and the
+//! session cookie. Nothing here renders HTML.
 
 pub(crate) mod api;
 pub(crate) mod calls;

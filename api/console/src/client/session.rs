@@ -17,8 +17,8 @@ use zeroize::Zeroizing;
 
 use super::api::ConsoleApi;
 
-/// The cookie's name over HTTPS. Because of the prefix, browsers accept it only from this exact
-/// host.
+/// The cookie's name over HTTPS. Because of the prefix `__Host-`, browsers accept it only from this
+/// exact host.
 pub(crate) const HTTPS_COOKIE_NAME: &str = "__Host-strongroom";
 /// The cookie's name over plain HTTP, as on a development server.
 pub(crate) const HTTP_COOKIE_NAME: &str = "strongroom";
@@ -74,7 +74,7 @@ impl ConsoleSession {
         })
     }
 
-    /// The ID in base64url, as the API and the marker's path have it.
+    /// The ID in base64url, as it appears in API requests and in the marker's path.
     pub(crate) fn encoded_id(&self) -> String {
         BASE64.encode(self.id)
     }
@@ -160,9 +160,9 @@ pub(crate) fn cookie_values(headers: &HeaderMap, name: String) -> impl Iterator<
 
 /// The values of the console's cookie whose name ends with `suffix`.
 ///
-/// Any host of the same domain can set the plain HTTP cookie, and so plant its own session on a
-/// user. That cookie therefore comes last, and is ignored in requests from a console page that was
-/// loaded over HTTPS.
+/// Any host of the same domain can set the plain HTTP cookie, and so make a user work in the
+/// attacker's session (session fixation). That cookie therefore comes last, and is ignored in
+/// requests from a console page that was loaded over HTTPS.
 pub(crate) fn console_cookie_values<'h>(
     headers: &'h HeaderMap,
     suffix: &str,
@@ -254,7 +254,7 @@ mod tests {
     use super::*;
     use crate::testing::MockConsoleApi;
 
-    fn given(
+    fn set_cookie_and_request_headers(
         session: &ConsoleSession,
         api: &dyn ConsoleApi,
         origin: &'static str,
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cookie_gives_the_session_back() {
+    fn a_session_round_trips_through_its_cookie() {
         let api = MockConsoleApi::default();
         for kind in [
             SessionKind::DedicatedToken,
@@ -278,27 +278,27 @@ mod tests {
             SessionKind::StoredUserSuppliedToken,
         ] {
             let session = ConsoleSession::new("hvs.secret", kind, 1_000).unwrap();
-            let (cookie, headers) = given(&session, &api, "https://a");
+            let (cookie, headers) = set_cookie_and_request_headers(&session, &api, "https://a");
             assert!(cookie.starts_with("__Host-strongroom="));
             assert!(cookie.ends_with("; Path=/; HttpOnly; SameSite=Lax; Secure"));
             assert!(!cookie.contains("secret"));
-            let back = ConsoleSession::from_headers(&api, &headers).unwrap();
-            assert_eq!(*back.token, "hvs.secret");
+            let decrypted = ConsoleSession::from_headers(&api, &headers).unwrap();
+            assert_eq!(*decrypted.token, "hvs.secret");
             assert_eq!(
-                (back.kind, back.expires_at_ms, back.id),
+                (decrypted.kind, decrypted.expires_at_ms, decrypted.id),
                 (kind, 1_000, session.id)
             );
         }
         let session = ConsoleSession::new("t", SessionKind::DedicatedToken, 1_000).unwrap();
         assert!(
-            given(&session, &api, "http://a")
+            set_cookie_and_request_headers(&session, &api, "http://a")
                 .0
                 .starts_with("strongroom=")
         );
     }
 
     #[test]
-    fn a_cookie_that_was_changed_or_is_over_is_none() {
+    fn modified_expired_and_oversized_cookies_are_rejected() {
         let api = MockConsoleApi::default();
         let session =
             ConsoleSession::new("hvs.secret", SessionKind::DedicatedToken, 1_000).unwrap();
@@ -314,8 +314,8 @@ mod tests {
             );
             assert!(ConsoleSession::decrypt(&api, &BASE64.encode(&bytes[..index])).is_none());
         }
-        let over = ConsoleSession::new("hvs.secret", SessionKind::DedicatedToken, 0).unwrap();
-        assert!(ConsoleSession::decrypt(&api, &over.encrypt(&api).unwrap()).is_none());
+        let expired = ConsoleSession::new("hvs.secret", SessionKind::DedicatedToken, 0).unwrap();
+        assert!(ConsoleSession::decrypt(&api, &expired.encrypt(&api).unwrap()).is_none());
         let long =
             ConsoleSession::new(&"x".repeat(4_000), SessionKind::DedicatedToken, 1_000).unwrap();
         assert!(long.encrypt(&api).is_none());

@@ -29,7 +29,7 @@ const REVOKE_SESSION_PATH: &str = "sys/internal/ui/session/revoke";
 /// How long a page that works without a leader waits for one to confirm the session.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Which state a read may see.
+/// Whether a read must be up to date, or may be stale.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReadFreshness {
     /// Only a state that the leader has confirmed.
@@ -38,8 +38,8 @@ pub(crate) enum ReadFreshness {
     AllowStale,
 }
 
-/// Stores a new session on the server, which assigns its ID. Returns it unchanged if the feature
-/// level does not allow that.
+/// Stores a new session on the server, which assigns its ID. Returns the session unchanged if the
+/// feature level does not allow stored sessions.
 pub(crate) async fn store(
     api: &dyn ConsoleApi,
     mut session: ConsoleSession,
@@ -100,8 +100,8 @@ async fn check_open(
     let body = json!({ "id": session.encoded_id() });
     let request = match session.kind {
         SessionKind::DedicatedToken => return Ok(true),
-        // Once the server stores sessions, the user can log in again and get one that a logout
-        // closes.
+        // Once the server stores sessions, this kind counts as closed: the user can log in again
+        // and get a session that a logout closes.
         SessionKind::UserSuppliedTokenWithoutMarker => return Ok(!api.stores_sessions()),
         SessionKind::UserSuppliedToken => {
             calls::new_request(token, ApiMethod::Get, &marker_path, None)

@@ -1,4 +1,4 @@
-//! The frame, messages and components that all pages share.
+//! The frame (HTML document and top bar), messages and components that all pages share.
 //!
 //! The class names in all pages are those of `assets/style.css`.
 
@@ -182,8 +182,8 @@ pub(crate) fn warnings(body: &serde_json::Value) -> Markup {
     }
 }
 
-/// A secret value that is in the page, but hidden until the user shows it. The script's button
-/// copies it without showing it.
+/// A secret value that is in the page, but hidden until the user shows it. A button that
+/// `console.js` adds copies it without showing it.
 pub(crate) fn masked_value(name: &str, value: &str) -> Markup {
     html! {
         div.masked {
@@ -242,7 +242,7 @@ pub(crate) fn inline_code(text: &str) -> Markup {
 }
 
 /// A part of a page that `console.js` keeps up to date with server-sent events from
-/// `/ui/cluster/live`. `name` selects what that renders.
+/// `/ui/cluster/live`. `name` selects the content that this URL streams.
 pub(crate) fn live_region(name: &str, content: &Markup) -> Markup {
     html! {
         p.alert.warning hidden data-lost role="status" {

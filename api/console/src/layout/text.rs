@@ -63,8 +63,8 @@ pub(crate) fn to_single_line(item: &str) -> String {
     item.replace(['\r', '\n'], "\u{fffd}")
 }
 
-/// Whether a connection URL has a password as a parameter. The API redacts only a password before
-/// the `@`.
+/// Whether a connection URL has a password as a parameter. The API does not redact that: it redacts
+/// only the password in `user:password@host`.
 pub(crate) fn has_password_parameter(url: &str) -> bool {
     let url = url.to_ascii_lowercase().replace([' ', '\''], "");
     let mut values = url.split("password=").skip(1);
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_hold_any_name() {
+    fn special_characters_in_urls_are_percent_encoded() {
         for (name, want) in [
             ("a/b-c.d_e~f", "a/b-c.d_e~f"),
             ("a b?c#d%e\"<", "a%20b%3Fc%23d%25e%22%3C"),
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn people_read_numbers_and_times() {
+    fn numbers_durations_and_times_are_formatted_for_display() {
         for (value, want) in [
             (0, "0"),
             (999, "999"),

@@ -3,8 +3,8 @@
 //!
 //! Invariants
 //! - The wrapping token is in the link's fragment, which browsers send to no server, so it appears
-//!   in no log on the way. `console.js` copies it into the form; without JavaScript, the recipient
-//!   pastes it.
+//!   in no access log of a proxy or server. `console.js` copies it into the form; without
+//!   JavaScript, the recipient pastes it.
 //! - Fetching the link unwraps nothing, so programs that generate link previews do not use it up.
 
 use axum::response::IntoResponse as _;

@@ -11,8 +11,8 @@
 //! Invariants
 //! - A form without a readable baseline, such as one of an earlier release, conflicts wherever it
 //!   differs from what is stored.
-//! - When the user confirms a conflict, that covers the stored values that it reported, and no
-//!   later ones.
+//! - When the user agrees to overwrite after a conflict, that covers only the stored values that
+//!   the conflict reported, and no later ones.
 //! - The check and the write are two requests. Unless the endpoint has check-and-set, a write
 //!   between them is not detected.
 

@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_sites_get_nothing_done() {
+    fn cross_site_requests_are_rejected_except_for_navigation() {
         use CrossSiteDecision::{Allow, RedirectWithoutQuery, Reject};
         for (method, uri, headers, want) in [
             (

@@ -48,8 +48,8 @@ pub(crate) fn selected_namespace(headers: &HeaderMap) -> &str {
         .unwrap_or_default()
 }
 
-/// Binds `api` to the selected namespace or, at the URL of an OpenID Connect provider, to that
-/// provider's.
+/// Binds `api` to the selected namespace or, at the authorization URL of one of this server's
+/// OpenID Connect providers, to the namespace in that URL.
 pub(crate) fn scope_to_namespace(api: SharedApi, parts: &Parts) -> SharedApi {
     let provider = oidc::parse_authorize_url(parts.uri.path());
     let namespace = provider

@@ -124,7 +124,7 @@ pub(crate) struct ConsoleUser {
 pub(crate) struct PathCapabilities(BTreeMap<String, Vec<String>>);
 
 /// `folder/*`, which stands for any entry of a folder; `None` if `path` is no folder. For the
-/// folder itself, the API reports the rule that decides about listing it.
+/// folder's own path, the API reports only the capabilities of the rule that governs listing it.
 fn entry_wildcard(path: &str) -> Option<String> {
     path.ends_with('/').then(|| format!("{path}*"))
 }
@@ -401,9 +401,9 @@ mod tests {
     use crate::{client::session::SessionKind, testing::MockConsoleApi};
 
     #[tokio::test]
-    async fn a_session_whose_mark_cannot_be_read_is_not_open() {
+    async fn a_session_whose_cubbyhole_marker_cannot_be_read_is_not_open() {
         let session = ConsoleSession::new("t", SessionKind::UserSuppliedToken, 1_000).unwrap();
-        for (status, is_in) in [(200, true), (404, false), (429, false), (503, false)] {
+        for (status, is_logged_in) in [(200, true), (404, false), (429, false), (503, false)] {
             let api = MockConsoleApi::with_kv_mount().with_error(
                 ApiMethod::Get,
                 &session.cubbyhole_marker_path(),
@@ -416,7 +416,7 @@ mod tests {
                 ReadFreshness::Confirmed,
             )
             .await;
-            assert_eq!(user.is_ok(), is_in, "{status}");
+            assert_eq!(user.is_ok(), is_logged_in, "{status}");
         }
     }
 }

@@ -52,7 +52,8 @@ fn safe_phrase(message: &str) -> &str {
         .unwrap_or(FALLBACK_MESSAGE)
 }
 
-/// Whether a line is a phrase, or part of Vault's list of errors around phrases.
+/// Whether a line is one of the [`SAFE_PHRASES`], also as an item of Vault's multi-error format, or
+/// is that format's heading or an empty line.
 fn is_safe_line(line: &str) -> bool {
     let line = line.strip_prefix("\t* ").unwrap_or(line);
     SAFE_PHRASES.contains(&line) || matches!(line, "" | "1 error occurred:" | "2 errors occurred:")

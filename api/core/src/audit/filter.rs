@@ -288,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_filter_for_updates_keeps_getting_creates() {
+    fn a_filter_for_update_matches_create_unless_it_names_create() {
         let create = FilterInput {
             operation: "create",
             ..FilterInput::default()
@@ -359,8 +359,8 @@ mod tests {
                 ),
             ),
         ] {
-            let taken = AuditFilter::parse(filter).map(|parsed| parsed.matches(&input));
-            assert_eq!(taken, want.map_err(str::to_owned), "{filter}");
+            let is_match = AuditFilter::parse(filter).map(|parsed| parsed.matches(&input));
+            assert_eq!(is_match, want.map_err(str::to_owned), "{filter}");
         }
         assert!(
             AuditFilter::parse(&"(".repeat(2000)).is_err()
@@ -368,7 +368,7 @@ mod tests {
         );
     }
 
-    /// A filter's text, and what it takes of a `kv` mount at `kv/`.
+    /// A filter's text, and whether it matches a record of a `kv` mount at `kv/`.
     fn filter() -> impl Strategy<Value = (String, bool)> {
         let leaf = prop::sample::select(vec![
             ("mount_type == kv", true),
@@ -376,7 +376,7 @@ mod tests {
             ("mount_point contains /", true),
             ("path == or", false),
         ]);
-        leaf.prop_map(|(text, takes)| (text.to_owned(), takes))
+        leaf.prop_map(|(text, is_match)| (text.to_owned(), is_match))
             .prop_recursive(4, 20, 2, |inner| {
                 prop_oneof![
                     (inner.clone(), inner.clone())
@@ -396,7 +396,7 @@ mod tests {
         }
 
         #[test]
-        fn no_text_does_harm(text in r#"([()"`=!é ]|not|or|path){0,12}"#) {
+        fn parsing_arbitrary_text_does_not_panic(text in r#"([()"`=!é ]|not|or|path){0,12}"#) {
             let _ = AuditFilter::parse(&text);
         }
     }

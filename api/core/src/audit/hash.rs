@@ -58,7 +58,7 @@ pub(super) enum NumberHashing {
 
 /// Appends a JSON text to `out`, on one line, with hashes in place of its values. Field names,
 /// booleans and `null` are unchanged. It neither recurses nor builds a tree, so deep nesting cannot
-/// overflow the stack, and no copy of a value is left behind.
+/// overflow the stack, and no copy of a value is left in freed memory.
 ///
 /// Returns `None` if the text has something that is not a JSON token (the grammar is not checked),
 /// or if `out` would exceed `max_len`. The caller must then discard what was appended.
@@ -163,7 +163,8 @@ fn count_items(json: &[u8]) -> Option<(usize, &[u8])> {
 /// A SHA-256 hash in hex.
 pub(super) type HexDigest = [u8; 64];
 
-/// Uses no lookup table, so that the loop is vectorized: every line has at least two hashes.
+/// Uses no lookup table, so that the loop is vectorized. Speed matters: every audit line has at
+/// least two hashes.
 pub(super) fn to_hex(hash: &[u8; 32]) -> HexDigest {
     let digit = |nibble: u8| nibble + if nibble < 10 { b'0' } else { b'a' - 10 };
     let mut digits = [0; 64];
@@ -238,20 +239,25 @@ mod tests {
 
     use super::*;
 
-    /// The slow, obvious way.
-    fn hashed(hasher: &AuditHasher, value: &Value, plain: &[String], stays: bool) -> Value {
+    /// The reference implementation: recursive, on a parsed tree.
+    fn hashed(
+        hasher: &AuditHasher,
+        value: &Value,
+        exempt_keys: &[String],
+        is_exempt: bool,
+    ) -> Value {
         match value {
-            Value::Number(number) if !stays => hasher.hash(number.as_str().as_bytes()).into(),
-            Value::String(text) if !stays => Value::String(hasher.hash(text.as_bytes())),
+            Value::Number(number) if !is_exempt => hasher.hash(number.as_str().as_bytes()).into(),
+            Value::String(text) if !is_exempt => Value::String(hasher.hash(text.as_bytes())),
             Value::Array(items) => items
                 .iter()
-                .map(|item| hashed(hasher, item, plain, stays))
+                .map(|item| hashed(hasher, item, exempt_keys, is_exempt))
                 .collect(),
             Value::Object(fields) => {
                 let fields = fields.iter().map(|(name, value)| {
                     (
                         name.clone(),
-                        hashed(hasher, value, plain, plain.contains(name)),
+                        hashed(hasher, value, exempt_keys, exempt_keys.contains(name)),
                     )
                 });
                 Value::Object(fields.collect())
@@ -279,12 +285,12 @@ mod tests {
         #[test]
         fn strings_and_numbers_are_hashed_and_nothing_else(value in value(), pretty: bool) {
             let hasher = AuditHasher::new("salt");
-            let plain = ["a".to_owned(), "\"".to_owned()];
+            let exempt_keys = ["a".to_owned(), "\"".to_owned()];
             let json = if pretty { serde_json::to_vec_pretty(&value) } else { serde_json::to_vec(&value) };
-            for (used, want) in [(None, value.clone()), (Some(&hasher), hashed(&hasher, &value, &plain, false))] {
+            for (used, want) in [(None, value.clone()), (Some(&hasher), hashed(&hasher, &value, &exempt_keys, false))] {
                 let mut out = AuditBuffer::default();
                 let numbers = NumberHashing::Hashed { except: &[] };
-                let rules = HashingRules { hasher: used, non_hmac_keys: &plain, numbers, elide_lists: false };
+                let rules = HashingRules { hasher: used, non_hmac_keys: &exempt_keys, numbers, elide_lists: false };
                 hash_json_values(json.as_ref().unwrap(), rules, &mut out, usize::MAX).unwrap();
                 prop_assert!(!out.contains(&b'\n'));
                 prop_assert_eq!(serde_json::from_slice::<Value>(&out).unwrap(), want);
@@ -292,13 +298,13 @@ mod tests {
         }
 
         #[test]
-        fn bytes_that_are_no_json_do_no_harm(bytes in prop::collection::vec(prop::sample::select(b"\"\\{}[]:,a\xff".as_slice()), 0..20)) {
+        fn invalid_json_does_not_panic(bytes in prop::collection::vec(prop::sample::select(b"\"\\{}[]:,a\xff".as_slice()), 0..20)) {
             let rules = HashingRules { hasher: Some(&AuditHasher::new("salt")), ..HashingRules::default() };
             let _ = hash_json_values(&bytes, rules, &mut AuditBuffer::default(), usize::MAX);
         }
 
         #[test]
-        fn escapes_mean_what_they_do_to_serde_json(inside in r#"(a|é|\\[\\"/bfnrtx]|\\u(00e9|0000|D83D|de00|20)){0,6}"#) {
+        fn escapes_are_decoded_as_by_serde_json(inside in r#"(a|é|\\[\\"/bfnrtx]|\\u(00e9|0000|D83D|de00|20)){0,6}"#) {
             let text = format!("\"{inside}\"");
             let want = serde_json::from_str::<String>(&text).ok();
             let mut scratch = AuditBuffer::default();
@@ -319,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn hashes_are_vaults() {
+    fn a_hash_is_hmac_sha256_in_vaults_format() {
         // RFC 4231, test case 2.
         let want = "hmac-sha256:5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843";
         assert_eq!(
@@ -329,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_is_written_than_there_is_room_for() {
+    fn hashing_stops_when_the_output_exceeds_max_len() {
         let json = json!({ "keys": vec!["a"; 1000] }).to_string();
         let mut out = AuditBuffer::default();
         let rules = HashingRules {

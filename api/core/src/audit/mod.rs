@@ -7,7 +7,7 @@
 //! Invariants
 //! - A record counts as written when one of the devices that it matches has written it, or if it
 //!   matches none. [The pipeline](crate::dispatch) waits for that before it changes anything or
-//!   responds, and lists the exceptions.
+//!   responds, and its documentation lists the exceptions.
 //! - Each device has its own queue and thread. One that blocks delays the records of the others
 //!   only when its queue fills up, and then by a tenth of the write timeout.
 //! - A device that has failed counts as healthy again only when it has written a record.
@@ -69,9 +69,10 @@ pub use crate::compat::audit::*;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long [`AuditBroker::retest_failing_devices`] waits for a device.
 const RETEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// A longer request record is not cached while its request is executed.
+/// Maximum size of a formatted request record that is cached for reuse in the response record.
 const MAX_CACHED_RECORD_BYTES: usize = 16 << 10;
-/// Size of response data above which hashing would hold up other requests.
+/// Size of response data above which the record is formatted on a separate thread, because hashing
+/// the data would hold up other requests.
 const LARGE_RESPONSE_BYTES: usize = 32 << 10;
 
 /// Maximum number of devices. Each has a thread, and writes every record.
@@ -124,7 +125,8 @@ pub struct AuditDeviceRecord {
     pub kind: String,
     /// The operator's description.
     pub description: String,
-    /// Stored for clients that set it; DR replication copies local devices too.
+    /// Has no effect, but is stored for clients that set it: DR replication copies local devices
+    /// too.
     pub local: bool,
     /// The options as the operator sent them.
     pub options: BTreeMap<String, String>,
@@ -346,7 +348,7 @@ impl AuditBroker {
                 tickets.extend(writer.enqueue(&formatted.bytes).await);
             }
         }
-        // The writers record the outcome, even after the timeout.
+        // The writers update their failing state, even after the timeout.
         let _ = timeout(RETEST_TIMEOUT, any_written(&tickets)).await;
     }
 
@@ -366,9 +368,9 @@ impl AuditBroker {
         self.devices.load().version
     }
 
-    /// Makes the next [`AuditBroker::apply_table`] reuse the unchanged devices of `previous`. After
-    /// a restore, requests in flight still write through `previous`, and two writers on one file
-    /// would fork its hash chain.
+    /// Makes the next [`AuditBroker::apply_table`] reuse the unchanged devices of `previous`, the
+    /// broker from before a restore. After the restore, requests in flight still write through
+    /// `previous`, and two writers on one file would fork its hash chain.
     pub fn inherit_devices(&self, previous: &Self) {
         let devices = previous
             .devices
@@ -490,8 +492,8 @@ impl AuditBroker {
                 .data
                 .is_some_and(|data| data.len() > LARGE_RESPONSE_BYTES)
                 || record.fields.is_some_and(RequestFields::is_large);
-            // Does not wait for a permit of the CPU pool: the request may have committed, and its
-            // record must not be lost to the deadline.
+            // Not throttled, unlike in `queue_request`: the request may have committed, and must
+            // not reach its deadline while waiting, which would lose this record.
             let format = || {
                 formatter.map(|formatter| {
                     formatter.format_record(record, Some(response), request_record)
@@ -584,7 +586,8 @@ async fn any_written(tickets: &[AuditWriteTicket]) -> bool {
 
 /// The formatted request record for each matching device. The response record reuses most of it.
 pub(crate) struct CachedRequestRecords {
-    /// The devices themselves are not referenced, so that a disabled one closes its file at once.
+    /// The log index of the audit table. Holding the devices instead would keep the file of a
+    /// disabled device open.
     devices_version: u64,
     /// Each with the index of its device, because filters may select other devices for the
     /// response.

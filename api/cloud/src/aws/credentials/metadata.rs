@@ -114,7 +114,7 @@ impl ImdsSession {
         let url = format!("{base}/latest/api/token");
         let trust = ServerTrust::default();
 
-        // Outside EC2 every attempt waits for the connection timeout.
+        // Only one retry: outside EC2, every attempt waits for the connection timeout.
         let retry = Retry {
             max_retries: 1,
             ..Retry::DEFAULT

@@ -33,8 +33,8 @@ async fn load_profile(environment: Environment<'_>) -> (String, Option<BTreeMap<
     ] {
         let path =
             environment(variable).or_else(|| Some(format!("{}/.aws/{file}", environment("HOME")?)));
-        // As in the SDKs, a file that cannot be read is skipped: service managers hide home
-        // directories.
+        // As in the SDKs, a file that cannot be read is skipped: a service manager such as systemd
+        // may hide the home directory.
         if let Some(path) = path
             && let Ok(text) = read_file(&path).await
         {

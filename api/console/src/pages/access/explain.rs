@@ -116,7 +116,7 @@ pub(super) async fn render_capabilities(
         }
 
         let explanations = response.parse_data::<ExplainCapabilitiesResponse>().ok();
-        // The only entry is for `path`, but the server may have trimmed its key.
+        // The only entry is for `path`, but its key may differ: the server trims the path.
         let Some(explanation) = explanations.and_then(|all| all.paths.into_values().next()) else {
             return page::alert(Severity::Error, &html! { (MalformedResponse::MESSAGE) });
         };

@@ -1,4 +1,4 @@
-//! Auth methods, and enabling one or a secrets engine.
+//! The list of auth methods, and the form that enables an auth method or a secrets engine.
 
 use std::collections::BTreeMap;
 

@@ -31,7 +31,8 @@ const NEW_POLICY_TEMPLATE: &str = "# Describe the purpose of this policy.\n\
                                    path \"secret/data/app/*\" {\n  capabilities = [\"read\"]\n}\n";
 const EXPLAIN_PATH: &str = "sys/capabilities/explain";
 
-/// Lists the policies, or redirects to the editor for the new name in the query.
+/// Lists the policies, or redirects to the editor if the query parameter `name` is that of a new
+/// policy.
 pub(crate) async fn list_policies(
     user: ConsoleUser,
     QueryParams(query): QueryParams,
@@ -396,7 +397,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_name_their_line() {
+    fn the_line_number_is_extracted_from_a_parse_error() {
         assert_eq!(
             error_line_number("failed to parse policy: line 12: no capability"),
             Some(12)

@@ -120,7 +120,7 @@ pub(crate) async fn change_audit(user: ConsoleUser, FormBody(form): FormBody) ->
     }
 
     let file = form.get("file").trim();
-    // The device is named after its file, so that each file has its own.
+    // The device is named after its file, so that devices for different files get different paths.
     let name = file.rsplit('/').next().unwrap_or_default();
     let name = name.split('.').next().filter(|name| !name.is_empty());
     let path = format!("sys/audit/{}", name.unwrap_or("file"));

@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gaps_and_damage_are_shown() {
+    fn restorable_ranges_and_verification_errors_are_shown() {
         let range = json!({"timeline": "t", "from_time": "1970-01-01T00:00:01Z", "until_time": "1970-01-01T00:00:02Z"});
         let data =
             json!({"restorable_ranges": [range, range], "verification_errors": ["a is damaged"]});

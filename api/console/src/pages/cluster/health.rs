@@ -28,8 +28,8 @@ use crate::{
 const LOW_DISK_SPACE_PERCENT: u64 = 15;
 /// A node that lags by more log entries than this is highlighted.
 const HIGH_LAG_ENTRIES: u64 = 1_000;
-/// Limits queries that need the leader. It may have just failed, which is when the page is needed
-/// most.
+/// The timeout of requests that need the leader. The leader may have just failed, which is when the
+/// page is needed most.
 const LEADER_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A node's status, as reported by the node itself and by the leader.
@@ -41,8 +41,8 @@ pub(super) struct NodeHealthView {
     storage_damage: Option<String>,
     /// Why the node did not respond.
     error: String,
-    /// The leader's autopilot state of the node; empty if there is no leader, or the user may not
-    /// read it.
+    /// The node's entry in the leader's autopilot state; empty if there is no leader, or the user
+    /// may not read that state.
     autopilot_server: AutopilotServerResponse,
 }
 
@@ -648,16 +648,18 @@ mod tests {
     use super::*;
 
     fn health(nodes: &[(&str, bool, bool, bool, bool)]) -> ClusterHealthView {
-        let nodes = nodes.iter().map(|(name, answers, serves, leads, hsm)| {
-            let mut node = NodeHealthView {
-                has_responded: *answers,
-                ..NodeHealthView::default()
-            };
-            node.vitals.unsealed = *serves;
-            node.vitals.leads = *leads;
-            node.vitals.hsm.available = *hsm;
-            ((*name).to_owned(), node)
-        });
+        let nodes = nodes
+            .iter()
+            .map(|(name, has_responded, is_unsealed, leads, hsm)| {
+                let mut node = NodeHealthView {
+                    has_responded: *has_responded,
+                    ..NodeHealthView::default()
+                };
+                node.vitals.unsealed = *is_unsealed;
+                node.vitals.leads = *leads;
+                node.vitals.hsm.available = *hsm;
+                ((*name).to_owned(), node)
+            });
         ClusterHealthView {
             nodes: nodes.collect(),
             ..ClusterHealthView::default()
@@ -704,7 +706,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_short() {
+    fn go_durations_with_one_unit_are_rounded() {
         for (long, want) in [
             ("12.345678ms", "12 ms"),
             ("1.6s", "2 s"),

@@ -24,9 +24,9 @@ use crate::{
 
 const TITLE: &str = "HSM and keys";
 const REWRAP_PATH: &str = "sys/sealwrap/rewrap";
-/// How `waits_for` starts if a node is down or is configured for other keys than the active ones,
-/// which includes a key change that waits for the other nodes' configuration. No other field
-/// distinguishes that from a pending seal migration.
+/// The start of the rewrap status's `waits_for` (why it is not finished) if a node is down or is
+/// configured for other seal keys than the active ones, as during a key change that not all nodes
+/// are configured for yet. No other field distinguishes these cases from a pending seal migration.
 const UNCONFIRMED_NODES_PREFIX: &str = "the cluster uses ";
 /// The API path, button label and description of each action. The path is also its value of the
 /// form field `do`.

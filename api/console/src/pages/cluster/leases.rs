@@ -201,8 +201,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn folders_lead_up() {
-        let names = |place| ancestor_links(place).into_iter().map(|(name, _)| name);
+    fn each_prefix_above_a_path_gets_a_link() {
+        let names = |path| ancestor_links(path).into_iter().map(|(name, _)| name);
         assert_eq!(names("").count(), 0);
         assert_eq!(names("db/").collect::<Vec<_>>(), ["Leases"]);
         let found = ancestor_links("db/creds/x");

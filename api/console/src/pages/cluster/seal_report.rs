@@ -20,7 +20,7 @@ use crate::{
 
 pub(super) const PATH: &str = "sys/sealwrap/report";
 pub(super) const TITLE: &str = "Seal report";
-/// Load balancers commonly end a request after a minute.
+/// Under a minute, after which load balancers commonly end a request.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(50);
 const PROTECTION_COLUMNS: [&str; 4] = ["Values", "Layer", "Mechanism", "Key"];
 type KeyAttributeGetter = fn(&KeyAttributes) -> Option<bool>;

@@ -6,7 +6,8 @@
 //!   write.
 //! - A form that edits sends the fields that the user changed, unless someone else has changed them
 //!   too. An endpoint that resets omitted fields also gets their current values.
-//! - A form that edits reads the entry back, and names the fields that kept their values.
+//! - A form that edits reads the entry back, and names the edited fields that still have their old
+//!   values.
 
 use axum::response::{IntoResponse as _, Redirect};
 use maud::{Markup, html};
@@ -82,8 +83,9 @@ pub(crate) fn form_url(mount: &str, pattern: &str, action: &str) -> String {
     )
 }
 
-/// The path that a form addresses, and whether the form needs inputs for its parameters. It is the
-/// pattern in `at`, or the path of `location` with the suffix in `below`, or that path itself.
+/// The path that a form addresses, and whether the form needs inputs for its parameters. The path
+/// is the pattern in the parameter `at`, or the path of `location` with the suffix in the parameter
+/// `below`, or else the path of `location` itself.
 fn resolve_path<'s>(
     location: &ExplorerLocation,
     spec: &'s EngineSpec,
@@ -192,21 +194,21 @@ pub(super) async fn show_form(
     let mut stored = None;
     if purpose(existing) == FormPurpose::Edit && rejection.is_none() {
         let read = StoredFormValues::read(user, path, &read_path(path, &location.path())).await;
-        // An empty form would replace what could not be read.
+        // Saving an empty form would overwrite the stored values that could not be read.
         if read.response.is_unavailable() {
             return Err(user.error_page(&read.response));
         }
         stored = Some(read);
     }
     let status = stored.as_ref().map(|stored| stored.response.status);
-    // This endpoint only creates. Another one changes the settings.
+    // This endpoint only creates, and the entry may exist: go to the endpoint that edits it.
     if let (Some(200 | 403), Some(suffix)) = (status, spec.update_endpoint_suffix(path)) {
         let editor_url = super::explorer_url(&format!("{}{suffix}", location.path()));
         return Ok(Redirect::to(&with_query(&editor_url, &[("do", "post")])).into_response());
     }
 
-    // Only submitted values are filled in again: a link could hide a value among the collapsed
-    // fields.
+    // Fields are filled only from a rejected submission, never from the query: a crafted link could
+    // otherwise hide a value among the collapsed fields.
     let empty = FormParams::default();
     let submitted = if rejection.is_some() { params } else { &empty };
     let is_new =
@@ -361,7 +363,7 @@ fn partition_fields<'o>(
     purpose: FormPurpose,
 ) -> (Vec<&'o FieldSpec>, Vec<&'o FieldSpec>) {
     let is_hidden = |field: &FieldSpec| {
-        // An ID would select an existing entry.
+        // With an ID, the request would update an existing entry instead of creating one.
         let is_id = matches!(field.name.as_str(), "id" | "method_id");
         purpose == FormPurpose::SelectEntry
             || (is_id && purpose::is_identity_collection(location, path))
@@ -470,8 +472,8 @@ pub(super) async fn submit_form(
 }
 
 impl ExplorerSubmission<'_> {
-    /// Sends the request. Returns the response, and the labels of the edited fields that kept their
-    /// values.
+    /// Sends the request. Returns the response, and the labels of the edited fields that still have
+    /// their old values.
     async fn execute(
         &self,
         method: ApiMethod,

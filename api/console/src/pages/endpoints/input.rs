@@ -23,8 +23,8 @@ pub(super) const HAD_VALUE_INPUT: &str = "had";
 const MAX_SUGGESTIONS: usize = 200;
 const SUGGESTED_DURATIONS: [&str; 7] = ["30s", "5m", "1h", "24h", "168h", "720h", "8760h"];
 
-/// Existing names that the fields of a form refer to, by field. A field is missing if the user may
-/// not list them.
+/// Existing names that the fields of a form refer to, by field. A field has no entry if the user
+/// may not list its names.
 pub(super) struct NameSuggestions(BTreeMap<String, Vec<String>>);
 
 impl NameSuggestions {
@@ -166,8 +166,8 @@ pub(super) fn render_field(
         |value| field.kind.format_value(value),
     );
 
-    // A field that had a value can be cleared. An empty list counts as one if omitting it would
-    // select a default.
+    // A field that had a value can be cleared. An empty list counts as a value if omitting the
+    // field would select a default.
     let overrides_default = stored.is_some_and(Value::is_array) && !field.default.is_empty();
     let had_value = overrides_default
         || (stored.is_some() && !text.is_empty())
@@ -183,7 +183,7 @@ pub(super) fn render_field(
     let kind = if field.name == "connection_url" && has_password_parameter(&text) {
         ExplorerFieldKind::Secret
     } else if field.kind == ExplorerFieldKind::Text && text.contains(['\r', '\n']) {
-        // An input would drop the line breaks.
+        // A one-line `<input>` would drop the line breaks.
         ExplorerFieldKind::Multiline
     } else {
         field.kind

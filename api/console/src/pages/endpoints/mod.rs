@@ -293,8 +293,8 @@ pub(crate) async fn submit_endpoint(
     form::submit_form(&user, &location, &spec, &params).await
 }
 
-/// Keeps the `paths` that the user may use, and those for which that depends on a parameter.
-/// `full_path` returns the API path of one.
+/// Keeps the `paths` that the user's policies allow, and those with a parameter, which cannot be
+/// checked without its value. `full_path` returns a pattern's API path.
 async fn filter_permitted<'s>(
     user: &ConsoleUser,
     mut paths: Vec<&'s PathSpec>,

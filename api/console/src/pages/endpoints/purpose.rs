@@ -1,5 +1,5 @@
-//! What a generated form is for. The API uses POST to create, to update and to act, and OpenAPI
-//! does not say which.
+//! What a generated form is for. The API uses POST to create, to update and to run actions, and
+//! OpenAPI does not say which.
 
 use serde_json::json;
 
@@ -165,7 +165,8 @@ pub(super) async fn check_existence(
     let name = json_str(body, "name");
 
     let (response, is_present) = match path.pattern.as_str() {
-        // GitHub's maps read as empty if they do not exist.
+        // The GitHub auth method returns an empty `value`, not 404, for a missing team or user
+        // mapping.
         "map/teams/{name}" | "map/users/{name}" => {
             let response = user.get(target).await;
             let is_present = !json_str(json_field(&response.body, "data"), "value").is_empty();

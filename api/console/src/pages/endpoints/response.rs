@@ -10,7 +10,8 @@ use crate::{
     request::user::ConsoleUser,
 };
 
-/// Fields that hold a secret in any response, also after a prefix, as `client_token` does.
+/// Fields that hold a secret in any response, also with a prefix in their name, such as
+/// `client_token`.
 #[rustfmt::skip]
 const SECRET_FIELDS: [&str; 20] = [
     "backup", "barcode", "bindpass", "code", "credentials", "jwt", "keys_base64", "otp", "password",
@@ -149,7 +150,7 @@ pub(super) fn render_value(path: &str, name: &str, value: &Value) -> Markup {
         (_, Some(seconds)) if has_suffix(&DURATION_SUFFIXES) => {
             html! { span.mono { (text::format_exact_duration(seconds)) } }
         }
-        // Anything before 2001 is not a time.
+        // A smaller number, which would be a date before 2001, is not shown as a time.
         (_, Some(seconds @ 1_000_000_000..)) if has_suffix(&TIME_SUFFIXES) => {
             text::render_unix_ms(seconds.saturating_mul(1_000))
         }

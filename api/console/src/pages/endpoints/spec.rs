@@ -1,4 +1,5 @@
-//! An engine's paths, operations and fields, parsed from the OpenAPI document in its help.
+//! An engine's paths, operations and fields, parsed from the OpenAPI document in its mount's
+//! response to `?help=1`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -234,8 +235,8 @@ impl PathSpec {
         (!name.contains('/')).then_some(folder)
     }
 
-    /// Whether following a link may read this path. Some reads create a user or return a key; a
-    /// path that can also be written is usually a setting.
+    /// Whether the console may read this path for a GET of a page, without a submitted form. Some
+    /// reads create a user or return a key; a path that can also be written is usually a setting.
     pub(super) fn is_safe_to_read(&self) -> bool {
         let is_setting = self.operation(ApiMethod::Post).is_some()
             || self.operation(ApiMethod::Delete).is_some();
@@ -273,7 +274,8 @@ impl PathSpec {
                 .any(|suffix| self.pattern.ends_with(suffix))
     }
 
-    /// Whether it writes some settings of the entry above it, and cannot be read itself.
+    /// Whether this path, such as `keys/{name}/config`, writes some settings of the entry at its
+    /// parent path, and cannot be read itself.
     pub(super) fn edits_parent_entry(&self) -> bool {
         let ends = ["}/config", "}/policies"];
         self.operation(ApiMethod::Get).is_none()
@@ -560,7 +562,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_finds_its_pattern() {
+    fn a_path_matches_its_most_specific_pattern() {
         let spec = spec(&[
             "role/",
             "role/{name}",
@@ -587,7 +589,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_typed_as_the_api_takes_them() {
+    fn entered_text_is_converted_to_the_json_that_the_api_accepts() {
         for (schema, text, want) in [
             (json!({ "type": "string" }), "a b", json!("a b")),
             (json!({ "type": ["integer", "null"] }), " 1h ", json!("1h")),
@@ -629,7 +631,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stored_item_is_not_submitted_as_two() {
+    fn a_list_item_with_a_line_break_is_not_submitted_as_two() {
         let shown = ExplorerFieldKind::List.format_value(&json!(["dev-a\nadmin"]));
         assert_eq!(
             ExplorerFieldKind::List.parse_value(&shown),
@@ -638,7 +640,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_are_filled() {
+    fn parameters_are_substituted_into_a_pattern() {
         let spec = spec(&["role/{name}/custom/{id}"]);
         let path = &spec.paths[0];
         assert_eq!(path.parameters().collect::<Vec<_>>(), ["name", "id"]);

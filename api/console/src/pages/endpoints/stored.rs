@@ -53,8 +53,8 @@ impl StoredFormValues {
         };
         let response = user.get_with_query(api_path, query).await;
         let mut values = response.data().cloned().unwrap_or_default();
-        // Some endpoints return a field at another place, or under another name, than they accept
-        // it.
+        // Some endpoints return a field inside a nested object, or under another name than a write
+        // uses.
         let nested = match path.pattern.as_str() {
             "config/auditing/request-headers/{header}" => values.values().next(),
             _ => values.get("connection_details"),

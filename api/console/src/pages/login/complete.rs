@@ -1,7 +1,7 @@
 //! From a successful login to a session and its cookie.
 //!
-//! Until the server stores sessions, one with a user-supplied token is open while its marker, an
-//! entry in the token's cubbyhole, exists.
+//! Until the feature level allows stored sessions, a session with a user-supplied token is open
+//! while its marker, an entry in the token's cubbyhole, exists.
 
 use axum::response::{AppendHeaders, IntoResponse as _, Redirect, Response};
 use http::{HeaderMap, StatusCode, header::SET_COOKIE};
@@ -54,7 +54,8 @@ pub(crate) async fn complete_login(
         return reject("This token is too long for a browser cookie.").await;
     };
 
-    // The new cookie replaces those of earlier sessions, so no logout could close them later.
+    // The new cookie replaces those of earlier sessions, so close them now: no logout could do it
+    // later.
     for replaced in ConsoleSession::all_from_headers(api, headers) {
         if replaced.id != session.id {
             session_lifecycle::close(api, &replaced).await;

@@ -274,8 +274,8 @@ async fn render_login_methods(api: &dyn ConsoleApi, params: &FormParams) -> Mark
                                     |custom_path| method.method_type == selected_type
                                         && *custom_path != path,
                                 );
-                            // Expanded if a link sets it, so that the link cannot send a password
-                            // to another mount unnoticed.
+                            // Expanded if a link sets the path, so that the link cannot send a
+                            // password to another mount unnoticed.
                             details.field open[custom_path.is_some()] {
                                 summary.small { "Custom mount path" }
                                 label for={ (method.method_type) "-path" } { "Mount path" }

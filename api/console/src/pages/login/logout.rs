@@ -20,7 +20,7 @@ use crate::{
 pub(super) const REVOKE_SELF_PATH: &str = "auth/token/revoke-self";
 
 /// Closes the session for every copy of its cookie. If that fails, this browser is still logged
-/// out, and the page says how long a copy works.
+/// out, and the page says how long a copy of the cookie stays valid.
 pub(crate) async fn log_out(parts: Parts) -> PageResult {
     let api = namespace::root_namespace_api(&parts)?;
     let mut unclosed_kinds = Vec::new();

@@ -3,8 +3,8 @@
 //!
 //! - Login: the browser is sent to the identity provider, and returns to a URL that ends with the
 //!   auth method's `oidc/callback`.
-//! - Provider: applications send browsers to `…/oidc/provider/<name>/authorize`, and get them back
-//!   with a code.
+//! - Provider: applications send browsers to `…/oidc/provider/<name>/authorize`, which redirects
+//!   them back with an authorization code.
 //!
 //! Invariants
 //! - Only the browser that started a login can complete it. It has an encrypted cookie, whose salt

@@ -7,7 +7,7 @@ use crate::layout::page;
 
 /// Whether the node with this seal status needs unseal keys from operators.
 pub(crate) fn is_manual_unseal(status: &SealStatus) -> bool {
-    // The status of a failed request has no seal type.
+    // If the request for the status failed, `status` is the default, with an empty seal type.
     !status.recovery_seal && !status.seal_type.is_empty()
 }
 

@@ -253,7 +253,7 @@ async fn initialize_cluster(api: &dyn ConsoleApi, form: &FormParams) -> PageResu
         confirmed_shares: 0,
     };
 
-    // Wait until the new cluster is unsealed and has elected its only node.
+    // Wait until the new cluster is unsealed and its only node has become the leader.
     let initial_progress = json!({ "done": 0 });
     let ready = async {
         // If a key is rejected, the node stays sealed, and all keys are shown after the timeout.
@@ -626,16 +626,16 @@ mod tests {
         };
         let ciphertext = progress.encrypt(&api).unwrap();
         assert!(!ciphertext.contains("secret"));
-        let back = SetupProgress::decrypt(&api, &ciphertext).unwrap();
+        let decrypted = SetupProgress::decrypt(&api, &ciphertext).unwrap();
         assert_eq!(
             (
-                back.key_holders,
-                back.confirmed_shares,
-                back.root_token.as_str()
+                decrypted.key_holders,
+                decrypted.confirmed_shares,
+                decrypted.root_token.as_str()
             ),
             (progress.key_holders, 0, "hvs.root")
         );
-        assert_eq!(back.shares[0].as_str(), "secret-share");
+        assert_eq!(decrypted.shares[0].as_str(), "secret-share");
         assert!(SetupProgress::decrypt(&api, &ciphertext[1..]).is_none());
     }
 }

@@ -1,13 +1,13 @@
 //! The forms that create a secret, or edit it by key or as JSON.
 //!
 //! Invariants
-//! - The form for keys contains no stored value: a value that is left empty stays unchanged. The
-//!   JSON form shows all values, and says so.
+//! - The form that edits by key contains no stored value: a value that is left empty stays
+//!   unchanged. The JSON form shows all values, and says so.
 //! - In KV version 2, a form names the version that it was loaded with, by number and creation
 //!   time, if the user may read that. If another version was written in the meantime, nothing is
 //!   saved and the input is shown again.
-//! - Without versions, the form carries encrypted digests instead ([`baseline`]): of each value, or
-//!   of the whole JSON.
+//! - In a mount without versions, the form carries encrypted digests instead ([`baseline`]): of
+//!   each value, or of the whole JSON.
 //!
 //! The inputs `old` and `value` are an existing key and its new value; `name` and `text` are a new
 //! key and its value.

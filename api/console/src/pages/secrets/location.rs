@@ -123,7 +123,7 @@ impl<'u> SecretLocation<'u> {
 mod tests {
     use super::*;
 
-    fn store(path: &str, has_versions: bool) -> VisibleMount {
+    fn kv_mount(path: &str, has_versions: bool) -> VisibleMount {
         VisibleMount {
             path: path.to_owned(),
             mount_type: "kv".to_owned(),
@@ -135,8 +135,8 @@ mod tests {
     }
 
     #[test]
-    fn addresses_lead_to_places() {
-        let stores = [store("team/kv/", true), store("old/", false)];
+    fn urls_map_to_api_paths_and_breadcrumbs() {
+        let mounts = [kv_mount("team/kv/", true), kv_mount("old/", false)];
         for (path, want) in [
             (
                 "team/kv/",
@@ -158,28 +158,27 @@ mod tests {
             ("none/a", None),
             ("teamx/kv/a", None),
         ] {
-            let place = SecretLocation::from_path(&stores, path);
-            let got = place.as_ref().map(|place| {
+            let location = SecretLocation::from_path(&mounts, path);
+            let got = location.as_ref().map(|location| {
                 (
-                    place.api_path("metadata"),
-                    place.url(),
-                    place.last_segment(),
+                    location.api_path("metadata"),
+                    location.url(),
+                    location.last_segment(),
                 )
             });
             let got = got
                 .as_ref()
-                .map(|(api, address, last)| (api.as_str(), address.as_str(), *last));
+                .map(|(api, url, last)| (api.as_str(), url.as_str(), *last));
             // The last segment of a mount's own path is its whole name.
-            let want = want.map(|(api, address, last)| {
-                (api, address, if last == "kv" { "team/kv" } else { last })
-            });
+            let want = want
+                .map(|(api, url, last)| (api, url, if last == "kv" { "team/kv" } else { last }));
             assert_eq!(got, want, "{path}");
         }
-        let place = SecretLocation::from_path(&stores, "team/kv/a/b/c").unwrap();
-        let above = place.ancestor_links();
-        let names: Vec<_> = above
+        let location = SecretLocation::from_path(&mounts, "team/kv/a/b/c").unwrap();
+        let ancestors = location.ancestor_links();
+        let names: Vec<_> = ancestors
             .iter()
-            .map(|(name, address)| (name.as_str(), address.as_str()))
+            .map(|(name, url)| (name.as_str(), url.as_str()))
             .collect();
         let want = [
             ("team/kv", "/ui/secrets/team/kv/"),

@@ -1,7 +1,8 @@
 //! The form for the custom metadata and settings of a KV version 2 secret.
 //!
-//! Invariant: a write changes only the settings and metadata keys that the user edited. It uses
-//! check-and-set against the read that checked them for conflicts.
+//! Invariant: a write changes only the settings and metadata keys that the user edited. The
+//! metadata is read to check for conflicts, and written with check-and-set on the version of that
+//! read.
 
 use std::collections::BTreeMap;
 

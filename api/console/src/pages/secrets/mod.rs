@@ -209,7 +209,7 @@ mod tests {
         testing::{MockConsoleApi, send_as_browser},
     };
 
-    /// A secret `a` with one field, whose name and value are markup.
+    /// A secret `a` with one field, whose name and value are HTML that pages must escape.
     fn api() -> MockConsoleApi {
         let names = json!({ "data": { "subkeys": { "<b>": null }, "metadata": { "version": 3 } } });
         let metadata = json!({
@@ -242,8 +242,8 @@ mod tests {
             page.contains("&lt;b&gt;") && !page.contains("<b>&lt;") && !page.contains("secret&gt;")
         );
         {
-            let asked = api.requests.lock().unwrap();
-            assert!(!asked.iter().any(|(_, path, _)| path == "secret/data/a"));
+            let requests = api.requests.lock().unwrap();
+            assert!(!requests.iter().any(|(_, path, _)| path == "secret/data/a"));
         }
         let (_, page, _) =
             send_as_browser(self::api(), "GET", "/ui/secrets/secret/a?show=%3Cb%3E", "").await;
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_write_names_the_version_that_was_seen() {
+    async fn a_write_uses_check_and_set_with_the_version_of_the_form() {
         let api = api().with_response(ApiMethod::Patch, "secret/data/a", json!({}));
         let form = "do=fields&cas=3&old=%3Cb%3E&value=&name=new&text=x";
         let (response, _, api) = send_as_browser(api, "POST", "/ui/secrets/secret/a", form).await;
@@ -259,8 +259,8 @@ mod tests {
             response.headers()[header::LOCATION],
             "/ui/secrets/secret/a?done=saved"
         );
-        let asked = api.requests.lock().unwrap();
-        let (_, _, body) = asked
+        let requests = api.requests.lock().unwrap();
+        let (_, _, body) = requests
             .iter()
             .find(|(method, path, _)| *method == ApiMethod::Patch && path == "secret/data/a")
             .unwrap();
@@ -279,8 +279,8 @@ mod tests {
             "?ask=destroy&version=3",
             "?ask=remove&version=3",
         ] {
-            let address = format!("/ui/secrets/secret/a{query}");
-            let (_, page, _) = send_as_browser(api(), "GET", &address, "").await;
+            let url = format!("/ui/secrets/secret/a{query}");
+            let (_, page, _) = send_as_browser(api(), "GET", &url, "").await;
             assert!(
                 page.contains(r#"name="created" value="2026-12-17T18:40:05Z""#),
                 "{query}"
@@ -321,8 +321,8 @@ mod tests {
                 let form = format!("{form}&created={created}");
                 let (_, _, api) =
                     send_as_browser(api(), "POST", "/ui/secrets/secret/a", &form).await;
-                let asked = api.requests.lock().unwrap();
-                let was_sent = asked.iter().any(|it| it.0 == method && it.1 == path);
+                let requests = api.requests.lock().unwrap();
+                let was_sent = requests.iter().any(|it| it.0 == method && it.1 == path);
                 assert_eq!(was_sent, is_sent, "{form}");
             }
         }
@@ -332,7 +332,8 @@ mod tests {
     async fn an_edit_does_not_silently_drop_the_keys_of_a_deleted_version() {
         for (form, is_written) in [
             ("do=fields&cas=3&old=kept&value=&old=edited&value=x", false),
-            // The form lists no stored keys, as after that refusal.
+            // The form lists no stored keys, as when it is shown again after the rejection in the
+            // first case.
             ("do=fields&cas=3&name=edited&text=x", true),
         ] {
             let api = MockConsoleApi::with_kv_mount()
@@ -341,8 +342,8 @@ mod tests {
                 .with_response(ApiMethod::Post, "secret/data/a", json!({}));
             let (_, page, api) = send_as_browser(api, "POST", "/ui/secrets/secret/a", form).await;
 
-            let asked = api.requests.lock().unwrap();
-            let was_written = asked
+            let requests = api.requests.lock().unwrap();
+            let was_written = requests
                 .iter()
                 .any(|(method, path, _)| *method == ApiMethod::Post && path == "secret/data/a");
             assert_eq!(was_written, is_written, "{form}");

@@ -166,7 +166,8 @@ pub(super) async fn read_values(
     Ok(data.cloned().unwrap_or_default())
 }
 
-/// The keys of a version, without reading its values; `None` if they are not available that way.
+/// The keys of a version, without reading its values; `None` if the mount has no versions, or the
+/// request to `subkeys` fails.
 pub(super) async fn read_key_names(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,

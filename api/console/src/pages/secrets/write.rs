@@ -132,7 +132,8 @@ async fn require_same_version(
 
 /// Deletes the newest version, after checking that it is the one that was shown (0: the page did
 /// not know). The API has no check-and-set for this, so a version that is written between the check
-/// and the deletion is deleted instead. Nothing is checked if the user may not read the version.
+/// and the deletion is deleted instead. Nothing is checked if the user may not read the current
+/// version number.
 async fn delete_shown_version(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
@@ -283,9 +284,9 @@ async fn save_fields(
 
 /// The stored values that `draft` changes; empty for a new secret.
 ///
-/// Fails if the form lists keys that are gone, which check-and-set misses: deleting or destroying a
-/// version does not change the current version number. `draft` then keeps only what the user has
-/// entered, so that the next attempt saves what the form shows.
+/// Fails if the form lists keys of a version that has since been deleted, which check-and-set
+/// misses: deleting or destroying a version does not change the current version number. `draft`
+/// then keeps only what the user has entered, so that the next attempt saves what the form shows.
 async fn read_values_to_merge(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
@@ -295,7 +296,8 @@ async fn read_values_to_merge(
         Err(response) if response.status == 404 => {}
         values => return values,
     }
-    // With version 0, the user has already been told that the secret was deleted.
+    // After a conflict has reported that the secret was deleted, `cas` is 0: do not report it
+    // again.
     if draft.existing_entries.is_empty() || draft.cas == Some(0) {
         return Ok(Map::new());
     }
@@ -409,8 +411,9 @@ impl ExpectedSecretVersion {
             return Ok(());
         }
         match read::read_current_version(user, location).await {
-            // A higher version is left to the write's check-and-set: the API may recognize the
-            // write as a duplicate, which a load balancer has sent twice.
+            // A higher version is left to the write's check-and-set: if a load balancer has sent
+            // this form twice, the API recognizes the write by its request ID and replays the first
+            // response.
             Ok(Some((current_version, created_time)))
                 if created_time != self.created_time
                     && self.cas.is_none_or(|cas| current_version <= cas) =>
@@ -422,7 +425,8 @@ impl ExpectedSecretVersion {
         }
     }
 
-    /// Expects the current version in the next attempt, and returns the message about the conflict.
+    /// Makes the current version the one that the next attempt expects, and returns the message
+    /// about the conflict.
     fn advance_after_conflict(&mut self, current_version: u64, created_time: String) -> String {
         let summary = if current_version == 0 {
             "The secret was deleted while you were editing.".to_owned()

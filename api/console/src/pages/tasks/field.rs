@@ -1,4 +1,5 @@
-//! Typed form fields, and their conversion between the API's JSON and a form.
+//! Form fields with a data type ([`InputKind`]), and their conversion between the API's JSON and a
+//! form.
 //!
 //! Each value has one canonical text, whether it was read from the API or submitted. A field was
 //! edited if the two texts differ.
@@ -43,7 +44,7 @@ pub(super) enum InputKind {
     Multiline,
     /// Several lines that are masked, and never sent back to the browser.
     SecretMultiline,
-    /// Text in which leading and trailing white space counts.
+    /// Text whose leading and trailing white space is kept.
     ExactText,
     /// A [`InputKind::ExactText`] that is masked, and never sent back to the browser.
     SecretExactText,
@@ -53,7 +54,7 @@ pub(super) enum InputKind {
     Select(SelectOptions),
     /// `key_type` and `key_bits` together. Canonical text: `ec:256`.
     KeyTypeAndBits(SelectOptions),
-    /// One of the names that the server has.
+    /// A select whose options, such as the names of a mount's roles, are listed through the API.
     ServerChoice(ChoiceSource),
     /// Names of ACL policies, shown as checkboxes if the user may list them.
     Policies,
@@ -332,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn only_typed_lists_are_split_at_commas() {
+    fn only_items_that_the_user_entered_are_split_at_commas() {
         for (form, want) in [
             ("f=a,+b", "a\nb"),
             ("f=a,b&picked.f=", "a,b"),

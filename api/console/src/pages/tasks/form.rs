@@ -1,4 +1,4 @@
-//! A form of typed fields: shows it, turns its submission into a request body, and shows it again
+//! A form of [`TaskField`]s: shows it, turns its submission into a request body, and shows it again
 //! if that is rejected.
 
 use maud::{Markup, html};
@@ -30,8 +30,8 @@ pub(super) struct TaskForm<'a> {
     pub(super) intro: Markup,
     /// Values in the API's format that replace the fields' initial ones.
     pub(super) values: Value,
-    /// Whether `values` are stored ones, of which only changes are sent, unless someone else has
-    /// changed the same field.
+    /// Whether `values` are the stored ones. Only the changed fields are then sent, and the form is
+    /// rejected if someone else has changed one of them too.
     pub(super) is_edit: bool,
     pub(super) cancel_url: String,
     /// The URL that the form is posted to.
@@ -218,8 +218,8 @@ pub(super) fn set_field(body: &mut Value, name: &str, value: impl Into<Value>) {
     }
 }
 
-/// An edit sends the fields that differ from what the form first showed. Other forms send
-/// checkboxes and all that is not empty.
+/// An edit sends the fields that differ from what the form first showed. Other forms send every
+/// checkbox and every field that is not empty.
 fn parse_submission(
     fields: &[TaskField],
     form: &FormParams,
@@ -233,7 +233,8 @@ fn parse_submission(
         }
         let is_sent = if is_edit {
             let original = field.original_text(form);
-            // Even untouched, a list loses empty items, and a one-line input loses line breaks.
+            // Submitting can alter a value that the user did not touch: a list loses empty items,
+            // and a one-line input loses line breaks.
             let is_untouched = (field.kind == InputKind::List && form.get(field.name) == original)
                 || (field.kind == InputKind::Text && text == original.replace('\n', ""));
             text != original && !is_untouched

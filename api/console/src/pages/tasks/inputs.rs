@@ -1,5 +1,5 @@
-//! The controls of typed fields, including the pickers (selects and checkbox lists) whose options
-//! come from the server.
+//! The HTML controls of [`TaskField`]s, including the pickers (selects and checkbox lists) whose
+//! options come from the server.
 //!
 //! A value's canonical text is its one string form, whether it was read from the API or submitted.
 

@@ -62,7 +62,8 @@ pub(super) fn render_search_box(task: &TaskRequest, total: usize) -> Markup {
     }
 }
 
-/// Replaces a listing that the user's policies deny: the item can still be opened by its name.
+/// Shown in place of a listing that the user's policies deny: the item can still be opened by its
+/// name.
 pub(super) fn render_list_denied(task: &TaskRequest, folder: &str, label: &str) -> Markup {
     html! {
         p.intro {

@@ -1,5 +1,5 @@
-//! Task pages: typed forms for the common work on PKI, transit, database, userpass and AppRole
-//! mounts.
+//! Task pages: purpose-built forms for common operations on PKI, transit, database, userpass and
+//! AppRole mounts.
 //!
 //! A URL is `/ui/tasks/MOUNT/SECTION/NAME?do=ACTION`. A form is posted to the URL that shows it, so
 //! one function serves both.

@@ -16,7 +16,7 @@ use crate::{
     request::page_result::PageResult,
 };
 
-/// The section that returns a posted text as a file.
+/// The `SECTION` of the task URL that returns a posted text as a file.
 pub(super) const DOWNLOAD_SECTION: &str = "download";
 
 /// A value that is no secret, with a copy button if scripts run.

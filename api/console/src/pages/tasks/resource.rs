@@ -3,7 +3,7 @@
 //! Invariants
 //! - The API creates and updates at one path. Creating therefore checks that the name is free, and
 //!   editing that the item still exists. The API has no check-and-set for these items, so a write
-//!   between the check and ours is not detected.
+//!   by another client between our check and our write is not detected.
 //! - An edit leaves every field that the user did not change as it is stored, including fields that
 //!   the form does not have.
 
@@ -390,8 +390,8 @@ impl TaskResource {
     }
 }
 
-/// The `data` of a response. A database connection is written flat but returns some fields nested;
-/// those are moved up.
+/// The `data` of a response. A database connection returns some fields under `connection_details`;
+/// they are copied to the top level, where a write has them.
 fn flattened_data(response: &ApiResponse) -> Value {
     let mut data = response.data().cloned().unwrap_or_default();
     if let Value::Object(details) =
@@ -418,7 +418,8 @@ async fn patch_or_rewrite(
         .allows("patch", &path)
     {
         let response = task.user.patch(&path, changes).await;
-        // A token that cannot query its capabilities appears to have all of them.
+        // `capabilities_at` reports all capabilities if its query fails, so a 403 is still
+        // possible.
         if response.status != 403 {
             return response;
         }

@@ -266,8 +266,9 @@ impl TaskRequest {
             .allows_write(&path)
     }
 
-    /// Continues at `next_url` after a successful change. `notice` is a key of [`NOTICES`]. A
-    /// redirect would lose warnings, so they get a page.
+    /// Redirects to `next_url` after a successful change. `notice` is a key of [`NOTICES`]. A
+    /// redirect would lose warnings, so a response with warnings is shown on a page that links to
+    /// `next_url`.
     pub(super) fn redirect_with_notice(
         &self,
         response: &ApiResponse,

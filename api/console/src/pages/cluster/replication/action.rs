@@ -1,8 +1,9 @@
-//! An operation of DR replication as a form: a link shows what it does, and the form runs it.
+//! The form of a DR replication operation. A link opens a page that describes the effect, and
+//! submitting its form runs the operation.
 //!
 //! Invariants
 //! - A token that was typed is never written into a page.
-//! - The server checks the confirmation of a destructive operation.
+//! - The confirmation checkbox of a destructive operation is checked here, not only by the browser.
 
 use maud::{Markup, html};
 use serde_json::{Map, Value};
@@ -17,7 +18,7 @@ use crate::{
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum DrFieldKind {
     Text,
-    /// Text that is never shown.
+    /// A token: masked while it is typed, and never sent back to the browser.
     Token,
     /// Separated by commas.
     List,

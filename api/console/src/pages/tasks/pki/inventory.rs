@@ -1,7 +1,7 @@
 //! The stored certificates of a mount, loaded in bounded batches and ordered by expiry.
 //!
-//! The API lists certificates by serial number only. Sorting and filtering therefore cover one
-//! batch, and pages say so if there are more.
+//! The API lists certificates only in the order of their serial numbers. Sorting and filtering
+//! therefore cover one batch, and pages show a warning if there are more batches.
 
 use std::collections::BTreeSet;
 

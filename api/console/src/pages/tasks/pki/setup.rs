@@ -156,7 +156,7 @@ pub(super) async fn generate_root(task: &TaskRequest) -> PageResult {
         ..TaskForm::new(task, "Generate a root CA", "Generate root CA", &fields)
     };
     let mut body = form.submitted_body().await?;
-    // The name of a CA is no host name.
+    // A CA's common name is not a host name, so it must not become a SAN.
     form::set_field(&mut body, "exclude_cn_from_sans", true);
     let response = request_ca_certificate(&form, &task.mount, GENERATE_ROOT_PATH, body).await?;
     task.redirect_with_notice(&response, &task.section_url("overview", ""), "created")
@@ -323,7 +323,7 @@ async fn request_ca_certificate(
     let tuning: MountLeaseTtls = user.get(&tune_path).await.parse_data()?;
 
     let mut note = String::new();
-    // 0 if the user may not read the tuning.
+    // 0 if the user may not read the mount's `tune` endpoint.
     let max_ttl = tuning.max_lease_ttl;
     if (1..ttl).contains(&max_ttl) {
         let limit_message = format!(

@@ -72,7 +72,7 @@ impl CertificateSummary {
         }
     }
 
-    /// The position of a CA in its chain.
+    /// Whether a CA is a root (it is its own issuer) or an intermediate.
     pub(super) fn ca_type(&self) -> &'static str {
         if self.subject == self.issuer {
             "Root"
@@ -158,7 +158,7 @@ fn describe_key(info: &SubjectPublicKeyInfo<'_>) -> String {
     let algorithm = info.algorithm.algorithm.to_id_string();
     match (info.parsed(), algorithm.as_str()) {
         (Ok(PublicKey::RSA(key)), _) => format!("RSA {}", key.key_size()),
-        // The size is that of a coordinate in whole bytes.
+        // `key_size` is in bits, rounded up to whole bytes, so it is 528 for P-521.
         (Ok(PublicKey::EC(point)), _) => format!("ECDSA P-{}", point.key_size().min(521)),
         (_, "1.3.101.112") => "Ed25519".to_owned(),
         (_, oid) => format!("Algorithm {oid}"),
