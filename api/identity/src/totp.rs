@@ -52,17 +52,15 @@ impl TotpAlgorithm {
     }
 }
 
-// The parameters of RFC 6238. `period` is the time step, and `skew` the number of steps before and
-// after the current one whose codes are also accepted.
-/// How codes are made.
+/// The parameters of RFC 6238.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TotpParameters {
     pub algorithm: TotpAlgorithm,
     /// 6 or 8.
     pub digits: u32,
-    /// Seconds for which a code is shown: never 0.
+    /// The time step, in seconds. Never 0.
     pub period: u64,
-    /// How many codes before and after the one of now are good too: 0 or 1.
+    /// The number of time steps before and after the current one whose codes are accepted: 0 or 1.
     pub skew: u64,
 }
 

@@ -60,7 +60,7 @@ impl FenceCause {
             }
             Self::SecondaryAhead => {
                 "this DR primary is fenced: a secondary has writes that it has lost in a quorum \
-                 recovery or a revert of its storage"
+                 recovery or a rollback of its disks"
             }
             Self::DemotionNotStored => {
                 "this DR primary is fenced: it was demoted, and could not store the demotion"

@@ -42,7 +42,7 @@ impl AuditFilter {
     /// Parses a filter. The error is a message for the operator.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         if text.len() > MAX_LENGTH {
-            return Err(format!("a filter must not exceed {MAX_LENGTH} characters"));
+            return Err(format!("a filter must not exceed {MAX_LENGTH} bytes"));
         }
         let mut parser = FilterParser {
             tokens: tokenize(text)?,

@@ -413,10 +413,7 @@ pub(super) async fn import_key(cx: Cx<'_>, params: ImportTransitKeyRequest) -> R
     let ciphertext = params.ciphertext.as_ref();
     let public = params.public_key.as_deref();
     if params.derived && ciphertext.is_none() {
-        return Err(Failure::bad_request(
-            "a derived Ed25519 key cannot be imported as a public key: its versions are secrets \
-             from which key pairs are derived",
-        ));
+        return Err(derived_public_key_error());
     }
     let ImportedTransitMaterial { secret, public } =
         decode_key_material(cx, kind, ciphertext, public, &params.hash_function).await?;
@@ -479,6 +476,9 @@ pub(super) async fn import_key_version(
 
     let ciphertext = params.ciphertext.as_ref();
     let public = params.public_key.as_deref();
+    if key.derived && ciphertext.is_none() && public.is_some() {
+        return Err(derived_public_key_error());
+    }
     let ImportedTransitMaterial { secret, public } =
         decode_key_material(cx, key.kind, ciphertext, public, &params.hash_function).await?;
 
@@ -517,6 +517,13 @@ pub(super) async fn import_key_version(
         key.key_size = u32::try_from(len).unwrap_or_default();
     }
     key.add_version(cx, &params.name, secret, public)
+}
+
+fn derived_public_key_error() -> Failure {
+    Failure::bad_request(
+        "a derived Ed25519 key cannot be imported as a public key: its versions are secrets from \
+         which key pairs are derived",
+    )
 }
 
 /// Selects a key to export, and the key that wraps it.

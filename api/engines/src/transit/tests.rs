@@ -212,6 +212,17 @@ async fn a_public_key_is_completed_by_its_private_one() {
             }
             _ => public,
         };
+        if name == "ed25519" {
+            let body = json!({"type": name, "derived": true, "ciphertext": ciphertexts[0]});
+            data(&home, "keys/derived/import", body).await;
+            let body = json!({"public_key": public});
+            let response = home.run(Operation::Write, "keys/derived/import_version", body);
+            let error = response.await.unwrap_err().to_string();
+            assert!(
+                error.contains("cannot be imported as a public key"),
+                "{error}"
+            );
+        }
         data(
             &home,
             &format!("keys/{name}/import"),
