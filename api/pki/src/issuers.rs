@@ -316,8 +316,9 @@ async fn apply_issuer_settings(
     issuer_settings(cx, &registry, &id, &issuer).await.map(Data)
 }
 
-/// Whether an issuer may have the usage `crl-signing`. Version 0.1.0 gave it to every issuer, and
-/// removing it would stop a published CRL.
+/// Whether an issuer may have the usage `crl-signing`. An issuer that has it keeps it, whatever its
+/// certificate allows: version 0.1.0 gave it to every issuer, and without it the issuer's CRL would
+/// no longer be published.
 fn can_have_crl_signing(issuer: &PkiIssuer) -> Result<bool, Failure> {
     Ok(issuer.has_usage("crl-signing")
         || x509::may_sign_crls(&x509::parse_certificate(&issuer.certificate_der()?)?))
@@ -516,7 +517,7 @@ pub(crate) async fn import_issuers(
     });
     for PemBlock { label, der } in blocks.await?? {
         cpu_work::yield_periodically().await;
-        // Vault skips these in a bundle too.
+        // Vault also skips CRLs in a bundle.
         if matches!(label.as_str(), "X509 CRL" | "CRL") {
             continue;
         }
@@ -550,7 +551,7 @@ pub(crate) async fn import_issuers(
     }
 
     recompute_issuer_keys_and_chains(cx, &mut registry, None).await?;
-    // An import makes only a new issuer that has its key the default.
+    // Only a newly imported issuer whose private key is in the mount can become the default.
     let mut first_signing_id = None;
     let mut warnings = Vec::new();
     for (id, is_new) in &issuers {

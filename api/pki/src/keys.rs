@@ -3,8 +3,9 @@
 //! Keys are accepted as PKCS#8, PKCS#1 or SEC 1, and are stored as PKCS#8. aws-lc does all the
 //! cryptography, except signing with managed keys.
 //!
-//! Invariant: RSA private keys are generated, parsed and used in the CPU pool, except that
-//! `import.rs` parses them on its own thread. No HSM call waits in that pool.
+//! Invariant: RSA private keys are generated, parsed and used in the CPU pool (the threads for
+//! CPU-heavy work), except that `import.rs` parses them on its own thread. No HSM call waits in
+//! that pool.
 
 use std::sync::Arc;
 
@@ -143,8 +144,8 @@ impl PkiCurve {
     }
 
     /// Hashes `message`, and truncates or left-pads the digest to the length of the curve's own
-    /// hash. ECDSA uses only as many leading bits of a digest as the curve has, so any hash can
-    /// take the place of the curve's own.
+    /// hash. ECDSA uses only as many leading bits of a digest as the curve has, so the digest of
+    /// any hash can be passed to aws-lc as one of the curve's own hash.
     fn digest_fitted_to_curve(
         &self,
         hash: &'static digest::Algorithm,
@@ -602,7 +603,7 @@ impl PkiPrivateKey {
     }
 
     /// Like [`Self::sign_tbs`], in the given queue of the CPU pool. The pool has a queue for each
-    /// closure type, and so for each `QUEUE`.
+    /// closure type, and each value of `QUEUE` gives the signing closure a distinct type.
     pub(crate) async fn sign_tbs_in_queue<const QUEUE: u8>(
         &self,
         scheme: PkiSignatureScheme,

@@ -327,7 +327,7 @@ mod tests {
             role
         };
         let bare: fn(&mut PkiRole) = |role| role.allow_bare_domains = true;
-        let below: fn(&mut PkiRole) = |role| role.allow_subdomains = true;
+        let subdomains: fn(&mut PkiRole) = |role| role.allow_subdomains = true;
         let no_wildcards: fn(&mut PkiRole) = |role| {
             role.allow_any_name = true;
             role.allow_wildcard_certificates = false;
@@ -344,20 +344,20 @@ mod tests {
             (bare, "a@example.com", true),
             (bare, "a.example.com", false),
             (bare, "*.example.com", false),
-            (below, "example.com", false),
-            (below, "a.example.com", true),
-            (below, "*.example.com", true),
-            (below, "b*.a.example.com", true),
-            (below, "a.*.example.com", false),
-            (below, "*.*.example.com", false),
-            (below, "**.example.com", false),
-            (below, "aexample.com", false),
-            (below, ".example.com", false),
-            (below, "a@b.example.com", true),
-            (below, "a@b@b.example.com", false),
-            (below, "a@*.example.com", false),
-            (below, "a b.example.com", false),
-            (below, "example.com.evil.test", false),
+            (subdomains, "example.com", false),
+            (subdomains, "a.example.com", true),
+            (subdomains, "*.example.com", true),
+            (subdomains, "b*.a.example.com", true),
+            (subdomains, "a.*.example.com", false),
+            (subdomains, "*.*.example.com", false),
+            (subdomains, "**.example.com", false),
+            (subdomains, "aexample.com", false),
+            (subdomains, ".example.com", false),
+            (subdomains, "a@b.example.com", true),
+            (subdomains, "a@b@b.example.com", false),
+            (subdomains, "a@*.example.com", false),
+            (subdomains, "a b.example.com", false),
+            (subdomains, "example.com.evil.test", false),
             (no_wildcards, "*.x", false),
             (no_wildcards, "x", true),
             (any, "*", true),

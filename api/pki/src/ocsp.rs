@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mutated_request_is_rejected_or_read_as_another_one() {
+    fn a_mutated_request_is_rejected_or_parses_to_different_content() {
         let summary = |ParsedOcspRequest { cert_ids, nonce }| {
             let ids = cert_ids.into_iter().map(|id| (id.serial_number(), id.der));
             (ids.collect::<Vec<_>>(), nonce)
@@ -397,7 +397,7 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(6960), ..ProptestConfig::default() })]
 
         #[test]
-        fn several_mutations_add_no_certificate(changes in vec(any::<(Index, u8)>(), 2..6)) {
+        fn several_mutations_never_add_a_cert_id(changes in vec(any::<(Index, u8)>(), 2..6)) {
             let mut der = valid_request();
             for (at, byte) in changes {
                 *at.get_mut(&mut der) = byte;

@@ -3,7 +3,8 @@
 //! A revocation writes a few small values and raises the issuer's CRL number. The CRL itself is
 //! built when a client requests it.
 //!
-//! A *rebuild* only advances the stored state of the complete CRL to the latest change.
+//! A *rebuild* signs nothing: it only records that the complete CRL, as opposed to the delta CRL,
+//! now includes all revocations so far.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -140,7 +141,8 @@ pub(crate) async fn add_to_crl(
 }
 
 /// The number of revocations on a CRL, including the `added` ones of this request. If the CRL's
-/// state has no count, they are listed, and from feature level 2 on the count is stored.
+/// stored state has no count, the folder of its entries is listed, and from feature level 2 on the
+/// count is stored.
 async fn count_revocations(cx: Cx<'_>, crl_id: &str, added: usize) -> Result<usize, Failure> {
     let mut state = CrlStateRecord::load(cx, crl_id).await?;
     if let Some(size) = state.revocation_count {
@@ -210,8 +212,8 @@ pub(crate) async fn revoke_lease(cx: Cx<'_>, lease_data: PkiLeaseData) -> Result
     }
 }
 
-/// Whether a certificate has expired, or will within two seconds, before a client would read the
-/// CRL.
+/// Whether a certificate has expired, or will within two seconds, which is too soon for a CRL entry
+/// to reach any client.
 fn is_expired_or_expiring(cx: Cx<'_>, der: &[u8]) -> Result<bool, Failure> {
     Ok(x509::not_after(der)? < time::ms_to_secs(cx.request.now_ms) + 2)
 }
@@ -306,8 +308,9 @@ async fn buffer_revocation(
     }
 
     let revocation = revoke_certificate(cx, &serial, &der).await?;
-    // Only a new revocation has verified the signature. Tidy trusts the expiry of a stored
-    // certificate, so a forged one could make it remove the revocation.
+    // `revoke_certificate` verifies the signature only if the revocation is new. Otherwise `der`
+    // may be forged and must not be stored: tidy trusts the expiry of a stored certificate, so an
+    // early one would make it remove the revocation.
     if is_new && cert_store::get(cx, &serial).await?.is_none() {
         // Store the certificate, so that it can be read like any other.
         let not_after = x509::not_after(&der)?;

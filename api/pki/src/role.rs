@@ -248,7 +248,7 @@ impl PkiRole {
 
         match self.key_type.as_str() {
             "" => return reject("key_type must not be empty"),
-            // `key_bits` has no effect on these, and reads back as it was written.
+            // `key_bits` has no effect with these key types, and is stored unchanged.
             "any" | "ed25519" => {}
             name => {
                 let key_type = PkiKeyType::parse(name, self.key_bits)?;
@@ -293,7 +293,7 @@ impl PkiRole {
         Ok(())
     }
 
-    /// The role with the defaults that are not stored.
+    /// The role as a response shows it: with the default of `serial_number_source` filled in.
     fn with_response_defaults(mut self) -> Self {
         if self.serial_number_source.is_empty() {
             "json-csr".clone_into(&mut self.serial_number_source);
@@ -305,8 +305,8 @@ impl PkiRole {
         let feature = Feature::RoleConstraints;
         match self.serial_number_source.as_str() {
             "json" => feature.require_for("serial_number_source", true, feature_level)?,
-            // Clients send this default explicitly. Older nodes behave that way but cannot read the
-            // field, so it is not stored.
+            // Clients send this default explicitly. Older nodes always behave like `json-csr` but
+            // cannot read the field, so it is not stored.
             "json-csr" if feature_level < feature.level() => self.serial_number_source.clear(),
             "" | "json-csr" => {}
             _ => {
@@ -403,7 +403,8 @@ async fn expand_templates(
             expanded.push(pattern);
         } else if !entity_id.is_empty() {
             let rendered = cx.request.identities.fill(entity_id, &pattern).await?;
-            // A caller who chooses a name that contains `*` must not gain access to other names.
+            // A `*` in an inserted value, such as an entity name that the caller chose, would act
+            // as a glob and allow other names.
             expanded.extend(
                 rendered.filter(|rendered| {
                     allows_globs || count_stars(rendered) == count_stars(&pattern)

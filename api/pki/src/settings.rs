@@ -1,4 +1,4 @@
-//! The stored settings of a mount: its URLs, and those of CRLs and OCSP.
+//! The stored settings of a mount: its URLs, and its CRL and OCSP configuration.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -189,7 +189,7 @@ impl CrlConfig {
         }
     }
 
-    /// The settings with the defaults that are not stored.
+    /// The settings as a response shows them: an unset `max_crl_entries` becomes -1.
     pub(crate) fn with_response_defaults(mut self) -> Self {
         self.max_crl_entries.get_or_insert(-1);
         self
@@ -246,7 +246,7 @@ mod tests {
 
     #[test]
     fn urls_are_validated() {
-        for (text, is_one) in [
+        for (text, is_valid) in [
             ("http://x", true),
             ("ldap://x/y?z", true),
             ("foo", false),
@@ -255,7 +255,7 @@ mod tests {
             ("http://x y", false),
             ("1http://x", false),
         ] {
-            assert_eq!(is_url(text), is_one, "{text}");
+            assert_eq!(is_url(text), is_valid, "{text}");
         }
     }
 }

@@ -57,7 +57,7 @@ pub(crate) struct CertificateTemplate {
 
 impl CertificateTemplate {
     /// Checks the request against the role and builds the template. `issuer_certificate` is `None`
-    /// for a root or a CSR, which its own key signs.
+    /// when generating a root CA or a CSR, both of which are self-signed.
     pub(crate) fn build(
         cx: Cx<'_>,
         role: &PkiRole,

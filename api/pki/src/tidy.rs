@@ -30,7 +30,8 @@ const REQUEST_LIMITS: TidyLimits = TidyLimits {
     max_removals: 20_000,
     max_backfill: 20_000,
 };
-/// Limits of one request at feature level 1, where it also reads all records.
+/// Limits of one request at feature level 1, where there are no time indexes, so that the request
+/// must read all records to find the expired ones.
 const UNINDEXED_REQUEST_LIMITS: TidyLimits = TidyLimits {
     max_removals: 2_000,
     ..REQUEST_LIMITS
@@ -46,7 +47,7 @@ const NO_LIMITS: TidyLimits = TidyLimits {
 };
 
 /// How long a request may remove certificates. The limits alone do not bound that time, because
-/// each step waits for the CRL lock behind revocations.
+/// each step must acquire the mount's CRL lock, for which revocations may be queued before it.
 const MAX_REQUEST_DURATION: Duration = Duration::from_secs(20);
 
 /// Result of the last tidy operation.
@@ -252,8 +253,8 @@ impl PkiTidyRound {
         deadline: Instant,
         background_operation: Option<TidyCutoffs>,
     ) -> Result<Self, Failure> {
-        // Without the index there is no deadline, because the next round would start from the
-        // beginning.
+        // Without the time indexes there is no deadline, because the next round could not resume:
+        // it would read all records again.
         let deadline = if time_index::is_enabled(cx) {
             Some(deadline)
         } else {
@@ -310,8 +311,8 @@ impl PkiTidyStatus {
     }
 }
 
-/// Continues the operation that a request left unfinished until `deadline`, unless it is cancelled
-/// or replaced meanwhile.
+/// Continues, until `deadline`, the operation that a request left unfinished, unless it is
+/// cancelled or replaced meanwhile.
 pub(crate) async fn resume_background_operation(
     cx: Cx<'_>,
     deadline: Instant,
@@ -320,7 +321,7 @@ pub(crate) async fn resume_background_operation(
         && let Some(cutoffs) = cx.store.get::<TidyCutoffs>("").await?
     {
         // End the transaction that read `TidyCutoffs`. Each step, and the update of the status,
-        // reads it again in its own.
+        // reads that record again in its own transaction.
         cx.store.commit_now().await?;
         let round =
             PkiTidyRound::run(cx, cutoffs, CONTINUATION_LIMITS, deadline, Some(cutoffs)).await?;

@@ -8,9 +8,10 @@ use strongroom_kit::{Cx, Failure, StoredRecord};
 #[derive(Clone, Copy)]
 pub(crate) struct TidyLimits {
     /// Maximum number of candidates for removal. An index entry counts even if its record turns out
-    /// not to be due.
+    /// not to have expired.
     pub(crate) max_removals: u64,
-    /// Maximum number of records from before feature level 2 to index.
+    /// Maximum number of records to add to the time indexes, of those stored before feature level
+    /// 2.
     pub(crate) max_backfill: usize,
 }
 

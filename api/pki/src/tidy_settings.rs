@@ -279,8 +279,8 @@ impl PkiAutoTidyConfig {
         Ok(())
     }
 
-    /// Clears the settings that need [`Feature::VaultSettings`], none of which is a restriction.
-    /// Returns a warning for each that differed from its default.
+    /// Clears the settings that need [`Feature::VaultSettings`], which is safe because none of them
+    /// restricts what is allowed. Returns a warning for each that differed from its default.
     pub(crate) fn clear_feature_gated_settings(&mut self) -> Vec<String> {
         let clear_and_was_custom = |value: &mut Option<Seconds>, default| {
             value.take().is_some_and(|value| value.0 != default)
@@ -324,7 +324,7 @@ impl PkiAutoTidyConfig {
             .collect()
     }
 
-    /// The settings with the defaults that are not stored.
+    /// The settings as a response, with defaults filled in for the fields that are not stored.
     pub(crate) fn to_response(&self) -> Result<Response, Failure> {
         let mut data = fields::to_object(self)?;
         for (name, default) in [

@@ -4,13 +4,14 @@
 //! An entry is an empty value at `expiry/INDEX/A/B/C/D/NAME,TIME`. The time is in seconds since the
 //! Unix epoch. A folder `A` spans about 12 days, a folder `B` about 68 minutes, and a folder `C` 16
 //! seconds. Stored names are encrypted and have no order, so the folders are what limits a search
-//! to what is due. `D` is the first two characters of the name, which spreads records that have the
-//! same time.
+//! to what is due. `D` is the first two characters of the name, which distributes records that have
+//! the same time over several folders.
 //!
 //! Invariants
 //! - From feature level 2 on, a new record's entry is written in the same command as the record.
 //! - An entry only marks a record as a candidate: tidy decides by the record itself. The exception
-//!   is the index of ACME certificate owners, whose times cannot change.
+//!   is the index of the records of which ACME account ordered a certificate: their time is the
+//!   certificate's expiry, which cannot change.
 
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Failure, Feature, StoredRecord, store::empty_value};

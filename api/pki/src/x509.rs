@@ -57,7 +57,7 @@ pub(crate) fn parse_certificate(der: &[u8]) -> Result<X509Certificate<'_>, Failu
     }
 }
 
-/// Rejects a subject or public key that cannot be copied into something that is signed.
+/// Rejects a subject or public key that cannot safely be copied into a certificate or CRL.
 ///
 /// `x509_parser` ignores trailing bytes inside both, and returns their encoding without these bytes
 /// but with the original length. A copy would then extend into the fields that follow it.

@@ -137,7 +137,8 @@ pub struct UiMountsResponse<T> {
     pub secret: BTreeMap<String, T>,
 }
 
-/// The TTLs in a mount's tuning. Its other fields are those of the stored configuration.
+/// The TTLs in a mount's tuning. The response's other fields, which this type omits, are those of
+/// the mount's stored configuration.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MountLeaseTtls {
@@ -421,7 +422,7 @@ pub struct OidcAuthorizeResponse {
 pub struct OAuthErrorBody<'a> {
     /// The error code.
     pub error: &'a str,
-    /// The reason, for people.
+    /// A human-readable description of the error.
     pub error_description: &'a str,
     /// The `state` of an authorization request.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -7,8 +7,8 @@ use strongroom_kit::{Secret, fields::StringMap};
 
 /// The JSON object around a response's `data`.
 ///
-/// The core writes it by hand, so that reading a secret neither parses nor serializes it. A test
-/// beside that encoder decodes its output with this type.
+/// The core writes this JSON without serde, so that reading a secret neither parses nor serializes
+/// it. A test beside that encoder decodes its output with this type.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct ResponseEnvelope<'a> {

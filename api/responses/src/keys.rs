@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unknown_names_are_decoded_but_not_documented() {
+    fn unknown_enum_values_decode_to_a_variant_that_the_schema_omits() {
         let key = json!({ "purpose": "new", "state": "new", "reasons": [{ "code": "new" }] });
         let key = PhysicalKey::deserialize(&key).unwrap();
         assert_eq!(

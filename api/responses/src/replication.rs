@@ -1,11 +1,12 @@
-//! DR replication: its status, and what activates a secondary.
+//! DR replication: its status, and the token and public key for activating a secondary.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::Secret;
 
-/// `sys/replication/dr/status`. The core's `DrStatus` documents the fields. That type is also sent
-/// between nodes and rejects unknown names, such as the `mode` of a sealed node.
+/// `sys/replication/dr/status`. The core's `DrStatus` documents the fields. It cannot be used here:
+/// it is also sent between nodes, and rejects unknown enum values, such as the `mode` that a sealed
+/// node reports.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 #[allow(missing_docs)]

@@ -13,8 +13,8 @@ use std::{
 use tikv_jemallocator::Jemalloc;
 
 /// A background thread returns free memory to the kernel within half a second. It unmaps the memory
-/// (`retain:false`), because `madvise` does not release locked pages. Two arenas are enough for the
-/// few threads of a node.
+/// (`retain:false`), because `madvise` does not release pages that `mlockall` has locked. Two
+/// arenas are enough for the few threads of a node.
 ///
 /// `MALLOC_CONF` in the environment overrides each setting.
 const JEMALLOC_OPTIONS: &CStr =
@@ -30,7 +30,7 @@ static MALLOC_CONF: Option<&u8> = JEMALLOC_OPTIONS.to_bytes_with_nul().first();
 ///
 /// jemalloc first tries to grow a block above 14 KiB in place, which with `retain:false` costs an
 /// `mmap` and a `munmap` and usually fails. rustls grows its buffer from 16 to 32 KiB for every
-/// long record.
+/// large TLS record.
 const REALLOC_BY_COPY_SIZES: Range<usize> = 14 * 1024 + 1..64 * 1024;
 
 /// jemalloc, except that it never resizes a block of 14 to 64 KiB in place.
@@ -91,7 +91,7 @@ mod tests {
     /// A type with more than the alignment that `malloc` guarantees.
     #[derive(Clone, Copy, Debug, PartialEq)]
     #[repr(align(64))]
-    struct Line(usize);
+    struct CacheLine(usize);
 
     #[test]
     fn resizing_keeps_content_and_alignment() {
@@ -102,18 +102,18 @@ mod tests {
             REALLOC_BY_COPY_SIZES.end - 64,
             REALLOC_BY_COPY_SIZES.end,
         ]
-        .map(|bytes| bytes.div_ceil(size_of::<Line>()));
+        .map(|bytes| bytes.div_ceil(size_of::<CacheLine>()));
         for (from, to) in lengths
             .iter()
             .flat_map(|&from| lengths.map(|to| (from, to)))
         {
-            let mut block: Vec<_> = (0..from).map(Line).collect();
+            let mut block: Vec<_> = (0..from).map(CacheLine).collect();
             block.truncate(to);
             block.reserve_exact(to - block.len());
             block.shrink_to(to);
             assert!(block.as_ptr().is_aligned(), "{from} to {to}");
             assert!(
-                block.into_iter().eq((0..from.min(to)).map(Line)),
+                block.into_iter().eq((0..from.min(to)).map(CacheLine)),
                 "{from} to {to}"
             );
         }

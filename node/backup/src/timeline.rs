@@ -10,8 +10,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use strongroom_raft::RaftState;
 
-/// Identifies a timeline. It is stored, sent and shown in hex. The default is empty, and equals the
-/// ID of no timeline.
+/// Identifies a timeline. It is stored, sent and shown in hex. The default is empty, which matches
+/// no real timeline.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct TimelineId(String);
@@ -22,7 +22,8 @@ impl TimelineId {
         state.timeline().into()
     }
 
-    /// An ID as it was stored or sent. Malformed text equals the ID of no timeline.
+    /// An ID as it was stored or sent. It is not validated: malformed text matches no real
+    /// timeline.
     pub fn from_stored(text: impl Into<String>) -> Self {
         Self(text.into())
     }

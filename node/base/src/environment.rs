@@ -18,7 +18,7 @@ impl Environment {
         Self(Arc::new(|name| std::env::var(name).ok()))
     }
 
-    /// An environment without variables, for a server that the process's variables do not apply to.
+    /// An environment without variables, for a server that must ignore the process environment.
     pub fn empty() -> Self {
         Self(Arc::new(|_| None))
     }

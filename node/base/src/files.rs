@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leaves_one_private_file() {
+    fn every_write_mode_leaves_one_file_with_mode_0600() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state");
         write_atomically(&path, b"first", WriteMode::CreateNew).unwrap();

@@ -48,6 +48,7 @@ pub(crate) fn clap_command() -> clap::Command {
     without_help_command(Cli::command())
 }
 
+// The variants are in the order of the help text: the most common commands, then the rest by name.
 /// In the order of the help: what people need first, then by name.
 #[derive(Subcommand)]
 enum TopLevelCommand {
@@ -240,6 +241,7 @@ impl ExternalCommand {
     }
 }
 
+// Vault has this command. It is parsed here only to report that it is not supported.
 /// `events …`, which other servers have.
 #[derive(Args)]
 struct EventsCommand {

@@ -318,37 +318,37 @@ mod tests {
 
     #[derive(Parser)]
     #[command(no_binary_name = true)]
-    struct Line {
+    struct CommandLine {
         #[command(flatten)]
         flags: DevFlags,
     }
 
-    fn wanted(
+    fn parse_settings(
         line: &[&str],
         environment: &[(&str, &str)],
     ) -> Result<Option<DevServerSettings>, CliError> {
-        let flags = Line::parse_from(line).flags;
+        let flags = CommandLine::parse_from(line).flags;
         flags.into_settings(&Environment::from_pairs(environment))
     }
 
     #[test]
-    fn what_cannot_be_had_is_said() {
+    fn unsupported_or_invalid_flags_are_rejected_with_a_reason() {
         for (line, reason) in [
             (&["--dev", "--dev-plugin-dir=/x"][..], "external plugins"),
             (&["--dev-three-node"], "deploy/try-it"),
             (&["--dev", "--dev-root-token-id=a "], "trailing spaces"),
             (&["--dev", "--dev-root-token-id=a\nb"], "control characters"),
         ] {
-            match wanted(line, &[]) {
+            match parse_settings(line, &[]) {
                 Err(CliError::Local(text)) => assert!(text.contains(reason), "{text}"),
                 Ok(_) | Err(_) => panic!("{line:?}"),
             }
         }
-        assert!(wanted(&[], &[]).unwrap().is_none());
+        assert!(parse_settings(&[], &[]).unwrap().is_none());
     }
 
     #[test]
-    fn flags_make_a_configuration_that_a_node_takes() {
+    fn flags_generate_a_valid_server_configuration() {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let scratch = tempfile::tempdir().unwrap();
         let environment = [
@@ -367,7 +367,7 @@ mod tests {
                 "https://[::1]:1",
             ),
         ] {
-            let dev = wanted(line, &environment).unwrap().unwrap();
+            let dev = parse_settings(line, &environment).unwrap().unwrap();
             assert_eq!(dev.root_token.as_ref().unwrap().as_str(), token);
             let settings = dev.config_json(scratch.path()).unwrap();
             let none = Environment::from_pairs(&[]);

@@ -6,8 +6,8 @@
 //! crash, the committed ones are applied at the next start). Raft's own bookkeeping is left out.
 //! Nothing is decrypted, changed or replayed.
 //!
-//! A *core* key is one of the few with a plaintext name, which are read before unseal. A *suite* is
-//! the number of an encryption scheme.
+//! A *core* key is one of the few storage keys with a plaintext name, which are read before unseal.
+//! A *suite* is the number that identifies the algorithms of a seal key's ciphertext.
 
 use std::{
     io::{self, Write},

@@ -2,8 +2,8 @@
 //!
 //! The checksums are not sealed (encrypted by the seal, which authenticates a snapshot), so the
 //! file must be restored with `-force`. Sealing would need a login to the HSM, whose PIN guard is
-//! in the data directory, which must not change; and it would vouch for files that anyone with
-//! access to the disk could have altered.
+//! in the data directory, which must not change; and it would mark data as authentic that anyone
+//! with access to the disk could have altered.
 
 use std::{
     io::{self, Write as _},

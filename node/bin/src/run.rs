@@ -2,8 +2,8 @@
 //!
 //! Results go to standard output, everything else to standard error. Exit codes: 0 for success; 1
 //! for an invalid command line or a local error; 2 if the server rejected the request, is
-//! unreachable or is sealed; 3 if `migrate` or `operator import` could not carry everything over;
-//! 127 for an unknown command. Some commands, such as `operator diagnose`, define their own.
+//! unreachable or is sealed; 3 if `migrate` or `operator import` could not copy all of the source's
+//! data; 127 for an unknown command. Some commands, such as `operator diagnose`, define their own.
 
 use std::io::{IsTerminal as _, Read, Write};
 

@@ -1,7 +1,7 @@
 //! `server`, and the commands that work on a server's files instead of calling its API.
 //!
-//! A `kms_library` is a PKCS#11 library for managed keys; its `guards` is the directory of their
-//! PIN guards.
+//! A `kms_library` is a configured PKCS#11 library for managed keys; its field `guards` is the
+//! directory of the PIN guards for their HSM logins.
 
 use std::{io::IsTerminal as _, path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
 
@@ -48,6 +48,7 @@ pub(super) fn config_failure(error: &ServerConfigError) -> CliError {
     CliError::Local(format!("{error}\n{count} {noun} in the configuration"))
 }
 
+// Runs a node, and returns when the node has shut down.
 /// `server`: starts a node; comes back when it has ended.
 #[derive(Args)]
 pub(crate) struct ServerCommand {

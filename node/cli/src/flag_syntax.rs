@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn spellings() {
+    fn all_spellings_of_a_flag_are_accepted() {
         for line in [
             "get -path=x a",
             "get --path=x a",
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes() {
+    fn invalid_command_lines_and_help_flags_give_clap_messages() {
         for (line, want) in [
             ("get -pth=x", "unexpected argument '-pth' found"),
             ("get -pth=x", "a similar argument exists: '-path'"),
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn one_dash_is_shown() {
+    fn flags_in_messages_get_a_single_dash() {
         for (text, want) in [
             ("--path, '--force' [--f]", "-path, '-force' [-f]"),
             ("a--b, -- x, ---, --", "a--b, -- x, ---, --"),
@@ -232,7 +232,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn no_line_panics(line in "(get )?[-=a-z \\u{0}-\\u{ff}]{0,40}") {
+        fn no_command_line_panics(line in "(get )?[-=a-z \\u{0}-\\u{ff}]{0,40}") {
             let _ = read(&line);
         }
     }

@@ -1,9 +1,9 @@
 //! `operator generate-root`: generates a root token, or a DR operation token, from recovery shares
 //! or unseal keys.
 //!
-//! It uses `sys/generate-root/…`, which every server supports. The token never leaves the server in
-//! plaintext: it is encrypted with a PGP key, or masked with a one-time password that `-decode`
-//! removes locally.
+//! It uses `sys/generate-root/…`, which Strongroom, Vault and OpenBao all support. The token never
+//! leaves the server in plaintext: it is encrypted with a PGP key, or masked with a one-time
+//! password that `-decode` removes locally.
 
 use clap::Args;
 use http::Method;
@@ -175,7 +175,7 @@ fn start_generation(
 ) -> Result<(), CliError> {
     let mut body = json!({ "otp": otp, "pgp_key": pgp_key });
     if revoke_others && let Some(fields) = body.as_object_mut() {
-        // Sent only if set, because other servers do not support this parameter.
+        // Sent only if set, because Vault and OpenBao do not support this parameter.
         fields.insert("revoke_others".to_owned(), true.into());
     }
 

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn policies() {
+    fn formatting_gives_the_canonical_layout_and_is_idempotent() {
         let text = "\n# First\npath \"secret/data/*\" { capabilities = [\"read\",\"list\"] }\n\n\n\n// second\npath \"a = {\" {\ncapabilities = [\n\"create\",\n \"read\"]    # behind\n\n\n        min_wrapping_ttl=\"1s\"\n  allowed_parameters = {\"foo\" = [\"a\"], \"*\" = []\n  }\n  /* block */\n  required_parameters = [ ]\n}\npath \"x\" { }";
         let want = "\
 # First
@@ -117,7 +117,7 @@ path \"x\" {}
     }
 
     #[test]
-    fn mistakes() {
+    fn invalid_hcl_and_json_are_rejected() {
         assert!(
             format_policy("path \"a {")
                 .unwrap_err()
@@ -131,7 +131,7 @@ path \"x\" {}
     }
 
     #[test]
-    fn whatever_the_server_takes_is_formatted() {
+    fn unusual_syntax_that_the_server_accepts_is_formatted() {
         for (text, want) in [
             (
                 "\u{feff}path \"a\"\r\n{ # c\r\n\"b\" = 1 c = 0x10, }\r\n",
@@ -150,7 +150,7 @@ path \"x\" {}
 
     proptest::proptest! {
         #[test]
-        fn formats_once_or_refuses(text in "(a|=|\\{|\\}|\\[|\\]|,|\"b c\"|#|/\\*|\\*/| |\n|1){0,30}") {
+        fn formatting_any_accepted_text_is_idempotent(text in "(a|=|\\{|\\}|\\[|\\]|,|\"b c\"|#|/\\*|\\*/| |\n|1){0,30}") {
             if let Ok(once) = format_policy(&text) {
                 proptest::prop_assert_eq!(format_policy(&once), Ok(once));
             }

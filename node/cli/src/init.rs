@@ -93,8 +93,8 @@ impl RunCommand for OperatorInitCommand {
             .map_err(|error| error.with_context("Error initializing"))?
             .unwrap_or_default();
         let is_auto_unseal = seal_status.get("recovery_seal") == Some(&Value::Bool(true));
-        // The default split applies to the recovery key with auto-unseal, and otherwise to the
-        // unseal key.
+        // The default of 5 shares with a threshold of 3 applies to the recovery key with
+        // auto-unseal, and otherwise to the unseal key.
         let default_if = |applies: bool, number: u32| if applies { number } else { 0 };
         let shares = self.key_shares.unwrap_or(default_if(!is_auto_unseal, 5));
         let threshold = self.key_threshold.unwrap_or(default_if(!is_auto_unseal, 3));

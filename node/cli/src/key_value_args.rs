@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs() {
+    fn every_form_of_argument_is_parsed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("f.json");
         std::fs::write(&path, "{\"j\": [1]}").unwrap();
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes() {
+    fn invalid_arguments_are_rejected_with_a_reason() {
         for (args, input, want) in [
             (
                 vec!["foo"],

@@ -1,19 +1,19 @@
-//! Stands in for the crate of this name, which openraft brings along. The first histogram that the
-//! real one (0.2.4) makes builds tables for all sixteen precisions: 25 MiB, for as long as the
-//! process lives. openraft records into histograms in any case, and shows them only with its
-//! feature `runtime-stats`, which is off; our own metrics are in `process/metrics.rs`.
+//! A stub for `base2histogram`, a dependency of openraft. When the real crate (0.2.4) creates its
+//! first histogram, it builds lookup tables for all sixteen precisions: 25 MiB, for as long as the
+//! process lives. openraft always records into histograms, but exposes them only with its feature
+//! `runtime-stats`, which is off; Strongroom's Raft metrics are in `raft/src/process/metrics.rs`.
 //!
 //! This is just enough for openraft to compile without that feature. Remove it, and its patch in
 //! `Cargo.toml`, to use the feature or when the real crate builds only the table that is asked for.
 
 use std::{fmt, marker::PhantomData};
 
-/// Keeps nothing.
+/// A histogram that discards all samples.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Histogram<T = ()>(PhantomData<T>);
 
 impl<T> Histogram<T> {
-    /// An empty one.
+    /// An empty histogram.
     #[must_use]
     pub fn new() -> Self {
         Self(PhantomData)
@@ -25,14 +25,14 @@ impl<T> Histogram<T> {
     /// Drops the values.
     pub fn record_n(&mut self, _value: u64, _times: u64) {}
 
-    /// Of no samples.
+    /// The statistics of an empty histogram.
     #[must_use]
     pub fn percentile_stats(&self) -> PercentileStats {
         PercentileStats::default()
     }
 }
 
-/// All zero.
+/// A sample count and percentiles, which are always zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[expect(missing_docs, reason = "named as openraft names them")]
 pub struct PercentileStats {
@@ -49,18 +49,18 @@ impl fmt::Display for PercentileStats {
     }
 }
 
-/// Draws nothing.
+/// A chart that draws nothing.
 #[derive(Debug, Default)]
 pub struct AsciiChart;
 
 impl AsciiChart {
-    /// An empty one.
+    /// An empty chart.
     #[must_use]
     pub fn new() -> Self {
         Self
     }
 
-    /// The same chart.
+    /// Discards the histogram, and returns the chart unchanged.
     #[must_use]
     pub fn add(self, _name: &str, _histogram: Histogram) -> Self {
         self

@@ -1,8 +1,8 @@
-//! Stands in for the crate of this name, which the driver for MySQL brings along: Mozilla's
-//! certificate authorities, compiled in. Here it is the operator who says whom to trust, or the
-//! system; and that list comes under a licence that is none of ours.
+//! A stub for `webpki-roots`, a dependency of the MySQL driver, which compiles in Mozilla's root
+//! CAs. Strongroom trusts only the CAs that the operator configures, or the operating system's; and
+//! Mozilla's list has a license that this project does not accept for dependencies.
 
 use rustls_pki_types::TrustAnchor;
 
-/// None.
+/// Empty, so that no CA is trusted by default.
 pub const TLS_SERVER_ROOTS: &[TrustAnchor<'static>] = &[];

@@ -13,7 +13,7 @@ pub const MAGIC: [u8; 8] = *b"SRBUNDLE";
 const FORMAT: u32 = 1;
 const MAX_PIECE: u32 = 1 << 20;
 
-/// The point to restore, inclusive.
+/// The last change to restore, inclusive: the chain's last, or the last up to a log index or time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestoreTarget {
     End,
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_whole_stream_is_read() {
+    fn a_stream_round_trips_unless_truncated_oversized_or_followed_by_data() {
         for until in [
             RestoreTarget::End,
             RestoreTarget::Index(7),

@@ -1,14 +1,15 @@
 //! A change file: magic, header length, JSON header, encrypted changes.
 //!
 //! Invariants
-//! - The header needs no key, and is authentic only once the body has been decrypted.
+//! - The header can be read without a key, but is authenticated only once the body has been
+//!   decrypted.
 //! - Reading allocates in proportion to the input, which is bounded.
 //!
-//! `put_count` is an upper bound on the cluster's count of written values, which measures the use
-//! of the barrier key.
+//! `put_count` is an upper bound on the cluster's put count: the number of values ever encrypted,
+//! which limits the use of a barrier key.
 //!
 //! *Rows* are the stored values in the changes. To *open* the body is to decrypt it, with `bound`
-//! as associated data.
+//! as associated data: a path that contains the digest of the header.
 
 use std::{
     collections::BTreeSet,
@@ -101,7 +102,7 @@ fn take(input: &mut Bytes) -> io::Result<Bytes> {
     Ok(input.split_to(length.ok_or_else(|| invalid("it is truncated"))?))
 }
 
-/// Builds a file. Adds the keys that it needs to `header`.
+/// Builds a change file. Adds the names of the seal keys that are needed to decrypt it to `header`.
 pub async fn write(
     header: &mut Header,
     changes: &[AppliedChange],
@@ -134,7 +135,8 @@ pub async fn write(
         .map(|wrapping| wrapping.version)
         .collect();
     versions.extend(header.seal.active().map(|key| key.version));
-    // During a rotation, the wrapper may use another key than the active one.
+    // During a seal key rotation, `wrapper` may use a key that the header does not list yet. The
+    // second attempt lists that key, and encrypts the body again for the changed header.
     for _ in 0..2 {
         for version in &versions {
             for key in header.seal.keys_of_version(*version) {
@@ -177,7 +179,7 @@ pub struct ChangeFile {
 }
 
 impl ChangeFile {
-    /// Needs no key.
+    /// Parses the header, which needs no key.
     pub fn parse(file: &Bytes) -> io::Result<Self> {
         if !file.starts_with(MAGIC) || file.len() > MAX_FILE {
             return Err(invalid("it has another file type or is too large"));
@@ -262,7 +264,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_file_opens_only_whole_and_with_its_own_header() {
+    async fn a_file_does_not_decrypt_if_truncated_or_if_its_header_is_altered() {
         let key = StaticKey::new("k".to_owned(), Zeroizing::new([1; 32]));
         let hsm = Hsm::with_static_keys(vec![Arc::new(key)]);
         let intent = Box::pin(hsm.plan_key()).await.unwrap();

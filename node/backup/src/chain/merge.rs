@@ -3,7 +3,8 @@
 //! Invariant: memory holds the changes since the last [`Overlay::spill`], and one row of each
 //! spilled run.
 //!
-//! A *row* is a stored key with its `mod_index` and value.
+//! A *row* is a stored key with its `mod_index` and value. A *run* is a temporary file of sorted
+//! rows, and to *spill* is to move the changes from memory to a new run.
 
 use std::{
     collections::BTreeMap,
@@ -36,7 +37,7 @@ impl Overlay {
     /// Changes must be added in log order.
     pub fn add(&mut self, change: &AppliedChange) {
         for effect in &change.effects {
-            // Copied, or a small value would keep its whole file in memory.
+            // Copied, because a `Bytes` slice would keep its whole change file in memory.
             let (key, index, value) = match effect {
                 KeyEffect::Put { key, value } => (key, change.index, value.to_vec()),
                 KeyEffect::Delete { key } => (key, DELETED, Vec::new()),
@@ -98,7 +99,7 @@ impl Overlay {
             if is_replaced {
                 return Ok(());
             }
-            // A row of the base is never a deletion.
+            // A row of the base may have the index 0, which `emit` would take for a deletion.
             emit(&Row {
                 mod_index: row.mod_index.max(1),
                 ..row
@@ -113,7 +114,7 @@ impl Overlay {
     }
 }
 
-/// Reads all runs as one.
+/// Merges all runs into one sequence in key order.
 #[derive(Default)]
 struct Runs<'a> {
     readers: Vec<Reader<BufReader<&'a File>>>,
@@ -149,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_result_equals_a_map() {
+    fn merging_gives_the_same_rows_as_applying_the_changes_to_a_map() {
         for seed in 0..100_u64 {
             let mut state = seed;
             let mut random = |below: u64| {

@@ -1,4 +1,5 @@
-//! The files of a continuous backup: chains of a base snapshot and change files. See `DESIGN.md`.
+//! The files of a continuous backup: chains of a base snapshot and change files. See
+//! `node/DESIGN.md`.
 
 pub mod bundle;
 pub mod file;

@@ -62,8 +62,8 @@ impl BaseSnapshot {
         format!("backup-base-{cluster}-")
     }
 
-    /// The time for a new base, given that of the cluster's newest. Chains must sort in the order
-    /// of their creation, whatever the leaders' clocks say.
+    /// The time for a new base, given the time of the cluster's newest base. Chains must sort in
+    /// the order of their creation, whatever the leaders' clocks say.
     pub fn next_time(now: UnixMillis, newest: Option<UnixMillis>) -> UnixMillis {
         newest.map_or(now, |newest| now.max(newest + Duration::from_millis(1)))
     }
@@ -102,8 +102,8 @@ impl BaseSnapshot {
         (base.name() == name).then_some(base)
     }
 
-    /// Parses the name of any change file. The base has only what that name tells: no timeline, no
-    /// index, and a short digest.
+    /// Parses the name of any change file. The returned base is incomplete, because the name has
+    /// neither its timeline nor its index, and only the start of its digest.
     pub fn parse_change(name: &str) -> Option<(Self, ChainLink)> {
         let mut parts = name.strip_prefix("backup-changes-")?.split('-');
         let base = Self {
@@ -163,8 +163,9 @@ impl BaseSnapshot {
         (link.after < link.through && self.name_of(&link) == name).then_some(link)
     }
 
-    /// The unbroken sequence of files that reaches furthest, in order. Two leaders may have
-    /// continued from the same file.
+    /// The gapless sequence of change files from the base to the highest reachable log index, in
+    /// order. There may be several branches, if two leaders each wrote a successor of the same
+    /// file.
     pub fn select(&self, mut links: Vec<ChainLink>) -> Vec<ChainLink> {
         links.sort();
         let root = (self.index, short_digest(&self.sha256));
@@ -186,7 +187,7 @@ impl BaseSnapshot {
     }
 }
 
-/// The files that no other file continues.
+/// The change files that have no successor.
 pub fn ends(links: &[ChainLink]) -> Vec<ChainLink> {
     let continued: HashSet<_> = links
         .iter()
@@ -243,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_same_clusters_older_chains_are_older() {
+    fn a_base_is_newer_only_than_earlier_chains_of_its_own_cluster() {
         let name = base().name_of(&link(10, 12, "0", "a"));
         let mut other = base();
         assert!(!other.is_newer_than(&name));
@@ -254,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn selection_passes_a_deposed_leaders_file_and_stops_at_a_hole() {
+    fn selection_skips_a_deposed_leaders_file_and_stops_at_a_gap() {
         let want = vec![link(10, 12, "0", "a"), link(12, 20, "a", "b")];
         let others = vec![link(10, 15, "0", "c"), link(25, 30, "d", "e")];
         let all = [others.clone(), want.clone()].concat();

@@ -13,9 +13,9 @@ use super::{
 };
 use crate::destination::DestinationClient;
 
-/// For a listing, or for one change file.
+/// The timeout for a listing, a deletion, or the transfer of one change file.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
-/// For a base.
+/// The timeout for the transfer of a base snapshot.
 pub const BASE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 const PARALLEL_DELETES: usize = 8;
 
@@ -69,7 +69,7 @@ async fn list<T: Ord>(
         .collect())
 }
 
-/// The header and SHA-256 of a change file. `InvalidData`: it is not what its name says.
+/// The header and SHA-256 of a change file. `InvalidData`: its content does not match its name.
 pub async fn header(
     client: &DestinationClient,
     base: &BaseSnapshot,
@@ -93,7 +93,7 @@ pub async fn header(
     Ok((header, sha256))
 }
 
-/// Deletes a chain from its end, so that an interrupted deletion leaves a usable one.
+/// Deletes a chain's files, newest first, so that an interrupted deletion leaves a usable chain.
 pub(crate) async fn delete_chain(
     client: &DestinationClient,
     base: &BaseSnapshot,
@@ -110,8 +110,8 @@ pub(crate) async fn delete_chain(
     delete(client, base.name()).await
 }
 
-/// Deletes the change files of chains before `oldest`: a deposed leader's, or those whose base an
-/// operator has deleted.
+/// Deletes the change files of chains before `oldest`: those that a deposed leader wrote after
+/// their chain was deleted, or whose base an operator has deleted.
 pub(crate) async fn delete_orphans(
     client: &DestinationClient,
     oldest: &BaseSnapshot,

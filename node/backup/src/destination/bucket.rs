@@ -84,7 +84,8 @@ impl Bucket {
 
     pub(super) fn s3(to: &Destination, transport: Transport) -> io::Result<Self> {
         let mut endpoint = url::Url::parse(&to.endpoint_url()).map_err(io::Error::other)?;
-        // An IP address has no subdomains, and a wildcard certificate covers no name with a dot.
+        // Virtual-hosted style makes the bucket a subdomain. That is impossible if the endpoint is
+        // an IP address, and a wildcard certificate does not cover a bucket name with a dot.
         let is_path_style = to.force_path_style || to.bucket.contains('.');
         let domain = if is_path_style {
             None
@@ -257,8 +258,8 @@ async fn next_part(content: &mut (impl AsyncRead + Unpin)) -> io::Result<Bytes> 
     Ok(part.into())
 }
 
-/// Uploads the first part. A short one is the whole object; a full one starts a multipart upload,
-/// which is returned.
+/// Uploads the first part. A part shorter than [`UPLOAD_PART_BYTES`] is the whole object; any other
+/// starts a multipart upload, which is returned.
 async fn start_upload(
     store: &dyn ObjectStore,
     path: &Path,

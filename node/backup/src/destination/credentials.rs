@@ -1,5 +1,5 @@
-//! Credentials for a bucket: those of the destination, or the host's from the credential providers
-//! that the cloud seals use.
+//! Credentials for a bucket: those in the destination's settings, or else the server's own
+//! (environment, instance metadata), which are obtained as for the cloud KMS seals.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -32,7 +32,7 @@ impl LastCredential {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(credential);
     }
 
-    /// Makes the next request fetch a new one.
+    /// Makes the next request fetch a new credential.
     pub(super) fn invalidate(&self) {
         match &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
             Some(CachedCredential::Aws(credentials)) => credentials.invalidate(),
@@ -60,7 +60,7 @@ pub(super) struct AwsProvider(pub(super) Destination, pub(super) LastCredential)
 #[derive(Debug)]
 pub(super) struct GoogleProvider(pub(super) Destination, pub(super) LastCredential);
 
-/// For the modes without an account key.
+/// For the Azure auth modes that use a bearer token instead of a storage account key.
 #[derive(Debug)]
 pub(super) struct AzureProvider(pub(super) Destination, pub(super) LastCredential);
 
@@ -151,8 +151,9 @@ impl CredentialProvider for AzureProvider {
     }
 }
 
-/// In the `managed` mode, hides the application that the environment may name, such as the seal's.
-/// Without `azure_client_id`, that selects the system-assigned identity.
+/// Reads an environment variable. In the auth mode `managed` (managed identity), hides the
+/// credentials of an Entra application, which may be set for the seal. Unless the destination sets
+/// `azure_client_id`, the system-assigned identity is then used.
 fn azure_variable(
     destination: &Destination,
     environment: Environment<'_>,
@@ -182,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_managed_identity_does_not_take_the_id_of_an_application() {
+    fn managed_mode_ignores_the_client_id_of_an_application() {
         for (mode, client_id, has_secret, is_used) in [
             ("managed", "", true, false),
             ("managed", "", false, true),

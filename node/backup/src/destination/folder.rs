@@ -33,7 +33,8 @@ pub(super) async fn room(dir: &Path, reserve: Option<&DiskReserve>) -> io::Resul
     Ok(FreeBytes(u64::MAX))
 }
 
-/// The name that a partial file was to get. Schedules of version 0.2.0 only appended `.part`.
+/// The name that a partially written file would have been renamed to. Such a file is named
+/// `.NAME.RANDOM.part`, or `NAME.part` if a snapshot schedule of version 0.2.0 wrote it.
 pub fn final_name(partial: &str) -> Option<&str> {
     let name = partial.strip_suffix(".part")?;
     match name.strip_prefix('.') {
@@ -49,7 +50,8 @@ pub(super) async fn write(
     FreeBytes(mut room): FreeBytes,
 ) -> io::Result<()> {
     let partial_path = dir.join(format!(".{name}.{:x}.part", rand::random::<u64>()));
-    // The thread owns the guard, so that a write that is canceled meanwhile leaves no file.
+    // The blocking thread creates the `PartialFile`, whose drop removes the file, so that no file
+    // remains if this future is canceled while it waits.
     let (file, partial) = spawn_blocking(move || PartialFile::create(partial_path)).await??;
     let mut file = fs::File::from_std(file);
     while let Some(piece) = next_piece(content).await? {

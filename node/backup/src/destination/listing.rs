@@ -1,8 +1,8 @@
-//! Checks that a response is a page of a bucket's listing, and that it leads to the next page if
-//! there is one.
+//! Checks that a response is a page of a bucket's listing, and that it has the continuation token
+//! of the next page if there is one.
 //!
-//! `object_store` reads any XML or HTML document as an empty listing, and a truncated one without a
-//! token as complete.
+//! `object_store` reads any XML or HTML document as an empty listing, and a truncated listing
+//! without a continuation token as complete.
 
 use roxmltree::Document;
 use strongroom_cloud::aws::xml::is_shallow;
@@ -74,7 +74,7 @@ mod tests {
     };
 
     #[test]
-    fn a_page_is_the_last_or_names_the_next() {
+    fn a_page_must_be_the_last_or_have_a_continuation_token() {
         const TOKEN: &str = "<NextContinuationToken>t</NextContinuationToken>";
         const MORE: &str = "<IsTruncated>true</IsTruncated>";
         let s3 =

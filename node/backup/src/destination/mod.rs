@@ -46,7 +46,7 @@ pub struct ListedFile {
     pub version: String,
     /// When it was stored, by the destination's clock.
     pub modified_at: UnixMillis,
-    /// False for a link, a directory or a device.
+    /// False for a symbolic link, a directory or a device.
     pub is_regular: bool,
 }
 
@@ -77,7 +77,7 @@ fn too_many() -> io::Error {
 }
 
 impl DestinationClient {
-    /// Sends no request.
+    /// Creates the client, without contacting the destination.
     pub async fn open(to: &Destination, reserve: Option<DiskReserve>) -> io::Result<Self> {
         let to = to.clone();
         let open = move || {
@@ -114,7 +114,8 @@ impl DestinationClient {
         produce: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
     ) -> io::Result<()> {
         let (content, pipe) = tokio::io::duplex(PIPE_BYTES);
-        // Dropping the pipe ends the file, so it must outlive a producer that fails or panics.
+        // Dropping the pipe signals the end of the content, which would store a truncated file. So
+        // the pipe must outlive a producer that fails or panics.
         let pipe = Arc::new(Mutex::new(pipe));
         let mut out = BlockingUpload(Arc::clone(&pipe));
         let produced = async {
@@ -197,7 +198,8 @@ impl DestinationClient {
     }
 }
 
-/// An upload for a blocking thread of the runtime. Writes fail once the uploading task has ended.
+/// The `Write` end of an upload, for a blocking thread of the runtime. Writes fail once the
+/// uploading task has ended.
 struct BlockingUpload(Arc<Mutex<DuplexStream>>);
 
 impl Write for BlockingUpload {
@@ -210,7 +212,8 @@ impl Write for BlockingUpload {
     }
 }
 
-/// A download for a thread that blocks. It ends when the downloading task does.
+/// The `Read` end of a download, for a blocking thread. It reaches EOF when the downloading task
+/// ends.
 struct BlockingDownload {
     pieces: mpsc::Receiver<Bytes>,
     piece: Bytes,
@@ -233,7 +236,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_upload_that_is_a_bad_request_is_repeated_with_a_checksum() {
+    async fn an_upload_that_gets_status_400_is_retried_with_a_checksum() {
         use strongroom_kit::testing::{MockHttpServer, MockResponse};
         for (status, want) in [(400, &[false, true][..]), (403, &[false])] {
             let server = MockHttpServer::start(move |_| MockResponse::new(status, ""));
@@ -258,7 +261,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_directory_holds_only_whole_files() {
+    async fn files_in_a_directory_are_written_listed_read_and_deleted() {
         let dir = tempfile::tempdir().unwrap();
         let to = Destination {
             path_prefix: dir.path().display().to_string(),
@@ -282,7 +285,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_file_gets_its_name_only_if_its_producer_succeeds() {
+    async fn a_file_is_stored_only_if_its_producer_succeeds() {
         let dir = tempfile::tempdir().unwrap();
         let to = Destination {
             path_prefix: dir.path().display().to_string(),

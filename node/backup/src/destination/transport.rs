@@ -1,5 +1,5 @@
-//! The HTTP client of `object_store`: the shared TLS verifier, timeouts and bounded
-//! bodies.
+//! The HTTP client that `object_store` is given: it has the kit's TLS certificate verifier,
+//! timeouts, and a size limit for every response but an object's content.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -111,7 +111,8 @@ impl HttpService for Transport {
     }
 }
 
-/// All that is kept of an error response: the rest can repeat the request's credentials.
+/// The `<Code>` of an error response. The rest is discarded, because it can echo the request's
+/// credentials.
 fn error_code(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     let code = text.split_once("<Code>").map_or("", |(_, rest)| rest);

@@ -7,8 +7,8 @@
 //! - A pass reads from the current chain and from one older chain, at most [`MAX_FILES_PER_CHAIN`]
 //!   files of each. Before a deletion, it also reads the retained chains, within that limit and
 //!   [`MAX_READING_TIME`]. If they need more, the deletion waits for a later pass.
-//! - Until the current chain has caught up, the one before it is kept, because it may reach
-//!   further.
+//! - Until the current chain has every change of the one before it, that one is kept, because it
+//!   may reach a later log index.
 //!
 //! A *pass* is one run of this work. A chain is *closed* once it has been listed after a newer one
 //! began, so that all its files are known. Here a chain is *superseded* when enough newer ones
@@ -36,7 +36,8 @@ use crate::{
     retention::{Ownership, chains::ChainRetention},
 };
 
-/// The most files of one chain that a pass reads. A chain gains fewer between two passes.
+/// The most files of one chain that a pass reads. The leader adds fewer to a chain between two
+/// passes, so verification keeps up.
 const MAX_FILES_PER_CHAIN: usize = 1000;
 
 #[derive(Debug, thiserror::Error)]
@@ -108,7 +109,7 @@ impl ChainMaintenance {
             self.verify(pass, &current.base, MAX_FILES_PER_CHAIN)
                 .await?;
         }
-        // Before the deletions, so that what it finds counts for them.
+        // This runs before `prune`, so that any damage that it finds affects which chains are kept.
         Box::pin(self.verify_an_older_chain(pass)).await;
         Box::pin(self.prune(pass)).await?;
         self.has_backlog |= self.chains.iter().any(|(base, chain)| {
@@ -178,7 +179,8 @@ impl ChainMaintenance {
         result.map_err(|error| MaintenanceError::Read(base.chain(), error))
     }
 
-    /// The chains take turns, the newest first. Those with unread files precede the others.
+    /// Verifies one closed chain, in round-robin order from the newest. Chains with unread files
+    /// precede the others.
     async fn verify_an_older_chain(&mut self, pass: &MaintenancePass<'_>) {
         let closed = self
             .chains
@@ -192,7 +194,8 @@ impl ChainMaintenance {
         };
         chain.last_turn_at = Some(pass.now);
         let base = base.clone();
-        // The chain's summary reports the error. It need not stop the retention.
+        // The chain's summary reports the error. It need not prevent the deletion of superseded
+        // chains.
         let _ = self.verify(pass, &base, MAX_FILES_PER_CHAIN).await;
     }
 
@@ -214,7 +217,8 @@ impl ChainMaintenance {
     ) -> Result<Option<Vec<BaseSnapshot>>, MaintenanceError> {
         let mut first_read_at: Option<Instant> = None;
         let mut assessed: BTreeSet<BaseSnapshot> = BTreeSet::new();
-        // Damage in a retained chain changes the plan. Each round assesses another chain.
+        // Damage in a retained chain changes the plan. Each iteration assesses at least one more
+        // chain, so the loop ends.
         loop {
             let (expired, mut retained) = self.plan(pass);
             retained.retain(|base| !assessed.contains(base));
@@ -223,7 +227,7 @@ impl ChainMaintenance {
             }
 
             for base in retained {
-                // Its files may have changed since its last turn.
+                // List the chain again: its files may have changed since it was last verified.
                 Box::pin(self.advance(pass, &base, 0))
                     .await
                     .map_err(MaintenanceError::List)?;
@@ -265,7 +269,7 @@ impl ChainMaintenance {
         Ok(())
     }
 
-    /// The chains to delete, and those that must be intact to justify it.
+    /// The chains to delete, and the newer ones that must be intact before they may be deleted.
     fn plan(&self, pass: &MaintenancePass<'_>) -> (Vec<BaseSnapshot>, Vec<BaseSnapshot>) {
         let is_damaged = |base: &BaseSnapshot| {
             self.chains

@@ -6,7 +6,7 @@ use strongroom_raft::LogIndex;
 
 use crate::chain::names::BaseSnapshot;
 
-/// A state in a chain.
+/// A point to which a chain can be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChainPoint {
     pub index: LogIndex,
@@ -50,7 +50,8 @@ pub fn restorable_ranges<'c>(
         });
         let has_damaged_file = matches!(summary.damage, Some(ChainDamage::File(_)));
         match (continued, summary.end) {
-            // A restore selects files by name, so it would not fall back to the earlier chain.
+            // The range ends at the damage, even if the earlier chain reaches further: a restore
+            // selects files by name only, so it would not fall back to that chain.
             (Some(range), Some(end)) if has_damaged_file => {
                 (range.until_index, range.until_ms) = (end.index.0, end.time_ms.0);
                 range.is_verified &= summary.is_verified;
@@ -60,7 +61,8 @@ pub fn restorable_ranges<'c>(
                 range.until_ms = range.until_ms.max(end.time_ms.0);
                 range.is_verified &= summary.is_verified;
             }
-            // From its start on, a restore would select the damaged base.
+            // This chain's base is damaged, and a restore to any point from that base on would
+            // select it.
             (Some(range), None) => {
                 range.until_index = range.from_index.max(base.index.previous().0);
                 range.until_ms = range.until_ms.min(base.time_ms.0.saturating_sub(1));

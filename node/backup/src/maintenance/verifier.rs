@@ -1,5 +1,5 @@
-//! Reads one chain back, a part at a time, and compares each file with the digest in its name.
-//! Needs no key.
+//! Reads one chain back from the destination, a limited number of files per call, and compares each
+//! file with the digest in its name. Needs no key.
 //!
 //! Invariants
 //! - An empty file, or a complete download with another digest, is damage. A failed download is an
@@ -26,20 +26,21 @@ use crate::{
 
 /// A chain that has been read to its end is read again after this time.
 const REVERIFY_AFTER: Duration = Duration::from_secs(24 * 3600);
-/// One call starts no download after this time.
+/// A call of [`ChainVerifier::advance`] starts no further download once it has read for this long.
 pub(super) const MAX_READING_TIME: Duration = Duration::from_secs(60);
 
 /// How far a chain must reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ExpectedEnd {
-    /// It is being extended, and had reached this index before the listing. A listing can miss a
-    /// later file and include its successor.
+    /// The leader is still adding files, and had reached this index before the listing. A later gap
+    /// is not damage: a listing can miss a new file and still include the next one.
     AtLeast(LogIndex),
-    /// It has a successor, so each of its files must be reachable from the base.
+    /// A newer chain exists, so this one is complete, and each of its files must be reachable from
+    /// the base.
     LastFile,
 }
 
-/// A file in the unbroken sequence of a chain.
+/// A file in the gapless sequence that starts at a chain's base.
 struct ChainFile {
     name: String,
     version: ChainFileVersion,
@@ -54,9 +55,9 @@ pub(super) struct ChainVerifier {
     /// The version of the base's file in the last listing.
     pub(super) base_version: ChainFileVersion,
     pub(super) summary: ChainSummary,
-    /// It has been listed since it got a successor.
+    /// The chain has been listed after a newer one began, so all its files are known.
     pub(super) is_closed: bool,
-    /// When it last had its turn among the older chains.
+    /// When a pass last selected it as the older chain to verify.
     pub(super) last_turn_at: Option<Instant>,
     /// The number of files that were read back intact, the base included.
     verified_files: usize,
@@ -67,7 +68,7 @@ pub(super) struct ChainVerifier {
 }
 
 impl ChainVerifier {
-    /// Whether it has unread files, and no failure suggests that reading them must wait.
+    /// Whether the chain has unread files, and the last attempt to read it did not fail.
     pub(super) fn has_backlog(&self) -> bool {
         !self.summary.is_verified && self.summary.read_error.is_none()
     }
@@ -106,7 +107,8 @@ impl ChainVerifier {
         read
     }
 
-    /// The unbroken sequence, and the highest index in any of the chain's files.
+    /// The gapless sequence of files from the base, and the highest index in any of the chain's
+    /// files.
     async fn list(
         &self,
         client: &DestinationClient,

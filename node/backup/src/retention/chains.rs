@@ -1,7 +1,7 @@
 //! The ownership and order of the chains of a continuous backup.
 //!
 //! A base snapshot's name has its cluster and timeline. Names sort in the order of creation,
-//! because a leader dates a new base after all that exist, whatever its clock says.
+//! because a leader gives a new base a later time than all existing ones, whatever its clock says.
 
 use super::{Ownership, RetentionCandidate};
 use crate::{chain::names::BaseSnapshot, timeline::TimelineId};
@@ -9,15 +9,16 @@ use crate::{chain::names::BaseSnapshot, timeline::TimelineId};
 /// Whether `retain` applies to the chains from before a restore or a quorum recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EarlierTimelines {
-    /// They are neither counted nor deleted: the operator may still be looking for the right point
-    /// in them.
+    /// They are neither counted nor deleted: the operator may still need them to restore to another
+    /// point in time.
     Kept,
     /// They count like any other, because the configuration has since been written with
     /// `delete_earlier_timelines`.
     Counted,
 }
 
-/// The backup that applies its retention. IDs are in hex.
+/// The retention settings of a continuous backup, and the cluster and timeline that it belongs to.
+/// IDs are in hex.
 #[derive(Clone, Debug)]
 pub struct ChainRetention {
     pub cluster: String,
@@ -80,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn earlier_timelines_are_kept_until_they_count() {
+    fn chains_of_earlier_timelines_are_superseded_only_if_counted() {
         // One letter for each chain, which names its timeline.
         for (chains, current, retain, earlier, want) in [
             ("aab", 2, 1, Kept, &[][..]),

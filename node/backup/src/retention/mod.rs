@@ -5,28 +5,31 @@
 //! exist that it may be deleted.
 //!
 //! Invariants
-//! - A file is deleted only if it is provably the caller's own, and `retain` intact files of its
-//!   own are newer.
-//! - The newest file is never deleted, nor is one with a later state. One that a restore has left
-//!   on an earlier timeline is kept until the operator sets `delete_earlier_timelines`.
+//! - A snapshot schedule or continuous backup deletes a file only if it provably wrote it, and has
+//!   `retain` intact files that are newer.
+//! - The file that was written last is never deleted, nor is one with a later Raft log position. A
+//!   file from the timeline before a restore is kept until the operator sets
+//!   `delete_earlier_timelines`.
 
 pub mod chains;
 #[cfg(test)]
 mod properties;
 pub mod snapshots;
 
-/// What is known about a file, from the view of the schedule or backup that applies its retention.
+/// Whose a file is, from the view of the *caller*: the snapshot schedule or continuous backup that
+/// is deleting its old files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ownership {
     Own,
-    /// Its own, but it cannot be restored in full, so it supersedes nothing.
+    /// The caller's, but it cannot be restored in full, so it supersedes nothing.
     Damaged,
-    /// Its own, from before a restore.
+    /// The caller's, from before a restore.
     History,
     /// Of another cluster, schedule or product.
     Foreign,
     /// Of this schedule, or of another one with the same location.
     Ambiguous,
+    /// Its metadata cannot be read.
     Unknown,
 }
 

@@ -1,5 +1,5 @@
-//! Runs both kinds of retention through random histories, and checks each deletion against what
-//! really happened.
+//! Runs the retention of snapshots and of chains through random sequences of events, and checks
+//! each deletion against a model that knows every file's true owner and order.
 
 use proptest::{
     prelude::*,
@@ -48,7 +48,7 @@ fn events() -> impl Strategy<Value = Vec<Event>> {
     proptest::collection::vec(event, 0..60)
 }
 
-/// The truth about a file.
+/// A file in the model, with its true owner and order.
 #[derive(Clone, Debug)]
 struct StoredFile {
     /// The order of creation, and the log index.

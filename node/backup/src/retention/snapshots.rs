@@ -1,7 +1,7 @@
 //! The ownership and order of a schedule's snapshots, in a directory or in a bucket.
 //!
-//! Invariant: age is the position in the Raft log, not the time in a name, which is only as good as
-//! the leader's clock.
+//! Invariant: age is the position in the Raft log, not the time in a name, which is wrong if the
+//! leader's clock was.
 
 use strongroom_kit::time::UnixMillis;
 use strongroom_raft::LogIndex;
@@ -35,7 +35,7 @@ pub struct SnapshotFile {
 #[derive(Clone, Debug)]
 pub enum SnapshotContent {
     Snapshot(SnapshotOrigin),
-    /// A snapshot of Vault or OpenBao, a link or a directory.
+    /// A snapshot of Vault or OpenBao, a symbolic link or a directory.
     Foreign,
     /// With the reason.
     Unreadable(String),
@@ -72,15 +72,15 @@ impl From<Meta> for SnapshotOrigin {
     }
 }
 
-/// The schedule that applies its retention.
+/// The retention settings of a snapshot schedule, and what identifies its files.
 #[derive(Clone, Debug, Default)]
 pub struct ScheduleRetention {
     pub cluster_id: String,
     pub schedule: String,
     pub timeline: ScheduleTimeline,
     pub retain: u32,
-    /// When the schedule noticed a restore, unless it has been written with
-    /// `delete_earlier_timelines` since.
+    /// When the schedule noticed a restore, unless its settings have since been written with
+    /// `delete_earlier_timelines`.
     pub restored_at: Option<UnixMillis>,
     /// Whether another schedule may write files with the same names.
     pub is_location_shared: bool,
@@ -109,7 +109,8 @@ impl ScheduleRetention {
 
     fn ownership_by_name(&self, file: &SnapshotFile) -> Ownership {
         let name_time = file.name_time.to_millis();
-        // A time in the future does not show on which side of the restore the file was written.
+        // A time in the future does not show whether the file was written before or after the
+        // restore.
         let may_predate = |restored_at| !(restored_at..=self.now).contains(&name_time);
         if file.name_time.0.to_string().len() != TIME_DIGITS {
             Ownership::Foreign
@@ -209,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn ownership_needs_evidence() {
+    fn ownership_follows_from_the_metadata_or_else_the_time_in_the_name() {
         use Ownership::{Ambiguous, Foreign, History, Own, Unknown};
         let restored = ScheduleRetention {
             restored_at: Some(UnixMillis(START_MS + 50)),
@@ -243,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_new_snapshot_the_last_own_one_supersedes() {
+    fn after_a_failed_save_the_schedules_latest_snapshot_counts_as_newest() {
         let files = [
             file("a", 10, snapshot("c s before", 1)),
             file("b", 20, snapshot("c s before", 2)),

@@ -27,7 +27,7 @@ use tar::{Builder, EntryType, Header};
 
 use super::rows::{self, Row, RowsError};
 
-/// Raised when an older version could not read the file.
+/// The format version. Increment it for a change that older versions could not read.
 const FORMAT: u32 = 1;
 const META: &str = "meta.json";
 const STATE: &str = "state.bin";
@@ -37,7 +37,7 @@ const SEALED: &str = "SHA256SUMS.sealed";
 pub const SUMS_PATH: &str = "core/snapshot/SHA256SUMS";
 /// Largest `meta.json`, and largest file of sums.
 const MAX_META_OR_SUMS_BYTES: u64 = 1 << 20;
-/// Ciphertext does not compress: gzip is only the form that tools expect.
+/// Ciphertext does not compress: gzip is used only because Vault's tools expect it.
 const LEVEL: Compression = Compression::none();
 
 /// `meta.json`: the first fields are those of Vault and Consul.
@@ -99,7 +99,7 @@ pub struct StrongroomMeta {
     /// Labels and fingerprints of the HSM keys, so that one can tell which HSM is needed.
     pub seal_keys: Vec<SealKeyName>,
     pub rows: u64,
-    /// The count of written values, from which the use of the barrier key is computed.
+    /// The put count: the number of values ever encrypted, which limits the use of a barrier key.
     pub puts: u64,
     /// The schedule that saved it; empty if none did, or below feature level 3.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -434,7 +434,7 @@ mod tests {
         }
     }
 
-    /// A snapshot of `count` rows, "sealed" by turning its sums around.
+    /// A snapshot of `count` rows, whose sums are "sealed" by reversing their bytes.
     fn snapshot(count: u64) -> Vec<u8> {
         let mut length = rows::Length::empty();
         (0..count)
@@ -457,27 +457,27 @@ mod tests {
 
     fn read_all(bytes: &[u8]) -> Result<(VerifiedArchive, Vec<Row>), ArchiveError> {
         let mut rows = Vec::new();
-        let whole = read(bytes, |_, row| {
+        let archive = read(bytes, |_, row| {
             rows.push(row);
             Ok(())
         })?;
-        Ok((whole, rows))
+        Ok((archive, rows))
     }
 
     #[test]
     fn a_snapshot_is_read_as_it_was_written() {
         for count in [0, 1, 3000] {
-            let (whole, rows) = read_all(&snapshot(count)).unwrap();
+            let (archive, rows) = read_all(&snapshot(count)).unwrap();
             assert_eq!(rows, (0..count).map(row).collect::<Vec<_>>());
-            assert_eq!(whole.rows.rows, count);
-            assert_eq!((whole.meta.index, whole.meta.version), (9, 1));
-            let turned: Vec<u8> = whole.sealed.iter().rev().copied().collect();
-            assert_eq!(turned, whole.sums);
+            assert_eq!(archive.rows.rows, count);
+            assert_eq!((archive.meta.index, archive.meta.version), (9, 1));
+            let reversed: Vec<u8> = archive.sealed.iter().rev().copied().collect();
+            assert_eq!(reversed, archive.sums);
         }
     }
 
     #[test]
-    fn the_file_is_what_other_tools_expect() {
+    fn the_file_is_a_gzipped_tar_with_vaults_file_names() {
         let bytes = snapshot(3);
         let mut tar = tar::Archive::new(GzDecoder::new(&bytes[..]));
         let names: Vec<String> = tar
@@ -489,18 +489,19 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_is_refused() {
+    fn every_truncation_is_refused() {
         let bytes = snapshot(20);
         for at in 0..bytes.len() {
             assert!(read_all(&bytes[..at]).is_err(), "cut at {at}");
         }
     }
 
-    /// A few bits mean nothing: times and names in the gzip header, padding before a stored block.
+    /// A few bits are not covered by any checksum: times and names in the gzip header, padding
+    /// before a stored block.
     #[test]
     fn a_flipped_bit_is_refused_or_changes_nothing() {
         let bytes = snapshot(20);
-        let (whole, rows) = read_all(&bytes).unwrap();
+        let (archive, rows) = read_all(&bytes).unwrap();
         let mut refused = 0;
         for at in 0..bytes.len() {
             let mut bad = bytes.clone();
@@ -509,9 +510,9 @@ mod tests {
                 Err(_) => refused += 1,
                 Ok((found, found_rows)) => {
                     assert_eq!(found_rows, rows, "flip at {at}");
-                    assert_eq!(found.meta, whole.meta, "flip at {at}");
-                    assert_eq!(found.sums, whole.sums, "flip at {at}");
-                    assert_eq!(found.sealed, whole.sealed, "flip at {at}");
+                    assert_eq!(found.meta, archive.meta, "flip at {at}");
+                    assert_eq!(found.sums, archive.sums, "flip at {at}");
+                    assert_eq!(found.sealed, archive.sealed, "flip at {at}");
                 }
             }
         }
@@ -519,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn other_files_are_told_apart() {
+    fn each_kind_of_invalid_file_gets_its_own_error() {
         let gz = |content: &[u8]| {
             let mut gzip = GzEncoder::new(Vec::new(), LEVEL);
             gzip.write_all(content).unwrap();

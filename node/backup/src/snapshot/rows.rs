@@ -55,7 +55,7 @@ impl Length {
         Self((MAGIC.len() + 1 + 8 + 4) as u64)
     }
 
-    /// One more row.
+    /// Adds the length of one row.
     pub fn add(&mut self, key: &[u8], value: &[u8]) {
         self.0 += (1 + ROW_HEAD + key.len() + value.len()) as u64;
     }
@@ -245,7 +245,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn rows_survive_and_their_length_is_known_before(rows in any_rows()) {
+        fn rows_round_trip_and_have_the_precomputed_length(rows in any_rows()) {
             let bytes = written(&rows);
             let mut length = Length::empty();
             rows.iter().for_each(|row| length.add(&row.key, &row.value));
@@ -254,7 +254,7 @@ mod tests {
         }
 
         #[test]
-        fn a_cut_is_refused_and_so_is_more(rows in any_rows(), at: prop::sample::Index) {
+        fn truncation_and_trailing_data_are_refused(rows in any_rows(), at: prop::sample::Index) {
             let mut bytes = written(&rows);
             let at = at.index(bytes.len());
             prop_assert!(read_all(&bytes[..at]).is_err());
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_comes_twice_is_refused() {
+    fn duplicate_or_unsorted_keys_are_refused() {
         let row = |key: &str| Row {
             key: key.into(),
             ..Row::default()
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claimed_length_takes_no_memory() {
+    fn an_oversized_declared_length_is_refused() {
         let mut bytes = MAGIC.to_vec();
         bytes.push(ROW);
         bytes.extend(u32::MAX.to_be_bytes());

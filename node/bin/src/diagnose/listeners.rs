@@ -56,8 +56,8 @@ pub(super) async fn find_server(config: &ServerConfig, holds_data_lock: bool) ->
     }
 }
 
-/// Reads an unauthenticated endpoint of the server on this machine. No token is sent, so its
-/// certificate is not verified.
+/// Reads an unauthenticated endpoint of the server on this machine. No token is sent, so the
+/// server's certificate need not be verified.
 pub(super) async fn read_unauthenticated(url: &str, path: &str) -> Option<Value> {
     let mut client = HttpClient::new(HttpClientSettings {
         tls: ClientTlsSettings {

@@ -1,5 +1,5 @@
-//! Checks the nodes that `retry_join` names: connection, TLS, cluster, clock, and the leader's
-//! cluster port.
+//! Checks the nodes that `retry_join` names: connection, TLS, cluster ID, clock skew, and the
+//! leader's cluster port.
 
 use std::{net::SocketAddr, time::Duration};
 

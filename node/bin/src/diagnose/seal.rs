@@ -1,10 +1,11 @@
-//! Checks that each seal is reachable and decrypts this node's keys.
+//! Checks that each seal is reachable and decrypts the root key and keyring in this node's seal
+//! bundle.
 //!
 //! Invariants
 //! - A PIN is tried only under the server's own PIN guard. So this command does not try a PIN that
 //!   the server would refuse to try, and the server does not retry a PIN that the HSM rejects here.
-//! - No login is attempted while a server may be running, or if the server could not read the guard
-//!   afterwards.
+//! - No login is attempted while a server may be running, or if this user does not own the data
+//!   directory, so that the server could not read the guard file afterwards.
 //! - No key is generated in an HSM.
 
 use std::{os::unix::fs::MetadataExt as _, time::Duration};
@@ -114,8 +115,8 @@ async fn check_stopped_node(config: &ServerConfig, report: &mut DiagnoseReport) 
         Err(error) => return report.add(CHECK_NAME, CheckStatus::Fail, format_chain(&error)),
     };
 
-    // Harden the process before any key is in memory. A failure is only a warning: the server's
-    // service may have other limits than this shell.
+    // Harden the process before any key is in memory. A failure is only a warning: the server may
+    // run with other resource limits, such as memlock, than this shell.
     if let Err(error) = harden(MemoryLocking::configured(config)) {
         report.add("Memory", CheckStatus::Warn, format_chain(&error));
     }
@@ -197,7 +198,7 @@ async fn check_seal(
     };
     let check = Box::pin(test_seal(&hsm, &seal_config.seal, bundle));
     let result = tokio::time::timeout(TIMEOUT, check).await;
-    // Shut down immediately, or the HSM would be reconnected as in a server.
+    // Shut down immediately: after a failure, `Hsm` would keep reconnecting in the background.
     hsm.shutdown().await;
     match result.unwrap_or(Err(HsmError::Timeout)) {
         Ok(outcome) => outcome,

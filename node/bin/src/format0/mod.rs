@@ -2,10 +2,10 @@
 //! `strongroom operator convert`. Format 0 is the storage format of early builds, which kept the
 //! Raft log in RocksDB.
 //!
-//! Steps: (1) the source is opened and checked, (2) the HSM decrypts its keys, (3) every value is
-//! decrypted once, and the few puts and deletes that convert the data are computed, (4) the
-//! key-value pairs are written as a snapshot of feature level 1, (5) for a directory, that snapshot
-//! is restored as a single-node cluster.
+//! Steps: (1) the source is opened and checked, (2) the HSM decrypts its root key and keyring, (3)
+//! every value is decrypted once, and the few puts and deletes that convert the data are computed,
+//! (4) the key-value pairs are written as a snapshot of feature level 1, (5) for a directory, that
+//! snapshot is restored as a single-node cluster.
 //!
 //! Invariants
 //! - The source is only read, and no decrypted value is written.

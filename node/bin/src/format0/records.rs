@@ -1,5 +1,5 @@
-//! Decrypts the keys of a source, converts its key-value pairs, and writes the result as a snapshot
-//! file.
+//! Decrypts the keyring of a source (the old data directory or snapshot), converts its key-value
+//! pairs, and writes the result as a snapshot file.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -43,8 +43,8 @@ pub(super) struct ConvertedRecords<'a> {
 }
 
 impl<'a> ConvertedRecords<'a> {
-    /// Decrypts every value, and computes the changes. Leaves `hsm` open with the keys of `source`.
-    /// Blocks.
+    /// Decrypts every value, and computes the changes. Leaves `hsm` set up with the seal keys of
+    /// `source`. Blocks.
     pub(super) fn convert(
         source: &'a ConvertSource,
         hsm: &Hsm,

@@ -54,8 +54,8 @@ impl ConvertSource {
         }
     }
 
-    /// Metadata for a snapshot of this data. For directories, only what a restore needs: the count
-    /// of written values, from which the use of the barrier key is computed.
+    /// Metadata for a snapshot of this data. For directories, only what a restore needs: the put
+    /// count, which limits the use of a barrier key.
     pub(super) fn meta(&self) -> Meta {
         match self {
             Self::Directories(cluster) => Meta {

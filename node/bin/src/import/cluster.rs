@@ -22,7 +22,7 @@ use strongroom_core::VERSION;
 use url::{Host, Url};
 
 const IMPORT_PATH: &str = "sys/import";
-/// The maximum number of attempts for one request. A repeated request has no further effect.
+/// The maximum number of attempts for one request. The requests are idempotent.
 const MAX_ATTEMPTS: u32 = 30;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The maximum number of requests to discard an import, that is, to delete its data. Each request
@@ -93,8 +93,8 @@ impl ImportClient {
         parse_status(&body)
     }
 
-    /// Fails if an import could not start. From then on, no request leaves this machine without
-    /// TLS.
+    /// Fails if an import could not start. Also makes this client refuse to send any request to
+    /// another machine without TLS.
     pub(super) fn ensure_can_import(&mut self) -> Result<(), CliError> {
         if is_cleartext_remote(self.api.address()) {
             return Err(CliError::Local(

@@ -1,7 +1,7 @@
 //! Prints the report of an import, and the state of the import in a cluster.
 //!
-//! A source record is *converted*, *unneeded* here, or *reported* in a finding. A *rehearsal* is an
-//! import that is tried out and never activated.
+//! Each record of the source is *converted*, *unneeded* (Strongroom has no use for it), or
+//! *reported* in a finding. A *rehearsal* is an import that is tried out and never activated.
 
 use serde::Serialize;
 use strongroom_cli::{
@@ -192,8 +192,8 @@ fn format_footer(state: &str, warnings: &[String]) -> String {
     lines.concat()
 }
 
-/// Replaces control characters: names come from the source's users, and must not control the
-/// terminal.
+/// Replaces control characters: names come from the source's users, and must not inject terminal
+/// escape sequences.
 fn replace_control_characters(text: &str) -> String {
     text.replace(char::is_control, "\u{fffd}")
 }

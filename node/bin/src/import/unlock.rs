@@ -25,7 +25,7 @@ use strongroom_seal::{
 use strongroom_server::{CloudKmsKey, TransitSealKey};
 use zeroize::Zeroizing;
 
-/// A snapshot whose records can all be read.
+/// A snapshot whose keyring has been decrypted, so that its records can be read.
 pub(super) struct UnlockedSnapshot {
     pub(super) source: SourceSnapshot,
     /// The SHA-256 digest of the file, in hexadecimal.

@@ -1,5 +1,5 @@
-//! Converts on one thread, and sends the batches from another. Only a few batches are in memory at
-//! a time.
+//! Converts the snapshot on one thread, and sends the converted items to the cluster in batches
+//! from another. Only a few batches are in memory at a time.
 
 use std::{
     sync::{

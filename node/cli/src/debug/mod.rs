@@ -5,7 +5,8 @@
 //!   secret.
 //! - Of the command's arguments and environment, only the server's address and the settings of the
 //!   capture are recorded. Every file passes through [`redact`].
-//! - A target that fails is listed in `index.json`, and does not stop the others.
+//! - A *target*, a kind of data to capture, that fails is listed in `index.json`, and does not stop
+//!   the others.
 
 mod output;
 mod redact;

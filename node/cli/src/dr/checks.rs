@@ -204,7 +204,7 @@ impl SwitchoverChecks {
     }
 
     /// Checks that the secondary accepts and audits requests with `operator_token`, whose policy
-    /// may take `max_lag` to arrive. Returns whether it does.
+    /// may take `max_lag` to be replicated there. Returns whether it does.
     pub(super) fn access(
         &mut self,
         secondary: &mut SiteClient,
@@ -288,7 +288,8 @@ impl SwitchoverChecks {
         } else if flag(&rewrap, "/is_running") == Some(true)
             && !seal_types(&rewrap, "decrypt-only").is_empty()
         {
-            // Every promotion starts a rewrap, which must not prevent the switch back.
+            // Only a warning: every promotion starts a rewrap (a re-encryption of stored values),
+            // which must not prevent a switchover in the opposite direction.
             self.warnings.push(format!(
                 "a rewrap is in progress on the {role}; keep its older seal keys until {} allows their destruction",
                 site::REWRAP
@@ -297,7 +298,8 @@ impl SwitchoverChecks {
         level?.get("active")?.as_u64()
     }
 
-    /// Checks that the new primary will accept the old one as a secondary.
+    /// Checks that the new primary will accept the old one as a secondary: a primary with an HSM
+    /// rejects a secondary without one.
     pub(super) fn hsm(
         &mut self,
         old: (&mut SiteClient, Option<&str>),
@@ -314,7 +316,7 @@ impl SwitchoverChecks {
     }
 
     /// As [`Self::hsm`], for a break-glass key. A secondary that does not report its seal is
-    /// assumed to have none.
+    /// assumed to have no break-glass key.
     pub(super) fn break_glass(&mut self, old: &DrStatus, new: &DrStatus) {
         use DrSealProtection::{BreakGlass, Hsm, Unknown};
         if old.seal_protection == BreakGlass && matches!(new.seal_protection, Hsm | Unknown) {
@@ -342,7 +344,7 @@ impl SwitchoverChecks {
             let Err(error) = test_managed_key(secondary, operator_token, &name) else {
                 continue;
             };
-            // Version 0.2.0 does not serve the tests on a secondary.
+            // Version 0.2.0 disables the test endpoints of managed keys on a secondary.
             if error.is_denied() || error.to_string().contains(DISABLED_ON_SECONDARY) {
                 self.skipped.push(format!(
                     "the test of the managed key {name:?} on the secondary was skipped: {error}"
@@ -361,8 +363,8 @@ impl SwitchoverChecks {
         }
     }
 
-    /// Checks that the primary reaches the secondary `id` at the cluster addresses that it will
-    /// follow after the switchover.
+    /// Checks that the primary can connect to the secondary `id` at the cluster `addresses`, from
+    /// which it will replicate after the switchover.
     pub(super) fn reverse_link(
         &mut self,
         (primary, token): (&mut SiteClient, &str),
@@ -406,8 +408,8 @@ impl SwitchoverChecks {
             .collect()
     }
 
-    /// Returns the response of a check that the token is not required to allow. A denied request is
-    /// recorded as a skipped check, and any other failure as a problem.
+    /// Returns the response of a check for which the token need not have permission. A denied
+    /// request is recorded as a skipped check, and any other failure as a problem.
     fn optional<T>(&mut self, role: &str, response: Result<T, SiteError>) -> Option<T> {
         match &response {
             Ok(_) => {}
@@ -426,8 +428,8 @@ impl SwitchoverChecks {
     }
 }
 
-/// Whether a secondary accepts `operator_token`. The leader rejects an empty request only after it
-/// has authorized and audited it.
+/// Whether a secondary accepts `operator_token`. Sends an empty `update-primary` request, which
+/// changes nothing: the leader rejects it as invalid, but only after authorizing and auditing it.
 pub(super) fn probe(secondary: &mut SiteClient, operator_token: &str) -> Result<(), SiteError> {
     match secondary.put(operator_token, site::UPDATE_PRIMARY, &json!({})) {
         Err(error)
@@ -444,7 +446,7 @@ pub(super) fn probe(secondary: &mut SiteClient, operator_token: &str) -> Result<
 fn test_managed_key(cluster: &mut SiteClient, token: &str, name: &str) -> Result<(), SiteError> {
     let mut test = |path: &str| cluster.put(token, &path.replace('+', name), &json!({}));
     match test(site::TEST_ENCRYPT) {
-        // The server rejects a key pair before it uses the HSM.
+        // The key is a signing key pair. The server rejected the request without using the HSM.
         Err(error) if error.to_string().contains("use test/sign") => {
             test(site::TEST_SIGN).map(drop)
         }

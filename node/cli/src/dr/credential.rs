@@ -72,7 +72,8 @@ pub(super) fn create(
     Ok(text(&created, "/auth/client_token")?.to_owned().into())
 }
 
-/// The policies of earlier runs. Empty if the caller may not list policies.
+/// The temporary policies that earlier switchovers did not delete. Empty if the caller may not list
+/// policies.
 pub(super) fn leftover_policies(
     primary: &mut SiteClient,
     caller_token: &str,

@@ -6,10 +6,10 @@
 //!
 //! Invariants
 //! - `old` is promoted again only if `new` has certainly not been promoted.
-//! - The caller's token goes to `new` only after that has reported that it is the primary of the
-//!   same replication set.
-//! - After the demotion, neither a first signal nor a closed output ends the process, because the
-//!   temporary token exists only in its memory.
+//! - The caller's token is sent to `new` only after `new` has reported that it is the primary of
+//!   the same replication set.
+//! - After the demotion, neither the first signal nor a closed standard output ends the process,
+//!   because the temporary batch token, which the remaining steps need, exists only in its memory.
 //!
 //! The steps: demote `old`, *drain* (wait until `new` has every write), promote `new`, and *attach*
 //! `old` as its secondary. A *replication set* is a primary and its secondaries; a cluster is
@@ -39,15 +39,15 @@ use super::{
 };
 use crate::{CliError, CommandContext};
 
-/// The most waits in one switchover that can each last `-timeout`. Tokens must stay valid for all
-/// of them.
+/// The maximum number of steps in one switchover that can each take `-timeout`. Tokens must stay
+/// valid for all of them.
 const MAX_TIMED_WAITS: u32 = 6;
 /// Added to the TTL of the temporary token, for the checks and for requests that hang.
 const TTL_MARGIN: Duration = Duration::from_secs(600);
 const UPDATE: &[&str] = &["update"];
 const SUDO: &[&str] = &["update", "sudo"];
 
-/// How far an earlier run has come.
+/// The last step that an earlier run has completed.
 #[derive(Clone, Copy)]
 enum SwitchoverPhase {
     /// Also every state that is not part of a switchover; the checks reject those.
@@ -79,7 +79,8 @@ fn serves_clients(status: &DrStatus) -> bool {
     status.mode == DrMode::Primary && !status.fenced
 }
 
-/// What to do if both addresses report a serving primary, given the clusters' own IDs.
+/// What to do if both addresses report a serving primary, given the clusters' own IDs. Equal IDs
+/// mean that both addresses lead to the same cluster.
 fn two_primaries_advice(own_ids: Option<(String, String)>) -> String {
     match own_ids {
         Some((old, new)) if old != new => format!(
@@ -321,7 +322,7 @@ impl SwitchoverSession<'_, '_> {
                 None => findings.cluster_addresses(&mut self.new, token),
             };
             if addresses.is_empty() {
-                // The primary knows at least that of the secondary's leader.
+                // The primary knows at least the cluster address of the secondary's leader.
                 let peers = old.secondaries.iter();
                 let own = peers.filter(|peer| peer.node_id == new.secondary_id);
                 addresses.extend(own.map(|peer| peer.cluster_address.clone()));
@@ -400,7 +401,7 @@ impl SwitchoverSession<'_, '_> {
             return fail(self.not_rolled_back(&error));
         }
         self.operator = None;
-        // The checks report a secondary that does not reconnect.
+        // If the secondary does not reconnect, the checks in `start` report that.
         let _ = steps::stream((&mut self.old, &mut self.new), self.flags.timeout);
         let (old, new) = self.statuses()?;
         self.start(&old, &new)
@@ -482,7 +483,7 @@ impl SwitchoverSession<'_, '_> {
 
     fn roll_back(&mut self, operator: &str) -> Result<(), SiteError> {
         self.print_line(&format!("Promoting {} again.", self.old.address));
-        // A promotion without the address would remove it.
+        // A promotion without `primary_cluster_addr` would clear that setting.
         let body = match retry(ELECTION_TIMEOUT, || self.old.status()) {
             Ok(status) if !status.primary_cluster_addr.is_empty() => {
                 json!({ "primary_cluster_addr": status.primary_cluster_addr })

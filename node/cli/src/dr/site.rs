@@ -1,4 +1,4 @@
-//! One of the two clusters of a switchover.
+//! The API client for one of the two clusters of a switchover.
 //!
 //! Invariants
 //! - A request carries only the token that is passed for it.
@@ -48,7 +48,7 @@ pub(super) const STATUS_DISABLED_HINT: &str =
 pub(super) const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What a failed request has done.
+/// The effect of a failed request on the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FailureEffect {
     /// Nothing: no connection was made, or the server asked for a later attempt.

@@ -1,7 +1,7 @@
-//! The steps of a switchover. Each is repeated through leader changes, and judged by the status
-//! that it leads to.
+//! The steps of a switchover. Each is retried across leader changes, and the cluster's DR status
+//! decides whether it has succeeded.
 //!
-//! Invariant: no promotion is forced.
+//! Invariant: no promotion is sent with `force`.
 //!
 //! `old` is the primary before the switchover, and `new` the one after it. The *operator token* is
 //! one that a secondary accepts.
@@ -18,7 +18,7 @@ use super::site::{
     self, ELECTION_TIMEOUT, FailureEffect, SiteClient, SiteError, poll, retry, strings, text,
 };
 
-/// Why the mode of a cluster was not seen to change.
+/// Why a demotion or promotion could not be confirmed.
 pub(super) struct ModeChangeError {
     pub(super) error: SiteError,
     /// No attempt can have taken effect, and the cluster reports its previous mode.
@@ -50,8 +50,8 @@ pub(super) fn change_mode(
 
     let status = retry(ELECTION_TIMEOUT, || {
         let status = cluster.status()?;
-        // A repeated request is rejected if the first one took effect, which a follower may report
-        // late.
+        // The retry is rejected if the first attempt took effect. A follower may still report the
+        // old mode then, so keep polling.
         if may_have_changed && status.mode != mode {
             return Err(SiteError::unknown("the mode has not changed".to_owned()));
         }
@@ -99,7 +99,8 @@ pub(super) fn attach(
     timeout: Duration,
 ) -> Result<(), SiteError> {
     poll(timeout, SiteError::is_denied, || {
-        // No other cluster has this ID, so an existing entry is from an earlier attempt.
+        // The secondary's ID is derived from its cluster ID, so if `new` already lists that ID, an
+        // earlier attempt has added it.
         let seal_status = old.get(None, site::SEAL_STATUS)?;
         let cluster_id = text(&seal_status, "/cluster_id")?;
         let id = format!("cluster-{}", cluster_id.get(..8).unwrap_or(cluster_id));
