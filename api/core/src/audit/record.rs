@@ -1,7 +1,8 @@
 //! Audit records in Vault's format, so that existing tools can read them.
 //!
 //! In: the borrowed details of a request and its response. Out: a JSON object for one device, with
-//! that device's hashes. Empty values, 0 and `false` are omitted, as in Vault.
+//! secrets replaced by HMACs under that device's salt. Empty values, 0 and `false` are omitted, as
+//! in Vault.
 
 use std::{borrow::Cow, collections::BTreeMap, net::SocketAddr, ops::Range, sync::Arc};
 
@@ -37,9 +38,9 @@ const CREDENTIAL_HEADERS: [&str; 5] = [
     "x-vault-mfa",
     "x-vault-token",
 ];
-/// Number of formatted callers that each device caches.
+/// Number of tokens for which each device caches a [`FormattedCaller`].
 const CALLER_CACHE_CAPACITY: usize = 1024;
-/// A formatted caller that is longer is not cached.
+/// A [`FormattedCaller`] whose `fields` are longer is not cached.
 const MAX_CACHED_CALLER_BYTES: usize = 2048;
 
 /// The details of a request, for its request record and its response record.
@@ -81,7 +82,7 @@ pub struct AuditRecord<'a> {
     pub error: &'a str,
 }
 
-/// A token's name in storage, the log index of its last write, and the log index of the last policy
+/// A token's salted ID, the log index of its last write, and the log index of the last policy
 /// change.
 pub type AuthKey = (Arc<str>, u64, u64);
 

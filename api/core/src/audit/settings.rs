@@ -10,13 +10,13 @@ use super::{
     filter::AuditFilter,
 };
 
-/// Maximum length of a prefix or a syslog tag. A longer one could inject content other than records
-/// into a file.
+/// Maximum length of a prefix or a syslog tag. With a longer one, an operator could make the server
+/// write arbitrary content, such as a script, to a file.
 pub(super) const MAX_PREFIX_LEN: usize = 32;
 /// The largest payload of a UDP datagram over IPv4, bytes.
 const MAX_UDP_BYTES: usize = 65_507;
-/// Bytes of a datagram to syslog: less than the default send buffer of a Unix socket on Linux,
-/// 212,992.
+/// Maximum size of a datagram to syslog, in bytes: less than the default send buffer of a Unix
+/// socket on Linux, 212,992.
 const MAX_SYSLOG_BYTES: usize = 200_000;
 
 /// The parsed options of an audit device.

@@ -6,9 +6,9 @@
 //! - A line counts as written when the kernel has all of it. Files are not synced.
 //! - A regular file that has content but no audit record is never appended to, and its mode is
 //!   never changed, unless it is the server's own standard output or error.
-//! - The hash chain continues across errors and a new file. Across a restart it continues only for
-//!   a file: the last line is read from it, or from the one that it was rotated to. Other targets
-//!   start a new chain.
+//! - The hash chain continues after a write error, and into a new file after log rotation. Across a
+//!   restart it continues only for a file: the last line is read from it, or from the one that it
+//!   was rotated to. Other targets start a new chain.
 
 use std::{
     fmt::Write as _,
@@ -262,8 +262,8 @@ fn release_page_cache(mut file: &File, new_bytes: u64) {
     let Ok(end) = file.stream_position() else {
         return;
     };
-    // Excludes the last pages, which are written next. The ranges of successive calls overlap,
-    // because the kernel keeps a page that is still dirty.
+    // Excludes the pages at the end of the file, to which the next lines are appended. The ranges
+    // of successive calls overlap, because the kernel keeps a page that is still dirty.
     let end = end - end % PAGE_CACHE_RELEASE_BYTES;
     let start = end.saturating_sub(new_bytes + 3 * PAGE_CACHE_RELEASE_BYTES);
     if let Some(length) = NonZero::new(end - start) {
@@ -455,7 +455,7 @@ fn is_audit_log(file: &File) -> io::Result<bool> {
     Ok(is_blank || has_record(&tail))
 }
 
-/// Finds the link to which the next line is chained.
+/// Finds the number and hash of the last record, to which the next line is chained.
 fn find_last_link(target: &AuditTarget) -> io::Result<ChainLink> {
     let AuditTarget::File { path, .. } = target else {
         return Ok(ChainLink::GENESIS);

@@ -4,8 +4,8 @@
 //! where.
 //!
 //! It cannot detect records that are missing after the last line, or a file whose later hashes were
-//! all recomputed, because the chain has no key. For that, compare the last hash with the one that
-//! a later run starts from, or with a copy stored elsewhere.
+//! all recomputed, because the chain has no key. To detect those, compare the last record's hash
+//! with the one that the first line of a later file refers to, or with a copy stored elsewhere.
 
 use std::{
     fmt,
@@ -271,11 +271,11 @@ mod tests {
 
     #[test]
     fn findings_describe_the_damage() {
-        let whole = lines(6);
-        let file = |order: &[usize]| order.iter().flat_map(|at| whole[*at].clone()).collect();
+        let intact = lines(6);
+        let file = |order: &[usize]| order.iter().flat_map(|at| intact[*at].clone()).collect();
         let other: Vec<u8> = {
             let mut line = Vec::new();
-            let link = check(&whole[..2]);
+            let link = check(&intact[..2]);
             let link = ChainLink {
                 number: link.last,
                 hash: link.hash.as_bytes().try_into().unwrap(),
@@ -285,7 +285,7 @@ mod tests {
         };
         let changed = String::from_utf8(file(&[0, 1, 2])).unwrap();
         let changed = changed.replace(r#""path":"1""#, r#""path":"7""#);
-        let cut = [&*whole[0], &whole[1][..20], b"\n", &whole[1]].concat();
+        let cut = [&*intact[0], &intact[1][..20], b"\n", &intact[1]].concat();
         for (files, want) in [
             (vec![file(&[0, 1, 2]), file(&[]), file(&[3, 4, 5])], ""),
             (vec![file(&[2, 3])], ""),
@@ -318,22 +318,22 @@ mod tests {
         ] {
             let files = files.iter().enumerate();
             let report = verify(files.map(|(at, file)| (at.to_string(), file.as_slice()))).unwrap();
-            let said: Vec<_> = report.findings.iter().map(ToString::to_string).collect();
-            assert_eq!(said.join("\n"), want);
+            let messages: Vec<_> = report.findings.iter().map(ToString::to_string).collect();
+            assert_eq!(messages.join("\n"), want);
         }
     }
 
     proptest! {
         #[test]
-        fn whatever_is_removed_changed_or_swapped_is_found(
+        fn removing_changing_or_swapping_lines_changes_the_report(
             count in 2_usize..6, at: prop::sample::Index, other: prop::sample::Index, byte: prop::sample::Index, new: u8, how in 0..3,
         ) {
-            let whole = lines(count);
-            let mut broken = whole.clone();
+            let intact = lines(count);
+            let mut broken = intact.clone();
             let (at, other) = (at.index(count), other.index(count));
             match how {
-                // Of a missing end, only the last hash tells; of a missing start, only the first
-                // number.
+                // Removing the last line changes only the report's last hash and counts, and
+                // removing the first only its first number and count: neither is a finding.
                 0 => drop(broken.remove(at)),
                 1 => broken.swap(at, other),
                 _ => {
@@ -341,11 +341,11 @@ mod tests {
                     broken[at][byte] = new;
                 }
             }
-            let (before, after) = (check(&whole), check(&broken));
+            let (before, after) = (check(&intact), check(&broken));
             prop_assert!(before.is_intact() && before.records == count as u64);
-            prop_assert_eq!(broken == whole, before == after);
+            prop_assert_eq!(broken == intact, before == after);
             let at_an_end = how == 0 && (at == 0 || at + 1 == count);
-            prop_assert!(!after.is_intact() || broken == whole || at_an_end);
+            prop_assert!(!after.is_intact() || broken == intact || at_an_end);
         }
     }
 }

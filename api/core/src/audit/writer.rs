@@ -36,8 +36,8 @@ use super::{
 const MAX_QUEUE_BYTES: usize = 32 << 20;
 /// A generous estimate of the memory that a queued record takes besides its text.
 const RECORD_OVERHEAD_BYTES: usize = 256;
-/// A batch accepts more records, and a request waits for space, for the write timeout divided by
-/// this.
+/// The write timeout divided by this is how long a batch accepts more records, and how long a
+/// request waits for space in a full queue.
 const SHORT_WAIT_DIVISOR: u32 = 10;
 
 /// The handle of a device's writer thread. When it is dropped, the thread writes the queued records
@@ -167,7 +167,8 @@ impl AuditWriter {
     pub(super) async fn reopen(&self) {
         let reopened = {
             let mut queue = self.shared.queue();
-            // Repeated signals share one batch, so that the queue stays bounded.
+            // Repeated requests to reopen (SIGHUP) share one batch, so that the queue stays
+            // bounded.
             if let Some(last) = queue.batches.back().filter(|last| last.is_reopen) {
                 Arc::clone(&last.written)
             } else {
@@ -205,8 +206,8 @@ impl AuditWriter {
 
     fn try_enqueue(&self, record: &[u8]) -> Option<AuditWriteTicket> {
         let mut queue = self.shared.queue();
-        // The last record may exceed the limit by any size. Otherwise small records would starve a
-        // large one.
+        // A queue below its limit accepts a record of any size. Otherwise small records could keep
+        // the queue too full for a large one forever.
         if queue.queued_bytes >= MAX_QUEUE_BYTES {
             return None;
         }

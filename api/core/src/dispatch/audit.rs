@@ -89,8 +89,8 @@ pub(super) async fn log_request<'a>(
 }
 
 /// Whether executing the request has no side effect, so that it may run while its record is being
-/// written. Seal wrap would call the HSM; a use of the token is written to storage, and so is a
-/// wrapped response. A loaded snapshot may have seal wrap where the live mount has none.
+/// written. Side effects are a call to the HSM for a seal-wrapped value, and storing a token's use
+/// count or a wrapped response. A loaded snapshot may have seal wrap where the live mount has none.
 fn can_run_while_record_is_queued(authorized: &AuthorizedRequest<'_>) -> bool {
     let ResponseSource::Handler(target) = authorized.source else {
         return false;
@@ -147,7 +147,8 @@ impl AuditedRequest<'_> {
         let routed = self.authorized.routed;
         request_metrics::record_outcome(routed, &outcome);
         let response = log_response(routed, self.trail.as_deref(), outcome).await;
-        // A request that is refused because no device works does not wait for one a second time.
+        // A request that is refused because no audit device wrote its response record does not also
+        // wait for its request record.
         let is_audit_failure = response
             .as_ref()
             .is_err_and(|error| *error == AuditError.into());

@@ -82,7 +82,8 @@ fn all_policies(caller: &AuthenticatedCaller) -> Cow<'_, [String]> {
     all.into()
 }
 
-/// The mount's plaintext fields, and those that say which snapshot and secret a request uses.
+/// The request fields that are recorded without an HMAC: the mount's `audit_non_hmac_request_keys`,
+/// and those that name a loaded snapshot and the secret to recover from it.
 fn plain_request_keys<'a>(subject: &AuditSubject<'a>) -> Cow<'a, [String]> {
     let Some(mount) = subject.mount else {
         return Cow::default();
@@ -120,7 +121,8 @@ impl<'a> AuditTrail<'a> {
 
     /// The trail of a request that has no valid token and changes nothing. Any client can send
     /// those, so their records are abbreviated and have no request data, and this returns `None`
-    /// once the budget of the address or the node is used up.
+    /// once the client's address or this node has exceeded its rate limit for such records
+    /// (`AuditBudget`).
     pub(super) fn unauthenticated(core: &'a Core, subject: AuditSubject<'a>) -> Option<Self> {
         let trail = Self::new(core.audit(), subject)?;
         let budget = core.audit_budget();
@@ -215,13 +217,13 @@ impl<'a> AuditTrail<'a> {
         record
     }
 
-    /// Writes the request record, and waits until a device has it.
+    /// Writes the request record, and waits until at least one device has written it.
     pub(super) async fn log_request(&self, refusal: Option<&ApiError>) -> Result<(), ApiError> {
         let queued = self.queue_request(refusal).await;
         Ok(self.audit.wait_until_written(queued).await?)
     }
 
-    /// Only queues the request record. The caller waits for it before it responds.
+    /// Only queues the request record. It must be awaited before the response is sent.
     pub(super) async fn queue_request(&self, refusal: Option<&ApiError>) -> QueuedAuditRecord {
         let mut error = refusal.map_or_else(String::new, |error| self.error_text(error));
         if let Some(count @ 1..) = self.suppressed_count {
@@ -305,7 +307,8 @@ impl<'a> AuditTrail<'a> {
             data: data.map(|data| data.as_slice()),
             auth,
             wrapped: wrap_info,
-            // A warning repeats the names of unknown fields.
+            // Omitted because a warning quotes the names of unknown request fields, which can be
+            // long.
             warnings: if self.is_abbreviated {
                 &[]
             } else {
@@ -316,7 +319,7 @@ impl<'a> AuditTrail<'a> {
         .await
     }
 
-    /// Writes the record of a response that is returned again.
+    /// Writes the response record of a replay.
     pub(super) async fn log_replayed(&self, body: &[u8]) -> Result<(), ApiError> {
         let body = replay::parse_body_fields(body);
         let data = match body.get("data") {

@@ -80,7 +80,7 @@ async fn authenticate_token(
     };
 
     if cached_token.entry.allows_address(request.client.ip()) {
-        // An earlier attempt of this request may have taken the token's last use, even under
+        // An earlier attempt of this request may have consumed the token's last use, even under
         // another leader. The request may then still finish.
         if cached_token.entry.is_used_up() && Box::pin(token_use::is_use_committed(routed)).await? {
             cached_token = cached_token.before_use();

@@ -117,7 +117,8 @@ pub(super) async fn authorize<'a>(
     };
 
     // A follower leaves refusals to the leader. It also cannot distinguish its own command from an
-    // earlier one with the same client-chosen ID, after which a use-limited token may be gone.
+    // earlier one with the same client-chosen ID, which may have consumed the last use of the
+    // token.
     let needs_leader = || {
         source.is_err()
             || (request.has_client_request_id && token_use::consumes_use(routed, caller))
@@ -230,8 +231,9 @@ fn is_permitted(
     let row = routed.target.and_then(|target| target.row);
     let required = match exists {
         Some(false) => Capabilities::CREATE,
-        // Existence is unknown: this is a replay, or the check was skipped or has failed, and the
-        // endpoint table repeats it where it matters. Either `create` or `update` will do here.
+        // Existence is unknown: this is a replay, or the check was skipped or has failed. The
+        // endpoint table runs it again if the caller has only one of `create` and `update`. So
+        // either suffices here.
         None if row.is_none_or(|row| row.checks_existence) => Capabilities::default(),
         Some(true) | None => Capabilities::for_operation(routed.request.operation),
     };

@@ -17,8 +17,8 @@ use crate::{
 pub(super) enum RequestCommitOutcome {
     /// The command was applied at this log index.
     Applied(u64),
-    /// An earlier request with the same ID was applied at this log index, and had the same, empty
-    /// response.
+    /// An earlier request with the same ID was applied at this log index. It stored no response,
+    /// because that was empty, as this request's is.
     DuplicateEmpty(u64),
     /// An earlier attempt, or another request with the same ID, was applied first, so its response
     /// is the one to return.
@@ -79,8 +79,8 @@ pub(super) async fn commit_command(
     }
 }
 
-/// Refuses a request. If the request has yet to consume a use of its token, a client error consumes
-/// it, and is stored with it so that a retry is refused in the same way.
+/// Refuses a request. If a use of its token is still to be committed and `error` is a 4xx, commits
+/// the use together with the error response, so that a retry is refused in the same way.
 pub(super) async fn refuse(
     routed: &RoutedRequest<'_>,
     token_use: &TokenUse<'_>,
@@ -94,8 +94,8 @@ pub(super) async fn refuse(
         return Err(error);
     }
 
-    // Snapshots, metrics and the like are never forwarded to the leader, so this node must be able
-    // to commit the use as a follower.
+    // Requests for a snapshot, metrics and the like are never forwarded to the leader, so this node
+    // must be able to commit the use as a follower.
     let row = routed.target.and_then(|target| target.row);
     let is_never_forwarded = row.is_some_and(|row| row.is_never_forwarded());
     let forwarding_storage = is_never_forwarded.then(|| token_use::storage_from_any_node(routed));

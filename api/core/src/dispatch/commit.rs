@@ -22,8 +22,8 @@ use crate::{
 };
 
 impl Execution<'_> {
-    /// Adds what the pipeline writes itself (a lease, a token, a token's use, a wrapped response),
-    /// and commits.
+    /// Adds what the pipeline writes itself (a lease, a token, a token's use count, a wrapped
+    /// response), and commits.
     pub(super) async fn commit(&self, output: HandlerOutput) -> Result<RequestOutcome, ApiError> {
         let HandlerOutput {
             response: mut handler_response,
@@ -157,8 +157,8 @@ impl Execution<'_> {
             .as_ref()
             .is_some_and(|issued| !issued.entry.is_batch);
         // A wrapping token counts as a lease, except in the root namespace's `sys/`: its handlers
-        // may have committed something themselves, such as new keys, and that response must not be
-        // lost.
+        // may already have committed a change, such as a rekey, and a quota must not refuse the
+        // only response with the new key shares.
         let wraps_response = request.wrap_ttl.is_some()
             && (response.data.is_some() || response.auth.is_some())
             && (!path.starts_with("sys/") || path == "sys/wrapping/wrap");

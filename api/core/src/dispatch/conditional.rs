@@ -1,7 +1,7 @@
 //! `If-Modified-Since` (RFC 9110 §13.1.3), for responses to which an engine adds `Last-Modified`.
 //!
-//! As in Vault, the mount must list the header in `passthrough_request_headers`: a client whose
-//! clock is ahead would miss changes.
+//! As in Vault, the mount must list the header in `passthrough_request_headers`: it is opt-in
+//! because a client whose clock is ahead would miss changes.
 
 use http::HeaderMap;
 use jiff::fmt::rfc2822::DateTimeParser;

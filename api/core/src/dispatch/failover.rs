@@ -7,7 +7,7 @@
 //!
 //! Invariants
 //! - A request that may have changed an external system is not rerouted, and neither is one about
-//!   this node.
+//!   this node ([`is_node_local`]).
 //! - A leader that no node can replace returns the HSM's error, so no request is rerouted in a
 //!   loop.
 
@@ -58,8 +58,8 @@ pub(super) async fn reroute_if_hsm_may_fail(
     let is_seal_wrapped = !target.mount.was_never_seal_wrapped();
     let needs_hsm =
         is_seal_wrapped && !(row.only_reads && target.mount.data_layer().may_be_cached());
-    // A failure after an external system was changed cannot be retried, so such a request first
-    // probes for an outage that has not been detected yet.
+    // A failure after an external system was changed cannot be retried, so the HSM is tested before
+    // such a request even if no outage is known.
     let may_fail_without_hsm = (needs_hsm && changes_external_system(row))
         || ((needs_hsm || !row.is_idempotent()) && node.has_lost_seal());
     if !may_fail_without_hsm || is_node_local(request.operation, &request.path, &request.headers) {
@@ -73,8 +73,9 @@ pub(super) async fn reroute_if_hsm_may_fail(
     Ok(())
 }
 
-/// Forbids a retry if the handler may have had side effects. `has_progressed` means that it has
-/// succeeded, or has committed early, as it does before it changes an external system.
+/// Forbids a retry if the handler may have had side effects. `has_progressed` means that the
+/// handler has succeeded, or has made the early commit that precedes a change to an external
+/// system.
 pub(super) fn record_side_effects(row: &Row, has_progressed: bool) {
     if !row.is_idempotent() || (changes_external_system(row) && has_progressed) {
         hsm_outage::forbid_retry();
@@ -105,8 +106,8 @@ pub(crate) async fn reroute_on_hsm_error(
     }
 }
 
-/// Whether the endpoint changes an external system. Excludes key rotation, whose row has the same
-/// flag but no effect outside its transaction.
+/// Whether the endpoint changes an external system. Excludes the rotation of an engine's key, whose
+/// row also has `changes_other_system`, but which has no effect outside its transaction.
 fn changes_external_system(row: &Row) -> bool {
     row.changes_other_system && row.has_effects
 }

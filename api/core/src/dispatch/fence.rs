@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// Paths served in addition to those that a DR secondary serves to its operators. Logins are
-/// refused, so an operator without a token needs to generate one.
+/// refused, so an operator without a token needs `generate-root`.
 const OPERATOR_PREFIXES: &[&str] = &["sys/replication/", "sys/generate-root", "sys/decode-token"];
 
 /// Refuses a client's request if the cluster is fenced, after a short wait for the fence to lift.

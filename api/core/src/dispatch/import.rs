@@ -26,7 +26,7 @@ const OPERATOR_ENDPOINTS: [&str; 15] = [
 
 /// Refuses a request while the data is incomplete, because the import is being loaded or discarded.
 /// This takes precedence over all other refusals: a client whose token is not loaded yet must not
-/// be told that it is invalid.
+/// be told that the token is invalid.
 pub(super) fn refusal_while_incomplete(
     authenticated: &AuthenticatedRequest<'_>,
 ) -> Option<ApiError> {
@@ -34,7 +34,8 @@ pub(super) fn refusal_while_incomplete(
         mounts, request, ..
     } = authenticated.routed;
     if authenticated.routed.is_dr_secondary {
-        // The import is the primary's, and a secondary serves only its operators.
+        // The import's state is replicated from the primary, and does not restrict a secondary,
+        // which serves only its operators anyway.
         return None;
     }
     let refusal = mounts.import_state().require_complete().err()?;
@@ -53,8 +54,8 @@ pub(super) fn refusal_while_incomplete(
     Some(refusal)
 }
 
-/// Refuses a request that would change an external system or rotate a key before the import is
-/// activated: the source cluster may still manage them.
+/// Refuses a request that would change an external system or rotate an engine's key before the
+/// import is activated: the source cluster may still manage that system or key.
 pub(super) fn refusal_until_activated(routed: &RoutedRequest<'_>) -> Option<ApiError> {
     let row = routed.target?.row?;
     if !row.changes_other_system || routed.request.wants_help {

@@ -2,7 +2,8 @@
 //!
 //! A read runs the endpoint's usual handler on the snapshot's storage. A recovery is such a read,
 //! followed by an ordinary write of its result. So the engines know nothing of snapshots, and a
-//! recovered secret gets the live cluster's keys, seal wrap, version limit and check-and-set.
+//! recovered secret is written with the live cluster's encryption keys, seal wrap, `max_versions`
+//! and check-and-set.
 //!
 //! Invariants
 //! - Tokens, policies, routing and audit are the live cluster's. Only a mount's values come from
@@ -35,7 +36,8 @@ use crate::{
     sys::MountEndpoints,
 };
 
-/// What a recovery may do in the engine, whether or not the secret exists.
+/// The capabilities that the engine gets for a recovery: both, so that it can write whether or not
+/// the secret exists.
 const WRITE_CAPABILITIES: Capabilities =
     Capabilities(Capabilities::CREATE.0 | Capabilities::UPDATE.0);
 
@@ -47,7 +49,8 @@ pub(crate) fn unsupported_error() -> ApiError {
     )
 }
 
-/// Refuses a request for a snapshot that its endpoint would serve from live data.
+/// Refuses a request that names a loaded snapshot if its endpoint does not support one, and so
+/// would use live data.
 pub(super) fn refusal(routed: &RoutedRequest<'_>) -> Option<ApiError> {
     routed.request.snapshot.as_ref()?;
     (!is_supported(routed.target?)).then(unsupported_error)
@@ -74,8 +77,8 @@ fn is_versioned(mount: &Mount) -> bool {
 }
 
 /// The capabilities with which a recovery runs, if the caller has `recover` on the path. Copying
-/// from another path discloses that secret, so it also requires `read` there. The constraints of
-/// the rule are checked when the secret's fields are known.
+/// from another path discloses that secret, so it also requires `read` there. The policy rule's
+/// parameter constraints are checked when the secret's fields are known.
 pub(super) fn recovery_capabilities(
     routed: &RoutedRequest<'_>,
     caller: &AuthenticatedCaller,
@@ -96,7 +99,7 @@ pub(super) fn recovery_capabilities(
     policies.acl.can_recover(path).then_some(WRITE_CAPABILITIES)
 }
 
-/// The fields of the read with which a recovery begins.
+/// The fields for the read of the snapshot in a recovery: only `version`, if it is set.
 fn version_field(fields: &RequestFields) -> RequestFields {
     let version = fields.get("version").cloned();
     let version = version.map(|version| ("version".to_owned(), version));
@@ -144,7 +147,7 @@ fn find_snapshot(
 ) -> Result<Arc<LoadedSnapshot>, ApiError> {
     let slot = routed.core.loaded_snapshot();
     let snapshot = slot.get(access.id, routed.core.storage(), routed.now_ms);
-    // Not a 404, which clients take for a secret that does not exist.
+    // Not a 404, which clients interpret as a secret that does not exist.
     snapshot.ok_or_else(|| {
         ApiError::bad_request(
             "no snapshot with this ID is loaded: it has expired or was unloaded, or the leader \
@@ -277,8 +280,8 @@ impl SnapshotSource<'_> {
         Ok(response)
     }
 
-    /// The snapshot's mount that corresponds to the live one: the same mount, wherever it was, or
-    /// else a mount at the same path that has been disabled since.
+    /// The snapshot's mount that corresponds to the live one: the one with the same UUID, at
+    /// whatever path, or else a mount at the same path that has been disabled since.
     fn find_mount(&self) -> Result<&Mount, ApiError> {
         let mounts = &self.snapshot.mounts;
         let live = self.live_mount;
@@ -290,7 +293,8 @@ impl SnapshotSource<'_> {
             .filter(|mount| !mount.tainted)
             .ok_or_else(|| ApiError::bad_request("the snapshot does not contain this mount"))?;
 
-        // The administrators of a namespace can grant themselves anything in it, also `sudo`.
+        // The administrators of a namespace can grant themselves anything in it, also `sudo`. So
+        // `sudo` cannot protect data that was outside their namespace when the snapshot was taken.
         let namespace = &self.caller.cached_token.entry.namespace;
         if !mounts.exists_and_not_deleting(namespace) || !mount.path.starts_with(namespace.path()) {
             return Err(ApiError::DeniedBecause(

@@ -21,16 +21,16 @@
 //!   also counts a use of the token.
 //! - A use of the caller's token is in that command, or is committed before the handler runs if the
 //!   handler has other effects.
-//! - With audit devices, no handler starts and no response leaves before a device has its record.
-//!   The exceptions: a read without side effects may run while its request record is being written;
-//!   `sys/metrics` is served even without records; requests without a valid token that change
-//!   nothing are recorded only within a budget; a refusal by a rate limit quota is recorded only if
-//!   that is configured; and a failure before the audit stage, such as overload or a failed read,
-//!   has no record.
+//! - With audit devices, no handler starts before a device has written the request record, and no
+//!   response is sent before one has written the response record. The exceptions: a read without
+//!   side effects may run while its request record is being written; `sys/metrics` is served even
+//!   without records; requests without a valid token that change nothing are recorded only within a
+//!   budget; a refusal by a rate limit quota is recorded only if that is configured; and a failure
+//!   before the audit stage, such as overload or a failed read, has no record.
 //! - A command prepared on a follower is also conditional on the token, the mount table, the
 //!   policies and every other value that was read.
 //! - A DR secondary executes and replays only what [`secondary`] lists, and a fenced primary only
-//!   what [`fence`] does.
+//!   what [`fence`] lists.
 //!
 //! A future is as large as its largest branch, and is copied when it is started. So branches that
 //! most requests do not take are boxed.

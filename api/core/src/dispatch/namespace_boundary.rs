@@ -1,5 +1,5 @@
-//! The namespace boundary: determines which namespace a request belongs to, and whether it may
-//! enter.
+//! The namespace boundary: determines which namespace a request belongs to, and whether its caller
+//! may access that namespace.
 //!
 //! Invariants
 //! - A request about a token or a lease is moved to the namespace of that token or lease before
@@ -26,8 +26,8 @@ use crate::{
     sys,
 };
 
-/// Has status 503, as in Vault. Like overload it is not logged, because clients keep sending
-/// requests.
+/// `Overloaded` gives it status 503, as in Vault, and keeps it out of the log, which clients that
+/// keep sending requests would flood.
 const NAMESPACE_LOCKED: ApiError = ApiError::Overloaded(
     "an administrator has locked this namespace; its API is unavailable until it is unlocked",
 );
@@ -109,9 +109,9 @@ pub(super) async fn move_to_owning_namespace(
         return Ok(None);
     };
 
-    // Clients address an ancestor of the token's namespace when they send no header, and a
-    // descendant when they send the one that they work in. A request to any other namespace is not
-    // moved.
+    // A client that sends no namespace header addresses an ancestor of its token's namespace, and
+    // one that names the namespace that it works in may address a descendant. A request to any
+    // other namespace is not moved.
     if let Some(token) = &request.token
         && let Some(token_namespace) = namespace_of(token).await?
         && !(token_namespace.contains(requested_namespace)

@@ -12,8 +12,8 @@ use crate::{
 };
 
 impl Execution<'_> {
-    /// The origin of the response: the request's mount, unless that only passes on the response of
-    /// another.
+    /// The origin of the response: the request's mount, unless that only returns another mount's
+    /// response, as in an unwrap.
     pub(super) async fn response_origin(
         &self,
         effects: &mut HandlerEffects,

@@ -87,8 +87,8 @@ pub(crate) async fn enforce_rate_limit(
         let quota_key = (path, accessor, relative_path, role.as_str());
         quotas.count_request(&mounts, request.client.ip(), quota_key, node.now_ms())
     };
-    // Counted where it is executed, or else where it was sent: a move to another namespace exempts
-    // no request from quotas.
+    // Counted against the quota of the namespace in which it is executed, or, if none applies, of
+    // the one that it was sent to: a move to another namespace exempts no request from quotas.
     let decision = moved.and_then(|moved| count_request(&moved.path));
     let Some(decision) = decision.or_else(|| count_request(&request.path)) else {
         return Ok(());
@@ -120,8 +120,8 @@ pub(crate) async fn enforce_rate_limit(
     Err(refusal)
 }
 
-/// The current mount table, or the cached one if reading it needs a key that this node's HSM cannot
-/// decrypt: another node will then execute the request.
+/// The current mount table, or the cached one if reading it needs a newer keyring that this node's
+/// HSM cannot decrypt: another node will then execute the request.
 async fn current_mounts(core: &Core) -> Result<Arc<MountTable>, ApiError> {
     let current = core.mount_table().await;
     match current.map_err(ApiError::from) {

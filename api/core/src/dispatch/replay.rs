@@ -1,9 +1,9 @@
 //! Responses that are returned again to a request with the same ID.
 //!
 //! A node that retries a request after a failover gets the stored response without further checks.
-//! A client that repeats its own ID gets it only with the same credentials, which are part of the
-//! ID, while they are valid, and for [`MAX_REPLAY_AGE`]. A response that was too long to store is
-//! reported as an unknown outcome.
+//! A client that repeats its own ID gets it only with the same credentials (they are hashed into
+//! the ID), while they are valid, and for [`MAX_REPLAY_AGE`]. A response that was too long to store
+//! is reported as an unknown outcome.
 
 use std::time::Duration;
 
@@ -21,8 +21,8 @@ use crate::sys::access::wrapping;
 
 /// How long a client can get a response with a body again.
 const MAX_REPLAY_AGE: Duration = Duration::from_secs(600);
-/// The commit time of a response, in seconds since the Unix epoch. Stored as one of its headers,
-/// which every version can read.
+/// The commit time of a response, in seconds since the Unix epoch. Stored as one of its headers, so
+/// that older software versions can still decode the stored response.
 static COMMITTED_AT: HeaderName = HeaderName::from_static("x-strongroom-committed-at");
 
 impl Replay {

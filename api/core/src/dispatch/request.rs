@@ -88,8 +88,8 @@ pub(crate) struct SnapshotAccess {
 }
 
 impl SnapshotAccess {
-    /// The request fields that describe the access to audit devices, wherever the client has put
-    /// them. They are recorded in plaintext.
+    /// The snapshot's ID and the source path as request fields, so that audit devices record them
+    /// whether the client sent them in the query or in headers. They are recorded in plaintext.
     pub(crate) fn fields(&self, operation: Operation) -> impl Iterator<Item = (String, Value)> {
         let id_name = if operation.is_write() {
             RECOVER_SNAPSHOT_ID

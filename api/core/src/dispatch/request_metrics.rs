@@ -117,7 +117,8 @@ pub(super) fn record_execution(
     }
 }
 
-/// The timer of Vault's internal step that corresponds to the whole endpoint, if there is one.
+/// The timer for this endpoint, if it has one. Vault's metric of that name times one internal step;
+/// here it times the handle and commit stages.
 fn endpoint_timer(target: RouteTarget<'_>, operation: Operation) -> Option<&'static Timer> {
     let is_under = |prefixes: [&str; 2]| {
         prefixes

@@ -199,7 +199,7 @@ pub(super) struct RoutedRequest<'a> {
     pub(super) target: Option<RouteTarget<'a>>,
     /// The cluster is a DR secondary.
     pub(super) is_dr_secondary: bool,
-    /// The mount of the path, even if this version cannot serve it.
+    /// The mount of the path, even if this software version cannot serve it.
     mount: Option<&'a Mount>,
 }
 
@@ -305,11 +305,12 @@ impl RouteTarget<'_> {
             return false;
         };
         match self.table {
-            // These handlers read storage outside their transaction. A read is safe, because it has
-            // waited for the read index before it comes here.
+            // These handlers read storage outside their transaction. A read-only endpoint is safe,
+            // because its request has already waited for the leader's read index.
             MountEndpoints::System(_) => row.only_reads,
-            // Every login lists the MFA enforcements, and a listing can be a precondition only with
-            // folder versions, which change whenever a folder's entries do.
+            // Every login lists the MFA enforcements, and a listing can be a precondition only
+            // through the folder's version: a stored value that is rewritten whenever the folder's
+            // entries change.
             MountEndpoints::Engine(_)
                 if self.mount.is_auth() && row.auth == AuthRequirement::None =>
             {
@@ -330,8 +331,8 @@ impl RoutedRequest<'_> {
 
     /// The error for a request without a target.
     pub(super) fn no_target_error(&self) -> ApiError {
-        // An unsupported mount does not return 404, which clients take for a secret that does not
-        // exist.
+        // An unsupported mount does not return 404, which clients interpret as a secret that does
+        // not exist.
         let unsupported = self.mount.and_then(|mount| mount.check_supported().err());
         unsupported
             .unwrap_or_else(|| sys::no_handler_error(self.namespace.local_path(&self.request.path)))

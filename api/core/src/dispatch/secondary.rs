@@ -221,8 +221,8 @@ pub(super) fn accepts_service_token(routed: &RoutedRequest<'_>) -> bool {
         && routed.node.dr().is_some_and(|dr| dr.is_demoted())
 }
 
-/// A caller who may use `update-primary` may also generate the key for it, unless a rule for that
-/// path says otherwise.
+/// A caller who may use `update-primary` may also use `generate-public-key`, whose key the
+/// activation token for `update-primary` needs, unless a policy has a rule for that path.
 pub(super) fn implied_capabilities(
     routed: &RoutedRequest<'_>,
     caller: &AuthenticatedCaller,
@@ -284,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_listed_pattern_is_an_endpoint_that_needs_a_token_or_not_as_listed() {
+    fn listed_patterns_exist_and_only_operator_patterns_require_capabilities() {
         for (patterns, is_open) in [
             (UNAUTHENTICATED_PATTERNS, true),
             (UNSEAL_REKEY_PATTERNS, true),

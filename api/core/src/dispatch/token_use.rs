@@ -1,9 +1,9 @@
 //! Counts the uses of a token with `num_uses`.
 //!
-//! Invariant: a request that [consumes a use](consumes_use) has no effect without it. Where a
-//! handler's only effect is its transaction, the use is in the same command. Otherwise the use is
-//! committed first, under an ID derived from the request's, so that a retry does not take a second
-//! one.
+//! Invariant: a request that [consumes a use](consumes_use) has no effect unless that use is
+//! committed. Where a handler's only effect is its transaction, the use is in the same command.
+//! Otherwise the use is committed first, under an ID derived from the request's, so that a retry
+//! does not consume a second use.
 //!
 //! `Storage::guarded` returns storage that can commit from any node, on condition that what it has
 //! read is unchanged.
@@ -27,9 +27,11 @@ use crate::{
     storage::{Batch, Layer, Storage, StorageError},
 };
 
-/// Maximum number of request IDs under which a use is tried while other requests change the token.
+/// Maximum number of attempts to commit a use, each under a new ID, while other requests change the
+/// token.
 const MAX_USE_ATTEMPTS: usize = 32;
-/// Timeout for committing a use. The request's own deadline is a day away for a snapshot.
+/// Timeout for committing a use. The request's own deadline is too late: a snapshot transfer may
+/// take a day.
 const USE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for removing a token that is used up. If that fails, the expiry sweep removes it.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -39,8 +41,8 @@ pub(super) enum TokenUse<'a> {
     NotConsumed,
     /// One use, in the request's command.
     Pending(&'a AuthenticatedCaller),
-    /// One use, which is committed. The caller's entry is as it was before, with the log index of
-    /// the use.
+    /// One use, which is committed. The caller has the token's entry from before the use, and the
+    /// `mod_index` of the command that committed the use.
     Committed(Box<AuthenticatedCaller>),
 }
 
@@ -123,7 +125,7 @@ impl<'a> TokenUse<'a> {
         token::uses::spend(storage, cached_token, entry, batch).await
     }
 
-    /// Whether the last use was taken, so that the token is still to be removed.
+    /// Whether the last use was consumed, so that the token is still to be removed.
     pub(super) fn took_last_use(&self) -> bool {
         self.caller_after_commit()
             .is_some_and(|caller| caller.cached_token.entry.num_uses == 1)
@@ -158,14 +160,15 @@ impl<'a> TokenUse<'a> {
     }
 }
 
-/// Storage that can commit from a follower too: a snapshot or `sys/seal` is executed where it
-/// arrives.
+/// Storage that can commit from a follower too: a request for a snapshot or to `sys/seal` is
+/// executed on the node that receives it.
 pub(super) fn storage_from_any_node(routed: &RoutedRequest<'_>) -> Storage {
     routed.core.storage().guarded(Arc::default())
 }
 
 /// The request IDs under which the use is committed. They stay the same when the request is
-/// executed again, and differ from its own ID, so a use does not count as its command.
+/// executed again, and differ from the request's own ID, so that the committed use is not mistaken
+/// for the request's command.
 fn token_use_request_ids(routed: &RoutedRequest<'_>) -> impl Iterator<Item = RequestId> + use<> {
     let request = routed.request;
     let first_id = request.shared.id.get();

@@ -174,7 +174,7 @@ impl<'a> Format0Converter<'a> {
             (["core", "snapshot-auto", "status", ..], false) => {
                 parse::<SnapshotScheduleStatus>(&path, &value)?;
             }
-            // Only its log index matters.
+            // Only its `mod_index` matters, so it is rewritten with an empty value.
             (["core", "mounts-version"], false) => {
                 self.batch.put(&path, Vec::new(), Layer::Barrier);
             }

@@ -44,8 +44,8 @@ use crate::{
     state::{core::Core, mounts::AUTH_PREFIX, namespaces, token::CachedToken},
 };
 
-/// Largest body of a request without a valid token. It must fit a certificate for a join, or the
-/// keys for an init.
+/// Largest body of a request without a valid token. It must fit the certificates of a join request,
+/// or the PGP keys of `sys/init`.
 const MAX_UNAUTHENTICATED_BODY_BYTES: usize = 256 << 10;
 /// Timeout for reading the whole body of a request without a valid token.
 const UNAUTHENTICATED_BODY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -74,8 +74,8 @@ pub(super) enum AdmissionPermit<'s> {
     /// node's HSM.
     Authenticated(RequestPermit<'s>),
     Unauthenticated(FairSlot),
-    /// A query for the node's status. It is never limited, or an overloaded node would be taken for
-    /// a dead one.
+    /// A query for the node's status. It is never limited, or an overloaded node would be mistaken
+    /// for a dead one.
     NodeStatus,
 }
 
@@ -249,8 +249,8 @@ impl HttpServer {
                 return Ok((core, token_entry));
             }
 
-            // The token is invalid, or this node lags. A malformed consistency header must not keep
-            // an invalid token from quotas and audit.
+            // The token is invalid, or this node lags. A malformed consistency header must not let
+            // a request with an invalid token bypass quotas and audit, so it is ignored.
             let consistency = request::read_consistency(admission.headers).unwrap_or_default();
             if consistency.stale && consistency.seen_index.is_none() {
                 // The client has asked for a decision on this node's current state.
@@ -269,7 +269,7 @@ impl HttpServer {
                     .as_ref()
                     .is_some_and(|cached| cached.entry.is_used_up())
             {
-                // This may be a retry of the request that took the token's last use.
+                // This may be a retry of the request that consumed the token's last use.
                 return Ok((core, None));
             }
             if self.from_follower
@@ -384,7 +384,8 @@ impl HttpServer {
 }
 
 /// The error for a request without a token to an endpoint that needs one. An unknown namespace is
-/// reported as such, so that a user who logs in to a mistyped one does not doubt the password.
+/// reported as such, so that a user who logs in to a mistyped namespace does not suspect a wrong
+/// password.
 fn missing_token_error(core: &Core, headers: &HeaderMap) -> ApiError {
     let namespace = match request::namespace(headers) {
         Ok(namespace) => namespace,
@@ -397,8 +398,8 @@ fn missing_token_error(core: &Core, headers: &HeaderMap) -> ApiError {
     }
 }
 
-/// Whether a body that is not needed must still be read: HTTP/1 would close the connection without
-/// notice, while the client sends this request or its next.
+/// Whether a body that is not needed must still be read: otherwise an HTTP/1 connection is closed
+/// without notice while the client is still sending this request, or its next one.
 pub(super) fn must_drain_body(head: &Parts) -> bool {
     head.version < Version::HTTP_2 && !head.headers.contains_key(header::EXPECT)
 }
@@ -443,7 +444,7 @@ impl AdmissionPermit<'_> {
         let has_token = matches!(self, Self::Authenticated(_));
         let reserve_memory = |kib| match self {
             Self::Authenticated(permit) => permit.reserve_memory(kib),
-            // Bounded by the number of slots.
+            // Not counted: the number of slots and the small body limit bound this memory.
             Self::Unauthenticated(_) | Self::NodeStatus => Ok(()),
         };
         request::parse_body(
@@ -535,16 +536,16 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn room_for_a_body_counts_before_it_arrives_and_once() {
-        for (len, taken) in [(1, [1, 0]), (5000, [5, 0]), (100 << 10, [32, 68])] {
-            let mut told = Vec::new();
+    async fn body_memory_is_reserved_before_allocation_and_counted_once() {
+        for (len, expected_kib) in [(1, [1, 0]), (5000, [5, 0]), (100 << 10, [32, 68])] {
+            let mut reservations = Vec::new();
             let body = Full::new(Bytes::from(vec![7; len]));
             let read = read_to_limit(body, usize::MAX, |kib| {
-                told.push(kib);
+                reservations.push(kib);
                 Ok(())
             });
             assert_eq!(read.await.unwrap().len(), len);
-            assert_eq!(told, taken);
+            assert_eq!(reservations, expected_kib);
         }
     }
 }

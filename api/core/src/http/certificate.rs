@@ -5,7 +5,7 @@
 //! - A client that presents a certificate has its key: the handshake has proved it, here or at the
 //!   load balancer. Nothing else is checked: the code that uses a certificate decides which CAs it
 //!   trusts.
-//! - With `client_cert_header` set, an authorized load balancer's own certificate is never taken
+//! - With `client_cert_header` set, an authorized load balancer's own certificate is never mistaken
 //!   for its client's. Without it, the certificate is always that of the TLS peer.
 //! - The certificate header between nodes is trusted only on a request that another node forwards,
 //!   never from a client.
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn only_authorised_load_balancers_hand_certificates_on() {
+    fn only_authorized_load_balancers_can_forward_certificates() {
         let own: Certificates = vec![b"own".to_vec()].into();
         let connection =
             ApiConnection::new([10, 0, 0, 9].into(), None).with_certificates(Arc::clone(&own));
@@ -153,7 +153,7 @@ mod tests {
             };
             let mut headers = HeaderMap::new();
             headers.insert(&header, value.parse().unwrap());
-            // A client's own word for the nodes' header.
+            // The client forges the header that only nodes may set.
             headers.insert(&CLIENT_CHAIN_HEADER, "eHh4".parse().unwrap());
             let chain = client_certificates(false, &connection, &forwarded, &mut headers).unwrap();
             let got = match chain.first() {
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn another_node_is_believed() {
+    fn a_chain_forwarded_by_another_node_is_trusted() {
         let chain: Certificates = vec![DER.to_vec(), b"ca".to_vec()].into();
         let mut headers = HeaderMap::new();
         add_forwarding_header(&chain, &mut headers).unwrap();

@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_authorised_load_balancers_are_believed() {
+    fn only_authorized_load_balancers_are_trusted() {
         let networks = |text: &str| -> Vec<IpNet> {
             text.split_whitespace()
                 .map(|one| one.parse().unwrap())
@@ -198,7 +198,7 @@ mod tests {
             ("10.0.0.0/8", 0, true, &[], Err("requires")),
             ("10.0.0.8/32", 0, false, &["1.2.3.4"], Ok("10.0.0.9")),
             ("10.0.0.8/32", 0, true, &["1.2.3.4"], Err("does not accept")),
-            // What the client itself claims stands in front.
+            // Addresses that the client has put in the header come first, and are ignored.
             ("10.0.0.9/32", 0, true, &["6.6.6.6, 1.2.3.4"], Ok("1.2.3.4")),
             (
                 "10.0.0.9/32",
@@ -245,9 +245,9 @@ mod tests {
             for value in headers {
                 given.append(FORWARDED_FOR, value.parse().unwrap());
             }
-            // As a socket that takes both versions shows it.
+            // An IPv4 peer, as a dual-stack socket reports it.
             let connection = ApiConnection::new("::ffff:10.0.0.9".parse().unwrap(), None);
-            // A client's own word for the nodes' header.
+            // The client forges the header that only nodes may set.
             given.insert(&CLIENT_ADDR_HEADER, "6.6.6.6".parse().unwrap());
             let got = client_address(&connection, &settings, &mut given);
             match (got, want) {
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn another_node_is_believed() {
+    fn an_address_forwarded_by_another_node_is_trusted() {
         let connection = ApiConnection::new([127, 0, 0, 1].into(), None);
         let mut headers =
             HeaderMap::from_iter([(CLIENT_ADDR_HEADER.clone(), "1.2.3.4".parse().unwrap())]);

@@ -1,7 +1,7 @@
 //! Writes that a follower executes itself, instead of forwarding the whole request to the leader.
 //!
-//! It authenticates, routes, runs the engine and encrypts; only the finished command goes to the
-//! leader. That halves what a forwarded write costs the cluster.
+//! The follower authenticates, routes, runs the engine and encrypts; only the finished command goes
+//! to the leader. That halves what a forwarded write costs the cluster.
 //!
 //! Invariants
 //! - What the follower has read may be stale. The command carries the index at which each value was
@@ -41,7 +41,8 @@ pub(super) async fn try_on_follower(
     core: &Arc<Core>,
     request: &ApiRequest,
 ) -> FollowerWriteOutcome {
-    // The leader reports the error, or returns the help.
+    // The leader handles a path with a trailing slash, which is usually an error, and requests for
+    // help.
     if request.path.ends_with('/') || request.wants_help {
         return FollowerWriteOutcome::Forward;
     }

@@ -3,7 +3,7 @@
 //! `curl -d` labels every body as a form, JSON included, so the content decides. Almost any text is
 //! a valid form with one long field name. Read that way, a request would run without its
 //! parameters, and the audit log, which hashes values but not names, would hold the whole body in
-//! clear text. So a body is a form only if it cannot be mistyped JSON.
+//! clear text. So a body is a form only if it cannot be JSON with a syntax error.
 
 use std::borrow::Cow;
 

@@ -76,8 +76,8 @@ impl HttpServer {
         let wants_help = request::wants_help(&query);
         let snapshot =
             snapshot_access::parse(&parts.method, operation, &namespace, &query, &headers)?;
-        // The pipeline refuses a loaded snapshot at other endpoints that do not support one, but
-        // some endpoints of `sys/` bypass the pipeline.
+        // Neither help nor `sys/` supports a loaded snapshot. That is checked here, unlike for
+        // other endpoints, because some endpoints of `sys/` bypass the pipeline.
         if snapshot.is_some() && (wants_help || path.starts_with("sys/")) {
             return Err(dispatch::snapshot_unsupported_error());
         }

@@ -6,8 +6,8 @@
 
 use crate::message::error::ApiError;
 
-/// Upper bound on the memory of a parsed value. Every number is a string of its own, so that it
-/// keeps its digits, and an array has capacity for at least four values.
+/// Upper bound on the memory of a parsed value. Every number is held as an allocated string, so
+/// that it loses no digits, and an array has capacity for at least four values.
 const VALUE_BYTES: usize = 128;
 /// Additional memory of a string, besides its text: it may be a key.
 const STRING_BYTES: usize = 128;
@@ -250,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_limit_is_exact_and_named() {
+    fn each_limit_is_exact_and_its_error_names_the_setting() {
         let body = br#"{"a": [1.5e3, true, "x,[{\"y"], "b": {"c": [[]]}}"#;
         type Setting = fn(&mut JsonLimits) -> &mut usize;
         let cases: [(&str, Setting, usize); 6] = [
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_without_a_token_gets_less() {
+    fn a_request_without_a_token_has_a_lower_limit_on_values() {
         for (items, is_accepted) in [(400, true), (1_000, false)] {
             let json = format!("[{}]", vec!["0"; items].join(","));
             let form = vec!["a=b"; items].join("&");

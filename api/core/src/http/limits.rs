@@ -28,8 +28,8 @@ use crate::{
     ports::Timer,
 };
 
-/// Maximum number of requests in flight in a pool: as many as one listener accepts connections. The
-/// pool of unauthenticated requests with a body is smaller, by [`BRIEF_SLOTS_PER_BODY_SLOT`].
+/// Maximum number of requests in flight in a pool: equal to one listener's limit on connections.
+/// The pool of unauthenticated requests with a body is smaller, by [`BRIEF_SLOTS_PER_BODY_SLOT`].
 const MAX_REQUESTS: usize = 8192;
 /// Memory for the bodies of clients' requests; forwarded requests get as much again. A body costs a
 /// few times its size while it is decoded.
@@ -63,7 +63,7 @@ pub(super) enum SlotLifetime {
 pub(super) struct RequestPool {
     in_flight: AtomicUsize,
     max_requests: usize,
-    /// KiB that may still be taken into memory.
+    /// The remaining memory for bodies, one permit per KiB.
     memory_kib: Semaphore,
 }
 
@@ -312,13 +312,13 @@ mod tests {
             limits.pool(true).try_acquire().is_ok(),
             "nodes have their own"
         );
-        // The refused one left nothing behind.
+        // The refused request is no longer counted.
         drop(first);
         assert!(pool.try_acquire().is_ok());
     }
 
     #[test]
-    fn the_largest_body_always_finds_room() {
+    fn the_memory_limit_always_fits_the_largest_body() {
         for (largest, want) in [(0, 256 << 10), (32 << 20, 256 << 10), (1 << 30, 2 << 20)] {
             let limits = RequestLimits::for_bodies(largest);
             for from_follower in [false, true] {

@@ -7,12 +7,12 @@
 //! - A request that a follower has forwarded is never forwarded again.
 //! - A request that [needs an HSM](crate::dispatch::failover) which this node has lost goes to the
 //!   leader, or waits for the next one.
-//! - No body is kept before the token is looked up, except within the limits for unauthenticated
-//!   requests ([`admit`]).
+//! - No body is buffered before the token is looked up, except within the limits for
+//!   unauthenticated requests ([`admit`]).
 //! - No read or write is decided on the state of a leader that has been deposed, whether it knows
 //!   that or not. The exceptions are stale reads, metrics, and endpoints about the node itself.
-//! - Every request has its response by its deadline, though a stream may go on; a panic in a
-//!   handler is a 500, never the end of the process.
+//! - Every request has its response by its deadline, though a streamed body may continue after it;
+//!   a panic in a handler is a 500, never the end of the process.
 //! - The server log has neither path nor content of a request: names of secrets are secrets.
 
 mod admit;

@@ -1,4 +1,4 @@
-//! Admission of `sys/monitor`, whose response has no end.
+//! Admission of `sys/monitor`, which streams the server log until the client disconnects.
 //!
 //! Invariant: it is never forwarded. Forwarded responses are buffered, and the client wants this
 //! node's log.

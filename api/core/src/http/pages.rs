@@ -1,7 +1,7 @@
 //! Routes outside `/v1`: the console, which calls the API in this process with the user's token.
 //!
 //! Invariants
-//! - [`ConsoleApiClient::send`] is the same pipeline that clients come through, with the user's
+//! - [`ConsoleApiClient::send`] uses the same pipeline as a client's request, with the user's
 //!   token, address and connection.
 //! - A form's body has the limits of an unauthenticated request, because the session is not checked
 //!   before it is read.
@@ -98,7 +98,8 @@ pub(super) async fn serve_page<B: RequestBody>(
         Err(never) => match never {},
     };
 
-    // The page's headers replace the defaults, and the operator's replace the page's.
+    // The page's headers replace the defaults, and those in `sys/config/ui/headers` replace the
+    // page's.
     let (head, body) = response.into_parts();
     let mut page = HttpResponse::empty(head.status);
     page.headers.remove(header::CONTENT_TYPE);
@@ -159,7 +160,8 @@ impl ConsoleApiClient {
         response.map(Body::new)
     }
 
-    /// A key that every node of the cluster derives from `salt`; `None` while this node is sealed.
+    /// The key that encrypts the console's cookies and form state. Every node of the cluster
+    /// derives the same one from `salt`; `None` while this node is sealed.
     #[must_use]
     pub fn cookie_key(&self, salt: &[u8; 16]) -> Option<Zeroizing<[u8; 32]>> {
         let core = self.service.0.node.core()?;

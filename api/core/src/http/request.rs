@@ -281,7 +281,8 @@ fn describe_json_error(error: &serde_json::Error) -> String {
     text
 }
 
-/// The `Authorization` header, with which clients of other protocols authenticate.
+/// The `Authorization` header, with which clients of other protocols, such as OIDC, authenticate to
+/// an engine.
 pub(crate) fn authorization(headers: &HeaderMap) -> Option<Zeroizing<String>> {
     let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     Some(Zeroizing::new(value.to_owned()))
@@ -418,7 +419,7 @@ mod tests {
     use super::*;
     use crate::message::error::HttpErrorMapping as _;
 
-    fn typed(content_type: &'static str) -> HeaderMap {
+    fn content_type_header(content_type: &'static str) -> HeaderMap {
         HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static(content_type))])
     }
 
@@ -460,10 +461,10 @@ mod tests {
     }
 
     #[test]
-    fn methods_mean_what_vault_means() {
+    fn http_methods_map_to_vaults_operations() {
         let none = HeaderMap::new();
-        let patch = typed("application/merge-patch+json; charset=utf-8");
-        let json = typed("application/json");
+        let patch = content_type_header("application/merge-patch+json; charset=utf-8");
+        let json = content_type_header("application/json");
         for (method, headers, path, query, want) in [
             ("GET", &none, "kv/a", "", Ok(Operation::Read)),
             ("GET", &none, "kv/a", "list=true", Ok(Operation::List)),
@@ -490,39 +491,39 @@ mod tests {
         }
     }
 
-    fn fields_within(
+    fn parse_body_reserving(
         headers: &HeaderMap,
         body: &Bytes,
-        take_memory: impl FnMut(usize) -> Result<(), ApiError>,
+        reserve: impl FnMut(usize) -> Result<(), ApiError>,
     ) -> Result<Map<String, Value>, ApiError> {
         let bounds = BodyBounds {
             limits: &JsonLimits::DEFAULT,
             has_token: true,
-            reserve_memory: take_memory,
+            reserve_memory: reserve,
         };
         super::parse_body(headers, body, bounds)
     }
 
     fn parse_body(headers: &HeaderMap, body: &Bytes) -> Result<Map<String, Value>, ApiError> {
-        fields_within(headers, body, |_| Ok(()))
+        parse_body_reserving(headers, body, |_| Ok(()))
     }
 
     fn json_fields(body: &Bytes) -> Result<Map<String, Value>, ApiError> {
         parse_body(&HeaderMap::new(), body)
     }
 
-    /// Bytes that a parsed value takes, as far as can be told from outside: what vectors and
-    /// strings have room for.
+    /// Estimates the memory of a parsed value in bytes, from the capacities of its vectors and
+    /// strings.
     fn size(value: &Value) -> usize {
         size_of::<Value>()
             + match value {
                 Value::Null | Value::Bool(_) => 0,
-                // At least what an allocator gives out.
+                // An allocation has at least 16 bytes.
                 Value::Number(number) => number.to_string().len().max(16),
                 Value::String(text) => text.capacity(),
                 Value::Array(values) => {
-                    let room = values.capacity() - values.len();
-                    room * size_of::<Value>() + values.iter().map(size).sum::<usize>()
+                    let spare_capacity = values.capacity() - values.len();
+                    spare_capacity * size_of::<Value>() + values.iter().map(size).sum::<usize>()
                 }
                 // A node of a B-tree: eleven keys and values.
                 Value::Object(fields) => {
@@ -545,7 +546,7 @@ mod tests {
         ] {
             let body = format!("{{\"a\":[{}]}}", vec![what; many].join(","));
             let mut asked = 0;
-            let parsed = fields_within(&HeaderMap::new(), &Bytes::from(body), |kib| {
+            let parsed = parse_body_reserving(&HeaderMap::new(), &Bytes::from(body), |kib| {
                 asked += kib;
                 Ok(())
             });
@@ -558,7 +559,7 @@ mod tests {
             );
         }
         let body = Bytes::from(format!("{{\"a\":[{}0]}}", "0,".repeat(10_000)));
-        let refused = fields_within(&HeaderMap::new(), &body, |_| {
+        let refused = parse_body_reserving(&HeaderMap::new(), &body, |_| {
             Err(ApiError::Overloaded("no"))
         });
         assert!(matches!(refused, Err(ApiError::Overloaded("no"))));
@@ -566,7 +567,7 @@ mod tests {
 
     #[test]
     fn the_name_that_serde_json_reserves_is_rejected() {
-        let form = typed("application/x-www-form-urlencoded");
+        let form = content_type_header("application/x-www-form-urlencoded");
         for (body, is_rejected) in [
             (r#"{"a":{"$serde_json::private::Number":"12"}}"#, true),
             (
@@ -622,7 +623,7 @@ mod tests {
 
     #[test]
     fn json_labelled_as_a_form_is_read_as_json() {
-        let headers = typed("application/x-www-form-urlencoded");
+        let headers = content_type_header("application/x-www-form-urlencoded");
         for prefix in ["", " ", "\n", "\r\n\t ", "\u{feff}", "\u{feff}\r\n"] {
             let body = Bytes::from(format!("{prefix}{{\"a\":\"b=c&d\"}}\n"));
             let got = Value::Object(parse_body(&headers, &body).unwrap());
@@ -635,7 +636,7 @@ mod tests {
 
     #[test]
     fn malformed_json_is_not_taken_for_a_form() {
-        let headers = typed("application/x-www-form-urlencoded");
+        let headers = content_type_header("application/x-www-form-urlencoded");
         let utf16 = r#"{"a":"hunter2="}"#.encode_utf16().flat_map(u16::to_be_bytes);
         let texts = [
             r#" {"a":"hunter2""#,
@@ -679,7 +680,7 @@ mod tests {
 
     #[test]
     fn forms_are_read_as_fields() {
-        let headers = typed("application/x-www-form-urlencoded");
+        let headers = content_type_header("application/x-www-form-urlencoded");
         let read = |body: &'static str| {
             parse_body(&headers, &Bytes::from_static(body.as_bytes())).map(Value::Object)
         };
@@ -701,15 +702,14 @@ mod tests {
 
     #[test]
     fn numbers_keep_their_digits() {
-        // An exponent may be spelled in another way (`1E5` comes back as `1e+5`), its digits stay
-        // too.
+        // An exponent's notation may change (`1E5` becomes `1e+5`), but not its digits.
         let text = r#"{"a":1234567890123456789012345,"b":1.10,"c":1.50e+5,"d":-0.0}"#;
         let parsed = json_fields(&Bytes::from_static(text.as_bytes())).unwrap();
         assert_eq!(serde_json::to_string(&parsed).unwrap(), text);
     }
 
     #[test]
-    fn a_namespace_is_named_by_a_path_of_names() {
+    fn the_namespace_header_is_normalized_and_validated() {
         for (value, want) in [
             ("", Some("")),
             ("root/", Some("")),
@@ -728,7 +728,7 @@ mod tests {
     }
 
     #[test]
-    fn how_fresh_a_read_must_be() {
+    fn consistency_headers_are_parsed() {
         let seen = |value: &str| BASE64.encode(format!(r#"{{"cluster":"c","value":{value}}}"#));
         let (text, number, word) = (seen("\"3\""), seen("3"), seen("\"x\""));
         let at = |index| ReadConsistency {
@@ -802,7 +802,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_come_in_two_ways() {
+    fn the_token_is_read_from_x_vault_token_or_a_bearer_header() {
         for (name, value, want) in [
             ("x-vault-token", "hvs.a", Some("hvs.a")),
             ("authorization", "Bearer hvs.a", Some("hvs.a")),
@@ -824,13 +824,13 @@ mod tests {
     proptest! {
         #[test]
         fn no_body_panics(body in prop::collection::vec(any::<u8>(), 0..512), form: bool) {
-            let headers = if form { typed("application/x-www-form-urlencoded") } else { HeaderMap::new() };
+            let headers = if form { content_type_header("application/x-www-form-urlencoded") } else { HeaderMap::new() };
             // Either outcome is fine; only a panic is not.
             let _ = parse_body(&headers, &Bytes::from(body));
         }
 
         #[test]
-        fn an_accepted_body_comes_back_as_it_was(number in "-?[1-9][0-9]{0,40}(\\.[0-9]{1,20})?", text: String) {
+        fn an_accepted_body_serializes_to_the_same_text(number in "-?[1-9][0-9]{0,40}(\\.[0-9]{1,20})?", text: String) {
             let text = serde_json::to_string(&text).unwrap();
             let body = format!("{{\"n\":{number},\"t\":{text}}}");
             let parsed = json_fields(&Bytes::from(body.clone())).unwrap();
@@ -838,7 +838,7 @@ mod tests {
         }
 
         #[test]
-        fn a_path_that_passes_has_no_way_up(text in "/v1/[a-z%./0-9A-F]{0,40}") {
+        fn an_accepted_path_has_no_relative_or_empty_segments(text in "/v1/[a-z%./0-9A-F]{0,40}") {
             if let Ok(uri) = text.parse::<Uri>()
                 && let Ok(path) = parse_path(&uri)
             {

@@ -17,9 +17,9 @@ impl HttpServer {
     /// The request's ID, and whether its client has chosen it.
     ///
     /// For a forwarded request, the follower has derived the ID already. A client's ID is bound to
-    /// the request and its credentials, so that using it with anything else is another request and
-    /// not a retry. It is ignored on a read, so a repeated read consumes another use of a
-    /// use-limited token.
+    /// the request and its credentials, so that the same ID with another path, body or credential
+    /// is a new request and not a retry. It is ignored on a read, so a repeated read consumes
+    /// another use of a use-limited token.
     pub(super) fn request_id(
         &self,
         core: Option<&Core>,
@@ -60,8 +60,8 @@ impl HttpServer {
 /// The HMAC input: everything that a client-chosen request ID is bound to.
 ///
 /// Where the token is the only credential, the input is the same as in version 0.1.0, so a retry is
-/// recognized in a mixed cluster, and from another address. The token's own address binding is
-/// checked again for each replay.
+/// recognized in a mixed cluster, and from another address. The token's `bound_cidrs` are checked
+/// again for each replay.
 fn id_binding_input(
     client_id: Uuid,
     head: &RequestHead,

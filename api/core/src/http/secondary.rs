@@ -57,7 +57,8 @@ impl HttpServer {
             }
         };
 
-        // Refused clients must not crowd out the operator who promotes the cluster.
+        // An operation token skips the pool of unauthenticated slots, which refused clients may
+        // fill, so that they cannot block the operator who promotes the cluster.
         let is_operation_token =
             token.is_some_and(|token| secondary::is_operation_token(&*self.node, token));
         let classification = if is_operation_token {
@@ -74,7 +75,7 @@ impl HttpServer {
                 admission.connection.mark_authenticated();
                 AdmissionPermit::Authenticated(limits.pool(self.from_follower).try_acquire()?)
             }
-            // Its token may be in the body.
+            // Not refused yet: its token may be in the body, as `dr_operation_token`.
             SecondaryAdmission::Unauthenticated => AdmissionPermit::Unauthenticated(
                 limits.acquire_unauthenticated(admission.client.ip(), SlotLifetime::UntilDone)?,
             ),

@@ -187,7 +187,8 @@ impl HttpServer {
                 .get(&CLIENT_CHOSEN_ID)
                 .is_some_and(|attempt| attempt == "retry");
 
-        // Wrapped help would give any token a wrapping token whose creation path is any path.
+        // Help is never wrapped: it needs no capability, so any token could otherwise get a
+        // wrapping token with a creation path of its choice.
         let wrap_ttl = request::wrap_ttl(&request.headers)?;
         request.wrap_ttl = if request.wants_help { None } else { wrap_ttl };
         if endpoint.takes_raw_body {
@@ -252,8 +253,8 @@ impl HttpServer {
             && request.cached_token.is_none()
             && request.token.is_some()
             && !core.storage().barrier().dr_role().is_secondary();
-        // A read that belongs on the leader is served here if the client accepts stale data: there
-        // may be no leader.
+        // A read whose endpoint normally runs on the leader is served here if the client accepts
+        // stale data: there may be no leader.
         let is_stale_read = consistency.stale && !request.operation.is_write();
         !is_replay_only && (is_read_for_any_node(endpoint) || is_stale_read)
     }
@@ -308,7 +309,8 @@ impl HttpServer {
         match Box::pin(dispatch::execute(&self.node, core, request, mode)).await {
             Ok(final_response) => Ok(final_response.response),
             Err(error) if matches!(mode, DispatchMode::Reject(_)) => Err(error),
-            // The stages before the handler use the HSM too: for a root token, or for new keys.
+            // The stages before the handler use the HSM too: to decrypt the stored entry of a root
+            // token, or a keyring that has changed since this node last decrypted it.
             Err(error) => Err(failover::reroute_on_hsm_error(&*self.node, request, error).await),
         }
     }
@@ -327,8 +329,8 @@ fn expects_body(head: &RequestHead) -> bool {
             && sys::seal::shares::is_share_endpoint(&head.path))
 }
 
-/// The consistency that the client requests, without the options that it or the endpoint may not
-/// use.
+/// The consistency that the client requests, without the options that are not allowed for this
+/// client or this endpoint.
 fn effective_consistency(
     request: &ApiRequest,
     endpoint: EndpointProperties,
@@ -341,7 +343,7 @@ fn effective_consistency(
     if consistency.stale
         && (needs_leader_memory(request) || !(request.operation.is_write() || endpoint.read_only))
     {
-        // No other node has that state, or can execute a read that writes.
+        // Only the leader has that state in memory, or can execute a read whose handler writes.
         consistency.stale = false;
     }
     Ok(consistency)
@@ -361,7 +363,7 @@ fn is_read_for_any_node(endpoint: EndpointProperties) -> bool {
 }
 
 /// Whether a read has failed because it writes something (a use of its token, a wrapped response)
-/// that could not be committed here, or because it needs this node's lost HSM.
+/// that could not be committed here, or because it needs this node's HSM, which is unavailable.
 fn must_retry_as_write(
     error: &ApiError,
     request: &ApiRequest,

@@ -194,9 +194,10 @@ impl FairSlot {
         Ok(())
     }
 
-    /// Like [`FairSlot::protect`], if `group` has fewer protected slots than the pool has left for
-    /// all groups. A group is the tenant of the request or, in the root namespace, its mount. So a
-    /// group whose requests hang gets half of the pool, the next a quarter, and so on.
+    /// Like [`FairSlot::protect`], if `group` has fewer protected slots than the pool has slots
+    /// that no group has protected. A group is the tenant of the request or, in the root namespace,
+    /// its mount. So a group whose requests hang gets half of the pool, the next a quarter, and so
+    /// on.
     pub(crate) fn protect_in_group(&self, group: &str) -> Result<(), EvictedError> {
         let mut state = self.pool.lock();
         let remaining = self
@@ -250,43 +251,40 @@ mod tests {
         IpAddr::from([10, 0, 0, last])
     }
 
-    fn is_lost(place: &FairSlot) -> bool {
+    fn is_evicted(slot: &FairSlot) -> bool {
         use futures_util::FutureExt as _;
-        place
-            .run_until_evicted(std::future::pending::<()>())
+        slot.run_until_evicted(std::future::pending::<()>())
             .now_or_never()
             == Some(Err(EvictedError))
     }
 
     #[test]
     fn the_address_with_most_slots_is_evicted() {
-        let places = FairSlotPool::new(4, "tests");
-        let greedy: Vec<_> = (0..4)
-            .map(|_| places.acquire(address(1)).unwrap())
-            .collect();
-        let other = places.acquire(address(2)).unwrap();
+        let pool = FairSlotPool::new(4, "tests");
+        let greedy: Vec<_> = (0..4).map(|_| pool.acquire(address(1)).unwrap()).collect();
+        let other = pool.acquire(address(2)).unwrap();
         assert_eq!(
-            greedy.iter().map(is_lost).collect::<Vec<_>>(),
+            greedy.iter().map(is_evicted).collect::<Vec<_>>(),
             [true, false, false, false]
         );
-        // Its own newcomers replace its own oldest.
-        let newest = places.acquire(address(1)).unwrap();
-        assert!(!is_lost(&other) && !is_lost(&newest));
+        // A new slot of the address that holds the most evicts that address's oldest.
+        let newest = pool.acquire(address(1)).unwrap();
+        assert!(!is_evicted(&other) && !is_evicted(&newest));
         drop(greedy);
-        assert_eq!(places.lock().in_use, 2);
+        assert_eq!(pool.lock().in_use, 2);
     }
 
     #[test]
     fn a_protected_slot_is_not_evicted() {
-        let places = FairSlotPool::new(2, "tests");
-        let [first, second] = [1, 2].map(|last| places.acquire(address(last)).unwrap());
+        let pool = FairSlotPool::new(2, "tests");
+        let [first, second] = [1, 2].map(|last| pool.acquire(address(last)).unwrap());
         assert_eq!((first.protect(), first.protect()), (Ok(()), Ok(())));
-        let third = places.acquire(address(3)).unwrap();
+        let third = pool.acquire(address(3)).unwrap();
         assert_eq!(second.protect(), Err(EvictedError));
         assert_eq!(third.protect(), Ok(()));
-        assert!(places.acquire(address(4)).is_none(), "all are kept");
+        assert!(pool.acquire(address(4)).is_none(), "all are kept");
         drop((first, second));
-        assert!(places.acquire(address(4)).is_some());
+        assert!(pool.acquire(address(4)).is_some());
     }
 
     #[test]
@@ -303,39 +301,39 @@ mod tests {
     }
 
     proptest! {
-        /// However they come, go and are kept: the books are right, and nobody holds much more than
-        /// the others.
+        /// After any sequence of acquiring, dropping and protecting slots, `in_use` equals the
+        /// number of slots that are held, and is within the capacity.
         #[test]
-        fn the_books_are_right(steps in prop::collection::vec((0_u8..4, 0_u8..5), 0..200)) {
-            let places = FairSlotPool::new(8, "tests");
-            let mut state: Vec<FairSlot> = Vec::new();
-            for (step, who) in steps {
+        fn in_use_counts_the_held_slots(steps in prop::collection::vec((0_u8..4, 0_u8..5), 0..200)) {
+            let pool = FairSlotPool::new(8, "tests");
+            let mut held: Vec<FairSlot> = Vec::new();
+            for (step, client) in steps {
                 match step {
-                    0 | 1 => state.extend(places.acquire(address(who))),
-                    2 if !state.is_empty() => drop(state.remove(usize::from(who) % state.len())),
-                    _ => if let Some(place) = state.last() { let _ = place.protect(); }
+                    0 | 1 => held.extend(pool.acquire(address(client))),
+                    2 if !held.is_empty() => drop(held.remove(usize::from(client) % held.len())),
+                    _ => if let Some(slot) = held.last() { let _ = slot.protect(); }
                 }
-                state.retain(|place| !is_lost(place));
-                let books = places.lock();
-                prop_assert_eq!(books.in_use, state.len());
-                prop_assert!(books.in_use <= 8);
+                held.retain(|slot| !is_evicted(slot));
+                let pool_state = pool.lock();
+                prop_assert_eq!(pool_state.in_use, held.len());
+                prop_assert!(pool_state.in_use <= 8);
             }
-            state.clear();
-            prop_assert_eq!(places.lock().in_use, 0);
+            held.clear();
+            prop_assert_eq!(pool.lock().in_use, 0);
         }
     }
 
     #[test]
     fn no_group_protects_all_slots() {
-        let places = FairSlotPool::new(256, "test");
+        let pool = FairSlotPool::new(256, "test");
         let flood = |group| -> Vec<_> {
-            let entered = (0..270).filter_map(|_| places.acquire(IpAddr::from([10, 0, 0, 1])));
-            entered
-                .filter(|place| place.protect_in_group(group).is_ok())
+            let acquired = (0..270).filter_map(|_| pool.acquire(IpAddr::from([10, 0, 0, 1])));
+            acquired
+                .filter(|slot| slot.protect_in_group(group).is_ok())
                 .collect()
         };
-        let kept = ["a", "b", "c"].map(flood);
-        assert_eq!(kept.map(|kept| kept.len()), [128, 64, 32]);
-        assert!(places.lock().protected_by_group.is_empty());
+        let protected = ["a", "b", "c"].map(flood);
+        assert_eq!(protected.map(|protected| protected.len()), [128, 64, 32]);
+        assert!(pool.lock().protected_by_group.is_empty());
     }
 }

@@ -1,10 +1,10 @@
-//! Routes a snapshot save or restore to the node that executes it. Only the bodies are special:
-//! both pass through the pipeline.
+//! Routes a snapshot save or restore to the node that executes it. Both pass through the pipeline
+//! like other requests, but their bodies are streamed.
 //!
 //! Invariants
 //! - A body is never in memory as a whole, in either direction.
 //! - A snapshot is this node's state once it has applied the leader's read index. If a stale one is
-//!   requested, it is served even without a read index. Any node serves it.
+//!   requested, it is served even if no leader supplies a read index. Any node serves it.
 //! - No data of a restore is accepted without a valid token, except on a node that belongs to no
 //!   cluster.
 //! - A restore is executed by the leader. Its body can be sent there only once, so it is not
@@ -135,8 +135,8 @@ impl HttpServer {
     ) -> Result<HttpResponse, ApiError> {
         let consistency = request::read_consistency(&request.headers)?;
         if consistency.stale {
-            // A client may send that header with every request. Its snapshots are stale only if no
-            // read index arrives in time.
+            // A client may allow stale reads in all its requests. Its snapshots are stale only if
+            // no read index arrives in time.
             let deadline = leader_deadline.min(Instant::now() + STALE_LEADER_TIMEOUT);
             if let Err(error) = core.storage().linearize(deadline).await {
                 tracing::warn!(%error, "serving a stale snapshot, which may lack recent writes");

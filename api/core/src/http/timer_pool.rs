@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn work_in_time_is_done_and_other_work_is_not() {
+    async fn only_a_future_that_misses_its_deadline_times_out() {
         let timers = TimerPool::default();
         let now = clock();
         assert_eq!(timers.timeout_at(now, async { 1 }).await, Ok(1));
@@ -143,12 +143,13 @@ mod tests {
     async fn a_reused_timer_fires_at_its_new_deadline() {
         let timers = TimerPool::default();
         let (now, later, still_later) = (clock(), SOON * 20, SOON * 21);
-        // Moved to a later time while it waits, after it went off, and to an earlier one.
+        // The timer is reset to a later time while pending, reset after it has fired, and reset to
+        // an earlier time.
         for (first, second) in [(later, still_later), (Duration::ZERO, SOON), (LATE, SOON)] {
-            let mut alarm = timers.sleep_until(now + first);
-            let waits = futures_util::poll!(&mut alarm).is_pending();
+            let mut timer = timers.sleep_until(now + first);
+            let waits = futures_util::poll!(&mut timer).is_pending();
             assert_eq!(waits, !first.is_zero());
-            drop(alarm);
+            drop(timer);
             let (began, again) = (clock(), timers.sleep_until(clock() + second));
             again.await;
             assert!((second..second + SOON).contains(&(clock() - began)));

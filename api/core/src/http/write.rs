@@ -1,4 +1,4 @@
-//! Gets a write executed by the leader, through changes of leader and lost responses.
+//! Executes a write on the leader, and retries it after a change of leader or a lost response.
 //!
 //! An idempotency record is the stored outcome of a request ID. `NoRoom` means that the disk is
 //! nearly full.
@@ -50,8 +50,8 @@ impl HttpServer {
         mut maybe_applied: bool,
     ) -> Result<HttpResponse, ApiError> {
         let leader_deadline = leader_wait_deadline(request.deadline);
-        // Whether nothing can have been committed under this ID yet. A client may have used its own
-        // ID before.
+        // Whether nothing can have been committed under this ID yet. A client may have used an ID
+        // that it has chosen before.
         let mut is_first_attempt = !request.has_client_request_id;
 
         if self.can_prepare_on_follower(&request, endpoint) {
@@ -201,15 +201,16 @@ impl HttpServer {
                 // A write conflict: a value that the request has read has changed since.
                 Err(ApiError::Overtaken) if !has_written => {
                     request.request_id = request.request_id.derive_retry();
-                    // Conflicting requests are retried one at a time, unless one of them takes
-                    // long.
+                    // Conflicting requests are retried one at a time, but wait for their turn no
+                    // longer than `CONFLICT_LOCK_TIMEOUT`.
                     if conflict_guard.is_none() {
                         let lock_result =
                             tokio::time::timeout(CONFLICT_LOCK_TIMEOUT, core.conflict_lock()).await;
                         conflict_guard = lock_result.ok();
                     }
-                    // A login or a lease is conditional on the mount table, and would lose to every
-                    // change in a long queue.
+                    // The command of a login or lease is conditional on the mount table, so it
+                    // would keep failing while many mount changes are queued. The request therefore
+                    // joins that queue, which makes later changes wait for it.
                     let mounts_changed = core.mount_table().await?.version != mounts_version;
                     if endpoint.is_engine && attempt > 0 && mounts_changed && mounts_guard.is_none()
                     {
@@ -217,8 +218,9 @@ impl HttpServer {
                     }
                     continue;
                 }
-                // The HSM failed and works again, so this node still leads. It retries itself: only
-                // one such retry is allowed, and a forwarding follower could not count it.
+                // The HSM failed and works again, so this node still leads. It retries here: only
+                // one such retry is allowed, and a follower that forwards the request again could
+                // not enforce that.
                 Err(ApiError::NotLeader)
                     if is_rerouted
                         && !has_written
@@ -308,8 +310,8 @@ fn should_retry(outcome: &Result<HttpResponse, ApiError>, maybe_applied: bool) -
 }
 
 /// The outcome to report to the client. A refusal applies only to the last attempt. If an earlier
-/// one may have been applied, it says nothing about the request: a token that has revoked itself is
-/// refused afterwards.
+/// one may have been applied, the outcome is unknown: for example, the retry of a successful
+/// `revoke-self` is refused.
 fn final_outcome(
     outcome: Result<HttpResponse, ApiError>,
     maybe_applied: bool,

@@ -59,7 +59,8 @@ fn fields_with_type(kind: &str) -> Map<String, Value> {
     Map::from_iter([("type".to_owned(), kind.into())])
 }
 
-/// Enables seal wrap on a mount that has no data yet, unless its type has a fixed setting.
+/// Enables seal wrap on a mount that has no data yet, unless seal wrap cannot be changed for its
+/// type.
 pub fn enable_seal_wrap(mount: &mut Mount) {
     mount.seal_wrap |= mount.may_change_seal_wrap();
 }

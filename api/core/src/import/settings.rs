@@ -31,7 +31,7 @@ pub(super) static ENDPOINTS: LazyLock<Endpoints> = LazyLock::new(|| {
 });
 
 /// Collects all quotas, which are stored as one value. Its methods take the fields of the requests
-/// to `sys/quotas`, with exact types.
+/// to `sys/quotas`, with the exact JSON types: a number in a string is not converted.
 pub struct QuotaSet {
     quotas: Quotas,
     mounts: MountTable,

@@ -40,8 +40,8 @@ pub(crate) async fn remove_namespace(
         return Ok(());
     };
 
-    // This revokes all tokens too: only root tokens have no lease, and a child namespace has none
-    // of them.
+    // This revokes all tokens too: only root tokens have no lease, and root tokens exist only in
+    // the root namespace.
     leases::revoke_prefix(storage, namespace.path(), &id, clock).await?;
     for mount in table.in_namespace(namespace).iter() {
         if leases::has_pending_revocations(storage, &mount.uuid).await? {
@@ -52,8 +52,8 @@ pub(crate) async fn remove_namespace(
     loop {
         sys::mounts::endpoints::remove_folder(storage, &folder, &id, clock).await?;
 
-        // Otherwise all but one of the namespaces that are deleted together would lose the race for
-        // the table, and wait for another round.
+        // Queues behind other changes of the mount table. Otherwise concurrent deletions of
+        // namespaces would fail each other's precondition on the table, and wait for another round.
         let _guard = core.mounts().acquire_change_permit().await;
         let table = core.mounts().current(storage).await?;
         let other_mounts = table

@@ -68,7 +68,7 @@ mod tests {
     fn only_a_complete_scan_without_results_waits_for_a_write() {
         let mut poll = ScanPacer::default();
         assert!(poll.try_begin(7));
-        // It failed.
+        // That scan has failed, so `end` was not called.
         assert!(poll.try_begin(7));
         poll.end(false);
         assert!(poll.try_begin(7));

@@ -1,7 +1,8 @@
 //! The leader's steps of a [rewrap](crate::state::rewrap), which re-encrypts stored values with the
 //! current keys.
 //!
-//! A partial wrap is a write that not all of several seals have wrapped.
+//! A partial wrap is a value that was written while one of several seals was unavailable, so that
+//! this seal cannot decrypt it.
 
 use std::time::Instant;
 
@@ -19,7 +20,7 @@ use crate::{
 const KEYS_PER_SCAN: usize = 256;
 /// Maximum number of values that a command writes.
 const VALUES_PER_COMMAND: usize = 64;
-/// Number of keys after which the position is stored even if no value had to be written.
+/// Number of keys after which the scan's position is stored even if no value had to be written.
 const KEYS_PER_CHECKPOINT: u64 = 16 * KEYS_PER_SCAN as u64;
 /// Number of conflicts with concurrent writes after which each value gets a command of its own.
 const MAX_BATCH_CONFLICTS: u32 = 3;

@@ -3,15 +3,15 @@
 //! `disable_sealwrap` affects only new writes, and converts nothing.
 //!
 //! The change applies at once to new writes. The leader converts the existing values, a bounded
-//! number at a time. A new leader scans from the mount's start, which needs no HSM for values that
-//! are already converted.
+//! number at a time. A new leader scans from the mount's first stored key, which needs no HSM for
+//! values that are already converted.
 //!
 //! Invariants
-//! - A mount that was ever changed reads values in every form that it has had, so no order of
-//!   events makes one unreadable.
+//! - A mount whose seal wrap was ever changed accepts values in every layer that it has had, so no
+//!   order of changes, writes and conversions makes a value unreadable.
 //! - A value is replaced only if neither it nor the mount has changed since it was read.
 //! - When seal wrap is turned on, all of the mount's values are converted, not just secrets: only
-//!   the engine knows which those are.
+//!   the engine knows which values are secrets.
 //!
 //! The mode is envelope or direct seal wrap. Suspended means turned off by `disable_sealwrap`;
 //! `always_wrapped` means that only the mode has ever changed.
@@ -42,7 +42,7 @@ const VALUES_PER_STEP: usize = 64;
 /// Approximate size that encryption and an envelope add to a value.
 const VALUE_OVERHEAD_BYTES: usize = 512;
 
-/// The leader's position in converting seal wrap.
+/// The leader's progress in converting mounts.
 #[derive(Default)]
 pub struct SealWrapConverter {
     cursor_scope: CursorScope,
@@ -73,7 +73,7 @@ enum ConversionProgress {
 
 impl SealWrapConverter {
     /// Takes one bounded step. Returns `false` if there is nothing to do. Only the leader can call
-    /// this; `disable_sealwrap` is its setting of that name.
+    /// this; `disable_sealwrap` is the value in its configuration.
     ///
     /// # Errors
     /// After any error the next step continues, on whichever node leads then.
@@ -98,8 +98,8 @@ impl SealWrapConverter {
             })
         };
 
-        // Settings come first: they determine the layer of new writes, and a conversion may take
-        // hours.
+        // Every mount's settings are updated before any values are converted: they determine the
+        // layer of new writes, and a conversion may take hours.
         for mount in mounts() {
             let must_toggle_suspension = if disable_sealwrap {
                 mount.data_layer() != Layer::Barrier
@@ -259,8 +259,8 @@ impl SealWrapConverter {
     }
 }
 
-/// What the operator must bring about so that no value has direct seal wrap, as a clause for an
-/// error message. `None` if no value has it or will get it.
+/// The condition that must be met before no value has direct seal wrap, as a clause for an error
+/// message. `None` if no value has it or will get it.
 ///
 /// # Errors
 /// The mount table or the settings cannot be read.

@@ -1,5 +1,5 @@
-//! The leader's expiry sweep: revokes expired tokens and leases, and removes what revoked tokens
-//! have left.
+//! The leader's expiry sweep: revokes expired tokens and leases, and removes the children, leases
+//! and cubbyholes of revoked tokens.
 //!
 //! An expired token is refused on every node from the moment it expires, swept or not; the sweep
 //! only removes its data. An expired lease becomes a pending revocation, which the
@@ -11,8 +11,8 @@
 //!   many there are, and a new leader continues at once.
 //! - Work is done in bounded steps, each of which records what is left. If a leader fails in
 //!   between, the next one does the rest.
-//! - Nothing blocks the remaining cleanup: not its size, not a damaged entry, not a clock that was
-//!   wrong for a while.
+//! - Nothing blocks the remaining cleanup: not the amount of work, not a damaged entry, not a clock
+//!   that was wrong for a while.
 
 use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
@@ -67,7 +67,7 @@ impl ExpirySweeper {
     /// After any error the next round does the rest, on whichever node leads then.
     pub async fn sweep(&mut self, core: &Arc<Core>, now_ms: u64) -> Result<(), ApiError> {
         if is_secondary(core.storage()).await? {
-            // Aborts the tasks: the primary is in charge of leases and of other systems.
+            // Aborts the tasks: only the primary revokes leases and changes external systems.
             *self = Self::default();
             return Ok(());
         }
@@ -142,7 +142,7 @@ impl ExpiryScan {
         let first_bucket = match self.next_bucket.or(checkpoint) {
             // The clock was wrong for a while, so any bucket may have been skipped.
             Some(first_bucket) if first_bucket > current_bucket => 0,
-            // Without a record, no leader has swept yet, and leases may have expired since.
+            // Without a checkpoint, no leader has swept yet, so any bucket may have expired leases.
             first_bucket => first_bucket.unwrap_or(0),
         };
         self.due_buckets
@@ -203,8 +203,8 @@ async fn candidate_buckets(
     }: Range<u64>,
 ) -> Result<BTreeSet<u64>, StorageError> {
     let mut buckets = BTreeSet::new();
-    // A larger gap means that no leader has swept for long, or that the clock has jumped. Listing
-    // the stored buckets, below, is then cheaper than probing each.
+    // A larger gap between the two means that no leader has swept for long, or that the clock has
+    // jumped. Listing the stored buckets, below, is then cheaper than probing each.
     if current - first <= 2 * CHECKPOINT_INTERVAL_BUCKETS {
         buckets.extend(first..current);
     }

@@ -4,8 +4,8 @@
 //! to be done.
 //!
 //! Invariants
-//! - A token's marker is deleted only after one step has read each of its folders from start to
-//!   end.
+//! - A token's marker is deleted only after a single step has read its folders of children, leases
+//!   and cubbyhole secrets from start to end.
 //! - Positions are only in memory. After an error or a change of leader, the next pass over the
 //!   markers finds all that is left.
 
@@ -23,8 +23,8 @@ use crate::{
     storage::{Batch, FolderCursor, Layer},
 };
 
-/// Maximum number of tokens queued in memory: a batch for each level of the deepest tree. Further
-/// ones are found by their markers.
+/// Maximum number of tokens queued in memory: [`BATCH_SIZE`] for each level of the deepest possible
+/// token tree. Further ones are found by their markers.
 const MAX_PENDING_TOKENS: usize = 256 * BATCH_SIZE;
 
 /// The leader's position in the cleanup of revoked tokens.
@@ -181,7 +181,8 @@ impl RevokedTokenCursor {
         } else if is_from_start {
             step.batch.delete(marker_path);
         } else {
-            // A request in flight may have written behind a cursor.
+            // A request in flight may have added an entry that a cursor had already passed, so the
+            // folders are read again.
             step.requeued.push(Self::new(self.id));
         }
         Ok(())

@@ -107,7 +107,7 @@ impl LeaderTasks {
         // runs.
         let is_paused = table.import_state().is_unactivated();
         // Hash order makes the order of mounts and queues differ each time, so that the same ones
-        // do not always miss a slot.
+        // do not always find all slots taken.
         let mut mounts = HashMap::new();
         if !is_paused {
             mounts.extend(table.periodic().map(|mount| (mount.uuid.as_str(), mount)));
@@ -175,8 +175,8 @@ impl LeaderTasks {
             let tenant = system_mount.namespace.tenant();
             let took_last_slot = self.free_slots(LeaderTaskKind::NamespaceRemoval, tenant) == 1;
             self.spawn_if_ready(key, tenant, now, |state| {
-                // The deletion may wait for days for a database, so it releases its slot between
-                // rounds.
+                // The deletion may wait for days until a database is reachable to revoke its
+                // leases, so it releases its slot between rounds.
                 state.not_before = Some(now + NAMESPACE_REMOVAL_INTERVAL);
                 run_namespace_removal(
                     Arc::clone(core),
@@ -187,7 +187,8 @@ impl LeaderTasks {
             });
         }
 
-        // Forgets idle states, such as those of removed mounts and of healthy systems.
+        // Forgets idle states, such as those of removed mounts and of external systems that are
+        // reachable again.
         self.states.retain(|(kind, _), state| {
             !state.is_ready(now) || (*kind == LeaderTaskKind::Revocation && !is_scanned)
         });

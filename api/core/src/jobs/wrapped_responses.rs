@@ -139,7 +139,7 @@ async fn convert_response(
 }
 
 /// Whether a wrapped response has direct seal wrap. One whose mount was disabled keeps it until its
-/// token is gone.
+/// wrapping token is used, revoked or expired.
 pub(super) async fn any_has_direct_wrap(
     storage: &Storage,
     table: &MountTable,

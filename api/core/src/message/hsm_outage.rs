@@ -38,8 +38,8 @@ pub(crate) fn take_retryable_failure(error: &Failure) -> bool {
     matches!(error, Failure::Unavailable(_)) && OUTAGE_STATE.try_with(take).unwrap_or(false)
 }
 
-/// Records that the request may have had an effect which its ID does not deduplicate, such as one
-/// in another system.
+/// Records that the request may have had an effect which its ID does not deduplicate, such as a
+/// change to an external system.
 pub(crate) fn forbid_retry() {
     let _ = OUTAGE_STATE.try_with(|state| state.is_retry_forbidden.set(true));
 }

@@ -1,5 +1,5 @@
-//! Requests in flight, for `sys/in-flight-req`. Only those that have had to wait are recorded:
-//! others end too soon to be seen.
+//! Requests in flight, for `sys/in-flight-req`. A request is recorded only once its future has
+//! returned `Pending`: others end too soon to be seen.
 
 use std::{
     collections::BTreeMap,

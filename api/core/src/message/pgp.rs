@@ -93,7 +93,7 @@ impl PgpKey {
     /// Encrypts `secret` so that only the key's owner can read it.
     pub(crate) fn encrypt(&self, secret: &[u8]) -> Result<Vec<u8>, Failure> {
         let secret = Bytes::from_owner(Zeroizing::new(secret.to_vec()));
-        // The older of the two formats, because GnuPG reads no other.
+        // SEIPD version 1, because GnuPG cannot read version 2.
         let mut message =
             MessageBuilder::from_bytes("", secret).seipd_v1(OsRng, SymmetricKeyAlgorithm::AES256);
         let subkey = match self.encryption_key {
@@ -205,11 +205,11 @@ mod tests {
 
     use super::*;
 
-    /// The day on which GnuPG 2.2 made the keys below.
+    /// The day on which GnuPG 2.2 generated the keys in `tests/vectors/pgp`.
     const NOW_MS: u64 = 1_797_533_143_000;
 
-    fn own_key() -> SignedSecretKey {
-        let part = SubkeyParamsBuilder::default()
+    fn generate_key() -> SignedSecretKey {
+        let subkey_params = SubkeyParamsBuilder::default()
             .key_type(KeyType::ECDH(ECCCurve::Curve25519Legacy))
             .can_encrypt(EncryptionCaps::All)
             .build()
@@ -218,15 +218,15 @@ mod tests {
             .key_type(KeyType::Ed25519Legacy)
             .can_certify(true)
             .primary_user_id("operator <operator@example.org>".to_owned())
-            .subkey(part)
+            .subkey(subkey_params)
             .build()
             .unwrap();
         params.generate(OsRng).unwrap()
     }
 
     #[test]
-    fn only_the_owner_reads_it() {
-        let (owner, other) = (own_key(), own_key());
+    fn only_the_keys_owner_can_decrypt_the_message() {
+        let (owner, other) = (generate_key(), generate_key());
         let public = SignedPublicKey::from(owner.clone()).to_bytes().unwrap();
         let now_ms = u64::from(owner.primary_key.created_at().as_secs() + 1) * 1000;
         let key = PgpKey::parse(&BASE64.encode(&public), now_ms).unwrap();
@@ -235,8 +235,8 @@ mod tests {
         let message = key.encrypt(b"a share").unwrap();
         let read = |by: &SignedSecretKey| {
             let message = Message::from_bytes(message.as_slice()).unwrap();
-            let mut opened = message.decrypt(&Password::empty(), by).ok()?;
-            opened.as_data_vec().ok()
+            let mut decrypted = message.decrypt(&Password::empty(), by).ok()?;
+            decrypted.as_data_vec().ok()
         };
         assert_eq!(read(&owner).as_deref(), Some(b"a share".as_slice()));
         assert_eq!(read(&other), None);
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_as_gnupg_exports_them() {
+    fn keys_exported_by_gnupg_are_accepted_only_if_usable() {
         for (name, text, outcome) in [
             (
                 "RSA",
@@ -297,9 +297,9 @@ mod tests {
 
     proptest::proptest! {
         #![proptest_config(proptest::prelude::ProptestConfig::with_cases(64))]
-        /// Parsers of PGP have panicked before.
+        /// PGP parsers have a history of panics on malformed input.
         #[test]
-        fn no_bytes_panic(index in 0_usize..400, byte in proptest::prelude::any::<u8>(), cut in proptest::prelude::any::<bool>()) {
+        fn a_corrupted_or_truncated_key_does_not_panic(index in 0_usize..400, byte in proptest::prelude::any::<u8>(), cut in proptest::prelude::any::<bool>()) {
             let text = include_str!("../../../tests/vectors/pgp/curve25519.txt");
             let mut binary = BASE64.decode(text.trim()).unwrap();
             let index = index % binary.len();

@@ -504,8 +504,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn long_data_go_out_the_same_without_a_copy() {
-        for (length, envelope, is_taken) in [
+    async fn a_zero_copy_response_equals_the_copied_one() {
+        for (length, envelope, is_data_moved) in [
             (10, Envelope::Usual, false),
             (ZERO_COPY_MIN_BYTES, Envelope::Usual, true),
             (ZERO_COPY_MIN_BYTES, Envelope::AlsoAtTop, false),
@@ -515,21 +515,22 @@ mod tests {
                 envelope,
                 status: Some(202),
                 headers: vec![("link", "x".to_owned())],
-                ..of(&json!({ "a": "x".repeat(length) }).to_string()).with_warning("w")
+                ..response_with_data(&json!({ "a": "x".repeat(length) }).to_string())
+                    .with_warning("w")
             };
             let want = HttpResponse::from_response(&response, "id").unwrap();
             let (head, body) = HttpResponse::from_response_zero_copy(&mut response, "id")
                 .unwrap()
                 .into_http()
                 .into_parts();
-            assert_eq!(response.data.unwrap().is_empty(), is_taken);
+            assert_eq!(response.data.unwrap().is_empty(), is_data_moved);
             assert_eq!((head.status, head.headers), (want.status, want.headers));
             assert_eq!(body.size_hint().exact(), Some(want.body.len() as u64));
             assert_eq!(body.collect().await.unwrap().to_bytes(), want.body);
         }
     }
 
-    fn of(data: &str) -> kit::Response {
+    fn response_with_data(data: &str) -> kit::Response {
         kit::Response {
             data: Some(Zeroizing::new(data.as_bytes().to_vec())),
             ..kit::Response::default()
@@ -539,7 +540,7 @@ mod tests {
     #[test]
     fn the_envelope_has_vaults_fields_in_vaults_order() {
         assert_eq!(
-            body(of(r#"{"n":1.10}"#)),
+            body(response_with_data(r#"{"n":1.10}"#)),
             concat!(
                 r#"{"request_id":"id","lease_id":"","renewable":false,"lease_duration":0,"#,
                 r#""data":{"n":1.10},"wrap_info":null,"warnings":null,"auth":null}"#,
@@ -549,10 +550,10 @@ mod tests {
     }
 
     #[test]
-    fn data_beside_the_envelope_does_not_replace_its_fields() {
+    fn data_repeated_at_the_top_level_does_not_replace_envelope_fields() {
         let response = kit::Response {
             envelope: Envelope::AlsoAtTop,
-            ..of(&json!({ "auth": 1, "kv/": 2 }).to_string())
+            ..response_with_data(&json!({ "auth": 1, "kv/": 2 }).to_string())
         };
         assert_eq!(
             body(response),
@@ -592,9 +593,9 @@ mod tests {
     }
 
     #[test]
-    fn a_response_is_remembered_as_it_was() {
+    fn a_response_round_trips_through_its_idempotency_record() {
         let nothing = HttpResponse::from_response(&kit::Response::default(), "").unwrap();
-        let short = HttpResponse::from_response(&of(r#"{"a":1}"#), "id").unwrap();
+        let short = HttpResponse::from_response(&response_with_data(r#"{"a":1}"#), "id").unwrap();
         let raw = kit::Response {
             status: Some(201),
             headers: vec![
@@ -608,12 +609,13 @@ mod tests {
         assert_eq!(raw.headers.get_all("link").iter().count(), 2);
         assert_eq!(raw.headers[header::CONTENT_TYPE], "text/plain");
         let id = "1".repeat(REQUEST_ID_LEN);
-        let plain = HttpResponse::from_response(&of("{}"), &id).unwrap();
+        let plain = HttpResponse::from_response(&response_with_data("{}"), &id).unwrap();
         assert_eq!(plain.to_idempotency_record().len(), 2 + REQUEST_ID_LEN + 2);
-        let warned = HttpResponse::from_response(&of("{}").with_warning("w"), &id).unwrap();
+        let warned =
+            HttpResponse::from_response(&response_with_data("{}").with_warning("w"), &id).unwrap();
         let with_headers = kit::Response {
             headers: vec![("link", "<a>".to_owned())],
-            ..of("1")
+            ..response_with_data("1")
         };
         let with_headers = HttpResponse::from_response(&with_headers, &id).unwrap();
         for response in [nothing, short, raw, plain, warned, with_headers] {
@@ -624,8 +626,11 @@ mod tests {
                 (response.status, response.body, response.headers)
             );
         }
-        let long =
-            HttpResponse::from_response(&of(&"1".repeat(MAX_RECORDED_RESPONSE_BYTES)), "").unwrap();
+        let long = HttpResponse::from_response(
+            &response_with_data(&"1".repeat(MAX_RECORDED_RESPONSE_BYTES)),
+            "",
+        )
+        .unwrap();
         assert!(matches!(
             HttpResponse::from_idempotency_record(&long.to_idempotency_record()),
             Err(ApiError::OutcomeUnknown)

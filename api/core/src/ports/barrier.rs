@@ -66,7 +66,8 @@ pub struct KeysInUse {
     /// The log index since which they are in use: every value written at a higher one was encrypted
     /// by these keys, or by newer ones.
     pub since: u64,
-    /// The number of restores so far. Each replaces all data, and with it the log indexes.
+    /// The number of restores so far. Each replaces all data, including the `mod_index` of every
+    /// value.
     pub restores: u64,
 }
 
@@ -110,9 +111,9 @@ pub trait Barrier: Send + Sync + 'static {
     fn dr_role(&self) -> DrRole {
         DrRole::default()
     }
-    /// Refreshes the keyring: returns once this node uses the newest keys in its state, and at once
-    /// if it already does. Called after reading a value of an unknown term, or after a command has
-    /// failed [`Barrier::condition`].
+    /// Refreshes the keyring: returns once this node has decrypted and uses the keyring in its
+    /// applied state, and at once if it already does. Called after reading a value of an unknown
+    /// term, or after a command has failed [`Barrier::condition`].
     ///
     /// # Errors
     /// `HsmUnavailable` if there are newer keys, and they could not be decrypted within a few

@@ -43,7 +43,7 @@ pub struct KmsPublicKey {
     pub der: Vec<u8>,
 }
 
-/// The HSMs that hold managed keys. An error has status 400 if it needs intervention, and 503 if a
+/// The HSMs that hold managed keys. An error has status 400 if an operator must act, and 503 if a
 /// later retry may succeed.
 #[async_trait]
 pub trait Kms: Send + Sync {

@@ -17,7 +17,8 @@ pub trait SnapshotEntries: Send + Sync + 'static {
 pub struct OpenedSnapshot {
     /// Its data.
     pub entries: Arc<dyn SnapshotEntries>,
-    /// A barrier with the snapshot's own keyring, which has the keys that were retired since.
+    /// A barrier with the snapshot's own keyring, which still has the barrier keys that the cluster
+    /// has removed since.
     pub barrier: Arc<dyn Barrier>,
     /// Seal wrap with the snapshot's seal keys.
     pub seal_wrap: Arc<dyn SealWrap>,

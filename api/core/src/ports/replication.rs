@@ -35,7 +35,7 @@ pub enum DrMode {
 pub struct DrRole {
     /// See [`DrMode`].
     pub mode: DrMode,
-    /// Changes with every change of the cluster's replication state.
+    /// A version number of the cluster's replication state, which changes whenever that does.
     pub generation: u64,
 }
 
@@ -308,7 +308,8 @@ pub trait DrReplication: Send + Sync {
         addresses: &[String],
         deadline: Instant,
     ) -> Result<(), ClusterError>;
-    /// Makes a secondary the primary. `cluster_addr` may be empty.
+    /// Makes a secondary the primary. `cluster_addr` may be empty. With `force`, does not wait for
+    /// the primary's last writes, and proceeds even if another cluster has already been promoted.
     async fn promote(
         &self,
         cluster_addr: &str,

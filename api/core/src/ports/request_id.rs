@@ -5,8 +5,8 @@
 //! - A command is applied at most once per ID, so each command of a request has its own ID. It is
 //!   derived from the request's ID, so a retry on any node derives the same command IDs.
 //! - An ID carries the log index at which the request was first seen. The log rejects a command
-//!   that arrives so long after that index that the record of an earlier copy may have been
-//!   dropped.
+//!   that arrives so long after that index that the stored outcome of an earlier attempt may have
+//!   been dropped.
 //! - All IDs that are derived from a request's ID share one flag, which shows at the end of the
 //!   request whether a command with any of them was committed.
 
@@ -75,8 +75,8 @@ impl RequestId {
         Self::new(Uuid::new_v4(), u64::MAX)
     }
 
-    /// Derives the ID of one of a request's commands. `name` identifies the step, and also its
-    /// subject if a retry could select a different one.
+    /// Derives the ID of one of a request's commands. `name` identifies the step. It must also name
+    /// the item that the step acts on, if a retry could select a different item.
     #[must_use]
     pub fn derive_step(&self, name: &str) -> Self {
         let digest = Sha256::new()
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_repetition_names_the_same_commands_and_each_by_itself() {
+    fn derived_ids_are_deterministic_distinct_and_survive_forwarding() {
         let ids = |request: Uuid| {
             let request = RequestId::new(request, 7);
             [
@@ -180,8 +180,8 @@ mod tests {
                 request.derive_step("a").derive_retry(),
             ]
             .map(|id| {
-                let taken_over = RequestId::parse_forwarded(&id.to_forwarded(), 9).unwrap();
-                assert_eq!((taken_over.id, taken_over.first_seen_index), (id.id, 7));
+                let forwarded = RequestId::parse_forwarded(&id.to_forwarded(), 9).unwrap();
+                assert_eq!((forwarded.id, forwarded.first_seen_index), (id.id, 7));
                 let first = RequestId::parse_forwarded(&id.to_first_forwarded(), 9).unwrap();
                 assert_eq!((first.id, first.first_seen_index), (id.id, 9));
                 id.bytes()
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_of_one_moment_have_different_ids() {
+    fn ids_generated_in_the_same_millisecond_differ() {
         let ids: Vec<_> = (0..1000)
             .map(|_| RequestId::generate(UnixMillis(1), 7).id)
             .collect();
@@ -205,14 +205,14 @@ mod tests {
     }
 
     #[test]
-    fn what_one_command_changes_the_request_has_changed() {
+    fn derived_ids_share_the_state_changed_flag() {
         let request = RequestId::random();
         assert!(!request.take_state_changed_flag());
-        for part in [
+        for derived in [
             request.derive_step("a").derive_retry(),
             request.derive_unique(),
         ] {
-            part.mark_changed();
+            derived.mark_changed();
             assert!(request.take_state_changed_flag());
             assert!(!request.take_state_changed_flag());
         }

@@ -16,8 +16,9 @@ pub struct RestoreOptions {
     /// Creates a cluster on an uninitialized node. The request was not authenticated, so any other
     /// node must reject it.
     pub creates_cluster: bool,
-    /// Accepts checksums that this cluster's seal key did not encrypt, members that cannot be
-    /// queried, and the loss of changes that the continuous backup does not have yet.
+    /// Proceeds despite snapshot checksums that this cluster's seal key did not encrypt,
+    /// unreachable members (if a majority of voters responds), and the loss of changes that the
+    /// continuous backup does not have yet.
     pub force: bool,
     /// Runs the checks and changes nothing.
     pub verify_only: bool,
@@ -53,7 +54,7 @@ pub struct RestoreOutcome {
     #[serde(flatten)]
     pub report: SnapshotReport,
     /// What the restore undoes. It is empty on an uninitialized node, and `None` if the node does
-    /// not compare snapshots.
+    /// not compare the snapshot with its current data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub impact: Option<RestoreImpact>,
 }
@@ -69,7 +70,7 @@ impl RestoreOutcome {
     }
 }
 
-/// The findings of a restore's checks, if they passed.
+/// The results of a restore's checks, if they passed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct SnapshotReport {
     /// The ID in the snapshot's metadata.

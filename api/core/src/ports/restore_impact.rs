@@ -147,8 +147,8 @@ struct ImpactFinding {
     more_names: bool,
 }
 
-/// What exists now and is lost in a restore, and what was removed and returns. It is serialized as
-/// a list of `kind`, `count`, `names` and `more_names`.
+/// What exists now and is lost in a restore, and what was removed since the snapshot and exists
+/// again afterwards. It is serialized as a list of `kind`, `count`, `names` and `more_names`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RestoreImpact(BTreeMap<ImpactKind, ImpactFinding>);
 

@@ -30,7 +30,7 @@ pub struct ClusterKeys {
     /// The term and installation time (milliseconds since the Unix epoch) of each barrier key, in
     /// ascending order. The last key is active.
     pub barrier: Vec<(u32, u64)>,
-    /// The nodes that still need an older seal key to auto-unseal.
+    /// The node IDs of the members that still need an older seal key to auto-unseal.
     pub behind: Vec<String>,
     /// When the break-glass key was last used to install a new seal key, in milliseconds since the
     /// Unix epoch.

@@ -34,8 +34,8 @@ pub struct StoredBatch {
     /// A batch whose ID is all zeros is applied every time.
     pub request_id: [u8; 16],
     /// A log index, not a time: the commit index when the request was first seen. The batch is
-    /// rejected if it arrives so long after this index that the record of an earlier copy may have
-    /// been dropped.
+    /// rejected if it arrives so long after this index that the idempotency record of an earlier
+    /// attempt may have been dropped.
     pub seen_at: u64,
     /// The preconditions. If any fails, the whole batch is rejected.
     pub checks: Vec<(Vec<u8>, Precondition)>,
@@ -231,8 +231,8 @@ pub trait Store: Send + Sync + 'static {
     ) -> Result<Committed, StoreError>;
 
     /// Starts to record changes to the keys that start with `prefix`. A walk that starts later sees
-    /// all earlier changes. The default watch always reports lost changes, so each page of a list
-    /// walks its folder.
+    /// all earlier changes. The default watch always reports lost changes, so each page of a
+    /// paginated list scans its whole folder.
     fn watch(&self, prefix: &[u8]) -> Result<Box<dyn KeyWatch>, StoreError> {
         let _ = prefix;
         Ok(Box::new(NoopKeyWatch))

@@ -41,7 +41,8 @@ impl Timer {
         })
     }
 
-    /// Exports the timer before its first use, so that a rare event shows as an increase.
+    /// Exports the timer before its first use, so that monitoring sees the first event as an
+    /// increase from 0.
     pub fn register(&self) {
         self.histogram();
     }

@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_or_silent_member_holds_the_level() {
+    fn an_old_or_unresponsive_member_prevents_raising_the_level() {
         let upgraded = cluster(1, &[Some((3, 1)), Some((2, 1))]);
         assert_eq!(
             (upgraded.highest_supported(), upgraded.check_support(2)),

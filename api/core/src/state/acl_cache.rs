@@ -96,7 +96,7 @@ impl Default for AclCache {
     #[expect(clippy::expect_used, reason = "all options that it needs are set")]
     fn default() -> Self {
         let options = OptionsBuilder::new()
-            // No entry can be larger than a shard.
+            // Few shards, because the cache rejects an entry that is larger than one shard.
             .shards(4)
             .weight_capacity(CACHE_BYTES)
             .estimated_items_capacity(16_384)

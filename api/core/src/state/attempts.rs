@@ -11,8 +11,8 @@ use crate::{message::pgp::PgpKey, ports::ShamirConfig};
 
 /// The key shares submitted so far for one operation.
 pub(crate) struct ShareCollection {
-    /// Identifies this collection, so that a share is never added to a later one than it was meant
-    /// for. Not secret.
+    /// Identifies this collection, so that a share that was meant for it is never added to a later
+    /// collection. Not secret.
     pub(crate) nonce: String,
     /// Distinct shares, fewer than the threshold.
     pub(crate) shares: Vec<Zeroizing<Vec<u8>>>,

@@ -2,7 +2,7 @@
 //! node whose audit devices have filled their disk rejects every request.
 //!
 //! Each client address (for IPv6, each /64 network) has a budget of its own, so that one address
-//! cannot use up the node's budget and hide the others.
+//! cannot use up the node's budget and so keep the requests of others from being audited.
 
 use std::{
     collections::HashMap,
@@ -102,12 +102,12 @@ mod tests {
     const NOW: UnixMillis = UnixMillis(1 << 40);
 
     fn audited(budget: &AuditBudget, host: u8, now: UnixMillis) -> u64 {
-        let takes = (0..2000).filter_map(|_| budget.try_acquire([10, 0, 0, host].into(), now));
-        takes.count() as u64
+        let granted = (0..2000).filter_map(|_| budget.try_acquire([10, 0, 0, host].into(), now));
+        granted.count() as u64
     }
 
     #[test]
-    fn one_address_leaves_room_for_others_and_all_share_a_bound() {
+    fn each_address_and_the_whole_node_have_their_own_limit() {
         let budget = AuditBudget::default();
         let counts = [1, 2, 3, 4, 5].map(|host| audited(&budget, host, NOW));
         assert_eq!(counts, [300, 300, 300, 300, 0]);

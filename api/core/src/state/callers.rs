@@ -99,9 +99,9 @@ impl Core {
         let mut cached_acl = policies.acls.get(&cache_key);
 
         for _ in 0..MAX_ATTEMPTS {
-            // The reads are consistent only if nothing changed between them. Records that exist
-            // prove that by their own log indexes, so a token with many groups is not recompiled
-            // after every unrelated change.
+            // The reads are consistent only if nothing changed between them. For a record that
+            // exists, an unchanged `mod_index` proves that, so the ACL of a token with many groups
+            // is not recompiled after every unrelated change.
             let version = policies.version(storage).await?;
             let mounts = self.mounts().current(storage).await?;
             let Some(valid_until_ms) =
@@ -177,7 +177,7 @@ impl Core {
 
             identity_policies.clone_from(&resolved_entity.policies);
             // Otherwise an attacker with the barrier keys and disk access could give any entity
-            // root privileges.
+            // root privileges: unlike root tokens, entities are not encrypted directly by the HSM.
             identity_policies.retain(|name| name != token::ROOT_POLICY);
             subject = resolved_entity.into();
         }

@@ -36,7 +36,7 @@ pub trait EngineCatalog: Sync {
     /// The write that marks a KV mount as upgraded to version 2.
     fn kv_upgrade(&self, now_ms: u64) -> StorageWrite;
 
-    /// The records that a restore must advance in a mount of type `kind`.
+    /// The records whose counters a restore must increase in a mount of type `kind`.
     fn monotonic_records(&self, kind: &str) -> Option<MonotonicRecords> {
         let _ = kind;
         None

@@ -125,8 +125,8 @@ impl Core {
         &self.audit
     }
 
-    /// Checks, without a client request, whether this node can audit again: applies changes to the
-    /// audit table, and writes a test record to each failing device. [`AuditBroker::is_failing`]
+    /// Checks, without a client request, whether this node can audit again: reloads the list of
+    /// audit devices, and writes a test record to each failing device. [`AuditBroker::is_failing`]
     /// reports the result.
     pub async fn retest_audit(&self, time_ms: u64) {
         match self.mount_table().await {

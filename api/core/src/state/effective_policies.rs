@@ -11,8 +11,8 @@
 //!   which costs one lookup per request, whatever the number of policies. After a change, an ACL is
 //!   recompiled only if a record that it was compiled from has changed (`acl_cache.rs`).
 //!
-//! A name's *loose* form (`case_insensitive_key`) is the same for Vault's lowercase form of the
-//! name and for the *legacy* one of version 0.2.0.
+//! Version 0.2.0 converted `İ` and a final `Σ` to lower case differently from Vault, which gives a
+//! *legacy* policy name. A name's *loose* form (`case_insensitive_key`) is the same for both.
 
 use std::{
     collections::HashMap,

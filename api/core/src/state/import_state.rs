@@ -3,8 +3,8 @@
 //! activated.
 //!
 //! Invariants
-//! - [`ImportState`] is loaded with the mount table and changes its version, so every request sees
-//!   the phase as of the same moment as the mounts.
+//! - [`ImportState`] is loaded with the mount table, and writing it changes the table's version, so
+//!   every request sees the phase as of the same moment as the mounts.
 //! - [`ImportPhase::Active`] is final.
 
 use std::collections::{BTreeMap, BTreeSet};

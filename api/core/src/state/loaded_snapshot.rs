@@ -77,8 +77,8 @@ impl LoadedSnapshot {
     }
 }
 
-/// The name key and the HMAC key are generated at initialization and never rotated. A restore and
-/// DR replication copy them with the data.
+/// Whether both barriers have the same name key and HMAC key. Those are generated at initialization
+/// and never rotated. A restore and DR replication copy them with the data.
 fn have_same_origin(left: &dyn Barrier, right: &dyn Barrier) -> bool {
     let fingerprint = |barrier: &dyn Barrier| (barrier.key("core"), barrier.hmac("origin", &[]));
     fingerprint(left) == fingerprint(right)

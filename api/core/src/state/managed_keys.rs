@@ -1,7 +1,7 @@
 //! Stored managed keys, and their use by the engine of a mount.
 //!
 //! Invariant: only mounts of the root namespace can use managed keys, because the administrator of
-//! a namespace could otherwise allow any key.
+//! a namespace could otherwise add any key to a mount's `allowed_managed_keys`.
 
 use std::sync::Arc;
 

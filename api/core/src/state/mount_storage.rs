@@ -79,8 +79,8 @@ impl<'a> MountStorage<'a> {
     }
 
     /// Records a read. The reads of a writing transaction become preconditions through
-    /// [`to_batch`], so only their stored keys are remembered here. Any other read joins the read
-    /// set of a follower's write; see [`Storage::record_read`].
+    /// [`to_batch`], so only their stored keys are remembered here. Any other read becomes a
+    /// precondition only if a follower executes the write; see [`Storage::record_read`].
     fn record_read(
         &self,
         path: String,
@@ -123,7 +123,7 @@ impl<'a> MountStorage<'a> {
     }
 
     /// Reads a value that lacks the mount's current layer. If the layer has changed since this
-    /// request read the mount table, any layer is accepted. Otherwise only the other form of seal
+    /// request read the mount table, any layer is accepted. Otherwise only the other mode of seal
     /// wrap (envelope or direct) is, and only if the mount's seal wrap was ever changed.
     async fn read_after_layer_change(
         &self,
@@ -251,8 +251,9 @@ impl StorageView for MountStorage<'_> {
     }
 
     async fn list_versioned(&self, folder: &str) -> Result<Vec<String>, ApiError> {
-        // Below this level, a node may change a folder without updating the folder's version, so
-        // that version cannot stand for the listing in a precondition.
+        // A folder's version is a stored value that is rewritten with every change to its entries.
+        // Below this feature level, a node may not rewrite it, so a precondition on it does not
+        // protect the listing.
         if self.feature_level() < Feature::FolderVersions.level() {
             self.require_leader()?;
         }

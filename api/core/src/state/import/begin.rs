@@ -8,8 +8,8 @@ use crate::{
     storage::{Batch, Storage},
 };
 
-/// Discarding an import keeps the root tokens that existed before it, and rewrites all of them in
-/// one command.
+/// The maximum number of root tokens before an import. Discarding an import keeps the root tokens
+/// that existed before it, and rewrites all of them in one command.
 const MAX_ROOT_TOKENS: usize = 100;
 /// The maximum number of names of one kind that an error message lists.
 const MAX_LISTED_NAMES: usize = 5;

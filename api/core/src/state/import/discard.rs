@@ -5,8 +5,8 @@
 //! Invariants
 //! - The remaining work is whatever is still stored, and the import state is deleted last, so any
 //!   leader can continue.
-//! - The entry of a kept token is not deleted while the token is valid. Its index entries are, and
-//!   the last command writes them again.
+//! - The entry of a kept token is not deleted while the token is valid. Its index entries are
+//!   deleted, and the last command writes them again.
 //! - Caches need no invalidation: they compare log indexes, the mount table version or the policy
 //!   version.
 
@@ -93,7 +93,7 @@ pub(crate) async fn discard(
         storage.commit_maintenance(batch, &id, deadline).await?
     } else {
         let progress = ImportProgress::read(storage).await?;
-        // If the mount table has changed, the record may belong to the next import.
+        // If the mount table has changed, the progress record may belong to a later import.
         if core.mounts().current(storage).await?.version != table.version {
             return Err(Failure::Overtaken);
         }

@@ -1,4 +1,5 @@
-//! The last command of an import, which enables its audit devices and lets the cluster serve.
+//! The last command of an import, which enables its audit devices and lets the cluster serve
+//! clients.
 //!
 //! In the progress record, `offset` counts the stored items of a batch that is only partly stored.
 
@@ -118,8 +119,8 @@ fn add_headers(headers: BTreeMap<String, bool>, audit: &mut AuditTable, import: 
     }
 }
 
-/// Enables the imported audit devices that work on every node. A node whose devices all fail
-/// rejects every request.
+/// Enables the imported audit devices that work on every node. The others are skipped, because a
+/// node whose devices all fail rejects every request.
 async fn add_devices(
     devices: BTreeMap<String, PendingDevice>,
     peer_results: &PeerDeviceTestResults,

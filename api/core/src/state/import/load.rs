@@ -81,7 +81,8 @@ pub(crate) async fn load(
         progress_index,
     };
     // Before the first item, clear data left by the built-in mounts that will be replaced, or by
-    // requests that raced with the discarding of an earlier import. Mount UUIDs can repeat.
+    // requests that raced with the discarding of an earlier import. An imported mount keeps its
+    // UUID, so it could otherwise find such data in its folder.
     for folder in DATA_FOLDERS {
         if progress.items == 0 && !write_guard.clear_folder(folder, &[], deadline).await? {
             return Err(Failure::Overtaken);
@@ -248,8 +249,8 @@ fn is_allowed_system_entry(entry: &ImportedRow) -> bool {
         let rest = entry.path.strip_prefix(*folder);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     });
-    // These are read with the mount table: a malformed one would fail every request, even the one
-    // that discards the import.
+    // Quotas and web settings are read with the mount table: a malformed one would fail every
+    // request, even the one that discards the import.
     let is_readable = entry.value.as_ref().is_none_or(|value| {
         (entry.path != Quotas::FOLDER || record::decode::<Quotas>(value).is_ok())
             && (entry.path != WebSettings::FOLDER || record::decode::<WebSettings>(value).is_ok())

@@ -152,7 +152,7 @@ impl ImportWriteGuard<'_> {
         }
     }
 
-    /// Commits a `batch` that the server has sized itself.
+    /// Commits `batch` regardless of `max_entry_size`, without rewriting the progress record.
     pub(super) async fn commit_maintenance(&self, mut batch: Batch) -> Result<(), Failure> {
         self.add_precondition(&mut batch);
         let id = self.request_id.derive_unique();

@@ -118,7 +118,7 @@ impl<'a> EarlyCommit<'a> {
                 .await?;
             let mut entry = owner.new_entry(self.storage, lease, &mut batch).await?;
             entry.is_provisional = true;
-            // Add the time that the request has already taken.
+            // `owner.now_ms` is when the request began, so add the time that has passed since.
             let now = UnixMillis(owner.now_ms) + self.started_at.elapsed();
             entry.set_ttl(lease, PROVISIONAL_LEASE_TIMEOUT.as_secs(), now)?;
             put(&id, None, &entry, &mut batch)?;
@@ -206,7 +206,7 @@ impl<'a> EarlyCommit<'a> {
 
     /// Revokes the provisional lease now instead of at its expiry, because nothing was issued. If
     /// the batch that issues it was committed after all, this one fails its precondition. Returns
-    /// whether the sweep may have a revocation to process.
+    /// whether the expiry sweep may have a new pending revocation to process.
     pub(crate) async fn revoke_provisional_lease(&self) -> bool {
         let stored_lease = self.provisional_lease().take();
         let (Some(stored_lease), Some(owner)) = (stored_lease, self.owner.as_ref()) else {

@@ -57,7 +57,7 @@ const LEASE_EXPIRY_TAG: char = 'l';
 /// The prefix of an entry in an expiry bucket for a pending revocation that is retried then.
 pub(super) const REVOCATION_RETRY_TAG: char = 'd';
 /// The delay before an undecodable lease or pending revocation is read again, by then perhaps by a
-/// newer version.
+/// newer software version that can decode it.
 pub(super) const UNREADABLE_RETRY_DELAY: Duration = Duration::from_secs(600);
 /// A revocation that has been pending this long is reported as irrevocable, even if no attempt has
 /// failed yet.
@@ -385,8 +385,8 @@ pub(crate) async fn revoke_by_token(
     Ok(())
 }
 
-/// Revokes the lease with this ID. If there is no such lease, deletes whatever else is stored under
-/// the ID.
+/// Revokes the lease with this ID. If there is no such lease, deletes any other value at its
+/// storage path.
 async fn revoke_by_id(
     storage: &Storage,
     id: &str,

@@ -4,8 +4,8 @@
 //! - On success, every lease under the prefix that existed at the time of the call is revoked. For
 //!   a secret, that means that its revocation is pending.
 //! - Further passes revoke the leases that are issued meanwhile. Clients that keep logging in do
-//!   not prevent success, but a token that keeps creating orphans does, because they would outlive
-//!   it.
+//!   not prevent success, but a token that keeps creating orphan tokens does, because revoking it
+//!   does not revoke them.
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -71,8 +71,8 @@ pub(crate) async fn revoke_prefix(
             }
         }
 
-        // Only a single page is a consistent view: between two pages, an orphan can create another
-        // behind the cursor and revoke itself.
+        // Only a single page is a consistent view: between two pages, an orphan token can create
+        // another, whose stored key the cursor has already passed, and revoke itself.
         let may_have_orphan =
             covers_token_store && (has_orphan || lease_count >= LEASES_PER_COMMAND);
         if lease_count == 0 || (pass >= MAX_PASSES_WITHOUT_ORPHANS && !may_have_orphan) {

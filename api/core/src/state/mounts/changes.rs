@@ -7,7 +7,7 @@
 //! - [`VERSION_PATH`] holds the last change. A numbered change is also written to that number's
 //!   slot, in the same command.
 //! - Each change is conditional on the previous one, so consecutive numbers leave no gap. An
-//!   unnumbered change restarts the count.
+//!   unnumbered change (below feature level 2) makes the next number 1 again.
 
 use std::collections::BTreeSet;
 

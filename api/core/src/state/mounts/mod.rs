@@ -198,7 +198,8 @@ pub struct Mount {
     pub kind: String,
     /// The human-readable description.
     pub description: String,
-    /// Stored for clients that set it. DR replication copies local mounts too, as in Vault.
+    /// Only reported, in mount lists and usage counts. DR replication copies local mounts too, as
+    /// in Vault.
     pub local: bool,
     /// Whether seal wrap was requested for the mount. Engines that store keys have it regardless;
     /// see [`Mount::data_layer`].
@@ -212,7 +213,7 @@ pub struct Mount {
     /// `None` if the mount's values have always had the same encryption layer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) seal_wrap_changed: Option<seal_wrap::SealWrapChange>,
-    /// Stored for clients that set it.
+    /// Stored and reported, but has no effect.
     pub external_entropy_access: bool,
     /// The engine's options, such as `version`.
     pub options: Option<BTreeMap<String, String>>,
@@ -520,8 +521,8 @@ struct MountIdentity {
     kind: String,
 }
 
-/// Stands in for an entry that this version cannot read, so that its path stays taken and other
-/// mounts keep working.
+/// Stands in for an entry that this software version cannot read, so that its path stays taken and
+/// other mounts keep working.
 fn placeholder(entry: &[u8]) -> Option<Mount> {
     let identity: MountIdentity = serde_json::from_slice(entry).ok()?;
     // Requests to every other mount depend on these, so they cannot be placeholders.
