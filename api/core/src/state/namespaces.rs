@@ -14,7 +14,8 @@
 //! - Whatever a request names (a mount, a lease, a token, a policy) is looked up only in the
 //!   request's namespace, not in its descendants, because the ACL check covered only that
 //!   namespace.
-//! - Nothing that a request issues in a namespace is committed after the namespace's deletion.
+//! - No token or lease that a request issues in a namespace is committed after the namespace's
+//!   deletion.
 
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Failure, fields::StringMap, table};
@@ -106,8 +107,8 @@ impl Namespace {
 
     /// Converts any full path to a local path. Returns `None` if it is outside this namespace.
     pub(crate) fn try_local_path<'p>(&self, full_path: &'p str) -> Option<&'p str> {
-        // Avoids comparing with the root's empty path: that showed up in profiles, in glibc's
-        // AVX-512 code.
+        // Avoids comparing with the root's empty path, which CPU profiles showed to be slow in
+        // glibc's AVX-512 `memcmp`.
         if self.is_root() {
             return Some(full_path);
         }

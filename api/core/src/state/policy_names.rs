@@ -1,6 +1,7 @@
 //! Finds a policy that is stored in the legacy lowercase form of its name, that of version 0.2.0
 //! (see [`strongroom_kit::case`]). That form cannot be computed from Vault's, so the stored names
-//! are listed and compared by their *loose form*, which is the same for both.
+//! are listed and compared by their *loose form* (`case_insensitive_key`), which is the same for
+//! both.
 
 use std::{
     collections::HashMap,

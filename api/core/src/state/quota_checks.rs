@@ -63,8 +63,8 @@ impl Quotas {
         quotas.get_key_value(best?.1)
     }
 
-    /// Counts a request from `address` to the full `path`, which is `relative_path` in `mount`.
-    /// Returns `None` if no quota applies.
+    /// Counts a request from `address` to the full `path`, which is `relative_path` in the mount
+    /// with `mount_accessor`. Returns `None` if no quota applies.
     pub(crate) fn count_request(
         &self,
         mounts: &MountTable,
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn the_most_specific_quota_counts() {
+    fn only_the_most_specific_quota_applies() {
         let rate_limits = [
             ("all", rate("", "", "", 1.0)),
             ("kv", rate("kv_1", "", "", 2.0)),
@@ -261,18 +261,22 @@ mod tests {
                 None,
             ),
         ] {
-            let verdict = quotas.count_request(
+            let decision = quotas.count_request(
                 &MountTable::default(),
                 [10, 0, 0, 1].into(),
                 (path, mount, relative_path, role),
                 0,
             );
-            assert_eq!(verdict.map(|verdict| verdict.limit), want, "{path} {role}");
+            assert_eq!(
+                decision.map(|decision| decision.limit),
+                want,
+                "{path} {role}"
+            );
         }
     }
 
     #[test]
-    fn a_request_is_compared_with_few_of_many_quotas() {
+    fn the_index_yields_only_quotas_that_can_match_the_request() {
         let mut rate_limits = BTreeMap::from([("all".to_owned(), rate("", "", "", 1.0))]);
         for n in 100..300 {
             let mut of_namespace = rate("", "", "", 1.0);
@@ -302,14 +306,15 @@ mod tests {
     }
 
     #[test]
-    fn clients_have_their_own_intervals_and_are_blocked_for_a_while() {
+    fn each_client_has_its_own_window_and_is_blocked_for_the_block_interval() {
         let mut limited = rate("", "", "", 2.0);
         limited.block_interval = Seconds(15);
         let quotas = Quotas {
             rate_limits: [("all".to_owned(), limited)].into(),
             ..Quotas::default()
         };
-        // Last byte of the address, seconds, and: refused, left, seconds until there are more.
+        // Last byte of the client's address, time in seconds, and the expected result: rejected,
+        // remaining requests, seconds until the limit resets.
         for (client, at, want) in [
             (1, 0, (false, 1, 10)),
             (1, 1, (false, 0, 9)),
@@ -318,22 +323,26 @@ mod tests {
             (1, 12, (true, 0, 7)),
             (2, 12, (false, 1, 10)),
             (1, 19, (false, 1, 3)),
-            // A clock that was an hour ahead is put right.
+            // A clock that was an hour ahead is set back.
             (3, 3600, (false, 1, 10)),
             (3, 3600, (false, 0, 10)),
             (3, 3600, (true, 0, 15)),
             (3, 20, (true, 0, 15)),
             (3, 35, (false, 1, 10)),
         ] {
-            let asked = ("kv/a", "kv_1", "a", "");
-            let verdict = quotas.count_request(
+            let request = ("kv/a", "kv_1", "a", "");
+            let decision = quotas.count_request(
                 &MountTable::default(),
                 [10, 0, 0, client].into(),
-                asked,
+                request,
                 1_000_000 + at * 1000,
             );
-            let verdict = verdict.unwrap();
-            let got = (verdict.is_rejected, verdict.remaining, verdict.reset_secs);
+            let decision = decision.unwrap();
+            let got = (
+                decision.is_rejected,
+                decision.remaining,
+                decision.reset_secs,
+            );
             assert_eq!(got, want, "{client} at {at} s");
         }
     }

@@ -4,8 +4,8 @@
 //! - Without quotas, the cost to a request is one check of an empty list.
 //! - A request is compared only with the quotas of its own mount and path, and of its enclosing
 //!   namespaces.
-//! - Each node counts its own clients by address, in bounded memory. An IPv6 /64 network is one
-//!   client.
+//! - Each node counts the requests that it handles, by client address and in bounded memory. An
+//!   IPv6 /64 network is one client.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -125,7 +125,7 @@ type ClientWindows = Cache<(String, IpAddr), Arc<Mutex<RateLimitWindow>>>;
 pub(super) struct QuotaCounters {
     pub(super) clients: OnceLock<ClientWindows>,
     /// The lease count of each quota. It is locked during a recount, so that concurrent requests
-    /// count only once.
+    /// share one recount.
     pub(super) leases: OnceLock<HashMap<String, tokio::sync::Mutex<Option<CachedLeaseCount>>>>,
     rate_quota_index: OnceLock<QuotaIndex>,
     lease_quota_index: OnceLock<QuotaIndex>,
@@ -294,8 +294,9 @@ impl RateLimitWindow {
         now: UnixMillis,
     ) -> RateLimitDecision {
         let interval = Duration::from_secs(quota.interval.0.max(1));
-        // If the clock was set back, shift the window so that the client need not wait for it to
-        // catch up. A step of less than an interval comes from requests that arrive out of order.
+        // If the clock was set back, shift the window so that the client need not wait for the
+        // clock to catch up. A backward step of up to one interval is ignored, because concurrent
+        // requests are counted out of order.
         if now + interval < self.started_at {
             self.blocked_until =
                 self.blocked_until - self.started_at.saturating_duration_since(now);

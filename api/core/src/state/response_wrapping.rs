@@ -2,9 +2,9 @@
 //! of the mount that produced it.
 //!
 //! Invariants
-//! - The wrapping token identifies that mount by its UUID, because the creation path may have only
-//!   passed the response on, as `sys/mfa/validate` does. For a token without the UUID, the creation
-//!   path decides.
+//! - The wrapping token identifies that mount by its UUID, because the token's creation path may
+//!   belong to another mount: `sys/mfa/validate`, for example, returns the response of an auth
+//!   method. A token without the UUID uses the mount at its creation path.
 //! - A wrapped response is read in whichever layer it has, and without the cache. Requiring a layer
 //!   would not stop a forger who has the barrier key, because only the barrier protects the token.
 
@@ -62,8 +62,8 @@ impl ResponseOrigin {
     }
 }
 
-/// Whether wrapped responses may have seal wrap. Versions below this feature level can read only
-/// those without it.
+/// Whether wrapped responses may have seal wrap. Versions that do not support this feature level
+/// can read only those without it.
 pub(crate) fn may_have_seal_wrap(storage: &Storage) -> bool {
     storage.feature_level() >= Feature::SealWrappedResponses.level()
 }
@@ -128,8 +128,8 @@ pub(crate) async fn wrapping_token_at(
     Ok(entry.filter(is_wrapping_token))
 }
 
-/// Treats a damaged value as missing: a damaged token must not stop the seal report or a
-/// conversion.
+/// Treats a damaged value as missing: a damaged token must not stop the seal report, or the
+/// re-encryption after a change of a mount's seal wrap.
 async fn read_if_undamaged(storage: &Storage, path: &str) -> Result<Option<Vec<u8>>, StorageError> {
     match storage.get(path, Layer::Barrier).await {
         Ok(entry) => Ok(entry.map(|entry| entry.value.to_vec())),

@@ -4,7 +4,8 @@
 //! - A pending revocation remains until its engine reports success, an operator forces its removal,
 //!   or its mount no longer exists.
 //! - A rejected revocation blocks no others, and is retried with exponential backoff. An
-//!   unreachable external system delays only the revocations in its own queue.
+//!   unreachable external system delays only the revocations in its own *queue*; there is one for
+//!   each mount and external system.
 
 use std::{
     pin::pin,
@@ -99,7 +100,8 @@ pub(crate) async fn attempt_revocation(
         let (mut batch, result) = match revoke_in_engine(core, &revocation, now_ms, deadline).await
         {
             Ok(batch) => (batch, RevocationOutcome::Revoked),
-            // The cluster, not the external system, has failed, so no outcome can be recorded now.
+            // This cluster, not the external system, is unavailable, so no outcome can be recorded
+            // now.
             Err(
                 error @ (Failure::NotLeader
                 | Failure::NoLeader
@@ -273,7 +275,8 @@ pub(crate) async fn revoke_due(
             .next_names_cyclic(core.storage(), &due_folder, PAGE_SIZE)
             .await?;
         if is_probe && !names.is_empty() {
-            // Vary the choice, in case one revocation is the only one that fails.
+            // Pick one by the clock, so that a single revocation that always fails does not make
+            // the system look unreachable forever.
             let now_ms = usize::try_from(clock.now_ms()).unwrap_or_default();
             names = vec![names.swap_remove(now_ms % names.len())];
         }
@@ -386,8 +389,8 @@ pub(crate) async fn revoke_matching(
         page.retain(|revocation| filter(&revocation.id));
         let mut remaining: Vec<_> = page.iter().map(PendingRevocation::queue_path).collect();
 
-        // A forced revocation tries every external system, but waits for an unreachable one only
-        // once.
+        // A forced revocation tries every external system. Once one is found unreachable, the
+        // remaining pages of its queue are discarded without an attempt.
         let queue = page
             .first()
             .map(|first| format!("{}/{}", first.mount, first.system));

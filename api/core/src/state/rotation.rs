@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_forgotten_so_long_after_it_was_replaced_and_the_active_one_never() {
+    fn a_replaced_key_is_retired_after_retire_after_and_the_active_key_never() {
         let config = RotationConfig {
             retire_after: Seconds(10),
             ..RotationConfig::default()
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_replaced_by_count_and_by_age_unless_that_is_turned_off() {
+    fn rotation_is_due_by_encryption_count_or_age_unless_disabled() {
         let key = |encryptions, install_time_ms| BarrierKeyStatus {
             term: 1,
             install_time_ms,

@@ -1,8 +1,8 @@
 //! The report on whether each physical seal key may be destroyed. A physical key is the actual key
 //! in an HSM, a cloud service or the configuration that a version of the seal key uses.
 //!
-//! Invariant: a key may be destroyed only if it has no [`KeyRetentionReason`], and anything unknown
-//! counts as a reason.
+//! Invariant: a key may be destroyed only if it has no [`KeyRetentionReason`], and a check that
+//! could not be completed counts as a reason to retain it.
 
 pub use strongroom_responses::keys::{
     KeyPurpose, KeyRetentionReason, PhysicalKey, PhysicalKeyState, ReasonCode,

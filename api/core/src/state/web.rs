@@ -1,5 +1,5 @@
-//! The stored CORS and UI header settings. They are loaded with the mount table, so both are always
-//! of the same version.
+//! The stored CORS and UI header settings. They are loaded with the mount table, and a change of
+//! them bumps that table's version.
 
 use std::collections::BTreeMap;
 

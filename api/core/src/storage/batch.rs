@@ -159,7 +159,7 @@ impl Batch {
     }
 
     /// Writes a result of [`Storage::reencrypt`](super::Storage::reencrypt), on the precondition
-    /// that neither the value nor the keys have changed since.
+    /// that neither the value nor the keyring has changed since.
     pub(crate) fn put_reencrypted(&mut self, reencrypted: ReencryptedValue) -> &mut Self {
         self.check_stored(
             reencrypted.key.clone(),
@@ -227,8 +227,8 @@ pub(crate) async fn encrypt(
     for (path, mut value, layer) in batch.puts {
         let key = stored_keys.stored_key(barrier, &path)?;
         let ciphertext = barrier.encrypt(&path, &value)?;
-        // Clearing is faster: `zeroize` wipes a vector's contents byte by byte, but its spare
-        // capacity as a block.
+        // Clear the vector so that the wipe on drop is faster: `zeroize` wipes a vector's contents
+        // byte by byte, but its spare capacity as a block.
         value.clear();
         let value = match layer {
             Layer::Barrier => ciphertext,

@@ -1,5 +1,5 @@
 //! Caches of values with their seal wrap removed ("unwrapped"), and of parsed values. An entry is
-//! valid while its log index is the stored one.
+//! valid while its log index equals the `mod_index` of the stored value.
 
 use std::{hash::Hash, sync::Arc};
 
@@ -11,7 +11,8 @@ use super::{Storage, StorageEntry, StorageError, pages::FolderIndexCache};
 
 /// The capacity of the cache of unwrapped values, which are still barrier-encrypted.
 pub(super) const UNWRAPPED_CACHE_BYTES: u64 = 32 << 20;
-/// The size from which the store is told to evict a value that is cached here unwrapped.
+/// The size from which the store (the Raft state) is told to drop a value from its own cache once
+/// it is cached here unwrapped.
 const MIN_STORE_EVICTION_BYTES: usize = 4 << 10;
 /// The capacity of the cache of parsed values.
 pub(super) const PARSED_CACHE_BYTES: u64 = 32 << 20;
@@ -74,8 +75,8 @@ impl Storage {
         Ok((cached.parsed, cached.stored_key))
     }
 
-    /// Like [`Storage::stored_key`], but encrypts `path` only once. For the few paths that most
-    /// writes check.
+    /// Like [`Storage::stored_key`], but encrypts `path` only once. For the few paths on which most
+    /// commands have a precondition.
     pub(crate) fn cached_stored_key(&self, path: &str) -> Result<Vec<u8>, StorageError> {
         let keys = &self.caches.stored_keys;
         keys.get_or_insert_with(path, || self.stored_key(path))

@@ -24,8 +24,8 @@ static DELETE_TIMER: Timer = Timer::new(
     "Time to encrypt and commit a transaction, once for each value deleted, in milliseconds",
 );
 
-/// The total size of values at which a background job finishes its command, unless `max_entry_size`
-/// is low.
+/// The total size of values at which a background job commits its batch and starts another, unless
+/// half of `max_entry_size` is less.
 const MAINTENANCE_BATCH_BYTES: usize = 256 << 10;
 
 /// The reads that a request on a follower is based on, and the outcome of its write. They "guard"
@@ -71,8 +71,8 @@ impl ReadSetGuard {
 }
 
 impl Storage {
-    /// Whether this storage turns its reads into preconditions of the command, because it prepares
-    /// that on a node that need not be the leader; see [`Storage::guarded`].
+    /// Whether this storage turns its reads into preconditions of the command, because it builds
+    /// the command on a node that need not be the leader; see [`Storage::guarded`].
     pub(crate) fn tracks_read_set(&self) -> bool {
         self.read_set_guard.is_some()
     }
@@ -93,7 +93,8 @@ impl Storage {
     ///
     /// # Errors
     /// After `CheckFailed`, recompute the batch and retry under [`RequestId::derive_retry`]. A
-    /// handler that has not committed anything yet leaves that to its caller.
+    /// handler that has not committed anything yet just returns the error, and its caller executes
+    /// the request again.
     pub async fn commit(
         &self,
         batch: Batch,
@@ -120,16 +121,17 @@ impl Storage {
         storage.commit(batch, request_id, deadline).await
     }
 
-    /// The size at which a background job finishes its command. One and a half times as much still
-    /// fits `max_entry_size`.
+    /// The size at which a background job commits its batch and starts another. One and a half
+    /// times as much still fits `max_entry_size`.
     pub(crate) fn max_batch_bytes(&self) -> usize {
         MAINTENANCE_BATCH_BYTES.min(self.store.max_entry_size() / 2)
     }
 
-    /// Like [`Storage::commit`], for a request that generates something. `response`, at most 32 KiB
-    /// minus the encryption overhead, is stored with the outcome. Returns the log index and, if the
-    /// request was executed before, the original response. In that case nothing of `batch` was
-    /// written, and the client must get the original response instead of this one.
+    /// Like [`Storage::commit`], for a request whose response has generated values, such as a new
+    /// token. `response`, at most 32 KiB minus the encryption overhead, is stored with the outcome.
+    /// Returns the log index and, if the request was executed before, the original response. In
+    /// that case nothing of `batch` was written, and the client must get the original response
+    /// instead of this one.
     ///
     /// # Errors
     /// As [`Storage::commit`]. Also `Unknown` if the original response can no longer be decrypted,
@@ -238,9 +240,9 @@ impl Storage {
         request_id.mark_changed();
 
         // A value is often read right after its write, so caching it saves an HSM decryption. Cache
-        // only what is certainly stored: a retried request was applied with the first copy's
-        // envelopes, and of two values for one key only one wins. A follower caches nothing,
-        // because the next read seldom reaches the same follower.
+        // only what is certainly stored: for a duplicate request, the values of the original were
+        // applied instead, and if a batch writes one key twice, only one of the values is stored. A
+        // follower caches nothing, because the next read seldom reaches the same follower.
         let is_duplicate = committed.first.is_some();
         if !is_duplicate && wrapped_count == unwrapped.len() && self.read_set_guard.is_none() {
             for (key, ciphertext) in unwrapped {

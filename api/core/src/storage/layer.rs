@@ -14,9 +14,10 @@ pub enum Layer {
     /// The barrier, plus a data key that the HSM wraps. Many values share a data key, which stays
     /// in the node's memory for a while.
     SealWrapped,
-    /// The barrier, plus the seal key itself, in a single call. For short values that the server
-    /// chooses, such as root tokens, independently of any mount's settings. A data key from a
-    /// node's memory does not suffice to create such a value. Costs an HSM call for each write.
+    /// The barrier, plus encryption by the seal key itself, in a single HSM call. For short values
+    /// that always get this layer, such as root tokens, independently of any mount's settings. A
+    /// data key from a node's memory does not suffice to create such a value. Costs an HSM call for
+    /// each write.
     ///
     /// With RSA-OAEP, or above 8 KiB, the seal key wraps a single-use data key instead.
     HsmSealed,

@@ -1,5 +1,5 @@
-//! The values that describe one cluster, and that DR replication therefore neither sends nor
-//! replaces.
+//! The stored values that belong to this cluster alone, and that DR replication therefore neither
+//! sends nor replaces.
 
 /// Each is a path or a folder. The records with plaintext names, such as the wrapped root key and
 /// the seal configuration, are local as well.

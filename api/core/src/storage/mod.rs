@@ -1,5 +1,5 @@
-//! The storage layer, which combines the store, the barrier and seal wrap. It translates between
-//! logical paths with plaintext, and stored keys with ciphertext.
+//! The storage layer, which combines the store (the replicated Raft state), the barrier and seal
+//! wrap. It translates between logical paths with plaintext, and stored keys with ciphertext.
 //!
 //! Callers pass logical paths (`core/mounts/…`), plaintext and a [`Layer`] per value. Reads return
 //! plaintext with the log index of its write, and writes are atomic batches.
@@ -13,7 +13,7 @@
 //!   layer (`Storage::read`).
 //! - A cached value carries the log index of its write. Key and index identify one immutable value
 //!   and are compared with storage on use, so an entry is never wrong and never needs to be
-//!   invalidated. A cached absence is compared too.
+//!   invalidated. A cache entry for a missing value is checked against storage too.
 //! - Of a seal-wrapped value, only the barrier ciphertext is cached, and not even that for uncached
 //!   direct seal wrap. Parsed values are cached in plaintext, so callers use `Storage::get_parsed`
 //!   only for values that need no seal wrap.
@@ -127,8 +127,8 @@ impl Storage {
         }
     }
 
-    /// The [feature level](strongroom_kit::feature) that writes may use. A node that lags has a
-    /// lower one, whose formats every node can read.
+    /// The [feature level](strongroom_kit::feature) that writes may use. A node that lags may still
+    /// have a lower one, whose formats every node can read.
     #[must_use]
     pub fn feature_level(&self) -> u32 {
         self.feature_level.load(Ordering::Relaxed)
@@ -314,7 +314,8 @@ impl Storage {
 
 impl Storage {
     /// Rejects a newly wrapped value if a seal key older than `seal_key_version` wrapped it, as
-    /// happens while a restore checks a snapshot. No rewrap would revisit such a value.
+    /// happens while a restore temporarily uses the snapshot's seal key to verify it. A rewrap
+    /// assumes that new writes use the current keys, so none would re-encrypt such a value.
     fn reject_older_seal_key(
         &self,
         wrapped: &[u8],

@@ -1,5 +1,5 @@
-//! Re-encryption of stored values: for a rewrap, which moves them to the current barrier key and
-//! seal key, and for the conversion of a mount whose seal wrap setting has changed.
+//! Re-encryption of stored values: for a rewrap, which encrypts them with the current barrier key
+//! and seal key, and for the conversion of a mount whose seal wrap setting has changed.
 //!
 //! `hsm_seal` and `hsm_open` encrypt and decrypt a whole value in one HSM call; they do not seal or
 //! unseal the node.
@@ -22,8 +22,8 @@ pub(crate) struct ReencryptedValue {
     /// The log index of the write that stored the original value.
     pub(super) mod_index: u64,
     /// The precondition that the keyring is still the one from before the encryption
-    /// ([`crate::ports::Barrier::condition`]). The one that a commit adds by itself is taken later,
-    /// and would miss a key change in between.
+    /// ([`crate::ports::Barrier::condition`]). The keyring precondition that every commit adds is
+    /// taken later, and would miss a key change in between.
     pub(super) keyring_precondition: Option<(Vec<u8>, Precondition)>,
     pub(crate) value: Bytes,
 }
@@ -35,8 +35,8 @@ pub(crate) struct ReencryptOutcome {
     pub(crate) seal_key_version: Option<u32>,
     /// `None` if the value is already encrypted with the current keys.
     pub(crate) reencrypted: Option<ReencryptedValue>,
-    /// Whether the rewrap has just committed `reencrypted`. Always `false` until its caller does
-    /// so.
+    /// Whether the value was already committed in a command of its own. `false` at first; the
+    /// rewrap job sets it when it takes and commits `reencrypted`.
     pub(crate) is_committed: bool,
 }
 
@@ -86,8 +86,8 @@ impl Storage {
             .await
     }
 
-    /// Yields each key with its stored value, in order. Keys are read in small groups, so that disk
-    /// reads share a thread's wakeup.
+    /// Yields each key with its stored value, in order. Small groups of keys are read concurrently,
+    /// so that a thread for disk reads is woken once per group instead of once per key.
     pub(crate) fn read_ahead(
         &self,
         keys: Vec<Bytes>,

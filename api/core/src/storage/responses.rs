@@ -20,8 +20,9 @@ const OMITTED_MARKER: [u8; 1] = [0xff];
 
 impl Storage {
     /// Encrypts `response` in `layer`, with an envelope for `HsmSealed`. If the seal wrap fails,
-    /// the response is omitted: a request does not fail for the sake of its retry. The exception is
-    /// uncached direct seal wrap, whose secrets are not returned without the HSM.
+    /// the response is omitted: a request must not fail only because a retry could not get its
+    /// response. The exception is uncached direct seal wrap, whose secrets are not returned without
+    /// the HSM.
     pub(super) async fn encrypt_response(
         &self,
         request_id: &RequestId,
@@ -45,8 +46,8 @@ impl Storage {
     /// Decrypts the response of the command `request_id`, in whichever layer it has.
     ///
     /// # Errors
-    /// `HsmUnavailable`, or `Unknown` if its keys no longer exist: responses survive a restore, and
-    /// outlive a retired key.
+    /// `HsmUnavailable`, or `Unknown` if the keys that encrypted it no longer exist: responses
+    /// survive a restore, and outlive a retired key.
     pub(super) async fn decrypt_response(
         &self,
         request_id: &RequestId,
@@ -70,8 +71,8 @@ impl Storage {
     }
 
     /// Decrypts [`Committed::first`](crate::ports::Committed::first), the response of the earlier
-    /// command with the same request ID. Every error is `Unknown`: any other would claim that the
-    /// command was not applied.
+    /// command with the same request ID. Every error is `Unknown`: any other would tell the client
+    /// that the command was not applied.
     pub(crate) async fn decrypt_original_response(
         &self,
         request_id: &RequestId,

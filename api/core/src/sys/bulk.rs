@@ -21,7 +21,8 @@ type BulkTargetLock = tokio::sync::Mutex<()>;
 /// which is a text that identifies what the work revokes or deletes.
 static LOCKS: Mutex<BTreeMap<(usize, String), Weak<BulkTargetLock>>> = Mutex::new(BTreeMap::new());
 
-/// Limits concurrent tasks. Further work runs in its request, and is cancelled with it.
+/// Limits concurrent tasks. Beyond the limit, work runs in its request's own task, and is cancelled
+/// with the request.
 static TASK_PERMITS: Semaphore = Semaphore::const_new(64);
 
 fn lock_for_target(core: &Core, target: String) -> Arc<BulkTargetLock> {
@@ -37,8 +38,8 @@ fn lock_for_target(core: &Core, target: String) -> Arc<BulkTargetLock> {
 /// Runs `work` to completion, even if this future is dropped, unless [`TASK_PERMITS`] are used up.
 /// Each of its steps must have a deadline.
 ///
-/// It first waits for earlier work on the same `target`, without a task: if this future is dropped
-/// meanwhile, `work` never starts.
+/// Before it spawns the task, it waits for earlier work on the same `target`: if this future is
+/// dropped meanwhile, `work` never starts.
 pub(super) async fn run_to_completion(
     core: &Core,
     target: String,

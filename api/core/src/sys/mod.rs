@@ -45,7 +45,8 @@ fn namespace_endpoints() -> Vec<Endpoint<Sys>> {
         mounts::plugins::endpoints(),
         access::mfa::endpoints(),
         mark_changing_mounts(access::namespaces::endpoints()),
-        // The exception: stored for the whole cluster, but reached only by an unguessable ID.
+        // The exception: sessions are stored for the whole cluster, but a request reaches one only
+        // by its unguessable ID.
         access::console_sessions::endpoints(),
         diagnostics::usage::counter_endpoints(),
     ];

@@ -1,6 +1,6 @@
 //! The queue in which mount table changes wait on the leader. Without it, concurrent changes fail
-//! each other's preconditions, and each failure costs a log entry. Correctness rests on those
-//! preconditions, not on the queue.
+//! each other's preconditions, and each failure costs a log entry. The preconditions alone make
+//! changes correct; the queue only avoids retries.
 
 use std::{
     pin::pin,
@@ -10,8 +10,8 @@ use std::{
 
 use tokio::sync::{Mutex, MutexGuard};
 
-/// A change that takes longer, such as the test of a hanging audit device, stops blocking the
-/// others.
+/// A change that takes longer, such as enabling an audit device whose test write hangs, stops
+/// blocking the others.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A FIFO queue. Its length is bounded by the number of requests in flight, and each wait by the

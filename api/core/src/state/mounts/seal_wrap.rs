@@ -82,13 +82,14 @@ pub(crate) struct SealWrapChange {
     /// Whether some values may still have the layer from before the last change. The leader
     /// re-encrypts ("converts") them in the background.
     pub(crate) converting: bool,
-    /// Whether `disable_sealwrap` has suspended seal wrap.
+    /// Whether the server setting `disable_sealwrap` has suspended seal wrap.
     pub(crate) suspended: bool,
-    /// The last change affected only the mode, so a value without seal wrap is not a secret and is
-    /// not converted.
+    /// The last change affected only the mode, so all secrets were already seal-wrapped. A value
+    /// without seal wrap is then other data, such as metadata, and is not converted.
     #[serde(rename = "only_mode", skip_serializing_if = "Not::not")]
     pub(crate) only_mode_changed: bool,
-    /// Only the mode has ever changed, so a secret without seal wrap is a forgery.
+    /// Only the mode has ever changed, so the server has never written a secret of this mount
+    /// without seal wrap, and such a value must be forged.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) always_wrapped: bool,
     /// Whether the mount had direct seal wrap before a change, so that such values may remain until
@@ -98,8 +99,8 @@ pub(crate) struct SealWrapChange {
 }
 
 impl Mount {
-    /// Whether the mount's seal wrap can be changed. The server reads its built-in mounts directly,
-    /// with a fixed layer for each value.
+    /// Whether the mount's seal wrap can be changed. The core reads the data of `sys/`, the token
+    /// store and the cubbyhole itself, and expects a fixed layer for each value.
     pub(crate) fn may_change_seal_wrap(&self) -> bool {
         !matches!(self.kind.as_str(), "system" | "token" | "cubbyhole")
     }
@@ -158,8 +159,8 @@ impl Mount {
         self.inherited_seal_wrap_mode = self.mode_to_inherit(default);
     }
 
-    /// Compares the mount's settings with those of `before`, and starts the conversion that the
-    /// difference requires.
+    /// Compares the mount's settings with those of `before`, and records the conversion of stored
+    /// values that the difference requires.
     pub(crate) fn record_seal_wrap_changes_since(&mut self, before: &Self) {
         let old_layer = before.data_layer();
         let new_layer = self.data_layer();
@@ -179,7 +180,8 @@ impl Mount {
                     .seal_wrap_changed
                     .is_none_or(|change| change.always_wrapped);
         }
-        // This also applies while seal wrap is suspended, when the layer stays the same.
+        // Update `from_direct` even if the layer is unchanged, as it is while seal wrap is
+        // suspended.
         let is_pending = changed.converting || changed.suspended;
         changed.from_direct = is_pending && before.uses_direct_wrap();
     }
@@ -202,8 +204,8 @@ impl Mount {
         self.seal_wrap_changed = Some(self.next_seal_wrap_change());
     }
 
-    /// Records that seal wrap is suspended. That starts no conversion, because it may be one node's
-    /// misconfiguration.
+    /// Records that seal wrap is suspended. That starts no conversion, because `disable_sealwrap`
+    /// may be set by mistake on the one node that is now the leader.
     pub(crate) fn record_seal_wrap_suspension(&mut self) {
         self.seal_wrap_changed = Some(SealWrapChange {
             converting: false,
@@ -224,8 +226,8 @@ impl Mount {
         }
     }
 
-    /// Refers to the mount's table entry, which determines the encryption layer of its secrets, for
-    /// a precondition on that layer.
+    /// Identifies the mount's table entry, which determines the encryption layer of its secrets, so
+    /// that a write can be conditional on that layer being unchanged.
     pub(crate) fn layer_source(&self) -> LayerSource {
         LayerSource {
             path: self.stored_path(),

@@ -252,9 +252,9 @@ impl MountTable {
         self.mounts.remove_mut(&mount.path);
     }
 
-    /// Marks all mounts except `sys/` in namespaces that are being deleted as tainted, in memory
-    /// only, which takes them out of routing. Only the namespaces of the `reloaded` mounts can
-    /// still have untainted mounts.
+    /// In namespaces that are being deleted, marks all mounts except `sys/` as tainted (being
+    /// removed), so that no request is routed to them. The mark is not stored. Only the namespaces
+    /// of the `reloaded` mounts can still have untainted mounts.
     fn taint_mounts_of_deleted_namespaces(&mut self, reloaded: &BTreeSet<String>) {
         let deleted: BTreeSet<_> = reloaded
             .iter()
@@ -322,7 +322,7 @@ impl MountTable {
     }
 
     /// Whether another mount has the accessor of `new`. Accessors are short enough to collide, and
-    /// quotas and engines' connections are keyed by them.
+    /// they identify the mount in quotas and in the caches of connections to external systems.
     pub(crate) fn has_accessor_collision(&self, new: &Mount) -> bool {
         self.find_by_accessor(&new.accessor)
             .is_some_and(|mount| mount.uuid != new.uuid)
@@ -408,8 +408,8 @@ impl MountTableCache {
             return Ok(cached);
         }
 
-        // Every mount in `table` is at least as new as its version, so each attempt builds on the
-        // previous one.
+        // `table` always has at least the changes up to `table.version`, so another attempt needs
+        // to reload only the mounts that have changed since.
         let mut table = MountTable::clone(&cached);
         let mut reloaded = BTreeSet::new();
         for _ in 0..MAX_ATTEMPTS {
@@ -561,8 +561,8 @@ impl MountTableCache {
                 Some((mount, MountChange::Remove)) => {
                     batch.delete(mount.stored_path());
                 }
-                // The empty batch is still committed, so that a late copy of the request changes
-                // nothing either.
+                // The empty batch is still committed, which uses up the request ID, so that a
+                // delayed duplicate of the request changes nothing either.
                 None => {}
             }
             if let Some((mount, _)) = &decision {
@@ -600,7 +600,8 @@ async fn read_settings<T: StoredRecord + Default>(
     })
 }
 
-/// If `batch` writes settings, also bumps the table version, so that every node reloads them.
+/// If `batch` writes one of [`SETTINGS_PATHS`], also bumps the table version, so that every node
+/// reloads them.
 pub(crate) fn bump_version_if_settings_change(
     table: &MountTable,
     batch: &mut Batch,
@@ -665,7 +666,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_inside_or_around_a_mount_conflict() {
+    fn paths_at_below_or_above_a_mount_conflict_with_it() {
         let table = table(&["team/kv/"]);
         for (path, conflicts) in [
             ("team/kv/", true),
@@ -717,7 +718,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tenants_mounts_count_together() {
+    fn the_mount_limit_counts_all_mounts_of_a_tenant() {
         let paths: Vec<_> = (0..4095).map(|number| format!("a/b/{number}/")).collect();
         let table = table(&paths.iter().map(String::as_str).collect::<Vec<_>>());
         for (path, more, fits) in [

@@ -1,8 +1,8 @@
 //! A mount's request timers, `vault.route.OPERATION.MOUNT`.
 //!
 //! Invariants
-//! - Only the mount holds their handles, and the node drops a route series that has no handle. So
-//!   the series disappear with the mount.
+//! - Only the mount holds the timers' `Histogram` handles, and the node's metrics recorder drops a
+//!   `vault.route` series once no handle refers to it. So the series disappear with the mount.
 //! - A timer is registered at its first use. After that, recording neither locks nor allocates.
 
 use std::{
@@ -20,7 +20,7 @@ use super::Mount;
 /// a dot.
 pub const ROUTE_METRICS: &str = "vault.route.";
 
-/// One timer for each of Vault's operations, shared by all copies of a mount.
+/// One timer for each of Vault's operations, shared by all clones of a [`Mount`].
 #[derive(Clone, Default)]
 pub(super) struct RouteTimers(Arc<[OnceLock<Histogram>; 6]>);
 

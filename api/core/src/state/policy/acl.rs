@@ -20,9 +20,9 @@ use super::{
 pub struct Acl {
     is_root: bool,
     rules: AclIndex,
-    /// The rules with their templates expanded as Vault does it, if that differs from `rules`. A
-    /// request must pass both: where only one expansion skips a narrow rule, a broader rule could
-    /// otherwise allow what Vault denies.
+    /// The rules with their templates expanded as Vault does it, if that differs from `rules`. Both
+    /// sets must allow a request: if `rules` omitted a specific rule whose template only Vault
+    /// expands, a broader rule could otherwise allow what Vault denies.
     vault_rules: Option<AclIndex>,
     pub(super) skipped_rules: Vec<(RuleSource, RuleSkipReason)>,
 }
@@ -44,7 +44,7 @@ pub(super) fn capability_names(capabilities: Capabilities) -> Vec<&'static str> 
 
 impl Acl {
     /// Compiles all policies of a token. A policy named `root` allows everything. Otherwise, a
-    /// disabled policy denies everything.
+    /// disabled policy (an imported one that cannot be enforced) denies everything.
     #[must_use]
     pub fn new(policies: &[Arc<AclPolicy>], subject: &PolicySubject) -> Self {
         if policies.iter().any(|policy| policy.name() == "root") {
@@ -70,7 +70,8 @@ impl Acl {
         let mut differs_from_vault = false;
         for (rule, source) in rules.clone() {
             let denies = rule.capabilities == Capabilities::DENY;
-            // A name with a slash must not let an entity escape a deny rule.
+            // A deny rule applies even if a template value contains a slash, or an entity could
+            // evade it by having a slash in its name.
             let our_pattern = rule
                 .template
                 .expand(subject, source.policy.allows_slashes_in_templates || denies);

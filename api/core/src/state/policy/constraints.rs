@@ -7,7 +7,8 @@ use strongroom_kit::{Operation, RequestFields, case::Case as _};
 
 use super::values;
 
-/// The listed values by lowercase parameter name. An empty list stands for all values.
+/// The values that a rule allows or denies, by lowercase parameter name. An empty list stands for
+/// all values.
 pub(super) type ParameterConstraints = BTreeMap<String, Vec<Value>>;
 
 /// The constraints of a rule, all of which must hold. The default value constrains nothing.
@@ -23,8 +24,8 @@ pub(super) struct RuleConstraints {
     pub(super) max_wrapping_ttl: u64,
 }
 
-/// Adds `values` to those of the parameter `name`. An empty list stands for all values, and so
-/// absorbs any other.
+/// Adds `values` to those of the parameter `name`. An empty list stands for all values, so the
+/// result is empty if either list is.
 pub(super) fn add_values(parameters: &mut ParameterConstraints, name: &str, values: &[Value]) {
     match parameters.get_mut(name) {
         Some(existing) if existing.is_empty() || values.is_empty() => existing.clear(),
@@ -80,8 +81,9 @@ impl RuleConstraints {
         }
     }
 
-    /// Whether a required parameter is present. Handlers treat `null` as missing. An empty value
-    /// passes every list of allowed values, so it counts only if the list names it.
+    /// Whether a required parameter is present. Handlers treat `null` as missing.
+    /// `allowed_parameters` never rejects an empty value, so that counts as present only if the
+    /// allowed values, if any are listed, include it.
     fn is_present(&self, name: &str, fields: &RequestFields) -> bool {
         let Some(value) = fields.get(name).filter(|value| !value.is_null()) else {
             return false;

@@ -27,8 +27,8 @@ struct UnmetEquivalent {
 }
 
 impl Acl {
-    /// Whether a request to an added endpoint passes the rules for Vault's equivalents, or is
-    /// exempt from them.
+    /// Whether a request to an added endpoint passes the rules for Vault's equivalents, or need
+    /// not, because a rule names the endpoint explicitly or the token is a root token.
     pub(crate) fn allows_equivalents(
         &self,
         path: &RequestPath<'_>,
@@ -122,8 +122,9 @@ impl Acl {
     ) -> Option<UnmetEquivalent> {
         let mount_path = path.text().strip_suffix(added_endpoint.path.as_str());
         let mount_path = mount_path.unwrap_or_default();
-        // A variant of the path with `UNNAMED`, a character that only a wildcard matches. A rule
-        // that matches it too does not name the endpoint.
+        // The path with `UNNAMED`, a character that only a wildcard matches, inserted where it
+        // starts to differ from Vault's paths. A rule that matches this path too covers the
+        // endpoint only by a wildcard.
         let wildcard_probe_path = format!("{mount_path}{}", added_endpoint.wildcard_probe_path);
 
         let is_named_in = |index: &AclIndex| {
@@ -178,8 +179,8 @@ impl Acl {
         })
     }
 
-    /// Representative paths for all entries of `folder`: one that no rule singles out, and one for
-    /// each rule that matches some entries.
+    /// Representative paths for all entries of `folder`: one that only a wildcard matches, and one
+    /// for each rule that matches entries by their name or a prefix of it.
     fn representative_paths(&self, folder: &str) -> Vec<String> {
         let grants = self.indexes().flat_map(AclIndex::grants);
         let singled_out = grants.filter_map(|grant| grant.pattern.matching_path_in(folder));

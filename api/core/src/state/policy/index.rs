@@ -1,10 +1,10 @@
 //! Finds the rules that decide access to a path.
 //!
 //! The rules with the same path pattern are merged into one *grant*, which may also be a `deny`.
-//! Grants are sorted by their *head*, the text before the first wildcard. The longest head that is
-//! a prefix of a path is near the path's own position in that order, and every head links to the
-//! longest other head that is a prefix of it. A longer head has precedence, so the first match
-//! along these links decides.
+//! Grants are sorted by their *head*, the text before the first wildcard. Every head links to the
+//! longest other head that is a prefix of it. A lookup finds the last head that does not sort after
+//! the path by binary search, and follows the links from there. A longer head has precedence, so
+//! the first match along these links decides.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -172,8 +172,8 @@ impl AclIndex {
     /// Whether anything in the mount at this path, which ends with a slash, may be allowed.
     pub(super) fn can_see_mount(&self, mount_path: &str) -> bool {
         let is_below = |pattern: &AclPathPattern| {
-            // A `*` above the mount counts only if no more specific rule decides about the mount
-            // itself.
+            // A glob such as `a/*` for the mount `a/b/` is not counted here. It counts only as
+            // `mount_grant`, if no more specific rule matches the mount's own path.
             if pattern.is_exact() || pattern.is_prefix() {
                 pattern.head.starts_with(mount_path)
             } else {
@@ -221,7 +221,7 @@ impl AclIndex {
     }
 
     /// The grant that Vault would choose, unless a more specific rule denies the folder's contents.
-    /// Vault overlooks that rule whenever a wildcard matches the folder without its slash.
+    /// Vault ignores that `deny` rule whenever a wildcard matches the folder without its slash.
     fn grant_for_listing(&self, folder: &str) -> Option<&AclGrant> {
         let vault_choice = self.matching_grants(folder, Operation::List).next()?;
         let for_contents = self

@@ -17,7 +17,8 @@
 //! - No restriction in a policy is silently ignored: a setting that would not be enforced is
 //!   rejected when the policy is written.
 //! - A value from the caller's identity never acts as a wildcard in a path.
-//! - Nothing is allowed that Vault denies. `api/tests/oracle` checks this.
+//! - Nothing is allowed that Vault denies. `api/tests/oracle` checks this against Vault's own
+//!   decisions.
 //!
 //! Source: Vault's documentation ("Policies"), and the responses of Vault 2.0.1.
 

@@ -186,7 +186,7 @@ pub(super) struct AclPathPattern {
     /// The length and the text of the pattern, without the trailing `*`.
     text: Reverse<(usize, String)>,
     /// The text between the head and the first wildcard. Empty unless the head ends at a `+` that
-    /// is not a wildcard.
+    /// is not a wildcard, as in `a/+b`, which Vault ranks as if it were one.
     literal_after_head: String,
     /// The text after each `+` wildcard, up to the next one.
     tail: Vec<String>,

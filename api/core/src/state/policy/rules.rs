@@ -187,8 +187,8 @@ fn parse_parameters(
     Ok(())
 }
 
-/// Vault's JSON parser drops booleans from a list. They stay if nothing else is in it, because an
-/// empty list allows every value.
+/// Vault's JSON parser drops booleans from a list. Here they are kept if the list has nothing else,
+/// because an empty list allows every value.
 fn allowed_in_json(values: Vec<Value>) -> Vec<Value> {
     let mut values = flattened(values);
     if !values.iter().all(Value::is_boolean) {

@@ -1,7 +1,8 @@
 //! Stored and built-in policies.
 //!
-//! `case_forms` returns both lowercase forms of a name, Vault's and that of version 0.2.0, starting
-//! with the one that the feature level writes.
+//! `case_forms` returns both lowercase forms of a name, Vault's and that of version 0.2.0, which
+//! differ for a few non-ASCII letters. The first is the one in which names are stored at the given
+//! feature level.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

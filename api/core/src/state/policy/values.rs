@@ -26,7 +26,8 @@ fn is_allowed_text(allowed: &[Value], text: &str) -> bool {
     let patterns = || allowed.iter().filter_map(Value::as_str);
     let is_listed = |item: &str| patterns().any(|pattern| matches_glob(pattern, item));
     let commas = |text: &str| text.matches(',').count();
-    // Handlers split lists at commas and skip empty items, so a `*` must not hide an item.
+    // Handlers split lists at commas and skip empty items, so a pattern's `*` must not match across
+    // a comma and thereby allow a further item.
     let matches_whole = |pattern: &str| {
         matches_glob(pattern, text)
             && (commas(pattern) == commas(text)

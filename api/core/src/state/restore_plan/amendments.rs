@@ -39,7 +39,7 @@ impl SnapshotToRestore<'_> {
     /// if there is one.
     ///
     /// # Errors
-    /// When the file cannot be read.
+    /// When the snapshot file cannot be read.
     pub async fn advance_counters(
         &self,
         current: Option<&Core>,
@@ -81,7 +81,8 @@ impl SnapshotToRestore<'_> {
         let (mount, _) = self.mounts.find(&path)?;
         let records = catalog().monotonic_records(&mount.kind)?;
         let restored = barrier.decrypt(&path, stored).ok()?;
-        // Without a readable current value, the time alone advances the counter.
+        // Without a readable current value, the new one is derived from the snapshot's value and
+        // `now_ms` alone.
         let replaced = match current {
             Some(core) => core.storage().get(&path, Layer::Barrier).await.ok(),
             None => None,

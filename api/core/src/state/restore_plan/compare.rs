@@ -1,8 +1,8 @@
 //! Compares a snapshot with the current data.
 //!
-//! A cluster's names are always encrypted with the same key, so both sides sort alike, and one pass
-//! over each finds the values that differ. Only those that a [rule](super::rules) concerns are
-//! decrypted.
+//! A cluster's names are always encrypted with the same key, so the snapshot and the current data
+//! have the same key order, and one pass over each finds the values that differ. Only those that a
+//! [rule](super::rules) concerns are decrypted.
 //!
 //! Invariant: the comparison cannot fail. What it could not compare is part of its result.
 //!
@@ -72,7 +72,7 @@ struct StateComparison<'a> {
     impact: RestoreImpact,
 }
 
-/// A stored value on each side.
+/// The values under one stored key, in the snapshot and in the current data.
 #[derive(Clone, Copy)]
 struct ValuePair<'a> {
     restored: Option<&'a Bytes>,
@@ -186,7 +186,7 @@ impl StateComparison<'_> {
         }
     }
 
-    /// A merge join of both sides by stored key.
+    /// A merge join of the snapshot and the current data by stored key.
     async fn compare_rows(
         &mut self,
         mut current_rows: StoredRows,
@@ -253,7 +253,7 @@ impl StateComparison<'_> {
         Ok(())
     }
 
-    /// The finding, if the rule's condition holds.
+    /// The kind of impact to report, if the rule's condition holds.
     async fn evaluate(
         &self,
         rule: &MatchedRule,
@@ -263,7 +263,8 @@ impl StateComparison<'_> {
         match (rule.condition, pair.restored, pair.current) {
             (Condition::DeletedUnexpired(field, unit_ms), Some(restored), _) => {
                 let restored = self.snapshot.decrypt(path, restored).await?;
-                // An empty value is an index entry in the same folder.
+                // An empty value is not a record, but a token's entry in the lease index, which
+                // shares the folder of the leases.
                 if restored.is_empty() {
                     return Ok(None);
                 }

@@ -44,7 +44,7 @@ pub(super) enum Condition {
 enum Label {
     /// The mount's path and the record's name.
     Record,
-    /// Only the mount's path, because the name is a secret's or a hash.
+    /// Only the mount's path, because the record's name is confidential or is only a hash.
     Mount,
     /// The path that issued the lease.
     LeasePath,
@@ -163,8 +163,9 @@ pub(super) fn find_rule(
         })
 }
 
-/// In version 1, each secret has one value. In version 2, its metadata shows that it has changed,
-/// and the data of each version shows that the version returns.
+/// In KV version 1, each secret is one stored value. In version 2, new or changed metadata means
+/// that the restore loses a write, and version data that only the snapshot has means that it
+/// revives a destroyed version.
 fn find_kv_rule(mount: &MountSummary, path: &str, difference: Difference) -> Option<MatchedRule> {
     let is_in = |folder| strip_folder(path, folder).is_some();
     let compared_folder = match difference {

@@ -43,7 +43,7 @@ pub struct SnapshotSource<'a> {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SnapshotReadError {
-    /// The file or the database has failed.
+    /// Reading the snapshot file or the node's database has failed.
     #[error("reading the data failed")]
     Io(#[from] io::Error),
     /// See [`BarrierError`].
@@ -116,7 +116,7 @@ impl<'a> SnapshotToRestore<'a> {
     /// Reads the mounts and the settings, in one pass over the snapshot.
     ///
     /// # Errors
-    /// When the file or one of its names cannot be read.
+    /// When the snapshot file cannot be read, or one of its stored keys cannot be decrypted.
     pub async fn open(source: SnapshotSource<'a>) -> Result<Self, SnapshotReadError> {
         let barrier = source.barrier;
         let mut rows = (source.rows)(vec![
@@ -180,7 +180,8 @@ impl<'a> SnapshotToRestore<'a> {
         record::decode(&json).map_err(|_| SnapshotReadError::Malformed)
     }
 
-    /// Decrypts a value in whichever layer it has. The result is only compared, and never trusted.
+    /// Decrypts a value in whichever layer it has. No layer is required, because the result is only
+    /// compared with the current value.
     pub(super) async fn decrypt(
         &self,
         path: &str,

@@ -12,12 +12,12 @@
 //!   everything proves that the old keys protect nothing any more. It still checks the keys of
 //!   every value, however recent, and unwraps any seal wrap to do so, because a key that is deleted
 //!   too early is lost forever.
-//! - A *partly wrapped* value, which one of several seals was unavailable for, is committed
-//!   together with a marker ([`PARTLY_WRAPPED`]). A rewrap that began before the last marker is
-//!   followed by another.
+//! - A *partly wrapped* value, which was written while one of several seals was unavailable, is
+//!   committed together with a marker ([`PARTLY_WRAPPED`]). A rewrap that began before the last
+//!   marker is followed by another.
 //! - An unreadable value is counted and left unchanged, and the rewrap is then not complete, so no
-//!   key is deleted. The first of them are also recorded by name ([`unreadable`]). When a recorded
-//!   value changes, another rewrap follows.
+//!   key is deleted. The first 100 such values are also recorded by name ([`unreadable`]). When a
+//!   recorded value changes, another rewrap follows.
 
 pub(crate) mod unreadable;
 
@@ -64,12 +64,12 @@ pub struct RewrapProgress {
     pub failed: u64,
     /// The number of processed values that each seal key version wraps.
     pub wrapped: BTreeMap<u32, u64>,
-    /// How many of the `failed` values are accounted for in `wrapped`. Needs
-    /// [`Feature::SealKeyTracking`].
+    /// How many of the `failed` values had their seal key version, if any, counted in `wrapped`.
+    /// The counts are exact only if this equals `failed`. Needs [`Feature::SealKeyTracking`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) failed_counted: Option<u64>,
-    /// Whether the rewrap kept the barrier key terms of replicated values, as it does on a DR
-    /// secondary. Needs [`Feature::Replication`].
+    /// Whether the rewrap left the primary's values under their old barrier keys and renewed only
+    /// their seal wrap, as it does on a DR secondary. Needs [`Feature::Replication`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) kept_terms: bool,
 }
@@ -96,8 +96,9 @@ impl RewrapProgress {
         };
         let mut progress: Self = stored.to_record("rewrap")?;
         if progress.kept_terms && !storage.barrier().dr_role().is_secondary() {
-            // For example in a restored snapshot of a secondary. Such a rewrap proves nothing about
-            // barrier keys.
+            // The rewrap ran on a DR secondary, and this cluster is not one, for example after
+            // restoring its snapshot. It did not re-encrypt with the new barrier key, so no term
+            // counts as done.
             progress.term = 0;
         }
         Ok((Some(progress), Precondition::ModIndex(stored.mod_index)))
@@ -218,7 +219,8 @@ impl ValueCounts {
     /// version never grows. That of the active version is as of the last rewrap.
     #[must_use]
     pub fn of_version(&self, version: u32) -> Option<u64> {
-        // A later version is only prepared, or was cancelled before it was ever active.
+        // A version above the active one has never been active: it is still being introduced, or
+        // was cancelled. So it wraps nothing.
         if version > self.keys.seal_key {
             return Some(0);
         }

@@ -1,8 +1,8 @@
 //! The records of the values that a rewrap could not re-encrypt.
 //!
 //! Each record is stored under its own number, so that no command grows with the number of records.
-//! A later rewrap overwrites them. Leftover records are recognized by the start time of their
-//! rewrap.
+//! A later rewrap overwrites them. Each has the start time of its rewrap, so those left by an
+//! earlier one are ignored.
 
 use std::time::Instant;
 
@@ -82,8 +82,8 @@ impl RewrapFailure {
         }))
     }
 
-    /// Stores this as the next failure of `progress`, unless [`MAX_RECORDED`] are stored. A retried
-    /// step overwrites the same record.
+    /// Stores this as the next failure of `progress`, unless [`MAX_RECORDED`] are stored. If the
+    /// rewrap repeats this value after a failure, it overwrites the same record.
     pub(crate) async fn record(
         mut self,
         storage: &Storage,
@@ -146,7 +146,7 @@ pub(crate) async fn list_recorded(
     let mut failures = Vec::new();
     for number in 0..progress.failed.min(MAX_RECORDED) {
         let stored = match storage.get(&record_path(number), Layer::Barrier).await {
-            // The next rewrap overwrites it.
+            // A damaged record is skipped; the next rewrap overwrites it.
             Err(StorageError::Barrier(BarrierError::Damaged)) => None,
             stored => stored?,
         };

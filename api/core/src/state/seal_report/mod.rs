@@ -42,7 +42,8 @@ use crate::{
 
 /// The folder of the mount table and other settings that belong to no mount.
 const CORE_FOLDER: &str = "core";
-/// Describes the values in a cubbyhole that its token has not written itself.
+/// The report's name for the wrapped responses in a cubbyhole, as opposed to secrets that tokens
+/// have written there.
 const WRAPPED_RESPONSES: &str = "wrapped responses";
 /// Bounds the size of a response.
 const MOUNTS_PER_PAGE: usize = 500;
@@ -271,7 +272,8 @@ fn describe_key(key: &ReportedKey) -> SealReportKey {
     }
 }
 
-/// Removes the distinctions that do not matter for a class.
+/// Merges counts that the report shows as one group: all values with an undecryptable name count as
+/// unrecognized, and `EnvelopeOnly` differs from `Envelope` only for root tokens.
 fn merge_equivalent_headers(counts: HeaderCounts) -> HeaderCounts {
     let mut merged = HeaderCounts::new();
     for ((class, mut header), values) in counts {
@@ -287,8 +289,8 @@ fn merge_equivalent_headers(counts: HeaderCounts) -> HeaderCounts {
     merged
 }
 
-/// The layer of the mount's secrets if `disable_sealwrap` were not set, and it already followed the
-/// cluster's default mode.
+/// The layer of the mount's secrets if `disable_sealwrap` were not set, and the mount had already
+/// inherited the cluster's current default mode.
 fn required_layer(mount: &Mount, default_mode: SealWrapMode) -> Layer {
     let mut configured = mount.clone();
     configured.inherit_seal_wrap_mode(default_mode);

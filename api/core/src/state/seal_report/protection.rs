@@ -14,9 +14,9 @@ use crate::{
 };
 
 const SOFTWARE_MECHANISM: &str = "AES-256-GCM";
-/// The seal type of a replaced key that no HSM holds. The active seal key wraps it, so every active
-/// seal can decrypt its values. The report counts them as wrapped by each active seal that is not
-/// an HSM.
+/// The seal type of a replaced seal key that is not in an HSM. It is stored wrapped by the active
+/// seal key, so every active seal can decrypt the values that it wraps. The report counts those
+/// values as wrapped by each active seal that is not an HSM.
 const FORMER_SEAL_TYPE: &str = "former";
 
 /// The code of a finding, and the reason that goes into its message.
@@ -223,7 +223,7 @@ mod tests {
             key(FORMER_SEAL_TYPE, 1, "decrypt-only"),
             key(seal_type, 2, "active"),
         ];
-        let mut judge = ProtectionChecker {
+        let mut checker = ProtectionChecker {
             keys: &keys,
             findings: Vec::new(),
         };
@@ -232,8 +232,8 @@ mod tests {
             version: 1,
             parts: 1,
         };
-        judge.check_group("kv/", "secrets", Layer::SealWrapped, (header, 1));
-        judge
+        checker.check_group("kv/", "secrets", Layer::SealWrapped, (header, 1));
+        checker
             .findings
             .into_iter()
             .map(|finding| finding.code)
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rotation_without_an_hsm_is_no_finding_but_an_unfinished_migration_to_one_is() {
+    fn a_value_under_a_former_software_key_is_a_finding_only_if_the_active_seal_is_an_hsm() {
         assert!(findings_after_change_to("shamir").is_empty());
         assert_eq!(findings_after_change_to("pkcs11"), ["missing_seal"]);
     }

@@ -42,7 +42,8 @@ pub(super) enum StoredValueClass {
     StoredResponse,
 }
 
-/// Stands for a folder in a [`SealReportPosition`]: the responses that are stored for retries.
+/// A pseudo-folder name in a [`SealReportPosition`], for the responses that are stored for retries
+/// and have no path.
 pub(super) const STORED_RESPONSES_FOLDER: &str = "replays";
 
 /// The number of values by class and header.
@@ -55,7 +56,7 @@ pub(crate) struct SealReportBudget {
 }
 
 impl SealReportBudget {
-    /// Spends one value, and returns whether any budget is left.
+    /// Deducts one value from the budget, and returns whether any budget is left.
     pub(super) fn spend(&mut self) -> bool {
         self.remaining_values = self.remaining_values.saturating_sub(1);
         self.remaining_values > 0 && Instant::now() < self.deadline
@@ -265,8 +266,8 @@ async fn cubbyhole_class(
     })
 }
 
-/// The MAC guards against mistakes, not against the caller, who could just as well alter the
-/// report.
+/// The MAC detects a cursor that is damaged, from another cluster or from before a restore. It is
+/// no defense against the caller, who could just as well alter the report.
 fn cursor_mac(storage: &Storage, body: &str) -> String {
     let barrier = storage.barrier();
     let signed = format!("{}.{body}", barrier.keys_in_use().restores);

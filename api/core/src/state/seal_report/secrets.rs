@@ -84,7 +84,7 @@ mod tests {
 
     use super::*;
 
-    /// Covers the records that no request of the endpoint tests leaves behind.
+    /// Also covers the record types that the endpoint tests never leave in storage.
     #[test]
     fn every_wrapped_record_of_the_schema_is_listed() {
         let schema = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../node/schema");
@@ -97,7 +97,7 @@ mod tests {
                 wrapped.push(rest.split('"').next().unwrap().to_owned());
             }
         }
-        // Those inside the folder `secret` of PKI.
+        // PKI's records below `secret/` are covered by its entry `secret`.
         wrapped.retain(|folder| !folder.starts_with("secret/"));
         wrapped.sort_unstable();
         let listed = SECRET_FOLDERS.iter().flat_map(|(_, _, folders)| *folders);

@@ -52,7 +52,8 @@ pub(crate) struct CachedToken {
     pub(crate) stored_key: Option<Arc<[u8]>>,
     /// The log index of the entry's last write.
     pub(crate) mod_index: u64,
-    /// Identifies the keyring that the entry was decrypted with, or an earlier one.
+    /// The keys in use just before the entry was decrypted. A batch token is decrypted again when
+    /// they change.
     pub(crate) keys_in_use: KeysInUse,
     pub(crate) entry: Arc<TokenEntry>,
     /// See [`LARGE_ENTRY_BYTES`].

@@ -74,8 +74,8 @@ pub struct TokenEntry {
     /// produced its response.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub internal: BTreeMap<String, String>,
-    /// For an imported token, the group aliases of its login. A renewal keeps the entity in their
-    /// groups, but adds it to none.
+    /// For an imported token, the group aliases that its login had. A renewal keeps the entity in
+    /// the external groups with these aliases, but never adds it to one.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub group_aliases: Vec<String>,
 }
@@ -103,7 +103,7 @@ impl TokenEntry {
 
     /// Whether this is a batch token issued before `import` began, for example under an earlier
     /// import that was never activated. Discarding that import could not delete batch tokens, and
-    /// their policy names must not select the policies of the new one.
+    /// their policy names must not grant the policies of the same names in the new import.
     pub(crate) fn is_invalidated_by(&self, import: &ImportState) -> bool {
         self.is_batch && self.issued_ms < import.began_ms
     }

@@ -121,8 +121,8 @@ fn generate_and_store(
 }
 
 /// Normalizes names for comparison: trimmed, lowercase, sorted, without empty names or duplicates.
-/// A name whose two lowercase forms differ is *ambiguous*: its case folding depends on the feature
-/// level (`lowercase_at_level`), and is left to [`issue`].
+/// A name that Vault and version 0.2.0 lowercase differently is *ambiguous*: its case folding
+/// depends on the feature level (`lowercase_at_level`), and is left to [`issue`].
 pub(crate) fn normalize_names(names: &[String]) -> Vec<String> {
     let names = names.iter().map(|name| name.trim().fold_if_unambiguous());
     let mut names: Vec<String> = names.filter(|name| !name.is_empty()).collect();
@@ -150,7 +150,8 @@ pub(crate) fn normalize_policies(requested: &[String], with_default: bool) -> Ve
     normalize_policy_list(&[requested, default.as_slice()].concat())
 }
 
-/// Normalizes policies with [`normalize_names`]. `root` replaces all other policies.
+/// Normalizes policies with [`normalize_names`]. A list that contains `root` is reduced to just
+/// `root`.
 pub(crate) fn normalize_policy_list(policies: &[String]) -> Vec<String> {
     let names = normalize_names(policies);
     if names.iter().any(|name| name == ROOT_POLICY) {
@@ -291,7 +292,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn policies_are_stored_in_one_form() {
+    fn policy_names_are_trimmed_lowercased_sorted_and_deduplicated() {
         for (wanted, with_default, want) in [
             (&["B ", "a", "b", ""][..], true, &["a", "b", "default"][..]),
             (&["b"], false, &["b"]),

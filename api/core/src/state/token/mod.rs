@@ -1,8 +1,8 @@
 //! Tokens: their format, storage and revocation.
 //!
-//! A service token has an entry in storage, which can be changed and revoked. A batch token is its
-//! own entry, encrypted: it costs no write, and is valid until it expires or its parent becomes
-//! invalid.
+//! A service token has an entry in storage, which can be changed and revoked. A batch token
+//! consists of its encrypted entry: it costs no write, and is valid until it expires or its parent
+//! becomes invalid.
 //!
 //! Invariants
 //! - A token's entry is stored under its *salted ID*, the token's HMAC with a key from the keyring,
@@ -209,8 +209,8 @@ pub(crate) fn put(
 }
 
 /// Marks the token `parent` as having children, if it is not marked yet. The marker makes the
-/// parent's revocation and the creation of its first child conflict, so that neither can miss the
-/// other.
+/// parent's revocation and the creation of its first child conflict, so that a concurrent
+/// revocation cannot overlook the child.
 pub(crate) async fn ensure_parent_marker(
     storage: &Storage,
     parent: &str,
@@ -235,8 +235,8 @@ pub(super) fn put_parent_marker(parent: &str, batch: &mut Batch) {
 }
 
 /// Deletes a token from storage, which invalidates it and all of its descendants. Returns whether
-/// it may have any. If so, the caller must call [`effective_policies::bump_version`], because nodes
-/// cache with each descendant that its ancestors are valid.
+/// it may have any. If so, the caller must call [`effective_policies::bump_version`], because a
+/// token's cached policies also record that its ancestors were valid.
 pub(crate) async fn revoke(
     storage: &Storage,
     id: &str,
@@ -400,14 +400,14 @@ pub(crate) async fn may_have_children(
     Ok(mod_index.is_some())
 }
 
-/// Whether a client-chosen token ID is free: no token has it, or had it until just now. Makes
-/// `batch` conditional on that.
+/// Whether a client-chosen token ID is free: no token has it, and no revoked token that had it
+/// still awaits cleanup. Makes `batch` conditional on that.
 pub(crate) async fn is_id_available(
     storage: &Storage,
     id: &str,
     batch: &mut Batch,
 ) -> Result<bool, StorageError> {
-    // A revoked token's ID stays taken until its cleanup, which happens soon.
+    // A revoked token's ID stays taken until the leader has cleaned up its children and other data.
     for entry_path in [
         format!("{NON_ROOT_TOKENS_FOLDER}/{id}"),
         format!("{ROOT_TOKENS_FOLDER}/{id}"),

@@ -13,7 +13,8 @@ use crate::{
 /// The expiry time of a token whose last use is reserved. Every software version treats it as
 /// expired, whatever its clock says.
 const USED_UP_EXPIRES_MS: u64 = 1;
-/// After this time the expiry sweep removes such a token, if its last request has not.
+/// After this time the expiry sweep removes a used-up token, unless its last request has revoked
+/// it.
 const USED_UP_GRACE_MS: u64 = 300_000;
 
 impl TokenEntry {

@@ -76,7 +76,7 @@ mod tests {
     const LONG: &str = "hvs.CAESINZ2R7gkcQgIQUp5eVTrP3W3w1A_wZ8H7FGyY2awq4WjGh4KHGh2cy5laGMyYXRWWVBYcXFCYUNDdGJobllXWmw";
 
     #[test]
-    fn only_a_wrapping_jwt_has_an_inner_id() {
+    fn an_id_is_extracted_only_from_a_jwt_of_type_wrapping() {
         let jwt = |claims: &str| format!("{JWT_HEADER}{}.c2ln", BASE64_URL.encode(claims));
         let id = extract_token_id(&jwt(r#"{"addr":"","jti":"hvs.a","type":"wrapping"}"#));
         assert_eq!(id.unwrap().as_str(), "hvs.a");
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_whole_long_form_has_an_inner_id() {
+    fn no_id_is_extracted_from_a_short_truncated_or_extended_token() {
         let id = extract_token_id(LONG).unwrap();
         assert_eq!(id.as_str(), "hvs.ehc2atVYPXqqBaCCtbhnYWZl");
         assert_eq!(extract_token_id(&id), None);

@@ -1,8 +1,9 @@
 //! Counts of what the cluster stores, for metrics.
 //!
-//! [`UsageCounts`] is cheap, and alerts depend on it. [`DetailedUsageCounts`] reads every token and
-//! the name of every KV secret. Both pause regularly to limit their load (`scan.rs`), and use
-//! memory in proportion to the number of metric series, which is bounded (`tally.rs`).
+//! [`UsageCounts`] is cheap to collect, and has the metrics that monitoring alerts use.
+//! [`DetailedUsageCounts`] reads every token and the name of every KV secret. Both pause regularly
+//! to limit their load (`scan.rs`), and use memory in proportion to the number of metric series,
+//! which is bounded (`tally.rs`).
 
 mod scan;
 mod tally;
@@ -92,7 +93,8 @@ impl UsageCounts {
 /// The gauges that are collected every `usage_gauge_period`.
 #[derive(Debug)]
 pub struct DetailedUsageCounts {
-    /// Each has at most the requested number of series, and one for the rest.
+    /// Each has at most the requested number of series, and one more with the sum of the remaining
+    /// series.
     pub gauges: [Tally; 6],
 }
 
@@ -160,7 +162,8 @@ async fn count_kv_secrets(
         if !matches!(mount.kind.as_str(), "kv" | "generic") {
             continue;
         }
-        // An upgraded mount keeps a secret where version 1 stored it until that secret is changed.
+        // A mount that was upgraded to KV version 2 keeps a secret where version 1 stored it until
+        // that secret is changed.
         let folder = mount.folder();
         let version_1 = scanner
             .count_except(&folder, Some(catalog().kv_internal_folder()))

@@ -15,10 +15,11 @@ const PAGE_SIZE: usize = 512;
 const WORK_SLICE: Duration = Duration::from_millis(1);
 /// A pause is this many times as long as the work before it.
 const PAUSE_FACTOR: u32 = 9;
-/// Caps the pause, because on a busy node most of a long stretch of work was spent waiting.
+/// Caps the pause, because the work is measured in elapsed time, which on a busy node is mostly
+/// spent waiting to be scheduled.
 const MAX_PAUSE: Duration = Duration::from_millis(250);
 
-/// Reads storage in the background, for about a tenth of the time.
+/// Reads storage in the background, and sleeps for about nine tenths of the time.
 pub(super) struct PacedScanner<'a> {
     pub(super) storage: &'a Storage,
     resumed_at: Instant,

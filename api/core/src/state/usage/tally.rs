@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_largest_series_are_kept_and_the_total_stays() {
+    fn limiting_keeps_the_largest_series_and_preserves_the_total() {
         let mut tally = Tally::new("", &["policy"], "");
         for number in 0..MAX_TRACKED_SERIES + 10 {
             tally.add(&[&number.to_string()], 1);

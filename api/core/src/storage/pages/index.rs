@@ -38,7 +38,8 @@ pub(super) struct FolderIndex {
     /// Subfolders in which a key was deleted, and which may therefore no longer exist.
     maybe_empty_subfolders: BTreeSet<String>,
     /// The listed names or labels, each with the number of records that have it. Two records have
-    /// the same label, for example, after a rename that the index has seen only for one of them.
+    /// the same label, for example, if one took the other's former label and the index has not
+    /// applied the other's rename yet.
     sorted: BTreeMap<Arc<str>, u32>,
     /// `None` if pages list names instead of labels.
     labels: Option<FolderLabels>,
@@ -97,7 +98,8 @@ impl FolderIndex {
         storage: &Storage,
         folder: &str,
     ) -> Result<CatchUpOutcome, StorageError> {
-        // Apply the changes that a cancelled request left first, so that they do not accumulate.
+        // First apply the changes that a cancelled request has left pending, so that they do not
+        // accumulate.
         self.apply_changes(storage, folder).await?;
         let Some(changes) = self.watch.changes()? else {
             return Ok(CatchUpOutcome::WatchLost);

@@ -14,7 +14,8 @@ use super::index::FolderIndex;
 
 /// The memory limit for all indexes together.
 pub(super) const MAX_BYTES: usize = 128 << 20;
-/// Limited because each index has a watch, and every write is compared with every watch.
+/// Limited because each index watches its folder's key prefix in the store, which compares every
+/// write with every watched prefix.
 const MAX_RETAINED_INDEXES: usize = 32;
 /// An index that was not used for this long is dropped.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -174,7 +175,7 @@ mod tests {
     use super::*;
 
     /// Retains a slot, and returns a weak reference that shows whether it was evicted.
-    fn keep(
+    fn retain_slot(
         slots: &Arc<FolderIndexCache>,
         folder: &str,
         bytes: usize,
@@ -191,16 +192,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn many_small_folders_do_not_evict_a_large_one_but_memory_is_bounded() {
         let slots = Arc::default();
-        let large = keep(&slots, "large", MAX_BYTES / 2);
+        let large = retain_slot(&slots, "large", MAX_BYTES / 2);
         tokio::time::advance(Duration::from_secs(1)).await;
         for small in 0..2 * MAX_RETAINED_INDEXES {
-            keep(&slots, &small.to_string(), 100);
+            retain_slot(&slots, &small.to_string(), 100);
         }
         assert_eq!(
             (large.strong_count(), slots.lock_state().retained.len()),
             (1, MAX_RETAINED_INDEXES)
         );
-        let other = keep(&slots, "other", MAX_BYTES / 2);
+        let other = retain_slot(&slots, "other", MAX_BYTES / 2);
         assert_eq!((large.strong_count(), other.strong_count()), (0, 1));
     }
 
@@ -208,15 +209,15 @@ mod tests {
     async fn abandoned_folders_are_evicted_before_smaller_active_ones() {
         let slots = Arc::default();
         for abandoned in 0..MAX_RETAINED_INDEXES {
-            keep(&slots, &abandoned.to_string(), 100);
+            retain_slot(&slots, &abandoned.to_string(), 100);
         }
         tokio::time::advance(ACTIVE_WINDOW).await;
-        let active = ["a", "b"].map(|folder| keep(&slots, folder, 1));
+        let active = ["a", "b"].map(|folder| retain_slot(&slots, folder, 1));
         assert_eq!(active.map(|slot| slot.strong_count()), [1, 1]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_folder_that_was_too_large_is_tried_again() {
+    async fn a_folder_that_was_too_large_is_indexed_again_after_the_idle_timeout() {
         let slot = FolderIndexSlot::TooLarge(Instant::now());
         assert!(!slot.needs_index());
         tokio::time::advance(IDLE_TIMEOUT).await;
@@ -227,7 +228,7 @@ mod tests {
     async fn an_idle_index_is_dropped_without_a_request() {
         let slots = Arc::default();
         for _ in 0..2 {
-            let slot = keep(&slots, "a", 1);
+            let slot = retain_slot(&slots, "a", 1);
             tokio::time::sleep(IDLE_TIMEOUT / 2).await;
             assert_eq!(slot.strong_count(), 1);
             tokio::time::sleep(IDLE_TIMEOUT).await;

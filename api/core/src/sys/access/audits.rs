@@ -1,4 +1,4 @@
-//! `sys/audit`, `sys/audit-hash` and the request headers that audit devices write.
+//! `sys/audit`, `sys/audit-hash` and the request headers that audit records include.
 //!
 //! The whole configuration is one stored value, [`AuditTable`], so the node that handles a request
 //! can tell from that value's `mod_index` whether the running devices are current. As the only
@@ -251,7 +251,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn responses_are_vaults() {
+    async fn audit_endpoints_respond_like_vault() {
         let table = Endpoints::new("system", "The part about auditing", endpoints());
         let sys = TestMount::new(&table);
         let device = |kind: &str, path: &str| json!({ "description": "", "local": false, "options": { "file_path": "discard" }, "path": path, "type": kind });
@@ -359,13 +359,13 @@ mod tests {
             ),
         ];
         for (operation, path, body, want) in steps {
-            let answer = sys.run(operation, &path, &body).await;
-            let answer = answer.map(|answer| {
-                answer
+            let response = sys.run(operation, &path, &body).await;
+            let response = response.map(|response| {
+                response
                     .data
                     .map_or(Value::Null, |data| serde_json::from_slice(&data).unwrap())
             });
-            assert_eq!(answer, want, "{operation:?} {path} {body}");
+            assert_eq!(response, want, "{operation:?} {path} {body}");
         }
         let hash = sys
             .data(Write, "audit-hash/file", json!({ "input": "a" }))
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_file_in_use_is_refused_under_any_name() {
+    async fn a_second_device_for_the_same_file_is_refused_even_through_a_link() {
         let table = Endpoints::new("system", "The part about auditing", endpoints());
         let sys = TestMount::new(&table);
         let folder = tempfile::tempdir().unwrap();
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn exclusions_are_refused() {
+    async fn the_exclude_option_is_refused() {
         let table = Endpoints::new("system", "The part about auditing", endpoints());
         let sys = TestMount::new(&table);
         let exclude = r#"[{"fields":["/request/data"]}]"#;

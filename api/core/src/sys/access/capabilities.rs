@@ -95,7 +95,7 @@ fn validate_paths(paths: &[String]) -> Result<&[String], Failure> {
 }
 
 /// Calls `with_path` with a path of the request's namespace, in the form that the token's policies
-/// match. Returns `None` if the policies cannot reach that path.
+/// match. Returns `None` if the path is outside the token's namespace and its descendants.
 fn with_policy_path<T>(
     cx: SysContext<'_>,
     mounts: &MountTable,

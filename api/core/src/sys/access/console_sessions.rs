@@ -5,9 +5,9 @@
 //! - A session is open only while it is stored. Data loss or eviction closes a session, and never
 //!   reopens one.
 //! - The server generates the ID, so a revoked session cannot be created again. An ID gives no
-//!   access: pages also need the token.
-//! - Storage is bounded without a sweep: 4,096 buckets of [`MAX_PER_BUCKET`] sessions. A write
-//!   drops its bucket's expired sessions.
+//!   access: the console's pages also need the token.
+//! - Storage is bounded without a background cleanup: 4,096 buckets of [`MAX_PER_BUCKET`] sessions.
+//!   A write drops its bucket's expired sessions.
 //! - All sessions of one owner (an entity, or a token without one) are in one bucket. A full bucket
 //!   evicts a session of the owner who has the most, so a flood of logins evicts the flooder's own
 //!   sessions first.
@@ -37,8 +37,8 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
         write("internal/ui/session/create", create_session, "Opens a console session for the calling token").auth(AuthRequirement::AnyToken).requires_feature(Feature::ConsoleSessions),
         write("internal/ui/session/lookup", lookup_session, "Returns 204 if a console session is open, and 404 if not").auth(AuthRequirement::AnyToken).read_only(),
-        // Logout must also work while the token is refused, since that can be temporary: a disabled
-        // entity, another client address.
+        // Logout must also work while the token is refused, since that can be temporary: its entity
+        // is disabled, or the client is outside its bound CIDRs.
         write("internal/ui/session/revoke", revoke_session, "Closes a console session; its token is not affected").unauthenticated(),
     ]
 }
@@ -89,7 +89,8 @@ impl ConsoleSessionBucket {
         self.sessions.iter().position(|session| session.id == id)
     }
 
-    /// Commits with the request, unless another request has changed the bucket meanwhile.
+    /// Adds the bucket to the request's command, which fails if another request has changed the
+    /// bucket meanwhile.
     fn save(self, cx: SysContext<'_>) -> Result<(), Failure> {
         let mut batch = Batch::default();
         batch.check(&self.path, self.precondition);

@@ -1,7 +1,7 @@
 //! `sys/locked-users`: lists and unlocks users who are locked out after failed logins.
 //!
-//! Failed logins of unknown usernames are counted in shared *buckets*; an unlock also resets the
-//! name's bucket.
+//! Failed logins of unknown usernames are counted in *buckets*, counters that several such names
+//! share. An unlock also resets the bucket that the name maps to.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -88,8 +88,8 @@ struct ValidateMfaRequest {
     mfa_payload: BTreeMap<String, Vec<Secret>>,
 }
 
-/// A wrong code returns the inner error: the request is denied, but the failed attempt is still
-/// committed.
+/// A wrong code returns `Ok(Err(_))`: the request is denied, but the count of failed attempts is
+/// still committed.
 async fn validate_mfa(
     cx: SysContext<'_>,
     params: ValidateMfaRequest,

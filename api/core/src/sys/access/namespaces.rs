@@ -51,7 +51,8 @@ const UNSUPPORTED_SCAN_FIELD: &[UnsupportedField] = &[UnsupportedField::refused(
     "scan",
     "namespaces are listed one level at a time",
 )];
-/// Policies would not see a `path` field, and ignoring it would lock the wrong namespace.
+/// The ACL check covers only the URL and not a `path` field, and ignoring it would lock the wrong
+/// namespace.
 const UNSUPPORTED_PATH_FIELD: &[UnsupportedField] = &[UnsupportedField::refused(
     "path",
     "specify the namespace in the URL",
@@ -352,8 +353,8 @@ async fn delete_namespace(
     Response::from_data(&serde_json::json!({ "status": "in-progress" }))
 }
 
-/// The `sys/` mount of the namespace to lock or unlock. Only the request path names it, because a
-/// field would bypass the policies.
+/// The `sys/` mount of the namespace to lock or unlock. Only the request path names it, because the
+/// ACL check would not cover a namespace named in a field.
 fn system_mount_to_lock(cx: SysContext<'_>, table: &MountTable) -> Result<Mount, Failure> {
     let descendant = cx.request.path.splitn(4, '/').nth(3);
     let descendant = descendant.map_or_else(String::new, |descendant| [descendant, "/"].concat());
@@ -427,7 +428,7 @@ async fn unlock_namespace(
         )));
     };
 
-    // Without a key, the `vault` command sends the placeholder of its flag.
+    // Without a key, the `vault` CLI sends `(not set)`, the default text of its flag.
     let by_sudo =
         matches!(key.unlock_key.reveal(), "" | "(not set)") && can_override_lock(cx, &table)?;
     if !by_sudo && key.digest() != digest {

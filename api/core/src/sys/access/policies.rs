@@ -80,8 +80,8 @@ async fn write_policy(
         )));
     }
 
-    // `cas=0` is a condition too, so unlike the zero value of other unsupported fields it is
-    // rejected.
+    // `cas=0` means "only if the policy does not exist", so unlike the zero value of other
+    // unsupported fields it is rejected.
     if cx
         .request
         .fields
@@ -117,8 +117,8 @@ async fn write_policy(
     Ok(Response::default().with_warning(format!("policy name was converted to {name}")))
 }
 
-/// Until the upgrade from version 0.1.0 is finalized, rejects the wrapping TTLs that it cannot
-/// parse. It would refuse the policy, and with it every token that has the policy.
+/// Until the upgrade from version 0.1.0 is finalized, rejects the wrapping TTLs that 0.1.0 cannot
+/// parse. A node of that version would fail to load the policy, and reject every token that has it.
 fn require_level_for_ttls(items: &[hcl::HclItem], active_level: u32) -> Result<(), Failure> {
     for item in items {
         if let hcl::HclNode::Value(serde_json::Value::String(text)) = &item.node
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn policies_are_kept_as_vault_keeps_them() {
+    fn acl_policy_endpoints_respond_like_vault() {
         let table = table();
         let mount = TestMount::new(&table);
         let bad = |reason: &str| Err(Failure::bad_request(reason));
@@ -489,20 +489,20 @@ mod tests {
                 bad("failed to parse policy: path \"a\": invalid capability \"bogus\" on line 2"),
             ),
         ] {
-            let answer = mount.data(operation, path, &body);
-            assert_eq!(answer, want, "{operation:?} {path} {body}");
+            let response = mount.data(operation, path, &body);
+            assert_eq!(response, want, "{operation:?} {path} {body}");
         }
     }
 
     #[test]
-    fn built_in_policies_are_policies() {
+    fn built_in_policies_parse() {
         for name in ["default", "response-wrapping", "root"] {
             StoredPolicy::built_in(name).unwrap().parse(name).unwrap();
         }
     }
 
     #[test]
-    fn password_policies_give_passwords() {
+    fn a_password_policy_generates_passwords_until_it_is_deleted() {
         let table = table();
         let mount = TestMount::new(&table);
         let policy = r#"length = 10 rule "charset" { charset = "a" }"#;
@@ -548,8 +548,8 @@ mod tests {
                 Err(missing()),
             ),
         ] {
-            let answer = mount.data(operation, path, &body);
-            assert_eq!(answer, want, "{operation:?} {path} {body}");
+            let response = mount.data(operation, path, &body);
+            assert_eq!(response, want, "{operation:?} {path} {body}");
         }
     }
 }

@@ -24,7 +24,7 @@ use crate::{
 /// node caches with the mount table.
 const MAX_QUOTAS: usize = 1000;
 const ABSOLUTE_EXEMPT_PATHS_FIELD: &str = "absolute_rate_limit_exempt_paths";
-/// Clients send back the `type` that they have read.
+/// Ignored, because clients that update a quota send back the `type` that a read returned.
 const IGNORED_TYPE_FIELD: UnsupportedField =
     UnsupportedField::ignored("type", "the path determines the type of a quota");
 

@@ -14,7 +14,7 @@ use strongroom_kit::{
 
 use crate::state::web::{CorsConfig, WebSettings};
 
-/// Limited because every custom header is sent with every page.
+/// Limited because every custom header is sent with every page of the console.
 const MAX_HEADERS: usize = 64;
 /// The request headers that Vault always allows. Any other header must be listed in
 /// `allowed_headers`.

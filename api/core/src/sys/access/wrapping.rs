@@ -4,8 +4,8 @@
 //! in the cubbyhole of a new token that can be used for nothing else. This module has the endpoints
 //! for such tokens. Removing the response and revoking the token are one command.
 //!
-//! Here, `rewrap` moves a response to a new wrapping token, and `Envelope::None` omits the JSON
-//! object around `data`; neither concerns seal wrap.
+//! Here, `rewrap` moves a response to a new wrapping token, and `Envelope::None` makes `data` the
+//! whole response body; neither concerns seal wrap.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

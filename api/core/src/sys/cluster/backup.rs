@@ -1,5 +1,5 @@
 //! `sys/storage/raft/backup`: the configuration, status and destinations of continuous backup. The
-//! node does the work.
+//! leader writes the backups, in `node/server/src/backup/`.
 //!
 //! Invariants
 //! - Credentials are stored seal-wrapped, and never returned.
@@ -391,7 +391,7 @@ impl From<&RestorableRange> for RestorableRangeResponse {
     }
 }
 
-/// The first and last time of the current timeline's newest range. 0 stands for none.
+/// The first and last time of the current timeline's newest restorable range. 0 stands for none.
 fn newest_range_ms(status: &Status, inventory: Option<&BackupInventory>) -> RangeInclusive<u64> {
     let Some(inventory) = inventory else {
         let from_ms = if status.oldest_ms > 0 {
@@ -413,8 +413,8 @@ async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<BackupStatus>, F
     let mut status = status(core).await?;
     let paused = restore_plan::is_paused(core).await?;
 
-    // A restore brings the status of another timeline, whose chain does not contain the current
-    // data.
+    // After a restore, the stored status is that of another timeline, whose chain does not contain
+    // the current data.
     let timeline = cx.engine.node.snapshots().timeline();
     if let Some(timeline) = timeline.filter(|timeline| *timeline != status.timeline) {
         status = Status {
@@ -422,8 +422,8 @@ async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<BackupStatus>, F
             ..Status::default()
         };
     }
-    // Without a chain, `last_index` is that of a former destination. It is stored only so that the
-    // Raft log after it is retained.
+    // Without a chain, `last_index` is that of a former destination. It is stored only so that Raft
+    // retains the log entries after that index.
     if status.chain.is_empty() {
         status.last_index = 0;
     }

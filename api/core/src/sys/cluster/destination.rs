@@ -4,10 +4,10 @@
 //! view without credentials.
 //!
 //! Invariants
-//! - A destination is built from one request alone, so stored credentials never follow a changed
-//!   endpoint or bucket.
-//! - A field of another cloud is refused. No error repeats a field's value, except a valid
-//!   `storage_type`.
+//! - A destination is built from one request alone, so stored credentials are never reused for a
+//!   changed endpoint or bucket.
+//! - A field for a cloud other than that of `storage_type` is refused. No error repeats a field's
+//!   value, except a valid `storage_type`.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use schemars::JsonSchema;
@@ -411,7 +411,7 @@ impl Destination {
                     azure_domain(&self.region).unwrap_or_default()
                 )
             }
-            // Vault's setting names the JSON API.
+            // In Vault, `google_endpoint` is the URL of the JSON API, so remove that API's path.
             StorageType::Gcs => endpoint.trim_end_matches("/storage/v1").to_owned(),
             StorageType::S3 | StorageType::Azure => endpoint.to_owned(),
         };
@@ -532,7 +532,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_that_is_not_enforced_is_refused() {
+    fn an_invalid_or_inapplicable_field_is_refused_without_showing_its_value() {
         for (name, value) in [
             ("aws_s3_kms_key", "key"),
             ("aws_s3_acl", "private"),

@@ -119,7 +119,8 @@ impl ImportStatusResponse {
     }
 }
 
-/// The ID of the caller's token. `sudo` is not enough: an import can create root tokens.
+/// Fails unless the caller has a root token, and returns that token's salted ID. `sudo` is not
+/// enough: an import can create root tokens.
 fn require_root_token(sys: &Sys) -> Result<&str, Failure> {
     let cached_token = &sys.caller()?.cached_token;
     if !cached_token.entry.is_root() {
@@ -135,8 +136,8 @@ async fn require_root_and_modifiable(sys: &Sys) -> Result<(), Failure> {
     sys.mounts().await?.import_state().require_modifiable()
 }
 
-/// Commits immediately instead of with the response, because retries are recognized by the import
-/// state, not by the request ID.
+/// Commits immediately instead of in the request's final command, because the handlers recognize a
+/// retry from the stored import state, not from the request ID.
 async fn commit_now(sys: &Sys, batch: Batch) -> Result<(), Failure> {
     let storage = sys.core()?.storage();
     let id = sys.request_id.derive_unique();
@@ -193,8 +194,8 @@ async fn begin_import(
         )));
     }
 
-    // Discard an interrupted import first. If one round is not enough, the client repeats the
-    // request.
+    // Discard an interrupted import first. If one request cannot delete all of it, the client
+    // repeats the request.
     let mut table = sys.mounts().await?;
     if table.import_state().is_incomplete() {
         let is_empty = discard_round(cx, Some(table.version)).await?;
@@ -435,7 +436,7 @@ async fn discard_import(cx: SysContext<'_>, (): ()) -> Result<Data<ImportStatusR
 
 /// Deletes as much of the import as one request can, and returns whether the cluster is now empty.
 /// `expected_version` is the version of the mount table on which the decision to discard was based;
-/// another one is a write conflict.
+/// if the table has changed since, this fails with a write conflict.
 async fn discard_round(cx: SysContext<'_>, expected_version: Option<u64>) -> Result<bool, Failure> {
     let sys = cx.engine;
     let caller_token_id = require_root_token(sys)?;

@@ -3,8 +3,8 @@
 //!
 //! Invariants
 //! - A location is stored seal-wrapped, with its credentials.
-//! - It is marked as used before its first upload. A deletion records its time, which distinguishes
-//!   it from a location that was lost in a restore.
+//! - It is marked as used before its first upload. A deletion records its time, so that a location
+//!   that an operator deleted can be told from one that a restore removed.
 
 use std::time::Instant;
 

@@ -87,7 +87,8 @@ struct StepDownRequest {
 /// node.
 async fn step_down(cx: SysContext<'_>, params: StepDownRequest) -> Result<(), Failure> {
     let to = Some(params.to).filter(|name| !name.is_empty());
-    // A single Vault node steps down and becomes active again, which has the same result.
+    // In Vault, the only node of a cluster steps down and becomes active again, so staying the
+    // leader has the same result.
     if to.is_none() && cx.engine.node.cluster().members().0.len() == 1 {
         tracing::info!(
             "step-down was requested; this node stays the leader because it is the only one"
@@ -330,7 +331,8 @@ fn describe_state(state: AutopilotState) -> AutopilotStateResponse {
         leader: leader.map(|server| server.name.clone()).unwrap_or_default(),
         voters,
         non_voters: (!non_voters.is_empty()).then_some(non_voters),
-        // If two servers have the same name, the newer one comes later and replaces the older.
+        // If two servers have the same name, as after a wiped node has rejoined, the newer one
+        // comes later and replaces the older.
         servers: servers
             .iter()
             .map(|server| (server.name.clone(), describe_server(server)))

@@ -194,8 +194,8 @@ fn restart_blockers(
         Ok(_) => {}
     }
 
-    // With one or two voters no restart keeps a quorum, so waiting helps only while another voter
-    // is unavailable.
+    // With one or two voters, every restart loses the quorum. So this is reported only while
+    // another voter is unavailable, when postponing the restart would help.
     if serving.len() <= voters / 2 && serving.len() < other_trials.len() {
         reasons.push(format!(
             "only {} of {voters} voters would be left, so there would be no quorum",

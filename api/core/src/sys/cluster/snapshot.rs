@@ -1,5 +1,5 @@
-//! `sys/storage/raft/snapshot`, and the paths beside it that restore or verify one. Their bodies
-//! are streamed; see `http/snapshot.rs`.
+//! `sys/storage/raft/snapshot`, which saves or restores a snapshot, and the `snapshot-…` paths that
+//! restore or verify one. Their bodies are streamed; see `http/snapshot.rs`.
 //!
 //! A *load* (`LOAD_PATH`) opens a snapshot beside the live data, and replaces nothing. A restore's
 //! *impact* is what it undoes.
@@ -75,7 +75,8 @@ async fn restore_snapshot(cx: SysContext<'_>, _: UntypedParams) -> Result<Respon
         let reason = "allow_data_loss is accepted only by a node that is not initialized";
         return Err(Failure::bad_request(reason));
     }
-    // The names come from all namespaces, and the right to restore does not include reading them.
+    // The report names keys, roles and mounts of all namespaces. Permission to restore does not
+    // include reading those names, so they require `sudo`.
     call.shows_names = sys.caller()?.has_capabilities(
         &sys.namespace,
         &["sys/", cx.request.path].concat(),
@@ -86,8 +87,8 @@ async fn restore_snapshot(cx: SysContext<'_>, _: UntypedParams) -> Result<Respon
     call.run(sys.node.snapshots(), upload).await
 }
 
-/// Restores on a node that belongs to no cluster. There is nothing to protect yet, no token and no
-/// audit device.
+/// Restores on a node that belongs to no cluster. The request is neither authenticated nor audited,
+/// because the node has no data, tokens or audit devices yet.
 pub(crate) async fn create_cluster(
     node: &dyn NodeSnapshots,
     path: &str,

@@ -2,7 +2,7 @@
 //! automatically.
 //!
 //! In: Vault Enterprise's parameters. Out: schedules and their status, stored behind the barrier.
-//! The node executes the schedules.
+//! The leader executes the schedules, in `node/server/src/backup/`.
 //!
 //! Invariants
 //! - A schedule holds no credentials: one that writes to a bucket has the ID of a
@@ -52,7 +52,8 @@ const MAX_NAME_BYTES: usize = 128;
 const MAX_SCHEDULES: usize = 32;
 const MIN_INTERVAL_SECS: u64 = 1;
 const MAX_INTERVAL_SECS: u64 = 366 * 24 * 3600;
-/// A recorded start may be this far ahead of the clock, because the clocks of two leaders differ.
+/// The recorded start of an attempt may be this far ahead of this node's clock, because the clocks
+/// of two leaders differ.
 const MAX_CLOCK_SKEW_MS: u64 = 60_000;
 const STAT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The suffix of [`SnapshotScheduleStatus::last_error`] that marks retention as suspended, from a
@@ -105,14 +106,14 @@ pub struct SnapshotScheduleStatus {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub timeline: String,
     /// When the schedule was first run or written after a restore. While this is set, retention
-    /// does not delete earlier files, or those that name another timeline.
+    /// does not delete earlier files, or those whose name has another timeline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restored_ms: Option<u64>,
 }
 
 impl SnapshotScheduleStatus {
-    /// When the next attempt is due, milliseconds since the Unix epoch. A snapshot that was not
-    /// saved is retried sooner.
+    /// When the next attempt is due, milliseconds since the Unix epoch. An attempt that saved no
+    /// snapshot is retried sooner.
     #[must_use]
     pub fn next_ms(&self, schedule: &SnapshotSchedule) -> u64 {
         let interval = schedule.interval.saturating_mul(1000);
@@ -246,8 +247,9 @@ pub async fn directory_user(
     Ok(None)
 }
 
-/// Whether two paths are the same directory, including through a symbolic link or a second mount. A
-/// directory that is missing or does not respond can only be compared by its path.
+/// Whether two paths are the same directory, including through a symbolic link or a second file
+/// system mount. A directory that is missing, or whose `stat` times out, can only be compared by
+/// its path.
 async fn is_same_directory(left: &str, right: &str) -> bool {
     async fn device_and_inode(path: &str) -> Option<(u64, u64)> {
         let found = tokio::time::timeout(STAT_TIMEOUT, tokio::fs::metadata(path)).await;
@@ -687,7 +689,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_is_tried_again_sooner() {
+    fn a_failed_attempt_is_retried_with_backoff_up_to_the_interval() {
         let schedule =
             check(json!({"storage_type": "local", "interval": "1h", "path_prefix": "/s"})).unwrap();
         let after = |errors| {

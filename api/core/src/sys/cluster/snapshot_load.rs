@@ -25,7 +25,8 @@ use crate::{
 pub(crate) const LOAD_PATH: &str = "storage/raft/snapshot-load";
 /// Vault's lifetime of a loaded snapshot.
 const MAX_TTL_SECS: u64 = 72 * 3600;
-/// How soon a snapshot that may no longer be used is dropped without a request.
+/// How often a task checks whether the snapshot must be unloaded: because it has expired,
+/// leadership has changed, or the cluster has become a DR secondary.
 const UNLOAD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const UNLOAD_FIELDS: &[UnsupportedField] = &[UnsupportedField::ignored(
     "force",
@@ -107,8 +108,8 @@ async fn load_snapshot(
     Ok(response)
 }
 
-/// Frees the snapshot's keys and disk space once it may no longer be used. Holds no strong
-/// reference while it waits, so that sealing the node drops the snapshot with the core.
+/// Frees the snapshot's in-memory keyring and its disk space once it may no longer be used. Holds
+/// no strong reference while it waits, so that sealing the node drops the snapshot with the core.
 async fn unload_when_due(node: Weak<dyn LocalNode>, core: Weak<Core>, id: Uuid) {
     let is_loaded = || {
         let node = node.upgrade()?;

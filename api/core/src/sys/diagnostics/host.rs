@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernels_files_are_understood() {
+    fn parses_proc_cpuinfo_and_meminfo() {
         let one = "processor\t: 0\nvendor_id\t: GenuineIntel\nmodel name\t: Xeon: E5\ncpu MHz\t\t: 2200.5\n";
         let other = "processor\t: 1\nBogoMIPS\t: 50.00\n\nHardware\t: BCM2835\n";
         let found = parse_cpuinfo(&[one, other].join("\n"));

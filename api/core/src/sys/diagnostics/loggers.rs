@@ -9,8 +9,8 @@ use tracing::Level;
 
 use crate::sys::{Sys, SysContext};
 
-/// These endpoints count as reads, because they change nothing that is stored and apply to the node
-/// that receives the request.
+/// The writes and deletes are declared `read_only`, because they change nothing that is stored and
+/// apply to the node that receives the request.
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![

@@ -16,8 +16,8 @@ pub(crate) const PATH: &str = "sys/metrics";
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        // For a token with a use limit, this node commits the use itself instead of forwarding the
-        // request, because the leader would respond with its own metrics.
+        // For a token with `num_uses`, this node commits the decrement itself instead of forwarding
+        // the request, because the leader would respond with its own metrics.
         read("metrics", read_metrics, "Returns this node's metrics in JSON or Prometheus format").with_side_effects(),
     ]
 }
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_query_goes_before_the_accept_header() {
+    fn the_format_parameter_overrides_the_accept_header() {
         use MetricsFormat::{Json, Prometheus};
         for (query, accept, want) in [
             (None, None, Some(Json)),

@@ -35,8 +35,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        // For a token with a use limit, this node commits the use itself instead of forwarding the
-        // request, because the leader would respond with its own log.
+        // For a token with `num_uses`, this node commits the decrement itself instead of forwarding
+        // the request, because the leader would respond with its own log.
         read("monitor", stream_log, "Streams the log of this node").with_side_effects(),
     ]
 }

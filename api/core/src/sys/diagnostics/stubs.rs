@@ -24,7 +24,8 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     ]
 }
 
-/// `vault debug` records this error in its index and continues. It would retry a 5xx.
+/// `vault debug` records this error in its bundle's `index.json` and continues. It would retry a
+/// 5xx.
 async fn reject_pprof(_: SysContext<'_>, _: UntypedParams) -> Result<(), Failure> {
     Err(Failure::bad_request(
         "pprof profiles are not available: Strongroom is not written in Go; \

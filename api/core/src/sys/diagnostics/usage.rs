@@ -107,7 +107,7 @@ struct InFlightRequestInfo {
 }
 
 /// Lists the requests by ID. A request whose body has not arrived has no ID yet, and is listed by
-/// its number instead.
+/// its sequence number on this node instead.
 async fn list_in_flight(
     cx: SysContext<'_>,
     (): (),

@@ -42,7 +42,7 @@ use crate::{
 
 /// The number of stored keys that one command deletes when a mount's data is removed.
 const REMOVE_BATCH_SIZE: usize = 500;
-/// Vault also reads the plugin version only from `config`.
+/// A top-level `plugin_version` is ignored, as in Vault, which reads it only from `config`.
 const UNSUPPORTED_ENABLE_FIELDS: &[UnsupportedField] = &[UnsupportedField::ignored(
     "plugin_version",
     "every secrets engine and auth method is built in",
@@ -312,8 +312,8 @@ async fn enable_auth_method(
     .await
 }
 
-/// Adds a mount. Its identifiers are derived from the request ID, so that a retry finds its own
-/// mount and succeeds.
+/// Adds a mount. Its UUID and accessor are derived from the request ID, so that a retry finds its
+/// own mount and succeeds.
 async fn add_mount(cx: SysContext<'_>, mount: Mount) -> Result<Response, Failure> {
     let mut mount = mount.into_namespace(&cx.engine.namespace);
     let sys = cx.engine;
@@ -518,8 +518,8 @@ async fn remove_tainted_mount(
     if validate_path(&mount.path).is_ok() {
         revoke_prefix(storage, &mount.path, request_id, clock).await?;
     }
-    // The step above has queued the secrets for revocation. Only the engine can revoke them, and it
-    // needs its stored data to do so.
+    // The step above has turned the leases into pending revocations. Execute them before the
+    // mount's data is deleted, because the engine needs that data to revoke their secrets.
     leases::execute_pending_revocations(core, mount, clock).await?;
     remove_folder(storage, &mount.folder(), request_id, clock).await?;
 
@@ -707,8 +707,8 @@ fn with_slash(path: &str) -> String {
 }
 
 /// Like [`find_mount`], but also accepts the path of a `gcp` auth method's configuration, which the
-/// Terraform provider uses. Vault accepts any path below any mount, which would bypass a policy
-/// that denies tuning that mount.
+/// Terraform provider uses. Vault accepts any path below any mount here; doing the same would let a
+/// caller bypass a policy that denies tuning that mount.
 fn find_tunable_mount<'t>(
     cx: SysContext<'t>,
     table: &'t MountTable,

@@ -6,9 +6,9 @@
 //! with `sync=false`, in the background.
 //!
 //! Invariants
-//! - A revocation by prefix ends its matches batch by batch, and all of them before it responds. It
-//!   normally continues if the request ends earlier (see [`bulk`]). After an error, a retry does
-//!   the rest.
+//! - A revocation by prefix ends the matching leases batch by batch, and all of them before it
+//!   responds. It normally continues if the request ends earlier (see [`bulk`]). After an error, a
+//!   retry does the rest.
 //! - A successful response means that the secrets are revoked, unless the client chose not to wait,
 //!   or used `revoke-force`, which ignores the engine's errors.
 
@@ -109,7 +109,8 @@ async fn to_stored_id(sys: &Sys, id: &str) -> Result<String, Failure> {
     let mounts = sys.mounts().await?;
     let named_namespace = mounts.namespace_with_id(namespace_id);
     match named_namespace.filter(|other| sys.namespace.contains(other)) {
-        // A lease that is not found here would look like a successful revocation.
+        // Fail explicitly: revoking an unknown lease succeeds, so the client would believe that
+        // this one was revoked.
         Some(child) => Err(Failure::BadRequest(format!(
             "the lease belongs to the namespace {:?}: send the request there",
             sys.namespace.local_path(child.path())
@@ -239,8 +240,8 @@ async fn list_leases(
         full_lease_path(cx.engine, prefix).await?
     );
 
-    // The top level has only mounts and namespaces. It is read in full, because it is filtered
-    // before the endpoint table applies pagination.
+    // The top level has only mounts and namespaces. It is read in full, because child namespaces
+    // must be filtered out before the response is cut to the requested page.
     let page = if prefix.is_empty() {
         strongroom_kit::Page::default()
     } else {
@@ -420,8 +421,9 @@ async fn revoke_under_prefix(
     let id = sys.request_id.clone();
     let clock = RevocationClock::new(cx.request.now_ms, None);
     let is_sync = params.sync != Some(false) || on_failure == OnRevocationFailure::Discard;
-    // Both flags are part of the lock's target: a forced or asynchronous revocation must not wait
-    // for one that an external system delays.
+    // Work with the same `target` runs one at a time. It includes `on_failure` and `is_sync`, so
+    // that a forced or asynchronous revocation does not wait for one that an external system
+    // delays.
     let target = format!("prefix {on_failure:?} {is_sync} {folder}");
 
     let work = async move {

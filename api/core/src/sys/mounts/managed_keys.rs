@@ -4,11 +4,11 @@
 //! Invariants
 //! - Only a PIN that the PKCS#11 token has accepted is stored. It is seal-wrapped, never returned,
 //!   and used only for the key that it was registered with.
-//! - A name keeps its public key (for AES, its fingerprint) until it is deleted. The ID is derived
-//!   from both, so registering the same key under the same name makes references to that ID work
-//!   again.
+//! - A name stays bound to the same public key (for AES, the same fingerprint) until it is deleted.
+//!   The ID is derived from the name and that key, so registering the same key under the same name
+//!   makes references to that ID work again.
 //! - Only mounts of the root namespace can use managed keys, because a namespace's administrator
-//!   could otherwise allow any key.
+//!   could otherwise add any managed key to a mount's `allowed_managed_keys`.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schemars::JsonSchema;
@@ -142,7 +142,7 @@ async fn read_key(
 }
 
 /// Builds the response with the types of the Terraform provider's schema. Settings that the
-/// operator omitted are left out, because the provider would plan to remove them.
+/// operator omitted are left out, because `terraform plan` would show them as differences.
 fn key_response(name: String, record: ManagedKeyRecord) -> Result<Map<String, Value>, Failure> {
     let mut settings = record.settings;
     settings.pin = REDACTED.to_owned().into();

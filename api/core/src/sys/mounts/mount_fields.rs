@@ -72,7 +72,7 @@ fn wrong_type<T>(field: &str, expected: &str) -> Result<T, ApiError> {
     ))
 }
 
-/// Whether `path` belongs to the server itself.
+/// Whether `path` starts with a segment that is reserved for the server's built-in paths.
 pub(super) fn is_reserved(path: &str) -> bool {
     let first = path.split('/').next().unwrap_or_default();
     RESERVED_SEGMENTS.contains(&first)
@@ -153,8 +153,8 @@ fn build_mount(
         None | Some(Value::Null) => {}
         Some(Value::Object(config)) => {
             check_plugin_version(kind, config)?;
-            // `seal_wrap_mode` is also accepted in `config`, where an enable request has its
-            // tunable settings.
+            // `seal_wrap_mode` is also accepted in `config`, because an enable request has its
+            // other tunable settings there.
             apply_seal_wrap_mode(&mut mount, config)?;
             apply_enable_config(&mut mount.config, config)?;
         }
@@ -369,7 +369,8 @@ fn check_tunable(mount: &Mount, fields: &RawMountFields) -> Result<(), ApiError>
             mount.kind
         ));
     }
-    // Requests to `sys/` are routed before the mount table is read.
+    // The setting could not take effect: requests to `sys/` are routed before the mount table is
+    // read.
     if mount.kind == "system" && bool_field(fields, "trim_request_trailing_slashes")? == Some(true)
     {
         return bad_request("cannot tune parameter trim_request_trailing_slashes of sys/");
@@ -642,7 +643,7 @@ mod tests {
     }
 
     #[test]
-    fn options_keep_absent_and_null_apart() {
+    fn absent_options_are_an_empty_map_and_null_options_are_none() {
         for (body, want) in [
             (r#"{"type":"kv"}"#, Some(0)),
             (r#"{"type":"kv","options":null}"#, None),
@@ -654,7 +655,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tune_changes_what_it_names_and_nothing_else() {
+    fn tuning_changes_only_the_given_fields_and_rejects_invalid_values() {
         let mut mount = Mount::new("kv/", "kv", "old");
         mount.config.max_lease_ttl = 3600;
         let before = mount.clone();

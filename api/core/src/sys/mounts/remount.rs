@@ -1,5 +1,6 @@
-//! `sys/remount`: moves an engine or auth method to another path. Its data stays in place, so the
-//! move completes within the request. Clients still poll its status, as they do with Vault.
+//! `sys/remount`: moves an engine or auth method to another path. Its data is stored under its UUID
+//! and need not be copied, so the move completes within the request. Clients still poll its status,
+//! as they do with Vault.
 //!
 //! `Envelope::AlsoAtTop` repeats the fields of `data` at the top level of the JSON response.
 
@@ -122,7 +123,8 @@ async fn remount(
         .mounts()
         .change(storage, &id, sys.deadline, plan_change);
     if let Err(error) = moved.await {
-        // A retry fails here because the mount has already moved.
+        // A retry of a completed move fails here, because the mount is no longer at `source`. That
+        // is not an error.
         if !was_applied(storage, id).await? {
             return Err(error.into());
         }
@@ -157,7 +159,8 @@ async fn remount(
 async fn was_applied(storage: &Storage, mut id: RequestId) -> Result<bool, Failure> {
     loop {
         match storage.idempotency_record(&id).await? {
-            // A precondition has failed, so any further attempt had the next ID.
+            // A precondition has failed, so the next attempt, if there was one, used the derived
+            // retry ID.
             Some(IdempotencyRecord::CheckFailed) => id = id.derive_retry(),
             Some(IdempotencyRecord::Applied { .. }) => return Ok(true),
             None => return Ok(false),

@@ -23,8 +23,8 @@ pub trait NodeCluster: Send + Sync {
     async fn feature_levels(&self) -> Result<FeatureLevels, ClusterError> {
         Err(no_feature_levels_error())
     }
-    /// Raises the feature level if every member supports `level`, and waits for them to record it.
-    /// Succeeds only on the leader.
+    /// Raises the feature level if every member supports `level`, and waits for each to record it
+    /// in its data directory. Succeeds only on the leader.
     async fn raise_feature_level(
         &self,
         _level: u32,
@@ -62,8 +62,8 @@ pub trait NodeCluster: Send + Sync {
     ) -> Result<(), ClusterError>;
     /// The leader's view of the members. `None` on any other node.
     fn autopilot(&self) -> Option<AutopilotState>;
-    /// Notifies this node, the leader, that an operator has changed the autopilot configuration
-    /// through it.
+    /// Notifies this node, the leader, that it has just committed an operator's change of the
+    /// autopilot configuration.
     fn autopilot_changed(&self, config: &AutopilotConfig);
     /// The leader's first step of a join: issues a challenge to the joining node.
     async fn join_challenge(&self, request: ChallengeRequest) -> Result<JoinChallenge, JoinError>;

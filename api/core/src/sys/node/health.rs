@@ -16,14 +16,15 @@ pub trait NodeHealth: Send + Sync {
     fn storage_damage(&self) -> Option<String> {
         None
     }
-    /// Whether this node has just joined, and the cluster cannot lose a voter until a pending
-    /// promotion or demotion has happened. `sys/health` fails meanwhile, so that an orchestrator
-    /// does not stop the next node.
+    /// Whether this node has just joined, and stopping a voter would cost the quorum until a
+    /// pending promotion or demotion has happened. `sys/health` fails meanwhile, so that an
+    /// orchestrator does not stop the next node.
     async fn awaits_promotion(&self) -> bool {
         false
     }
-    /// The result of the last unseal trial: the check that the seal still decrypts the cluster's
-    /// keys, so that this node could auto-unseal. `None` if it is sealed, or has not checked yet.
+    /// The result of the last unseal trial: the check that the seal still decrypts the stored root
+    /// key and keyring, so that this node could auto-unseal. `None` if it is sealed, or has not
+    /// checked yet.
     fn unseal_trial(&self) -> Option<UnsealCheck> {
         None
     }
@@ -37,9 +38,8 @@ pub trait NodeHealth: Send + Sync {
     async fn try_unseal(&self) -> Option<String> {
         self.unseal_trial().and_then(|trial| trial.why)
     }
-    /// Whether the node is about to stop. `sys/health` reports this before anything else changes,
-    /// so that a load balancer routes requests elsewhere while this node still serves those in
-    /// flight.
+    /// Whether the node is about to stop. `sys/health` reports this before the shutdown begins, so
+    /// that a load balancer routes requests elsewhere while this node still serves those in flight.
     fn is_leaving(&self) -> bool {
         false
     }

@@ -69,8 +69,8 @@ pub trait NodeKeyManagement: Send + Sync {
         let reason = "this node cannot report on its seals";
         Err(StoreError::Fatal(reason.to_owned()).into())
     }
-    /// Fails if another member may be able to read the value under this stored key, which this node
-    /// cannot.
+    /// For a value that this node cannot decrypt, fails if another member may be able to. `key` is
+    /// the value's stored key.
     async fn confirm_unreadable(
         &self,
         _key: &[u8],

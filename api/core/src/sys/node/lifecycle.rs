@@ -16,8 +16,9 @@ pub trait NodeLifecycle: Send + Sync {
     async fn is_initialized(&self) -> Option<bool>;
     /// Initializes a new cluster, for `sys/init`.
     async fn init(&self, request: InitRequest) -> Result<InitResult, InitError>;
-    /// Whether this node accepts unseal keys although it is unsealed: they were replaced and a new
-    /// seal key needs the new ones, or a restore waits for those of its snapshot.
+    /// Whether this node accepts unseal keys although it is unsealed: after a rekey, it needs the
+    /// new unseal keys to decrypt the new seal key; or a restore is waiting for the unseal keys of
+    /// its snapshot.
     fn lacks_unseal_keys(&self) -> bool {
         false
     }
@@ -31,11 +32,11 @@ pub trait NodeLifecycle: Send + Sync {
     async fn join(&self, request: JoinRequest) -> Result<bool, JoinError>;
     /// The random ID of this node's attempt to initialize a new cluster. It is set while the
     /// attempt runs, and stays set if it succeeds. A node that is about to initialize sets its own
-    /// first, and then queries the other nodes.
+    /// ID first, and then queries those of the other nodes, to detect a concurrent attempt.
     fn initializing(&self) -> Option<String> {
         None
     }
-    /// Removes the keys from this node's memory. A leader first tries to transfer leadership, if
-    /// there are other voters.
+    /// Seals this node: removes the root key and the keyring from its memory. A leader first tries
+    /// to transfer leadership, if there are other voters.
     async fn seal(&self) -> Result<(), ClusterError>;
 }

@@ -23,7 +23,7 @@ pub trait LocalNode: NodeParts + Send + Sync + 'static {
     fn core(&self) -> Option<Arc<Core>>;
     /// Like [`LocalNode::core`], but if the core is expected shortly, waits for it until the
     /// deadline `until`. That is the case while the node auto-unseals after its start, or decrypts
-    /// the keys of restored data.
+    /// the root key and keyring of restored data.
     async fn core_soon(&self, until: Instant) -> Option<Arc<Core>>;
     /// The DR replication interface. `None` if this node does not support it.
     fn dr(&self) -> Option<&dyn DrReplication> {
@@ -33,8 +33,9 @@ pub trait LocalNode: NodeParts + Send + Sync + 'static {
     fn role(&self) -> NodeRole;
     /// The response of `sys/seal-status`. Never calls the HSM.
     fn seal_status(&self) -> SealStatus;
-    /// The setting `strict_policies`. Without it, `true` if this node has ever recorded the feature
-    /// level that enables strict policies, and otherwise `None`.
+    /// The setting `strict_policies`. Without it, `true` if the feature level recorded in this
+    /// node's data directory, which a restore does not lower, enables strict policies, and
+    /// otherwise `None`.
     fn strict_policies(&self) -> Option<bool> {
         None
     }
@@ -58,8 +59,8 @@ pub trait LocalNode: NodeParts + Send + Sync + 'static {
     }
     /// Whether the seal is known to be unreachable, to have failed its proof that it has the
     /// cluster's key
-    /// ([`NodeHealth::has_failed_seal_proof`](super::NodeHealth::has_failed_seal_proof)), or not to
-    /// decrypt the newest keys. Cheap.
+    /// ([`NodeHealth::has_failed_seal_proof`](super::NodeHealth::has_failed_seal_proof)), or to be
+    /// unable to decrypt the newest seal bundle. Cheap.
     fn has_lost_seal(&self) -> bool {
         false
     }

@@ -31,7 +31,8 @@ pub trait NodeShares: Send + Sync {
         sharing: ShamirConfig,
     ) -> Result<StoredBatch, StorageError>;
     /// Names of the members that would still ask for earlier unseal keys at their next start. Gives
-    /// them a few seconds to store the new ones, and returns well before `deadline`.
+    /// them a few seconds to store the seal bundle that the new unseal keys decrypt, and returns
+    /// well before `deadline`.
     async fn nodes_with_old_unseal_keys(&self, _deadline: Instant) -> Vec<String> {
         Vec::new()
     }

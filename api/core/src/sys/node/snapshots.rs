@@ -36,13 +36,13 @@ pub struct BackupInventory {
 pub struct RestorableRange {
     /// The timeline, in hexadecimal.
     pub timeline: String,
-    /// The log index of the first state.
+    /// The earliest log index that can be restored.
     pub from_index: u64,
-    /// The time of the first state.
+    /// The time of `from_index`.
     pub from_ms: u64,
-    /// The log index of the last state.
+    /// The latest log index that can be restored.
     pub until_index: u64,
-    /// The time of the last state.
+    /// The time of `until_index`.
     pub until_ms: u64,
     /// Its files have been read back, except those written since the last verification.
     pub is_verified: bool,

@@ -1,7 +1,8 @@
 //! `sys/replication/…`: disaster recovery (DR) replication.
 //!
-//! The node validates the mode and the input, and commits each change itself. What a secondary
-//! serves, and to whom, is decided in `dispatch/secondary.rs`. Operation tokens are generated in
+//! The handlers call the node's [`DrReplication`], which checks the cluster's DR mode (disabled,
+//! primary or secondary) and the input, and commits each change itself. What a secondary serves,
+//! and to whom, is decided in `dispatch/secondary.rs`. Operation tokens are generated in
 //! `seal/shares/generate_root.rs`.
 
 mod operation_tokens;
@@ -21,8 +22,9 @@ use crate::ports::replication::{DrMode, DrReplication, DrStatus};
 // endpoints. The lists below name Vault's operations with the same effects, which a policy must
 // also allow if only a wildcard matches the endpoint.
 
-/// The path prefix that `replication` shares with Vault's `rekey`, `remount` and others. A wildcard
-/// rule that goes no further does not name these endpoints.
+/// The path prefix that `replication` shares with Vault's `rekey`, `remount` and others. A rule
+/// such as `sys/re*`, whose wildcard starts no later than that, grants these endpoints only
+/// together with the operations below.
 const SHARED: &str = "re";
 const COPIES_DATA: &[(Operation, &str)] = &[(Operation::Read, "storage/raft/snapshot")];
 const REPLACES_DATA: &[(Operation, &str)] = &[
@@ -58,13 +60,15 @@ pub(super) fn dr(sys: &Sys) -> Result<&dyn DrReplication, Failure> {
     dr.ok_or_else(|| Failure::bad_request("this node does not support DR replication"))
 }
 
-/// On a secondary, revokes the operation tokens that the old shares have generated. On a primary,
-/// waits briefly for the secondaries to confirm the new ones. Returns a warning if that fails.
+/// Runs after a rekey. On a secondary, revokes the DR operation tokens, which were generated with
+/// the old shares. On a primary, waits briefly for the secondaries to confirm that they have the
+/// new recovery key. Returns a warning if that fails.
 pub(super) async fn after_rekey(sys: &Sys) -> Option<String> {
     const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
     const POLL_INTERVAL: Duration = Duration::from_millis(100);
     let dr = sys.node.dr()?;
-    // The response has the only copy of the new shares, so it must not time out.
+    // Use only half of the remaining time: the rekey's response has the only copy of the new
+    // shares, so it must not time out.
     let now = Instant::now();
     let deadline = now + sys.deadline.saturating_duration_since(now) / 2;
 

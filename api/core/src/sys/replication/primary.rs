@@ -23,7 +23,8 @@ use crate::{
 
 /// Seconds within which an activation token must be used, by default.
 const DEFAULT_TTL: u64 = 30 * 60;
-/// The default maximum TTL of other tokens.
+/// The maximum TTL of an activation token in seconds, which equals the default maximum of ordinary
+/// tokens.
 const MAX_TTL: u64 = 768 * 3600;
 const ONLY_REMOTE_AUDIT: &str = "every audit device is a network socket: a secondary uses the same devices, and cannot be promoted while \
     it reaches none of them; also enable a file device";
@@ -132,7 +133,8 @@ async fn secondary_token(cx: SysContext<'_>, request: TokenRequest) -> Result<Re
                 "secondary_public_key must not be blank",
             ));
         }
-        // The token takes the place of a wrapping token, whose TTL a policy may limit.
+        // The activation token is returned in `wrap_info`, like a wrapping token, so it must obey
+        // the wrapping TTL, which a policy may limit.
         ttl = ttl.min(sys.wrap_ttl.unwrap_or(ttl));
     }
 

@@ -125,8 +125,8 @@ fn protection_name(protection: DrSealProtection) -> Option<String> {
 }
 
 async fn dr_response(sys: &Sys) -> DrResponse {
-    // A node that has just received a full copy is decrypting its keys, so `core_soon` waits
-    // briefly for that.
+    // A node that has just received a full copy is still decrypting the keyring that came with it,
+    // so `core_soon` waits briefly for that.
     let core = sys
         .node
         .core_soon(Instant::now() + KEY_DECRYPTION_TIMEOUT)
@@ -178,7 +178,7 @@ mod tests {
 
     /// The schema of the response is that of [`DrStatus`], and the CLI decodes it as one.
     #[test]
-    fn the_response_has_the_json_of_the_status() {
+    fn the_response_serializes_to_the_same_json_as_dr_status() {
         let peer = DrPeer {
             seal_protection: DrSealProtection::BreakGlass,
             has_weaker_seal: true,

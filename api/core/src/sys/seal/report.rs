@@ -73,7 +73,8 @@ async fn read_seal_report(
     );
     let counted = counting.await?;
 
-    // An HSM that hangs makes the attributes unknown instead of failing the request.
+    // Only the last page queries the HSM for its keys' PKCS#11 attributes. If the HSM hangs, they
+    // are reported as unknown instead of failing the request.
     let attributes_until = counted.is_last().then(|| count_deadline + remaining / 4);
     let seals = sys
         .node

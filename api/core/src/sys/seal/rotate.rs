@@ -112,8 +112,8 @@ async fn rotate_cluster_ca(cx: SysContext<'_>, _: UntypedParams) -> Result<(), F
 
 async fn rotate_seal_key(cx: SysContext<'_>, _: UntypedParams) -> Result<Response, Failure> {
     let sys = cx.engine;
-    // Only a paused restore is rejected. An import that is not activated shares no seal key with
-    // its source, so it may rotate that key.
+    // The rotation is refused only after a paused restore. An import that is not activated shares
+    // no seal key with its source, so it may rotate that key.
     if restore_plan::is_paused(sys.core()?).await? {
         return Err(Failure::bad_request(
             "the cluster was restored into the paused state and may share its seals with the \
@@ -159,8 +159,8 @@ async fn read_rewrap_status(
     let mut seal_keys = physical_keys(cx.engine).await?;
     seal_keys.retain(|key| key.version.is_some() && key.purpose == KeyPurpose::Encryption);
 
-    // A key that became active meanwhile must not be reported with the result of the previous
-    // rewrap.
+    // Read the status again: if a new key has become active meanwhile, the previous rewrap must not
+    // make the data count as fully wrapped.
     let is_complete = status.is_complete && rewrap::status(storage).await? == status;
     let progress = status.progress.unwrap_or_default();
     let unreadable = unreadable_values(cx.engine, &progress).await?;

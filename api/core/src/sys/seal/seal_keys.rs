@@ -73,8 +73,9 @@ async fn discard_unreadable(
     Ok(())
 }
 
-/// Lists the physical seal keys. It counts the values first and queries the members afterwards, so
-/// that a snapshot that starts in between needs no keys other than those that the values need.
+/// Lists the physical seal keys. It reads how many values each key wraps before it asks the members
+/// which keys their snapshots need. A snapshot that starts in between then needs only keys that the
+/// counted values need too.
 pub(super) async fn physical_keys(sys: &Sys) -> Result<Vec<PhysicalKey>, Failure> {
     let storage = sys.core()?.storage();
     // Wait for a read index and load the newest keyring, even if the client accepts stale reads.

@@ -12,8 +12,8 @@ use crate::{
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        // It counts as a read, because it changes nothing that is stored and applies to the node
-        // that receives the request.
+        // `seal` is declared `read_only`, because it changes nothing that is stored and applies to
+        // the node that receives the request.
         write("seal",                   seal_node,             "Seals this node, which removes the keys from its memory").read_only().with_side_effects().sudo(),
         read ("config/state/sanitized", read_sanitized_config, "Returns this node's configuration, without secrets"),
     ]

@@ -43,8 +43,8 @@ pub(super) const PATH_PREFIXES: &[&str] = &[
     "sys/replication/dr/secondary/generate-operation-token/",
 ];
 
-// Submitting a share is not idempotent: if a rejected share were submitted again, it would become
-// the first of the next set.
+// Submitting a share is not idempotent: a wrong set of shares is discarded, so a retry of its last
+// share would count as the first share of a new set.
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use strongroom_kit::Operation::{Delete, Read, Write};
@@ -366,7 +366,8 @@ async fn generate_token(
             .add_operation_token(&token, sys.deadline)
             .await?;
         sys.mark_changed_outside_command();
-        // A rekey that arrived since the first check has revoked only the tokens before this one.
+        // Check the shares again: a rekey since the first check revokes only the operation tokens
+        // that existed then, and may have missed this one.
         if !sys.node.shares().is_recovery_key(shares).await? {
             let dr = replication::dr(sys)?;
             dr.delete_operation_token(&token, sys.deadline).await?;
