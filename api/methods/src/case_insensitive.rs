@@ -1,4 +1,4 @@
-//! Generic handlers, like the kit's, for objects with case-insensitive names.
+//! Generic handlers that find, read and delete stored records with case-insensitive names.
 
 use schemars::JsonSchema;
 use strongroom_kit::{

@@ -34,7 +34,7 @@ pub(crate) mod api;
 #[cfg(test)]
 pub(crate) mod tests;
 
-/// Unit tests have their own environment, so that they never use the host's identity.
+/// Unit tests have their own environment variables, so they never use the host's cloud credentials.
 #[cfg(test)]
 pub(crate) use tests::environment;
 
@@ -57,8 +57,8 @@ pub(crate) const UNSUPPORTED_ENTERPRISE_FIELDS: &[UnsupportedField] = &[
     UnsupportedField::refused("rotation_schedule", NO_ROTATION_REASON),
     UnsupportedField::refused("rotation_window", NO_ROTATION_REASON),
 ];
-/// A deprecated field name that Vault does not have on every role, so it is accepted but never
-/// returned.
+/// The deprecated name of `token_num_uses`. Vault's AWS and Google Cloud roles lack it, so there it
+/// is accepted but never returned.
 pub(crate) const NUM_USES_ALIAS: &[(&str, &str)] = &[("num_uses", "token_num_uses")];
 
 /// Like `sync_deprecated_fields!`, but the deprecated fields are stored, and therefore returned,
@@ -193,8 +193,8 @@ pub(crate) async fn resolve_role_name<R: CloudRole>(
     Ok(stored_role.map_or_else(String::new, |_| role.fold_case()))
 }
 
-/// Checks the client's address and the bounds of the role `name`, and returns the grant. The auth
-/// method adds the display name, alias and metadata.
+/// Checks the client's address and the bounds of the role `name`, and returns the [`LoginGrant`],
+/// from which a token is issued. The auth method adds the display name, alias and metadata.
 pub(crate) fn authorize_login<R: CloudRole>(
     cx: Cx<'_>,
     name: &str,
@@ -246,7 +246,7 @@ pub(crate) async fn renew<R: CloudRole>(
 }
 
 /// Rejects a `bound_*` field that neither this role nor Vault's has. A mere warning about a
-/// misspelled bound would leave the role open.
+/// misspelled bound would leave the role without the intended restriction.
 pub(crate) fn reject_unknown_bounds<R: CloudRole>(
     cx: Cx<'_>,
     change: &PartialUpdate<R>,

@@ -1,6 +1,6 @@
-//! Login checks that Vault has and version 0.2.0 lacked. They apply to what is created or imported
-//! by a later version, so that an upgrade locks no client out. The mount option `strict_logins`
-//! overrides that.
+//! Login checks that Vault has and version 0.2.0 lacked. They apply only to roles and
+//! configurations that a later version creates or imports, so that an upgrade locks no client out.
+//! The mount option `strict_logins` turns them on or off for the whole mount.
 //!
 //! There are two: an AppRole secret ID's `cidr_list` must still be within its role's, and a JWT
 //! mount with an OIDC client accepts no JWT logins. An empty marker entry says that they apply to

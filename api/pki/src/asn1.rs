@@ -422,8 +422,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn identifiers_that_cannot_be_encoded_are_none() {
-        for (text, is_one) in [
+    fn parse_oid_rejects_oids_that_cannot_be_encoded() {
+        for (text, is_valid) in [
             ("1.3.6.1", true),
             ("2.999", true),
             ("1", false),
@@ -435,7 +435,7 @@ mod tests {
             ("2.18446744073709551615", false),
         ] {
             let found = parse_oid(text);
-            assert_eq!(found.is_some(), is_one, "{text}");
+            assert_eq!(found.is_some(), is_valid, "{text}");
             if let Some(id) = found {
                 construct_der(|der| der.write_oid(&id));
             }
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn times_have_the_form_of_their_century() {
+    fn times_are_utc_time_from_1950_to_2049_and_generalized_time_otherwise() {
         let der = |seconds| construct_der(|der| write_time(der, seconds));
         assert_eq!(der(0), b"\x17\x0d700101000000Z");
         assert_eq!(der(-631_152_001), b"\x18\x0f19491231235959Z");
@@ -452,8 +452,9 @@ mod tests {
     }
 
     #[test]
-    fn key_usages_are_as_long_as_they_must_be() {
-        // Digital signature, key encipherment, key agreement; then certificates and lists.
+    fn key_usage_omits_trailing_zero_bits() {
+        // The rows are: `digitalSignature`, `keyEncipherment` and `keyAgreement`; `keyCertSign` and
+        // `cRLSign`; `decipherOnly`.
         for (usage, want) in [
             (0b1010_1000_0000_0000, [3, 2, 3, 0xa8].as_slice()),
             (0b0000_0110_0000_0000, &[3, 2, 1, 6]),

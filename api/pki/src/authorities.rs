@@ -26,7 +26,7 @@ use crate::{
     x509,
 };
 
-/// The IDs and names of a mount's issuers and keys, and their defaults.
+/// The IDs and names of a mount's issuers and keys, and its default issuer and key.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct IssuerKeyRegistry {
@@ -532,9 +532,9 @@ pub(crate) fn compute_crl_id(certificate: &X509Certificate<'_>) -> String {
     )
 }
 
-/// Recomputes the key and the CA chain of every issuer, after issuers or keys were added or
-/// removed. `new_issuer_id` becomes the default issuer if there is none, or if the default follows
-/// the latest issuer.
+/// Matches every issuer with its stored key and rebuilds its CA chain, after issuers or keys were
+/// added or removed. `new_issuer_id` becomes the default issuer if there is none, or if the default
+/// follows the latest issuer.
 pub(crate) async fn recompute_issuer_keys_and_chains(
     cx: Cx<'_>,
     registry: &mut IssuerKeyRegistry,

@@ -39,8 +39,8 @@ pub(crate) async fn update_config(
         if old.revoked_safety_buffer == old.safety_buffer {
             config.revoked_safety_buffer = config.safety_buffer;
         } else if old.revoked_safety_buffer == PkiAutoTidyConfig::default().revoked_safety_buffer {
-            // Version 0.1.0 left it at its default, which cannot be told from an operator's choice
-            // of that value. So it may grow, but not shrink.
+            // Version 0.1.0 left `revoked_safety_buffer` at its default, which an operator may also
+            // have chosen. So it follows `safety_buffer` only upwards.
             config.revoked_safety_buffer = config.safety_buffer.max(old.revoked_safety_buffer);
         }
     }
@@ -57,8 +57,8 @@ pub(crate) async fn update_config(
     })
 }
 
-/// The start of the last poll in which automatic tidy finished, in milliseconds since the Unix
-/// epoch.
+/// The start of the last run of [`run_periodic_tasks`] in which automatic tidy finished, in
+/// milliseconds since the Unix epoch.
 #[derive(Serialize, Deserialize)]
 struct LastAutoTidyTime(u64);
 

@@ -131,7 +131,7 @@ macro_rules! ca_certificate_request_type {
 
         impl $name {
             /// The key usage, basic constraints and name constraints of a CA certificate. `usage`
-            /// is added to the requested key usage.
+            /// holds key usage bits to add to the requested ones.
             fn ca_extensions(
                 &self,
                 path_length: Option<u32>,
@@ -746,9 +746,9 @@ pub(crate) struct SignSelfIssuedResponse {
 }
 
 /// Cross-signs a self-issued CA certificate, so that relying parties that trust the issuer trust
-/// that CA too. Only the issuer's name, key identifier and URLs change, and the signature. The
-/// result is not stored, and is not checked against the issuer's validity period, path length or
-/// name constraints.
+/// that CA too. Only its issuer name, authority key identifier, AIA and CRL URLs, and signature
+/// change. The result is not stored, and is not checked against the issuer's validity period, path
+/// length or name constraints.
 pub(crate) async fn sign_self_issued(
     cx: Cx<'_>,
     params: SignSelfIssuedRequest,

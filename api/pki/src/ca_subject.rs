@@ -1,10 +1,10 @@
 //! Keeps the exact subject of a CA that is renewed or cross-signed.
 //!
 //! Certificates name their issuer by its encoded subject, so the same attributes in another order,
-//! or in another string type, are another CA. Version 0.1.0 ordered attributes differently from
-//! Vault (the *legacy* order), and an imported CA may have any encoding. A new CA certificate
-//! therefore reuses the subject of its *predecessor*, the certificate that it renews or replaces,
-//! if there is one.
+//! or in another ASN.1 string type, name a different CA. Version 0.1.0 ordered attributes
+//! differently from Vault (the *legacy* order), and an imported CA may have any encoding. A new CA
+//! certificate therefore reuses the subject of its *predecessor*, the certificate that it renews or
+//! replaces, if there is one.
 
 use strongroom_kit::{Cx, Failure};
 use x509_parser::{

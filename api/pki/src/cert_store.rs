@@ -32,8 +32,8 @@ pub(crate) async fn get(cx: Cx<'_>, serial: &str) -> Result<Option<Vec<u8>>, Fai
     Ok(stored.map(|der| der.to_vec()))
 }
 
-/// Like [`get`], for scans of many certificates: the transaction does not become conditional on the
-/// read.
+/// Like [`get`], for scans of many certificates: the transaction commits even if the certificate
+/// has changed since.
 pub(crate) async fn get_untracked(cx: Cx<'_>, serial: &str) -> Result<Option<Vec<u8>>, Failure> {
     crate::cpu_work::yield_periodically().await;
     let stored = cx

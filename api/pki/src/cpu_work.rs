@@ -9,8 +9,8 @@ pub(crate) const MIN_POOL_BYTES: usize = 32 << 10;
 pub(crate) const MIN_POOL_CRL_ENTRIES: usize = 256;
 
 /// The queue of the CPU pool for signing certificates, CSRs and the CRLs that a client supplies.
-/// Signatures queue by purpose, so that unauthenticated OCSP requests cannot crowd out certificates
-/// and CRLs.
+/// The issuers' own CRLs and OCSP responses have separate queues, so that unauthenticated OCSP
+/// requests cannot crowd out certificates and CRLs.
 pub(crate) const CERTIFICATE_QUEUE: u8 = 0;
 pub(crate) const CRL_QUEUE: u8 = 1;
 pub(crate) const OCSP_QUEUE: u8 = 2;

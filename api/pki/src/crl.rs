@@ -1,7 +1,7 @@
 //! Builds and serves an issuer's complete and delta CRLs.
 //!
-//! Signed CRLs are not stored. Storage has the revocations and each CRL's [state](crate::crl_log),
-//! and a node builds and signs a CRL when it is requested.
+//! Signed CRLs are not stored. Storage has the revocations and each CRL's [state](crate::crl_log)
+//! (its number and time), and a node builds and signs a CRL when it is requested.
 //!
 //! Invariants
 //! - The number, times and entries of a CRL are determined by stored data, so all nodes agree on
@@ -12,7 +12,7 @@
 //!
 //! A *position* is a point in a CRL's history of changes: a sequence number and its time. Recording
 //! a *rebuild* advances the complete CRL to the latest position; `complete_at` is the time of the
-//! last one.
+//! last rebuild.
 
 use std::{sync::Arc, time::Duration};
 
@@ -96,8 +96,9 @@ impl CrlBuildInputs {
     }
 }
 
-/// Reads the state and the settings as of one moment: a CRL number must never be signed with the
-/// settings of another number. Fails with a write conflict if the settings keep changing.
+/// Reads the state and the settings as of one moment: a change of settings advances the CRL number,
+/// and one number must never be signed with two different settings. Fails with a write conflict if
+/// the settings keep changing.
 async fn load_state_and_config(
     cx: Cx<'_>,
     crl_id: &str,

@@ -4,8 +4,8 @@
 //! - Concurrent requests for one CRL wait for a single build.
 //! - A new version of a CRL replaces the old one, so a busy issuer does not evict the CRLs of
 //!   others.
-//! - A request gets the version that it has read from storage, or a newer one that was read after
-//!   the request arrived at the cache.
+//! - A request gets the version that it has read from storage, or a newer one that another request
+//!   read after this one arrived at the cache.
 //!
 //! A *position* is a point in a CRL's history of changes: a sequence number and its time.
 
@@ -71,7 +71,7 @@ pub(crate) struct CrlVersion {
 #[derive(Default)]
 struct CrlCacheSlot {
     last_build: Option<(CrlVersion, CrlBuildResult)>,
-    /// [`CrlCache::tick`] before the version of `last_build` was read from storage.
+    /// The value of [`CrlCache::tick`] before the version of `last_build` was read from storage.
     read_tick: u64,
     entries: Option<Arc<EncodedCrlEntries>>,
 }
@@ -232,12 +232,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn waiting_requests_share_a_newer_version_and_later_ones_do_not() {
+    async fn only_requests_that_waited_for_its_build_get_a_newer_cached_version() {
         let builds = AtomicU32::new(0);
         let request = |seen, stored| fetch(&builds, "shared", seen, stored);
         tokio::join!(request(1, 1), request(2, 5), request(3, 6), request(4, 7));
         assert_eq!(builds.load(Relaxed), 2);
-        // As after a restore.
+        // The stored version has gone back to 3, so the cached newer one must not be served.
         request(3, 3).await;
         assert_eq!(builds.load(Relaxed), 3);
     }

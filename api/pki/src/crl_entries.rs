@@ -23,7 +23,7 @@ const MIN_CHANGES_BEFORE_LISTING: u64 = 1000;
 /// The revocations between two committed positions, oldest first.
 #[derive(Default)]
 pub(crate) struct EncodedCrlEntries {
-    /// The position of the complete CRL that a delta continues. `None` for a complete CRL.
+    /// For a delta CRL, the position of its base CRL. `None` for a complete CRL.
     since: Option<CrlPosition>,
     until: CrlPosition,
     der: Vec<u8>,
@@ -50,8 +50,8 @@ impl EncodedCrlEntries {
         self.der.capacity() + self.times_and_lengths.capacity() * size_of::<(u64, usize)>()
     }
 
-    /// Returns the entries of `span`. Applies the logged changes to `cached` or to an empty delta
-    /// if possible, and lists all revocations otherwise.
+    /// Returns the entries of `span`. If possible, it applies the logged changes to `cached` or,
+    /// for a delta CRL, to an empty list. Otherwise it lists all revocations.
     pub(crate) async fn load(
         cx: Cx<'_>,
         crl_id: &str,

@@ -1,5 +1,6 @@
-//! Queues a mount's revocations of certificates, and the batches in which tidy removes
-//! certificates, on the leader. They all rewrite the state of a CRL, and would conflict otherwise.
+//! A lock per mount that serializes, on the leader, certificate revocations and the batches in
+//! which tidy removes certificates. They all rewrite a CRL's state record (`crl_log.rs`), and would
+//! have write conflicts otherwise.
 //!
 //! Correctness does not depend on the lock: each commit is still conditional on what it has read.
 
@@ -16,8 +17,8 @@ type CrlMountLock = tokio::sync::Mutex<()>;
 /// By mount accessor.
 static MOUNT_LOCKS: Mutex<BTreeMap<String, Weak<CrlMountLock>>> = Mutex::new(BTreeMap::new());
 
-/// Waits for earlier changes, in order of arrival. Hold the guard from before reading a CRL's state
-/// until the change is committed.
+/// Takes the mount's lock, first come, first served. Hold the guard from before reading a CRL's
+/// state until the change is committed.
 pub(crate) async fn acquire(cx: Cx<'_>) -> OwnedMutexGuard<()> {
     lock_for_mount(cx.request.mount.accessor).lock_owned().await
 }

@@ -6,11 +6,12 @@
 //!
 //! Invariants
 //! - Every change of a CRL's entries is [recorded](record_change) in the same command, and takes
-//!   the next sequence number. Only an import writes entries first, and the state
-//!   [afterwards](start_imported_crl).
-//! - A new CRL has a higher number than all earlier ones, also if changes were lost. From feature
-//!   level 3 on, its number is at least its time in milliseconds, which covers a DR promotion and a
-//!   quorum recovery. At every level, a restore [advances](advance_restored_crl) the number.
+//!   the next sequence number. The exception is an import, which writes all entries first and the
+//!   CRL's state record [afterwards](start_imported_crl).
+//! - A new CRL has a higher number than all earlier ones, even if stored changes were lost. From
+//!   feature level 3 on, its number is at least its Unix time in milliseconds, so the number also
+//!   grows across a DR promotion or a quorum recovery. At every level, a restore
+//!   [advances](advance_restored_crl) the number.
 //! - The times of a CRL's changes increase strictly, even if the clocks of the nodes disagree.
 //! - The log is only an optimization. It lacks changes made at feature level 1, and a restore may
 //!   replace it with another history. So each change has a digest that covers all earlier ones, and
@@ -25,8 +26,8 @@ use crate::{cpu_work, time};
 /// The number of changes that the log retains for each CRL. It is a ring: a new change overwrites
 /// the oldest.
 const RETAINED_CHANGES: u64 = 1 << 16;
-/// Seconds by which `Last-Modified` may be later than a change. More than a request can be in
-/// flight, plus the clock skew between nodes.
+/// Seconds by which `Last-Modified` may be later than the time of its change. This exceeds the
+/// longest time that a request can be in flight plus the clock skew between nodes.
 const MAX_LAST_MODIFIED_LEAD_SECS: i64 = 300;
 
 /// The folder of a mount's CRL states.
@@ -83,7 +84,7 @@ pub(crate) struct CrlPosition {
     digest: String,
 }
 
-/// The CRLs that show a change at once.
+/// Which CRLs include a change immediately: only the delta CRL, or the complete CRL too.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CrlScope {
     DeltaOnly,
@@ -173,7 +174,8 @@ impl CrlStateRecord {
     }
 }
 
-/// A change without a stamp gets the latest date that it could have had.
+/// The `Last-Modified` of a change. One without a [`CrlChangeStamp`] gets the latest date that it
+/// could have had.
 fn last_modified(stamp: Option<&CrlChangeStamp>, changed_at_ms: u64) -> i64 {
     stamp.map_or_else(|| max_last_modified(changed_at_ms), |stamp| stamp.modified)
 }
@@ -262,7 +264,7 @@ pub(crate) fn start_imported_crl(
     };
     let mut state = append_change(cx, crl_id, old, None, Vec::new(), CrlScope::Complete)?;
 
-    // The cluster that receives the import may be at feature level 2.
+    // The cluster that receives the import may be at feature level 2, which has no `crl_number`.
     for stamp in state.stamp.iter_mut().chain(&mut state.complete_stamp) {
         stamp.crl_number = None;
     }
@@ -273,10 +275,10 @@ pub(crate) fn start_imported_crl(
 /// number is higher than any that was published since (RFC 5280, section 5.2.3). `replaced` is the
 /// state before the restore. `None` if `restored` is malformed.
 ///
-/// A new cluster cannot know the numbers that were published, but a CRL changes less than once per
-/// millisecond on average. So the number advances by the milliseconds since the last known change,
-/// and becomes at least `now_ms`, which another restore may have used. The record gains no field,
-/// so this works at every feature level.
+/// A new cluster that is restored from a backup cannot know the CRL numbers published since, but a
+/// CRL changes less than once per millisecond on average. So the number advances by the
+/// milliseconds since the last known change, and becomes at least `now_ms`, which another restore
+/// may have used. The record gains no field, so this works at every feature level.
 #[must_use]
 pub fn advance_restored_crl(
     restored: &[u8],
@@ -348,7 +350,8 @@ fn append_change(
 
     if cx.store.feature_level() >= Feature::VaultSettings.level() {
         let position = old.delta_position().followed_by(&change)?;
-        // Another node may have learned of the feature level first.
+        // Once a CRL's numbers are based on the time, they stay so: another node may have seen
+        // feature level 3 before this one.
         let follows_clock = cx.store.feature_level() >= Feature::ReplicationGuards.level()
             || old.delta_crl_number() != old.number;
         let crl_number = change
@@ -421,7 +424,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_restored_crl_is_ahead_of_the_clock_and_of_the_state_that_it_replaces() {
+    fn a_restored_crl_number_is_at_least_the_time_and_exceeds_the_replaced_number() {
         let state = |number: u64, at: u64| json!({ "number": number, "changed_at": at, "complete": 1, "complete_at": 1 });
         let restored = state(2, 10).to_string();
         for (replaced, now_ms, want_number, want_at) in [
@@ -435,7 +438,7 @@ mod tests {
             let replaced = replaced.map(|state| state.to_string().into_bytes());
             let advanced = advance_restored_crl(restored.as_bytes(), replaced.as_deref(), now_ms);
             let advanced: Value = serde_json::from_slice(&advanced.unwrap()).unwrap();
-            // A record of feature level 1 stays one.
+            // A record of feature level 1 gains no field.
             let want = json!({
                 "number": want_number, "changed_at": want_at,
                 "complete": want_number, "complete_at": want_at,

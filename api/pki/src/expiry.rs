@@ -15,15 +15,15 @@ use crate::{
     x509,
 };
 
-/// The number of certificates in one step, which is one command. A revoked certificate adds about a
-/// kilobyte to the command.
+/// The number of certificates that one *step* removes, in one Raft command. A revoked certificate
+/// adds about a kilobyte to the command.
 const BATCH_SIZE: usize = 100;
 /// Maximum number of attempts to commit a step, which conflicts with a concurrent rebuild of the
 /// same CRL.
 const MAX_COMMIT_ATTEMPTS: usize = 16;
 
-/// Indexes up to `limit` further certificates, and commits its progress. Returns whether all are
-/// indexed.
+/// Adds up to `limit` further certificates from before feature level 2 to the indexes, and commits
+/// its progress. Returns whether all are indexed.
 pub(crate) async fn backfill(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
     let Some(mut backfill) = TimeIndexBackfill::resume(cx, BACKFILL_NAME, limit).await? else {
         return Ok(true);
@@ -52,10 +52,11 @@ pub(crate) struct ExpiredCertificateSweep {
     /// Like `cutoff`, for revoked certificates. They are kept as long as their revocation, because
     /// only the certificate records the expiry.
     revoked_cutoff: Option<i64>,
-    /// No candidate is accepted after this time.
+    /// After this time, no further certificate is added to a step.
     deadline: Option<Instant>,
-    /// The stored operation that this sweep continues in the background, if any. Each step commits
-    /// only if that has not been cancelled or replaced.
+    /// The cutoff times that identify the tidy operation which this sweep continues in the
+    /// background, if any. A step commits only if that operation has not been cancelled or
+    /// replaced.
     background_operation: Option<TidyCutoffs>,
     is_cancelled: bool,
     candidate_count: u64,

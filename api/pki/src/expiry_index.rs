@@ -9,7 +9,8 @@ use crate::time_index::{TimeIndex, TimeIndexBackfill};
 
 pub(crate) const UNREVOKED: TimeIndex = TimeIndex("certs");
 pub(crate) const REVOKED: TimeIndex = TimeIndex("revoked");
-/// The name under which the progress of the backfill is stored. One backfill serves both indexes.
+/// The name under which the backfill stores its progress. The *backfill* adds certificates from
+/// before feature level 2 to both indexes.
 pub(crate) const BACKFILL_NAME: &str = "certs";
 
 /// Indexes a stored certificate.

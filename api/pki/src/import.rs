@@ -2,7 +2,8 @@
 //! from another server, with their IDs and times.
 //!
 //! Invariants
-//! - No CRL is built. The state of each is written once, by [`PkiMountImport::finish`].
+//! - No CRL is built. The state record of each CRL (its number and time) is written once, by
+//!   [`PkiMountImport::finish`].
 //! - Certificates and revocations are indexed as they are stored, and the import does not read them
 //!   again.
 
@@ -73,9 +74,9 @@ struct ImportedIssuerSummary {
     ca_chain: Vec<Vec<u8>>,
 }
 
-/// The import of one mount. Add keys and issuers, defaults, revocations and certificates in this
-/// order, and then call [`Self::finish`]. The stored keys and issuers must stay readable until
-/// then. A call that fails leaves this value unchanged.
+/// The import of one mount. Add keys and issuers, set the default issuer and key, add revocations
+/// and add certificates, in this order, and then call [`Self::finish`]. The stored keys and issuers
+/// must stay readable until then. A call that fails leaves this value unchanged.
 #[derive(Default)]
 pub struct PkiMountImport {
     registry: IssuerKeyRegistry,
@@ -262,7 +263,8 @@ impl PkiMountImport {
         Ok(())
     }
 
-    /// A revoked issuer is on its parent's CRL even without a revocation of its own.
+    /// A revoked issuer is on its parent's CRL even if no revocation was imported for its
+    /// certificate.
     fn add_revoked_issuers_to_crls(&mut self, cx: Cx<'_>) -> Result<(), Failure> {
         let mut revocations = Vec::new();
         for issuer in self

@@ -1,8 +1,8 @@
 //! `issue`, `sign` and `sign-verbatim`: issues leaf certificates.
 //!
 //! Invariants
-//! - The role or the path selects the issuer, not a request field, which the paths in an ACL policy
-//!   could not restrict. The exception is `sign-verbatim` without a role.
+//! - The role or the path selects the issuer, not a request field, so that an ACL policy can
+//!   restrict the issuer by path. The exception is `sign-verbatim` without a role.
 //! - A certificate costs at most one write, one index entry and its lease, however many
 //!   certificates exist.
 

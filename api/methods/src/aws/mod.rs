@@ -2,8 +2,9 @@
 //! which the server forwards to STS. EC2 instances can also log in with the identity document that
 //! AWS has signed (`ec2/`).
 //!
-//! Storage: the client configuration, the entity alias configuration and roles; for EC2 also
-//! certificates, the identity access list and the role tag deny list.
+//! Storage: the client configuration, the entity alias configuration, roles, and the IAM role to
+//! assume in each AWS account; for EC2 also the certificates that verify identity documents, the
+//! identity access list and the role tag deny list.
 //!
 //! Invariants
 //! - A client controls neither the action of the forwarded request nor the response format. It has

@@ -217,8 +217,9 @@ impl AwsAuthRole {
         )
     }
 
-    /// Clears two settings where they have no effect, with a warning. Vault rejects them there, but
-    /// version 0.1.0 accepts them and they restrict nothing.
+    /// Clears `allow_instance_migration` and `inferred_aws_region`, with a warning, if they have no
+    /// effect on this role. Vault rejects such a role, but version 0.1.0 accepts it, and the
+    /// settings restrict nothing.
     fn clear_ignored_settings(&mut self) -> Response {
         let mut response = Response::default();
         if !self.is_ec2() && mem::take(&mut self.allow_instance_migration) {
@@ -232,7 +233,8 @@ impl AwsAuthRole {
         response
     }
 
-    /// Whether the principal's path is unknown and could make it match a wildcard bound.
+    /// Whether the path in the principal's ARN is unknown, and the full ARN could match a wildcard
+    /// bound.
     pub(super) fn needs_full_arn(&self, principal: &IamPrincipal) -> bool {
         let may_match = |bound: &String| {
             bound.ends_with('*') && bound.starts_with(principal.known_arn_prefix())
@@ -342,8 +344,8 @@ pub(super) async fn write_role(
         Some(old) => (old.role_id, old.bound_iam_principal_id),
         None => (random::uuid()?, Vec::new()),
     };
-    // Resolving on any other update would silently admit a principal that was recreated under the
-    // same name.
+    // Look up the unique IDs only if the ARNs are written or resolving is turned on. Doing so on
+    // any other update would silently admit a principal that was recreated under the same name.
     if !was_resolving || change.has_field("bound_iam_principal_arn") {
         role.bound_iam_principal_id = resolve_unique_ids(cx, &role).await?;
     }

@@ -112,8 +112,8 @@ impl AzureConfig {
         ]
     }
 
-    /// Checks that the mount may use the server's own credentials. Its administrator must not be
-    /// able to obtain the server's secrets or tokens.
+    /// Checks that the mount may use the server's own credentials. The mount's administrator must
+    /// not be able to obtain the server's secrets or tokens.
     pub(super) fn check_may_use_server_credentials(&self, cx: Cx<'_>) -> Result<(), Failure> {
         require(
             cx.request.mounts.may_use_host(),

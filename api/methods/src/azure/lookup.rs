@@ -121,8 +121,8 @@ pub(super) async fn confirm_principal_resource<'a>(
         return Ok(token_resource_id);
     }
 
-    // The token names no resource, or only a user-assigned identity, so confirm the request's
-    // fields.
+    // The token names no resource, or only a user-assigned identity, so Resource Manager must
+    // confirm the resource or resource group that the request names.
     require(
         role.bound_locations.is_empty() && role.bound_scale_sets.is_empty(),
         "bound_locations and bound_scale_sets require an access token that names its resource in \
@@ -240,7 +240,8 @@ async fn find_identity_resource_group<'a>(
         "subscription not authorized",
     )?;
 
-    // In AKS, clients send the resource group of their node.
+    // In Azure Kubernetes Service, clients send the resource group of their Kubernetes node, which
+    // need not hold the identity. So the role's groups are searched, if it has any.
     let groups = match role.bound_resource_groups.as_slice() {
         [] => std::slice::from_ref(claimed_group),
         bound => bound,

@@ -98,8 +98,8 @@ impl AzurePrincipal {
     /// The name of the principal's scale set.
     ///
     /// A token from a flexible scale set names only the virtual machine, which Azure calls
-    /// `SCALESET_` plus eight hexadecimal digits. After a lookup, which sets `location`, the
-    /// machine's name is no longer used.
+    /// `SCALESET_` plus eight hexadecimal digits. After a lookup at Resource Manager, which sets
+    /// `location`, only the scale set that the lookup or the token names counts.
     pub(super) fn scale_set_name(&self) -> &str {
         match self.machine.rsplit_once('_') {
             Some((name, id))
@@ -128,7 +128,7 @@ impl AzurePrincipal {
             ..Self::default()
         };
 
-        // Where a user-assigned identity is defined does not say where it is used.
+        // The resource ID of a user-assigned identity does not say where the client runs.
         let Some(id) = AzureResourceId::parse(resource_id_claim(claims))
             .filter(|id| !id.has_type(USER_ASSIGNED_IDENTITIES))
         else {

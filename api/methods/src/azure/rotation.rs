@@ -3,8 +3,8 @@
 //! Entra ID takes a while to accept a new secret everywhere, so the request only adds one, and the
 //! leader completes the rotation later.
 //!
-//! Invariant: a secret is removed from the application only after a newer one has obtained a token
-//! and is stored as the current one.
+//! Invariant: a secret is removed from the application only after a newer one has been used to
+//! obtain an access token and is stored as `current`.
 //!
 //! `next` is the added secret that is not yet in use. Microsoft Graph calls a client secret a
 //! *password*.
@@ -86,7 +86,8 @@ pub(super) async fn rotate_root(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     let graph = AzureApiClient::graph(cx, &config, &stored.current)?;
     let add_password = async {
         let application = fetch_application(&graph.api(), &config.client_id).await?;
-        // Not retried: no one knows a secret whose response is lost. The next rotation removes it.
+        // Not retried: if a response is lost, the application has a secret that no one knows, and a
+        // retry would add another. The next rotation removes such a secret.
         let api = CloudJsonApi {
             retry: Retry::NEVER,
             ..graph.api()

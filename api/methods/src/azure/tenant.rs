@@ -86,7 +86,7 @@ mod tests {
     use crate::azure::AzureConfig;
 
     #[tokio::test]
-    async fn a_domain_name_resolves_to_the_tenant_id_at_either_host() {
+    async fn a_domain_name_resolves_to_the_tenant_id_if_either_discovery_url_responds() {
         let server = MockHttpServer::start(|request| match request.line.as_str() {
             "GET /bank.test/.well-known/openid-configuration" => MockResponse::new(
                 200,
@@ -95,8 +95,12 @@ mod tests {
             _ => MockResponse::new(403, ""),
         });
         let server = server.await.unwrap();
-        let [open, blocked] = ["bank.test", "blocked"].map(|path| format!("{}/{path}", server.url));
-        for urls in [[open.clone(), blocked.clone()], [blocked.clone(), open]] {
+        let [reachable, blocked] =
+            ["bank.test", "blocked"].map(|path| format!("{}/{path}", server.url));
+        for urls in [
+            [reachable.clone(), blocked.clone()],
+            [blocked.clone(), reachable],
+        ] {
             assert_eq!(
                 id_from_issuer(&discover(&urls, Retry::NEVER).await.unwrap().issuer),
                 "1-2"
@@ -109,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn each_cloud_has_its_login_host() {
+    fn the_discovery_url_uses_the_login_host_of_the_configured_cloud() {
         let settings = json!({"environment": "AzureUSGovernmentCloud", "tenant_id": "T"});
         let settings: AzureConfig = serde_json::from_value(settings).unwrap();
         assert_eq!(

@@ -21,7 +21,7 @@ use x509_parser::{
 /// Maximum number of intermediate CAs that [`verify_chain_of_v1_or_ca_leaf`] considers.
 const MAX_INTERMEDIATES: usize = 8;
 
-/// The certificates in a PEM text. As in Vault, a damaged one does not hide the others.
+/// The certificates in a PEM text. As in Vault, a malformed one is skipped.
 pub(super) fn parse_pem_certificates(text: &str) -> Vec<CertificateDer<'static>> {
     let parts = text.split_inclusive("-----END CERTIFICATE-----");
     let certificates = parts.flat_map(|part| pem::certificates(part).unwrap_or_default());
@@ -155,8 +155,8 @@ pub(super) fn find_issuer(
     let key_id = CertificateAttributes::from_der(leaf)?.authority_key_id;
     let (_, parsed) = x509_parser::parse_x509_certificate(leaf).ok()?;
 
-    // A second key that fits a given signature is easy to compute, so a presented certificate is
-    // accepted only if its key matches the authority key ID that the CA signed.
+    // An attacker can compute another public key that verifies a given signature. So a presented
+    // certificate is accepted only if its key hashes to the authority key ID in `leaf`.
     let matches_key_id = |candidate: &&[u8]| {
         x509_parser::parse_x509_certificate(candidate).is_ok_and(|(_, candidate)| {
             let key = &candidate.public_key().subject_public_key.data;

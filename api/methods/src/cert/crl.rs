@@ -63,7 +63,7 @@ pub(crate) struct CertAuthCrl {
 
 impl StoredRecord for CertAuthCrl {
     const FOLDER: &str = "crls";
-    // A login lists these records, and is conditional on that listing.
+    // A login lists these records, and commits only if none has changed since.
     const VERSIONED: bool = true;
 }
 
@@ -131,8 +131,8 @@ pub(super) async fn is_revoked(
             })
         };
 
-        // Check both copies, since either may be newer: this node may have been unable to fetch
-        // what the leader has stored.
+        // Check both copies, since either may be newer: this node may have failed to fetch the CRL
+        // from its URL, while the leader has fetched and stored it.
         if find_revoked(&crl.revoked).is_some() {
             return Ok(true);
         }

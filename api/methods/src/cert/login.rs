@@ -77,7 +77,8 @@ async fn match_role(cx: Cx<'_>, name: &str) -> Result<CertRoleMatch, Failure> {
                 });
             }
             Ok(false) => {}
-            // Keep reporting the outage: the earlier role may admit the client once it is over.
+            // Keep an earlier role's OCSP outage as the error: that role may admit the client once
+            // the outage is over.
             Err(_) if ocsp_error == Some(OcspError::Unavailable) => {}
             Err(error) => ocsp_error = Some(error),
         }

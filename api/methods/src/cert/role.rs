@@ -103,7 +103,7 @@ pub(crate) struct CertRoleRecord(CertRole);
 
 impl StoredRecord for CertRoleRecord {
     const FOLDER: &str = "cert";
-    // A login without a role name lists these records, and is conditional on that listing.
+    // A login without a role name lists these records, and commits only if none has changed since.
     const VERSIONED: bool = true;
 }
 
@@ -259,8 +259,8 @@ enum CertRolePrecedence {
 pub(super) async fn names_by_precedence(cx: Cx<'_>, leaf: &[u8]) -> Result<Vec<String>, Failure> {
     let mut roles = Vec::new();
     for name in cx.store.names::<CertRoleRecord>("").await? {
-        // An untracked read is enough: the request is conditional on the folder's version, which
-        // changes with every role.
+        // This read need not be a precondition of the commit: after the listing, the commit
+        // requires an unchanged folder version, which every write of a role changes.
         let path = [<CertRoleRecord as StoredRecord>::FOLDER, "/", &name].concat();
         let stored = cx.store.read_untracked(&path, false).await?;
         let role = stored.and_then(|stored| record::decode::<CertRoleRecord>(&stored).ok());
@@ -318,7 +318,8 @@ pub(super) async fn write_role(
     role.ocsp_max_retries
         .take_if(|retries| *retries == DEFAULT_OCSP_MAX_RETRIES);
     let is_set = role.ocsp_max_retries.is_some();
-    // Not an error: it restricts nothing, and clients send it with every role.
+    // Only a warning below feature level 2: the setting restricts no login, and clients send it
+    // with every role.
     if let Err(reason) =
         Feature::VaultSettings.require_for("ocsp_max_retries", is_set, cx.store.feature_level())
     {

@@ -46,8 +46,8 @@ pub(crate) fn credentials_failure(api: &str, error: &CredentialsError) -> Failur
     }
 }
 
-/// Whether the server's own tokens may go to `url`, which a mount's administrator has chosen: HTTPS
-/// within `domain`, or loopback.
+/// Whether the server's own cloud access tokens may be sent to `url`, which a mount's administrator
+/// has chosen: HTTPS within `domain`, or loopback.
 pub(crate) fn may_receive_server_token(url: &str, domain: &str) -> bool {
     Url::parse(url).is_ok_and(|url| {
         let rest = url.domain().and_then(|host| host.strip_suffix(domain));
@@ -160,7 +160,7 @@ mod tests {
     use super::may_receive_server_token;
 
     #[test]
-    fn the_servers_tokens_stay_within_the_cloud() {
+    fn the_servers_access_tokens_go_only_to_the_cloud_domain_or_loopback() {
         for (url, expected) in [
             ("https://compute-a.p.googleapis.com/compute/v1", true),
             ("http://127.0.0.1:8080", true),

@@ -141,7 +141,8 @@ pub(super) async fn login(
     })
 }
 
-/// Adds to `workload` what the role needs from Google's APIs, and returns the group aliases.
+/// Fetches the instance's labels and instance group into `workload`, if the role binds them, and
+/// returns the group aliases.
 async fn look_up_workload(
     cx: Cx<'_>,
     config: &GcpConfig,
@@ -238,7 +239,7 @@ async fn verify_account_signed(
 }
 
 /// Fetches a service account's public keys. They are not cached, so that a deleted key stops
-/// working at once and names that clients invent evict nothing.
+/// working at once and a client cannot flood a cache with invented account names.
 async fn fetch_account_keys(
     config: &GcpConfig,
     email: &str,

@@ -1,5 +1,5 @@
-//! Looks up what a token does not contain: the labels and group of a Compute Engine (GCE) instance,
-//! and the folders and organization of a project.
+//! Looks up what a token does not contain: the labels and instance group of a Compute Engine (GCE)
+//! instance, and the folders and organization of a project.
 //!
 //! A *workload* is the service account or instance that logs in. `DOMAIN` is `googleapis.com`, and
 //! `CLOUD_PLATFORM` an OAuth scope.
@@ -192,7 +192,7 @@ impl<'a> GcpApiClient<'a> {
         workload.labels = instance.labels;
 
         let mut locations = vec![("zones", workload.zone.as_str())];
-        // As in Vault, a role with zones means zonal groups.
+        // As in Vault, regional instance groups count only if the role has no `bound_zones`.
         if role.bound_zones.is_empty() {
             locations.push(("regions", workload.region()));
         }

@@ -311,8 +311,8 @@ pub(super) async fn write_role(
             &mut role.bound_service_accounts,
         ),
     ] {
-        // An empty deprecated field removes no bound, and an empty list under the new name does not
-        // override a deprecated one.
+        // An empty deprecated field is ignored. Otherwise its values replace the stored ones, or
+        // are added to those that this request gives under the new name.
         if let Some(legacy_values) = legacy_values.filter(|legacy_values| !legacy_values.is_empty())
         {
             if !change.has_field(name) {

@@ -6,8 +6,8 @@
 //! - The organization is identified by its ID, so taking over its name after a rename gains
 //!   nothing. An imported configuration without the ID gets it by name at the first login. Teams of
 //!   other organizations are ignored.
-//! - The access token is not stored, so membership cannot be checked again and tokens are not
-//!   renewed.
+//! - The access token is not stored, so membership cannot be checked again, and the Vault tokens
+//!   that logins issue are not renewed.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,8 @@ use crate::{case_insensitive, check::require, cloud, metadata::string_map};
 
 mod api;
 
-/// Deprecated field names that Vault does not have here, so they are accepted but never returned.
+/// Deprecated field names that Vault's GitHub configuration lacks, so they are accepted but never
+/// returned.
 const FIELD_ALIASES: &[(&str, &str)] = &[
     ("num_uses", "token_num_uses"),
     ("period", "token_period"),

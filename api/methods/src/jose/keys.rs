@@ -143,8 +143,9 @@ pub(crate) async fn discover_provider(
         .await
 }
 
-/// Returns why the keys cannot be fetched now, or `None` if they can. `ages` applies only to the
-/// key sets: the discovery document is cached with `DEFAULT_CACHE_AGES`.
+/// Tries to fetch the keys of `source`, and returns the error, if any. `ages`, the maximum ages of
+/// a cached copy, applies only to the key sets: the discovery document is cached with
+/// `DEFAULT_CACHE_AGES`.
 pub(crate) async fn key_fetch_error(
     source: &JwtKeySource<'_>,
     ages: CacheMaxAges,

@@ -291,8 +291,8 @@ impl<'t> UnverifiedJwt<'t> {
         }
         let header: ParsedJwsHeader =
             serde_json::from_slice(&header).map_err(|_| JwsParseError::Malformed)?;
-        // With `b64: false`, the signer means the payload as it is, not its base64 decoding (RFC
-        // 7797).
+        // With `b64: false`, the payload is not base64url-encoded, so decoding it would yield other
+        // claims than the signer intended (RFC 7797).
         if header.crit.is_some() || header.b64 == Some(false) {
             return Err(JwsParseError::CriticalExtension);
         }

@@ -168,10 +168,10 @@ mod tests {
 
     use super::*;
 
-    /// As `bao` 2.7.2 decides.
+    /// The expected results are those of OpenBao 2.7.2.
     #[test]
-    fn tokens_have_their_time() {
-        let usual = JwtLeeways::default();
+    fn time_claims_are_checked_with_their_leeways() {
+        let default_leeways = JwtLeeways::default();
         let none = JwtLeeways {
             expiration: -1,
             not_before: -1,
@@ -179,25 +179,25 @@ mod tests {
         };
         let (early, late) = ("not yet valid", "is expired");
         for (claims, leeways, want) in [
-            (json!({"iat": 1000, "exp": 1100}), usual, ""),
-            (json!({"exp": 940}), usual, ""),
-            (json!({"exp": 939}), usual, late),
+            (json!({"iat": 1000, "exp": 1100}), default_leeways, ""),
+            (json!({"exp": 940}), default_leeways, ""),
+            (json!({"exp": 939}), default_leeways, late),
             (json!({"exp": 999}), none, late),
             (json!({"exp": 1000.5}), none, ""),
-            (json!({"exp": 1100}), usual, ""),
-            (json!({"exp": 1211}), usual, early),
-            (json!({"iat": 790}), usual, ""),
-            (json!({"iat": 789}), usual, late),
+            (json!({"exp": 1100}), default_leeways, ""),
+            (json!({"exp": 1211}), default_leeways, early),
+            (json!({"iat": 790}), default_leeways, ""),
+            (json!({"iat": 789}), default_leeways, late),
             (json!({"iat": 999}), none, late),
-            (json!({"nbf": 1060, "exp": 2000}), usual, ""),
-            (json!({"nbf": 1061, "exp": 2000}), usual, early),
+            (json!({"nbf": 1060, "exp": 2000}), default_leeways, ""),
+            (json!({"nbf": 1061, "exp": 2000}), default_leeways, early),
             (
                 json!({"nbf": 1, "iat": 1061, "exp": 2000}),
-                usual,
+                default_leeways,
                 "issued in the future",
             ),
-            (json!({}), usual, "none of the claims"),
-            (json!({"exp": "2000"}), usual, "expected a number"),
+            (json!({}), default_leeways, "none of the claims"),
+            (json!({"exp": "2000"}), default_leeways, "expected a number"),
             (json!({"exp": 1e300}), none, "expected a number"),
         ] {
             let expected = ExpectedClaims {

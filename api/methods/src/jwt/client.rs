@@ -27,7 +27,8 @@ const AUTH_METHOD_CACHE_AGES: CacheMaxAges = CacheMaxAges {
 static AUTH_METHOD_CACHE: LazyLock<FetchCache<OidcClientAuthMethod, ()>> =
     LazyLock::new(|| FetchCache::new(1_000));
 
-/// Errors about the grant, which show that the provider accepted the client's credentials.
+/// OAuth errors about the authorization code or device code, which show that the provider accepted
+/// the client's credentials.
 const GRANT_ERRORS: [&str; 4] = [
     "authorization_pending",
     "expired_token",

@@ -63,7 +63,7 @@ pub(super) async fn write_config(
         JwtKeySource::OidcDiscovery(..) => "oidc discovery URL",
         JwtKeySource::StaticPem(_) | JwtKeySource::JwksUrls(_) => "jwks URL",
     };
-    // The operator may just have changed the provider.
+    // Bypass the cache: the operator may just have changed the keys at the provider.
     if let Some(reason) = keys::key_fetch_error(&config.key_source(), keys::BYPASS_CACHE).await {
         let reason = format!("error checking {source_name}: {reason}");
         if !config.skip_jwks_validation {

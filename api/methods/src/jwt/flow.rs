@@ -7,8 +7,8 @@
 //!
 //! Invariants
 //! - A login completes once: its state is marked as used in the transaction that issues its token.
-//! - A provider's code is valid for one exchange, so the result is cached for a minute, in case the
-//!   request is executed again.
+//! - A provider's code is valid for one exchange, so the provider's response is cached for a
+//!   minute, in case the server executes the request again, as after a write conflict.
 //! - The ID token was issued by the provider, for this client and for this login. Its `nonce`
 //!   proves the latter; the device flow has none, and gets the token for the login's own device
 //!   code.
@@ -145,8 +145,8 @@ pub(super) async fn auth_url(
             ("response_type", "id_token"),
         ]);
     } else {
-        // As in Vault, `response_mode` is omitted, because Vault's CLI posts without the configured
-        // CA and namespace.
+        // As in Vault, `response_mode` is omitted: Vault's CLI would relay a posted response to the
+        // server without using its configured CA and namespace.
         query.extend([
             ("code_challenge", challenge.as_str()),
             ("code_challenge_method", "S256"),
@@ -438,8 +438,9 @@ fn check_id_token_claims(
         return Err("the ID token was issued to another client (azp)".to_owned());
     }
 
-    // A token from the browser may have been issued to any of its audiences. One from the token
-    // endpoint needs neither `azp` nor `exp`, as in version 0.1.0.
+    // In the implicit flow the ID token comes from the browser, and may have been issued to any of
+    // its audiences. One from the token endpoint needs neither `azp` nor `exp`, as in version
+    // 0.1.0.
     if nonce.is_some() && config.is_implicit_flow() {
         if audiences.len() > 1 && authorized_party.is_none() {
             return Err(

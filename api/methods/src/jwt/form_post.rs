@@ -69,8 +69,8 @@ pub(super) struct ProviderAuthorizationResponse {
     pub(super) error: String,
 }
 
-/// The redirect URI for a provider that posts its response. The console accepts no form from
-/// another site, so, as in Vault, the API receives it instead.
+/// The redirect URI for a provider that posts its response. The console rejects cross-site POSTs,
+/// so, as in Vault, its URI is replaced by the API's `oidc/callback`.
 pub(super) fn redirect_uri(cx: Cx<'_>, requested: &str) -> String {
     match requested.split_once(CONSOLE_PATH_PREFIX) {
         Some((server, _)) => format!("{server}/v1/{}oidc/callback", cx.request.mount.path),

@@ -69,8 +69,8 @@ pub(super) async fn login(
             "role with oidc role_type is not allowed",
         ));
     }
-    // Version 0.2.0 lacked this check, so it applies only to a configuration that was marked as
-    // strict when it was created or imported.
+    // Version 0.2.0 lacked this check, so by default it applies only to a configuration that a
+    // later version created or imported: see `strict_logins.rs`.
     if config.is_oidc_enabled() && strict_logins::applies(cx, "config").await? {
         return Err(Failure::bad_request(
             "a mount with oidc_client_id accepts only OIDC logins; use another mount for JWT \

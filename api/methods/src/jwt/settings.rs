@@ -190,8 +190,8 @@ impl JwtAuthConfig {
         self.uses_implicit_flow
     }
 
-    /// Clears what the feature level cannot store, and returns warnings about settings that have no
-    /// effect.
+    /// Clears the settings that cannot be stored at `feature_level`, sets `uses_implicit_flow`, and
+    /// returns warnings about settings that have no effect.
     pub(super) fn adapt_to_feature_level(&mut self, feature_level: u32) -> Vec<String> {
         let mut warnings = Vec::new();
         let required_level = Feature::VaultSettings.level();

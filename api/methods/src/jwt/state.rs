@@ -31,8 +31,8 @@ pub(super) struct PendingOidcLogin {
     pub(super) device_code: String,
 }
 
-/// The mount's key, which encrypts the `state` parameter and derives the values that are bound to a
-/// login.
+/// The mount's key, which encrypts the `state` parameter and derives a login's ID token nonce, PKCE
+/// verifier and `client_nonce` HMAC.
 #[derive(Serialize, Deserialize)]
 pub(super) struct OidcStateKey(Secret);
 
@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_mount_opens_its_states_and_not_for_ever() {
+    fn a_state_decrypts_only_with_its_key_and_until_it_expires() {
         let (key, other) = (OidcStateKey::new().unwrap(), OidcStateKey::new().unwrap());
         let pending_login = PendingOidcLogin::new("dev".to_owned(), 1000).unwrap();
         let state = key.encrypt(&pending_login).unwrap();

@@ -16,7 +16,8 @@ use strongroom_kit::{
 };
 use zeroize::Zeroizing;
 
-/// How long a response is cached, because one login may be executed several times.
+/// How long a response is cached, because the server may execute one login request several times:
+/// after a write conflict, or on a follower and then on the leader.
 pub(super) const CACHE_TTL: Duration = Duration::from_secs(2);
 const CACHE_AGES: CacheMaxAges = CacheMaxAges {
     fresh: CACHE_TTL,

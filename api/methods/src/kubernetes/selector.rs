@@ -32,7 +32,7 @@ enum LabelSelectorOperator {
 }
 
 impl LabelSelector {
-    /// Whether `text` is in the only form that version 0.1.0 reads.
+    /// Whether `text` is JSON without nulls, the only form that version 0.1.0 reads.
     pub(super) fn is_parsable_at_level_1(text: &str) -> bool {
         serde_json::from_str::<Self>(text).is_ok()
     }
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_are_selected() {
+    fn json_and_yaml_selectors_match_labels_and_invalid_ones_are_rejected() {
         let labels = StringMap::from([("env".to_owned(), "prod".to_owned())]);
         for (text, want) in [
             ("", None),

@@ -189,9 +189,9 @@ impl LdapAuthConfig {
         }
     }
 
-    /// The form of a name for consumers that fold its case again, such as the directory: lowercase,
-    /// unless Vault and version 0.2.0 lowercase it differently, as with `İ`. Such a name stays
-    /// unchanged.
+    /// The form of a name for code that compares it without regard to case, such as the directory:
+    /// lowercase, unless Vault and version 0.2.0 lowercase it differently, as with `İ`. Such a name
+    /// stays unchanged.
     pub(super) fn normalized_name(&self, name: &str) -> String {
         if self.case_sensitive_names {
             name.to_owned()

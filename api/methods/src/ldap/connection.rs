@@ -3,7 +3,7 @@
 //! Invariants
 //! - Every request has a timeout, and a connection is limited in its lifetime and in the total size
 //!   of its responses.
-//! - If TLS is configured, only StartTLS is sent without it. Nothing is read ahead, so data sent
+//! - If TLS is configured, only StartTLS is sent without it. Reads are unbuffered, so data sent
 //!   before the TLS handshake is never treated as protected by TLS.
 //! - Errors are for the log: they contain no username and no text from the directory.
 

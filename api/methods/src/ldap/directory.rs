@@ -192,8 +192,8 @@ impl<'a> LdapUserLookup<'a> {
             return Ok(None);
         };
 
-        // The principal name of the bind may belong to another user, so the password must be valid
-        // for this entry too.
+        // The `userPrincipalName` that was used in the bind may belong to another user, so the
+        // password must be valid for this entry too.
         let is_same_user = has_value(&entry, USER_PRINCIPAL_NAME, &principal)
             || (self.is_sam_account_name(&entry)
                 && self.connection.bind(&entry.dn, password).await?);
@@ -295,7 +295,8 @@ impl<'a> LdapUserLookup<'a> {
             userfilter,
             ..
         } = self.config;
-        // A filter without the name only restricts who may log in.
+        // A `userfilter` without `{{.Username}}` only restricts who may log in, so a comparison
+        // with the name is added.
         let template = if userfilter.contains(".Username") {
             userfilter.clone()
         } else {
@@ -306,7 +307,7 @@ impl<'a> LdapUserLookup<'a> {
         let filter = filter_for(name)?;
         let empty_name_filter = filter_for("")?;
 
-        // The comparisons that contain the name are those that change with it.
+        // The comparisons that contain the name are those that differ between the two filters.
         let pairs = filter.equalities.iter().zip(&empty_name_filter.equalities);
         let name_equalities: Vec<_> = pairs
             .filter_map(|(with_name, without_name)| {

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_escaped_comma_ends_no_name() {
+    fn the_common_name_is_unescaped_and_not_split_at_an_escaped_comma() {
         for (dn, name) in [
             ("CN=admins\\, former,OU=x", Some("admins, former")),
             ("ou=a\\,cn=admins, cn=b", Some("b")),
@@ -58,7 +58,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_name_stays_one_value(name in ".+") {
+        fn any_escaped_name_parses_back_as_one_attribute_value(name in ".+") {
             assert_eq!(common_name(&format!("cn={},dc=x", escape(&name))), Some(name));
         }
     }

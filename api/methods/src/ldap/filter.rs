@@ -220,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_one_filter_is_refused() {
+    fn text_that_is_not_exactly_one_valid_filter_is_rejected() {
         let deep = format!("{}(a=b){}", "(!".repeat(99), ")".repeat(99));
         for text in [
             "",
@@ -247,7 +247,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_name_stays_one_value(name in r"([()*\\=|]|\{\{\.N\}\}|.)+") {
+        fn any_name_in_a_template_parses_back_as_one_equality_value(name in r"([()*\\=|]|\{\{\.N\}\}|.)+") {
             let filter = parse(&fill_template("(uid={{ .N }})", &[("N", &name)]).unwrap()).unwrap();
             assert_eq!(filter.equalities, [("uid".to_owned(), name)]);
         }

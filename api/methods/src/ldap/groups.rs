@@ -62,8 +62,8 @@ pub(super) async fn search_by_filter(
     Ok(groups)
 }
 
-/// The groups whose SIDs are in the `tokenGroups` of `user`. A SID without an entry here, such as
-/// one of another forest, is skipped.
+/// The groups whose SIDs are in the `tokenGroups` of `user`. A SID without an entry in this
+/// directory, such as one of another forest, is skipped.
 pub(super) async fn search_by_token_groups(
     connection: &mut LdapConnection,
     config: &LdapAuthConfig,

@@ -29,7 +29,8 @@ use crate::{
 };
 
 const INVALID_CREDENTIALS_MESSAGE: &str = "ldap operation failed: failed to bind as user";
-/// A directory may close the connection on a large bind, which would reveal that the user exists.
+/// A directory may close the connection on a bind with a very long password, which would reveal
+/// that the user exists.
 const MAX_PASSWORD_BYTES: usize = 1024;
 /// The stored name of [`LdapRenewalData::fingerprint`].
 const FINGERPRINT_KEY: &str = "standing";
@@ -45,7 +46,7 @@ pub(super) struct LdapLoginRequest {
 }
 
 /// Marks a name that has logged in before, so that it has its own lockout counter. Unknown names
-/// share counters, and if users cannot be searched for, only this marker shows that a name exists.
+/// share counters, and without `binddn` or `discoverdn`, only this marker shows that a name exists.
 #[derive(Serialize, Deserialize)]
 struct KnownLdapUser {}
 
@@ -111,7 +112,7 @@ pub(super) async fn login(
         .fetch_groups(&user)
         .await
         .map_err(directory_unavailable)?;
-    // Another case of the name must not evade the policies of `users/NAME`.
+    // Typing the name in different letter case must not evade the policies of `users/NAME`.
     let canonical_name = if config.case_sensitive_names {
         directory.canonical_name(&user)
     } else {
@@ -128,7 +129,7 @@ pub(super) async fn login(
     if config.username_as_alias
         && let Some(alias) = &mut grant.alias
     {
-        // Only this form of the name matches both an imported alias and one that version 0.2.0
+        // Only this spelling of the name matches both an imported alias and one that version 0.2.0
         // created.
         alias.name.clone_from(&search_name);
     }
@@ -157,8 +158,8 @@ async fn authenticate_user(
         _ if !is_password_valid => Ok(None),
         Some(user) => Ok(Some(user)),
         // An entry that is not found counts as a wrong password too. The directory also accepts
-        // other spellings of a name, each with its own failure count, so any other result would let
-        // a client guess without limit.
+        // other spellings of a name, each with its own lockout counter, so a different response for
+        // a correct password would let a client guess without limit.
         None => directory
             .read_bound_user(password)
             .await

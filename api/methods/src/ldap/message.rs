@@ -320,18 +320,19 @@ mod tests {
     use super::*;
 
     /// A successful bind, with lengths of four bytes as Active Directory writes them.
-    const BOUND: &[u8] = b"\x30\x84\0\0\0\x10\x02\x01\x01\x61\x84\0\0\0\x07\x0a\x01\0\x04\0\x04\0";
+    const BIND_RESPONSE: &[u8] =
+        b"\x30\x84\0\0\0\x10\x02\x01\x01\x61\x84\0\0\0\x07\x0a\x01\0\x04\0\x04\0";
 
     #[test]
-    fn long_lengths_are_read_and_damage_causes_no_panic() {
+    fn long_form_lengths_decode_and_corrupt_messages_do_not_panic() {
         assert!(matches!(
-            decode(BOUND),
+            decode(BIND_RESPONSE),
             Ok((1, LdapResponse::Done(_, 0, _)))
         ));
-        for at in 0..BOUND.len() {
-            assert!(decode(&BOUND[..at]).is_err());
+        for at in 0..BIND_RESPONSE.len() {
+            assert!(decode(&BIND_RESPONSE[..at]).is_err());
             for byte in 0..=u8::MAX {
-                let mut damaged = BOUND.to_vec();
+                let mut damaged = BIND_RESPONSE.to_vec();
                 damaged[at] = byte;
                 drop(decode(&damaged));
             }

@@ -1,7 +1,8 @@
 //! `config/rotate-root`: replaces the password of `binddn` with one that only this server knows.
 //!
-//! Invariant: a password is stored before it is sent. If the outcome is lost, logins use whichever
-//! of the two passwords the directory accepts, and the next rotation completes this one.
+//! Invariant: a new password is stored before it is sent to the directory. If the directory's
+//! response is lost, logins use whichever of the old and new passwords it accepts, and the next
+//! rotation completes this one.
 
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Failure, Secret, StoredRecord, ZeroizingVec, random};
@@ -20,7 +21,8 @@ const PASSWORD_LEN: usize = 64;
 struct PendingBindPassword {
     binddn: String,
     password: Secret,
-    /// The `schema` under which it was sent.
+    /// The setting `schema` when the password was sent, which selects the attribute that it was
+    /// written to.
     schema: String,
 }
 
@@ -110,7 +112,7 @@ pub(super) async fn rotate_root(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
         ));
     }
 
-    // Store the password before sending it, in case the outcome is lost.
+    // Store the password before sending it, in case the directory's response is lost.
     let was_pending = load_pending_password(cx, dn).await?.is_some();
     let record = PendingBindPassword {
         binddn: dn.to_owned(),

@@ -127,30 +127,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_has_a_hash() {
+    fn passwords_verify_against_argon2id_and_bcrypt_hashes_within_the_cost_limits() {
         let costs = (Params::DEFAULT_M_COST, Params::DEFAULT_T_COST);
         assert_eq!(costs, (19 << 10, 2), "what OWASP asks for at least");
-        let ours = hash_password("päss").unwrap();
-        assert!(ours.starts_with("$argon2id$v=19$"), "{ours}");
+        let argon2_hash = hash_password("päss").unwrap();
+        assert!(argon2_hash.starts_with("$argon2id$v=19$"), "{argon2_hash}");
         // From bcrypt's test vectors.
-        let theirs = "$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
+        let bcrypt_hash = "$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
         for (password, hash, want) in [
-            ("päss", ours.as_str(), true),
-            ("pass", &ours, false),
-            ("", &ours, false),
-            ("U*U", theirs, true),
-            ("U*V", theirs, false),
+            ("päss", argon2_hash.as_str(), true),
+            ("pass", &argon2_hash, false),
+            ("", &argon2_hash, false),
+            ("U*U", bcrypt_hash, true),
+            ("U*V", bcrypt_hash, false),
             ("", "", false),
         ] {
             assert_eq!(verify_password(password, hash), want, "{password} {hash}");
         }
-        let slow = theirs.replace("$05$", "$15$");
+        let slow = bcrypt_hash.replace("$05$", "$15$");
         assert!(
-            is_acceptable_bcrypt(theirs)
+            is_acceptable_bcrypt(bcrypt_hash)
                 && !is_acceptable_bcrypt(&slow)
-                && !is_acceptable_bcrypt(&ours)
+                && !is_acceptable_bcrypt(&argon2_hash)
         );
         assert!(!is_too_costly(&slow));
-        assert!(!verify_password("U*U", &theirs.replace("$05$", "$31$")));
+        assert!(!verify_password(
+            "U*U",
+            &bcrypt_hash.replace("$05$", "$31$")
+        ));
     }
 }

@@ -3,11 +3,12 @@
 //!
 //! Invariants
 //! - Validation is bounded in time, in bytes and in concurrency. It runs on the leader while the
-//!   client's request waits. There is no background task that a change of leader could lose.
+//!   client's request waits. There is no background task, so a change of leader cannot leave a
+//!   validation stuck.
 //! - After a failed attempt the challenge stays `processing` (RFC 8555 §8.2), and polling the
 //!   challenge, its authorization or its order makes another attempt. The challenge becomes
-//!   `invalid` only if an attempt fails at least [`RETRY_WINDOW_MS`] after the first failure. A
-//!   full queue is not a failure.
+//!   `invalid` only if an attempt fails at least [`RETRY_WINDOW_MS`] after the first failure. An
+//!   attempt that is skipped because [`VALIDATION_QUEUE`] is full does not count as a failure.
 //!
 //! Despite its name, `validated_ms` is 0 until validation is requested, and then the time of that
 //! request, of the first failure, and finally of the result.
@@ -97,8 +98,9 @@ pub(super) fn with_retry_after(mut response: Response, is_processing: bool) -> R
     response
 }
 
-/// Makes one attempt for each `processing` challenge, until one becomes valid or invalid or the
-/// queue has no room. Stores any change at `authorization_path`.
+/// Makes one attempt for each `processing` challenge, until one becomes valid or invalid, or
+/// [`VALIDATION_QUEUE`] is full or waiting in it times out. Stores any change at
+/// `authorization_path`.
 pub(super) async fn validate_challenges(
     cx: Cx<'_>,
     directory: &AcmeDirectory,
@@ -311,17 +313,17 @@ mod tests {
 
     #[tokio::test]
     async fn tls_alpn_01_works_with_tls_1_2_and_1_3() {
-        let proof = ExpectedChallengeResponse {
+        let expected = ExpectedChallengeResponse {
             identifier: "127.0.0.1",
             token: "token",
             thumbprint: "thumbprint",
         };
         let key = PkiPrivateKey::generate(KeyKind::Ec(256)).await.unwrap();
         let names = SubjectAltNames {
-            ips: vec![proof.identifier.parse().unwrap()],
+            ips: vec![expected.identifier.parse().unwrap()],
             ..SubjectAltNames::default()
         };
-        let hash = digest(&SHA256, proof.key_authorization().as_bytes());
+        let hash = digest(&SHA256, expected.key_authorization().as_bytes());
         let der = certificate(&key, &names, hash.as_ref(), true).await;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let other = PkiPrivateKey::generate(KeyKind::Ec(256)).await.unwrap();
@@ -337,15 +339,15 @@ mod tests {
                     .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
                 config.alpn_protocols = vec![b"acme-tls/1".to_vec()];
                 let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-                let mut reach =
+                let mut client =
                     AcmeChallengeClient::new(&AcmeConfig::default(), LocalNetworkPolicy::Allowed);
-                reach.tls_port = listener.local_addr().unwrap().port();
+                client.tls_port = listener.local_addr().unwrap().port();
                 let serve = async {
                     let (stream, _) = listener.accept().await.unwrap();
                     TlsAcceptor::from(Arc::new(config)).accept(stream).await
                 };
                 let (result, _) =
-                    tokio::join!(proof.fetch_and_compare("tls-alpn-01", &reach), serve);
+                    tokio::join!(expected.fetch_and_compare("tls-alpn-01", &client), serve);
                 assert_eq!(result.is_ok(), is_valid, "{version:?}: {result:?}");
             }
         }
@@ -378,7 +380,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_certificate_proves_one_name() {
+    async fn a_tls_alpn_certificate_needs_only_the_name_and_a_critical_extension_with_the_hash() {
         let key = PkiPrivateKey::generate(KeyKind::Ec(256)).await.unwrap();
         let make = async |names: &[&str], hash: &[u8], critical| {
             let names = SubjectAltNames {

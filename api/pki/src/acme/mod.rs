@@ -15,7 +15,7 @@
 //!
 //! There is an ACME directory at `acme/`, and one below the path of each role, issuer, and pair of
 //! issuer and role. An external account binding (EAB) key and an account are valid in one directory
-//! only, except accounts that were created at feature level 1, which cannot record theirs.
+//! only, except accounts that were created at feature level 1, which do not record their directory.
 //!
 //! Invariants
 //! - ACME clients need no token. Except for reading the directory and getting a nonce, every

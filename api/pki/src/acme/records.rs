@@ -99,7 +99,7 @@ pub(super) struct AcmeOrder {
 
 impl AcmeOrder {
     /// When the order's certificate expires. `None`: there is no certificate, or its expiry was not
-    /// recorded and tidy has removed it.
+    /// recorded and tidy has removed the certificate.
     pub(super) async fn certificate_expiry(&self, cx: Cx<'_>) -> Result<Option<i64>, Failure> {
         match (self.not_after, &self.serial) {
             (None, Some(serial)) => stored_certificate_expiry(cx, serial).await,

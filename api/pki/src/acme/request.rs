@@ -79,8 +79,8 @@ async fn consume_nonce(cx: Cx<'_>, text: &str) -> Result<(), AcmeError> {
         .split_at_checked(NONCE_PREFIX_LEN)
         .ok_or_else(bad_nonce)?;
     let mac = hmac::sign(&load_nonce_key(cx).await?, prefix);
-    // The comparison need not be constant-time: a timing attack would yield a nonce, which any
-    // client can request.
+    // The comparison need not be constant-time: a timing attack would yield only a valid nonce,
+    // which any client can request.
     if mac.as_ref().get(..NONCE_PREFIX_LEN) != Some(tag) {
         return Err(bad_nonce().into());
     }

@@ -8,7 +8,7 @@ use strongroom_kit::{Cx, Failure, addresses::parse_cidr, store::empty_value};
 
 use super::settings::AcmeConfig;
 
-/// Networks of the server itself, its link and its cloud platform.
+/// Loopback, link-local, multicast and broadcast addresses, and cloud metadata services.
 const LOCAL_NETWORKS: [&str; 13] = [
     "0.0.0.0/8",
     "127.0.0.0/8",

@@ -34,8 +34,9 @@ const BATCH_SIZE: usize = 200;
 pub(crate) struct AcmeTidyRound {
     pub(crate) removed_orders: u64,
     pub(crate) removed_accounts: u64,
-    /// The stored operation that this round continues in the background, if any. Each step commits
-    /// only if that has not been cancelled or replaced.
+    /// The cutoff times that identify the tidy operation which this round continues in the
+    /// background, if any. A batch commits only if that operation has not been cancelled or
+    /// replaced.
     pub(crate) background_operation: Option<TidyCutoffs>,
 }
 
@@ -47,8 +48,9 @@ enum AcmeTidyRecordType {
 }
 
 impl AcmeTidyRound {
-    /// Removes what has been unused since before `cutoff`, in seconds since the Unix epoch. Returns
-    /// whether nothing is left to remove.
+    /// Removes expired orders, and accounts that have been unused since before `cutoff` (in seconds
+    /// since the Unix epoch), unless they have a certificate that expires after it. Returns whether
+    /// nothing is left to remove.
     pub(crate) async fn run(
         &mut self,
         cx: Cx<'_>,
@@ -201,7 +203,7 @@ async fn tidy_by_scan(cx: Cx<'_>, cutoff: i64, max_removals: u64) -> Result<Acme
             let owns_certificate = certificate_owners
                 .as_ref()
                 .is_some_and(|account_ids| account_ids.contains(&id));
-            // Read again, so that the removal is conditional on it.
+            // Read the account again, so that the removal commits only if it is unchanged.
             if !owns_certificate
                 && let Some(account) = load_account_if_older_than(cx, &id, cutoff).await?
             {
@@ -255,8 +257,8 @@ async fn load_account_if_older_than(
 }
 
 /// The accounts with a certificate that expires after `cutoff`. It also removes the owner records
-/// that it finds to be obsolete. Orders cannot be used for this, because version 0.1.0 removed them
-/// after a day.
+/// that it finds to be obsolete. The orders do not show these accounts, because version 0.1.0
+/// removed them after a day.
 async fn accounts_with_certificates(cx: Cx<'_>, cutoff: i64) -> Result<BTreeSet<String>, Failure> {
     let mut account_ids = BTreeSet::new();
     for serial in cx.store.names::<AcmeCertificateOwner>("").await? {

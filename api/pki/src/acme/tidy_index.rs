@@ -1,7 +1,7 @@
 //! The [time indexes](crate::time_index) that tell `tidy_acme` which orders and accounts may be due
 //! for removal, from feature level 2 on.
 //!
-//! Invariants, once the backfill has indexed the older records
+//! Invariants, once the *backfill* has indexed the records from before feature level 2
 //! - An order is in [`OPEN_ORDERS`] or in [`ISSUED_ORDERS`].
 //! - An account without orders is in [`ACCOUNTS`]: removing an order adds an entry for its account.
 
@@ -24,7 +24,7 @@ pub(super) const ISSUED_ORDERS: TimeIndex = TimeIndex("acme-issued");
 /// The [`AcmeCertificateOwner`] records that are imported or from before feature level 2, by the
 /// expiry of their certificate. They may have no order.
 pub(super) const CERTIFICATE_OWNERS: TimeIndex = TimeIndex("acme-owners");
-/// Accounts, by a time from which they may have been unused.
+/// Accounts, by the time of their last known use, or by 0 to have tidy examine them at once.
 pub(super) const ACCOUNTS: TimeIndex = TimeIndex("acme-accounts");
 
 /// A recent order of an account. While it exists, the account is known to have orders without
@@ -151,8 +151,8 @@ pub(super) fn skip_backfill(cx: Cx<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Indexes up to `limit` further accounts and orders, and as many owners. Returns whether all are
-/// indexed.
+/// Indexes up to `limit` further accounts and orders, and as many [`AcmeCertificateOwner`] records.
+/// Returns whether all are indexed.
 pub(super) async fn backfill(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
     Ok(backfill_accounts(cx, limit).await? && backfill_owners(cx, limit).await?)
 }

@@ -116,7 +116,7 @@ impl TokenSource for WorkspaceDirectory<'_> {
                     .await
             }
             None if self.options.gsuite_service_account.reveal().is_empty() => {
-                // As in Vault, the server's own identity does not act for a user.
+                // As in Vault, the server's own credentials do not impersonate a Workspace user.
                 self.credentials.access_token(SCOPES, self.now).await
             }
             None => {
@@ -257,7 +257,7 @@ async fn configured_credentials(
             "in a namespace, gsuite_service_account must be the JSON key and not a path",
         );
     } else {
-        // The cause would repeat the value, which may be a secret.
+        // The underlying error is dropped: it would repeat the value, which may be a secret.
         let reason =
             "gsuite_service_account is neither a JSON key nor a readable file that holds one";
         GoogleCredentials::from_file(key_or_path)

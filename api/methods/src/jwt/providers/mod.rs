@@ -4,7 +4,7 @@
 //! Invariants
 //! - A provider's API is called only for a token whose signature has been verified.
 //! - A list of groups is complete, or the login fails: a missing group may have a policy that
-//!   denies.
+//!   denies access.
 //!
 //! `Params::take`, the decoder of request fields, also decodes the keys of `provider_config` and
 //! collects the unknown ones.
@@ -133,7 +133,7 @@ pub(super) fn validate_values(
     )))
 }
 
-/// Removes what a read must not return.
+/// Removes the service account key, which a read must not return.
 pub(super) fn redact(config: &mut Map<String, Value>) {
     config.remove("gsuite_service_account");
 }
