@@ -14,7 +14,7 @@ use super::{
 
 const LOAD_PATH: &str = "sys/storage/raft/snapshot-load";
 
-/// Adapts the flags of [`PointInTime`], which are written for a restore, to a load.
+/// Adapts the flags of [`PointInTime`], whose help describes a restore, to loading a snapshot.
 pub(crate) fn adapt_backup_flag(flag: Arg) -> Arg {
     match flag.get_id().as_str() {
         "from" => flag.help(
@@ -25,7 +25,7 @@ pub(crate) fn adapt_backup_flag(flag: Arg) -> Arg {
             "The last change to include: an RFC 3339 time or a log index. The default is the end \
              of the backup",
         ),
-        // Its conflicts name flags that only a restore has.
+        // `-list` is declared to conflict with `-verify-only`, which only a restore has.
         "list" => flag.hide(true).conflicts_with(Resettable::Reset),
         _ => flag,
     }

@@ -260,8 +260,8 @@ impl RunCommand for LoginCommand {
     }
 }
 
-/// Prompts for passcodes and completes the login, if the response has an MFA requirement. One
-/// method satisfies an enforcement, so only the first method of each is prompted for.
+/// Prompts for passcodes and completes the login, if the response has an MFA requirement. Any one
+/// MFA method satisfies a login enforcement, so only the first method of each is prompted for.
 fn complete_mfa(
     cx: &mut CommandContext<'_>,
     api: &mut CliClient,

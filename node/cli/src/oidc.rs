@@ -241,7 +241,8 @@ fn read_request(stream: impl Read) -> io::Result<Option<CallbackRequest>> {
     let mut line = String::new();
     reader.read_line(&mut line)?;
 
-    // Read all headers: some browsers treat a response that arrives earlier as an error.
+    // Read all headers: some browsers treat a response that arrives before they have sent them all
+    // as an error.
     let mut header = String::new();
     let mut length = 0;
     while reader.read_line(&mut header)? > 2 {
@@ -326,7 +327,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_answer_to_this_login_counts() {
+    fn only_a_callback_with_the_state_of_this_login_is_accepted() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         for (line, want) in [

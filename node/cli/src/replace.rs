@@ -2,13 +2,14 @@
 //!
 //! The input is pairs of node IDs, and the operator's shell commands that start and stop a node.
 //! All new nodes are started first, because autopilot promotes the nodes of a new version to voters
-//! only when there are enough of them. The old nodes are then retired one by one.
+//! only when there are enough of them. The old nodes are then *retired* (stopped and removed from
+//! the cluster) one by one.
 //!
 //! Invariants
-//! - A node is stopped only when its successor has just passed its restart check (with auto-unseal,
-//!   that proves that it can unseal), and every node that is not being replaced is healthy. The
-//!   successor must also be a voter, unless the old node is a permanent non-voter (`read-replica`
-//!   in the autopilot state).
+//! - A node is stopped only when its successor has just passed `sys/nodes/NODE/restart-check` (with
+//!   auto-unseal, that proves that it can unseal), and every node that is not being replaced is
+//!   healthy. The successor must also be a voter, unless the old node is a permanent non-voter
+//!   (`read-replica` in the autopilot state).
 //! - The cluster's membership is the only record of progress, so the same command resumes an
 //!   interrupted run.
 

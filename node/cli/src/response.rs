@@ -192,7 +192,7 @@ pub(crate) fn print_field(
 }
 
 /// The JSON pointer to `field` in the envelope. Unlike in Vault, a data field of the same name
-/// takes precedence, so that it stays readable.
+/// takes precedence, so that `-field` can still print that data field.
 fn envelope_pointer(field: &str) -> Option<&'static str> {
     Some(match field {
         "request_id" => "/request_id",

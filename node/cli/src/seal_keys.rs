@@ -65,7 +65,8 @@ impl RunCommand for SealMayDestroyCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let data = match read_seal_keys(cx) {
             Ok(data) => data,
-            // Exit codes 0 and 2 are verdicts here, so every other outcome must exit with 1.
+            // Exit code 0 means "may be destroyed" and 2 "must be kept", so every other outcome
+            // must exit with 1.
             Err(CliError::Remote(reason) | CliError::Preview(reason)) => {
                 return Err(CliError::Local(reason));
             }
@@ -187,7 +188,7 @@ mod tests {
     use super::render_may_destroy_verdict;
 
     #[test]
-    fn a_version_of_an_azure_key_is_not_called_destroyable() {
+    fn the_verdict_for_an_azure_key_version_warns_against_deleting_the_key() {
         let verdict =
             |kind: &str| render_may_destroy_verdict(&json!({ "type": kind, "may_destroy": true }));
         assert!(verdict("gcpckms").contains("may be destroyed"));

@@ -106,7 +106,8 @@ impl RunCommand for SnapshotSaveCommand {
         let snapshot_error =
             |reason: String| CliError::Remote(format!("Error taking the snapshot: {reason}"));
         if api.preview_only {
-            // Return the preview without creating the output file.
+            // For `-output-curl-string` and `-output-policy`: return their text without creating
+            // the output file.
             return match api.get(SNAPSHOT_PATH) {
                 Ok(_) => Ok(()),
                 Err(error) => Err(error.with_context("")),
@@ -381,12 +382,13 @@ impl SnapshotRestoreCommand {
     }
 }
 
-/// An older version parses the file as the JSON body of an endpoint that it lacks.
+/// Whether the server is too old to have the endpoint. It then fails to parse the uploaded snapshot
+/// as a JSON body.
 fn is_unknown_endpoint(error: &CliRequestError) -> bool {
     error.to_string().contains("JSON input")
 }
 
-/// Whether the server has verified the snapshot, and would reject its restore for the same reason.
+/// Whether `error` means that the snapshot failed verification, so that a restore would fail too.
 fn is_rejected_snapshot(error: &CliRequestError) -> bool {
     error.status() == Some(http::StatusCode::BAD_REQUEST) && !is_unknown_endpoint(error)
 }
@@ -416,7 +418,7 @@ fn parse_report(response: &http::Response<Bytes>) -> Value {
     report.into()
 }
 
-/// Prints the warnings of a report, and the names that they refer to.
+/// Prints the warnings of a report, and the names of the items that its findings affect.
 fn print_findings(cx: &mut CommandContext<'_>, report: &Value) {
     response::print_warnings(cx, report);
     let findings = report.pointer("/data/impact").and_then(Value::as_array);
@@ -427,7 +429,7 @@ fn print_findings(cx: &mut CommandContext<'_>, report: &Value) {
     }
 }
 
-/// `None` for a kind of finding that has no names.
+/// Renders a finding's kind and the names of the affected items; `None` if it has no names.
 fn render_affected(finding: &Value) -> Option<String> {
     let kind = finding.get("kind")?.as_str()?.replace('_', " ");
     let names = finding.get("names")?.as_array()?.iter();
@@ -438,7 +440,7 @@ fn render_affected(finding: &Value) -> Option<String> {
         (false, true) => format!("{names}, and more"),
         (false, false) => names,
     };
-    // The names were chosen by clients, and must not control the terminal.
+    // The names were chosen by clients, and must not send escape sequences to the terminal.
     Some(format!("  {kind}: {names}").replace(char::is_control, "\u{fffd}"))
 }
 
@@ -529,8 +531,8 @@ impl RunCommand for SnapshotInspectCommand {
         let (snapshot, categories) =
             count_entries(file, &mut collector).map_err(|error| read_error(&error))?;
 
-        // The needed keys of a newer version's snapshot may be unknown, but the rest is still
-        // printed.
+        // This version may be unable to tell which seal keys a newer version's snapshot needs. The
+        // other metadata is still printed.
         let needs = collector.finish();
         let keys = json!(needs.as_ref().ok().map(SnapshotKeyRequirements::report));
         match needs.map(|collected| collected.needs.without_key(&collected.config)) {
@@ -733,7 +735,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_does_not_compare_is_not_taken_for_one_that_found_nothing() {
+    fn a_missing_impact_report_causes_a_warning_and_an_empty_one_does_not() {
         let old = http::Response::builder().header(strongroom_core::restore::WARNING_HEADER, "a");
         let report = parse_report(&old.body(Bytes::new()).unwrap());
         assert_eq!(report["warnings"], json!(["a", NO_IMPACT_REPORT_WARNING]));

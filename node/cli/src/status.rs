@@ -55,7 +55,7 @@ pub struct StatusCommand {}
 impl RunCommand for StatusCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let mut api = cx.api()?;
-        // Report the current state: a retry could hide it.
+        // Report the node's state as it is now: a retry could hide a transient failure.
         api.disable_retries();
         let seal_status = api
             .get("sys/seal-status")

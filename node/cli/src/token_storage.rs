@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keeps_and_finds_a_token() {
+    fn a_stored_token_is_loaded_unless_the_environment_has_one() {
         let home = tempfile::tempdir().unwrap();
         let home_text = home.path().display().to_string();
         let environment = Environment::from_pairs(&[("HOME", &home_text)]);

@@ -35,7 +35,7 @@ pub struct OutboundProxies {
 impl OutboundProxies {
     /// The settings for the server's own requests, which honor only `VAULT_PROXY_ADDR` and its
     /// aliases. Operators set `HTTPS_PROXY` on a server to reach identity providers, and a node
-    /// that sent its seal's requests to that proxy would stay sealed.
+    /// that sent its transit seal's requests to that proxy would stay sealed.
     pub fn from_process_env() -> Self {
         let all_requests = Self::from_variables(|name| std::env::var(name).ok()).all_requests;
         Self {

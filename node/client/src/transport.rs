@@ -144,7 +144,7 @@ impl HttpTransport {
             |error| HttpClientError::from_reqwest(&error, describe_destination(route, url));
         let builder = http_client::builder(tls, EnvironmentProxies::Ignore)
             .pool_max_idle_per_host(0)
-            // A server may stop reading an upload for as long as its disk takes.
+            // A server may stop reading an upload for a long time while it writes to its disk.
             .tcp_user_timeout(None)
             .connect_timeout(self.connect_timeout);
         let builder = match route {

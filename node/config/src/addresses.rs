@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn binds() {
+    fn bind_addresses() {
         for (text, want) in [
             ("127.0.0.1:8200", Some("127.0.0.1:8200")),
             ("[::1]:8200", Some("[::1]:8200")),

@@ -26,12 +26,13 @@ pub struct ServerConfig {
     pub seal_name: String,
     /// The other enabled seals by priority, then those with `disabled = true`.
     pub other_seals: Vec<NamedSealSettings>,
-    /// The seals are lost: the node waits for the shares of the break-glass key.
+    /// The operator has declared the cluster's seal keys lost: the node waits for the shares of the
+    /// break-glass key.
     pub break_glass: bool,
     /// While this node is the leader, mount data is written without seal wrap.
     pub disable_sealwrap: bool,
-    /// Whether the rules of strict policies apply (`docs/concepts/policies.md`). If `None`, the
-    /// feature level and the state of the import decide.
+    /// Whether the rules of strict policies apply (`docs/concepts/policies.md`). If `None`, they
+    /// apply from feature level 3, or after an import.
     pub strict_policies: Option<bool>,
     /// How long a DR primary that starts waits for its secondaries. `None`: without a limit.
     pub dr_startup_wait: Option<std::time::Duration>,
@@ -46,8 +47,8 @@ pub struct ServerConfig {
     /// Size of the storage cache, in entries that count as 512 bytes each. If `None`, it is derived
     /// from the available memory.
     pub cache_size: Option<u64>,
-    /// Threads for one kind of CPU-intensive work. If `None`, it is derived from the number of
-    /// processors.
+    /// The number of threads that each kind of CPU-intensive work may use at a time. If `None`, it
+    /// is derived from the number of processors.
     pub cpu_pool_threads: Option<usize>,
     /// Format of the log lines.
     pub log_format: LogFormat,

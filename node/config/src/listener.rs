@@ -286,8 +286,9 @@ fn parse_http_settings(
     let hides_replication_status = section.take_bool(DISABLE_REPLICATION_STATUS_ENDPOINTS, report);
     section.finish(ignored_settings::LISTENER, report);
 
-    // By default, shares are accepted without a token only if all clients are on this host, which
-    // rules out a load balancer. Unauthenticated clients could otherwise disrupt the share holders.
+    // By default, key shares are accepted without a token only if all clients are on this host,
+    // which rules out a load balancer. Unauthenticated clients could otherwise start or cancel a
+    // rekey or a root token generation.
     let is_behind_load_balancer =
         proxy_protocol.is_some() || !forwarded_for.authorized_addrs.is_empty();
     let has_only_local_clients =

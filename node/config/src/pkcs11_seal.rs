@@ -4,7 +4,8 @@
 //! Invariants
 //! - The environment takes precedence over the file.
 //! - No message contains the PIN.
-//! - An empty PIN is rejected here, before it can cost a login attempt.
+//! - An empty PIN is rejected here, before it can use up one of the few failed logins after which
+//!   an HSM locks.
 
 use std::{
     path::{Path, PathBuf},
@@ -239,7 +240,7 @@ fn pin_format_warning(pin: &str) -> Option<&'static str> {
 }
 
 /// Strips trailing line breaks, which editors add and which are never part of a PIN. Sending them
-/// would cost a login attempt.
+/// would cause a failed HSM login.
 fn read_pin_file(path: &Path) -> Result<Zeroizing<String>, SecretFileError> {
     read_secret_file(PIN.key, path, |bytes| {
         let text = std::str::from_utf8(&bytes).map_err(|_| FileError::NotText)?;

@@ -36,7 +36,7 @@ fn parse(uri: &str) -> Result<Vec<UriSetting>, &'static str> {
         .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("pkcs11"));
     let (_, rest) = parts.ok_or("must begin with pkcs11:")?;
     let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
-    // The text after a `;` would become part of the PIN, and cost a login attempt.
+    // The text after a `;` would become part of the PIN, and cause a failed HSM login.
     if query.contains(';') {
         return Err("must have & between the attributes after ?");
     }

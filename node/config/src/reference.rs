@@ -107,7 +107,7 @@ fn render_table(rows: &[SettingDocRow]) -> String {
 }
 
 #[test]
-fn the_tables_of_the_page_are_the_declarations() {
+fn the_reference_tables_match_the_declared_settings() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
     let written = std::fs::read_to_string(&path).unwrap();
     let mut stanzas = stanzas();

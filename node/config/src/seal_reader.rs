@@ -14,8 +14,8 @@ use crate::{
 
 const MAX_SECRET_FILE_BYTES: u64 = 4096;
 
-/// Reads the settings of a seal. An empty string counts as unset, and of the file's and the
-/// environment's values only the effective one is parsed.
+/// Reads the settings of a seal. An empty string counts as unset, and if both the file and the
+/// environment set a value, only the one that takes precedence is parsed.
 pub(super) struct SealStanzaReader<'a> {
     pub(super) section: ConfigSection,
     pub(super) report: &'a mut ConfigReport,

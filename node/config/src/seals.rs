@@ -31,7 +31,7 @@ settings! {
 
 const MAX_SEAL_NAME_BYTES: usize = 64;
 
-/// A seal with its name and its role in a migration.
+/// A seal with its name, and whether it is the old seal of a seal migration.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NamedSealSettings {
     pub name: String,

@@ -35,8 +35,8 @@ pub(super) struct ConfigSection {
     pub(super) title: String,
     pub(super) origin: SettingOrigin,
     pub(super) environment: Environment,
-    /// The name of a named seal, which is appended to its environment variables: one HSM's PIN must
-    /// never be sent to another.
+    /// The seal's `name` setting, which is appended to the names of its environment variables: one
+    /// HSM's PIN must never be sent to another.
     pub(super) seal_name: Option<String>,
     entries: Vec<ConfigEntry>,
     supported_keys: Vec<&'static str>,
@@ -268,7 +268,7 @@ impl ConfigSection {
         };
         let subject = format!("{} ", self.qualified_key(setting.key));
         let in_file = in_file.and_then(|text| parse_or_report(text, &subject));
-        // No subject is needed: the origin already names the variable.
+        // The message needs no setting name: its origin already names the variable.
         let in_environment = self
             .env_value(setting)
             .and_then(|text| parse_or_report(text, ""));

@@ -1,8 +1,9 @@
 //! Loads the seal of the source server for `operator import`, from that server's configuration.
 //!
 //! Invariants
-//! - Only the `seal` stanza of the snapshot's type is checked.
-//! - The variables that specify the import's target never configure the source's seal.
+//! - Only the `seal` stanza whose type is that of the imported snapshot's seal is validated.
+//! - The environment variables that specify the import's target, such as `VAULT_ADDR`, never
+//!   configure the source's seal.
 
 use std::path::Path;
 

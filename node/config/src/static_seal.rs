@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_come_in_the_forms_that_openssl_makes() {
+    fn raw_hexadecimal_and_base64_keys_are_decoded() {
         let key: [u8; 32] = std::array::from_fn(|at| u8::try_from(at * 8 + 3).unwrap());
         let mut ends_with_a_line_break = key;
         ends_with_a_line_break[31] = b'\n';

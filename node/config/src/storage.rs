@@ -118,7 +118,7 @@ const MAX_AUTOPILOT_INTERVAL: Duration = Duration::from_secs(3600);
 const SCRUB_INTERVAL_RANGE: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(8760 * 3600);
 const MIN_SCRUB_BYTES_PER_SECOND: u64 = 64 << 10;
-/// Peers reject larger frames.
+/// The highest `max_entry_size`: Raft peers would reject the message that carries a larger entry.
 const ENTRY_SIZE_LIMIT_BYTES: u64 = 4 << 20;
 
 impl RaftStorageConfig {

@@ -163,7 +163,8 @@ impl HclTreeConverter<'_, '_> {
     }
 
     /// Resolves `$${` and `%%{`. As in Vault, nothing is interpolated. A placeholder that a
-    /// deployment tool left in a PIN is an error, because it would cost a login attempt.
+    /// deployment tool left in a PIN is an error, because it would cause a failed HSM login, and a
+    /// few of those lock an HSM.
     fn unescape_text(
         &mut self,
         name: &str,

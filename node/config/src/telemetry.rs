@@ -50,7 +50,8 @@ pub struct TelemetryConfig {
     pub enable_hostname_label: bool,
     /// The pause between two collections of the usage gauges; `None` disables them.
     pub usage_gauge_period: Option<Duration>,
-    /// Series of one usage gauge that keep their labels.
+    /// The maximum number of labeled series of one usage gauge, such as tokens by policy. The
+    /// largest are kept, and the rest are summed in one more series.
     pub maximum_gauge_cardinality: usize,
 }
 

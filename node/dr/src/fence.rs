@@ -1,13 +1,15 @@
-//! Keeps a primary from acting while another site may have taken over.
+//! Keeps a DR primary from serving clients and changing external systems (*acting*) while another
+//! site may have taken over.
 //!
 //! The fence is in memory, so it needs neither a quorum nor the seal. Every node starts with it
 //! closed, and adopts the fence of the members that kept running. So only a start of the whole
-//! cluster, which includes every quorum recovery, waits for the secondaries. One fence
+//! cluster, which includes every quorum recovery, waits for the secondaries. Only `SecondaryAhead`
 //! [survives a restart](Fence::survives_restart), in a file of each node. So does the record that
-//! it has ended: see [`VersionedFence::after_restart`].
+//! it was lifted: see [`VersionedFence::after_restart`].
 //!
-//! A fence is *closed* unless it is `Lifted`. Each `Safeguard` is always enabled, except in tests
-//! of the model checker.
+//! A fence is *closed* unless it is `Lifted`. A secondary is *activated* once it has redeemed an
+//! activation token of this primary. Each `Safeguard` is always enabled, except in tests of the
+//! model checker.
 
 use serde::{Deserialize, Serialize};
 
@@ -29,8 +31,8 @@ pub enum Fence {
     Starting,
     /// See [`FenceCause::DemotionNotStored`].
     DemotionNotStored {
-        /// The epoch that the demotion was to end. The fence does not apply to a later epoch, so a
-        /// node with outdated state cannot stop a primary that was promoted again.
+        /// The site's epoch when its demotion failed. The fence does not apply to a later epoch, so
+        /// a node with outdated state cannot stop a primary that was promoted again.
         epoch: u64,
     },
     /// See [`FenceCause::SecondaryAhead`].
@@ -41,11 +43,11 @@ pub enum Fence {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.message())]
 pub enum FenceCause {
-    /// It has just started.
+    /// It has just started, and waits to hear from its secondaries.
     Starting,
     /// It has started with less data than it had sent to a secondary.
     SecondaryAhead,
-    /// An operator or a promoted secondary has told it to stop.
+    /// An operator or a promoted secondary has demoted it, but it could not store the new role.
     DemotionNotStored,
 }
 
@@ -72,7 +74,7 @@ impl FenceCause {
 /// What changes a [`Fence`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FenceEvent {
-    /// The leader has read its current state.
+    /// The leader has read the site's role and the state of its secondaries.
     Checked {
         /// The site's role.
         role: Role,
@@ -100,7 +102,8 @@ pub enum FenceEvent {
 }
 
 impl FenceEvent {
-    /// What to do if `event` could not be stored: a site that it would have demoted stops anyway.
+    /// The fence event, if any, for a failure to store the role after `event`: a primary that
+    /// `event` would have demoted is fenced instead.
     #[must_use]
     pub fn after_failure_to_store(role: Role, event: Event) -> Option<Self> {
         let next = role.apply(event).ok()?.role;
@@ -120,8 +123,8 @@ impl Fence {
             (_, FenceEvent::DemotionNotStored { epoch }) => {
                 self.max(Self::DemotionNotStored { epoch })
             }
-            // Not once the fence is lifted: a primary that has served clients since its start may
-            // have writes of its own.
+            // `SecondaryAhead` is ignored once the fence is lifted: a primary that has served
+            // clients since its start may have writes of its own.
             (Self::Starting | Self::DemotionNotStored { .. }, FenceEvent::SecondaryAhead)
                 if Safeguard::FenceIfSecondaryAhead.is_enabled() =>
             {
@@ -174,8 +177,8 @@ impl Fence {
         }
     }
 
-    /// Whether a node must keep it on its disk: the secondary that is ahead may be down at the next
-    /// start, and the wait would then end without it.
+    /// Whether a node must keep this fence on its disk. The secondary that is ahead may be down at
+    /// the next start, and `dr_startup_wait` would then expire and lift a `Starting` fence.
     #[must_use]
     pub fn survives_restart(self) -> bool {
         self == Self::SecondaryAhead
@@ -192,7 +195,8 @@ impl Fence {
 /// the more restrictive one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct VersionedFence {
-    /// 0 on a node that has just started without a stored fence.
+    /// Orders the changes of the fence; usually the time of the last one, in milliseconds. 0 on a
+    /// node that has just started without a stored fence.
     version: u64,
     fence: Fence,
 }
@@ -205,8 +209,9 @@ impl VersionedFence {
     }
 
     /// What a node starts with if it has stored this fence. One that does not survive a restart
-    /// becomes [`Fence::Starting`], ordered just before itself. That overrules a member that has
-    /// missed the change, and yields to the members that kept running.
+    /// becomes [`Fence::Starting`], with the stored version minus one. That wins over the older
+    /// fence of a member that has missed the change, and loses to the fence of the members that
+    /// kept running.
     #[must_use]
     pub fn after_restart(self) -> Self {
         if self.fence.survives_restart() || self.fence == Fence::Starting {
@@ -218,13 +223,15 @@ impl VersionedFence {
         }
     }
 
-    /// The fence after `event`. The clock orders it after changes that this node has missed.
+    /// The fence after `event`. Its version is taken from the clock, so that it is greater than
+    /// those of changes that this node has missed.
     #[must_use]
     pub fn apply(self, event: FenceEvent, now_ms: u64) -> Self {
         match self.fence.apply(event) {
             fence if fence == self.fence => self,
-            // A member without a fence is no evidence of what the other members have decided. So
-            // the version is not taken from the clock, and their changes overrule this one.
+            // A member too old to have a fence is no evidence of what the other members have
+            // decided. So the version is not taken from the clock, and their changes overrule this
+            // one.
             fence if event == FenceEvent::MemberWithoutFence => Self {
                 version: self.version.saturating_add(1),
                 fence,
@@ -264,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn the_wait_does_not_end_while_a_secondary_calls_as_a_primary() {
+    fn the_startup_wait_does_not_expire_while_a_secondary_reports_its_promotion() {
         let event = FenceEvent::Checked {
             role: PRIMARY,
             secondaries: 1,
@@ -296,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_missed_a_resume_yields_after_a_cold_start_whatever_the_clock() {
+    fn after_a_full_restart_the_fence_of_a_member_that_missed_a_lift_is_overruled_at_any_clock() {
         let ahead = VersionedFence::default().apply(FenceEvent::SecondaryAhead, 100);
         for now_ms in [0, 100, 101, 200] {
             let resumed = ahead.apply(FenceEvent::Lift, now_ms);
@@ -312,7 +319,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_change_wins_over_its_past_and_over_a_restarted_member_whatever_the_clock(
+        fn a_changed_fence_is_greater_than_the_previous_and_the_initial_one_at_any_clock(
             steps in prop::collection::vec((0..4_usize, 0..5_u64), 1..12),
         ) {
             let events = [

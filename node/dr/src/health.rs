@@ -1,7 +1,7 @@
 //! What the status of a site reports, and the one command that it recommends.
 //!
-//! A promoted site *calls* its former primary: with `Call::Report`, which announces the promotion,
-//! until that confirms its demotion.
+//! A promoted site reports its promotion to its former primary (`Call::Report`) until the former
+//! primary confirms its demotion. A *session* is the connection on which a primary streams changes.
 
 use std::fmt;
 
@@ -10,18 +10,19 @@ use crate::{
     role::{Call, LocalCopy, Mode, Role},
 };
 
-/// An activated secondary, as its primary sees it.
+/// A secondary that has redeemed its activation token, as its primary sees it.
 #[derive(Clone, Copy, Debug)]
 pub struct SecondaryLink<'a> {
     /// The operator's name for it.
     pub id: &'a str,
     /// It has a session.
     pub is_connected: bool,
-    /// It has confirmed a complete copy of the current history, which is not known to differ.
+    /// It has confirmed a complete copy of the primary's current data, and no verification has
+    /// found a difference.
     pub has_copy: bool,
-    /// It has confirmed the current recovery keys.
+    /// It has confirmed that it has stored the primary's current recovery keys.
     pub has_recovery_keys: bool,
-    /// It has recently called as a primary.
+    /// It has recently reported that it has been promoted.
     pub is_promoted: bool,
 }
 
@@ -69,10 +70,10 @@ pub enum Problem<'a> {
     /// See [`Fence`].
     #[error(transparent)]
     Fenced(FenceCause),
-    /// Two sites may serve.
+    /// This site and its former primary may both be serving clients.
     #[error("the former primary has not confirmed that it has stopped serving clients")]
     FormerPrimaryUnconfirmed,
-    /// Two sites serve.
+    /// Two of this site's secondaries have become primaries, and both serve clients.
     #[error("the secondaries {0:?} and {1:?} have both been promoted")]
     TwoPromoted(&'a str, &'a str),
     /// See [`Observation::has_seal`].
@@ -81,7 +82,7 @@ pub enum Problem<'a> {
     /// See [`Role::is_superseded`].
     #[error("another cluster has been promoted, and the secondary does not have its data yet")]
     Superseded,
-    /// The site is a demoted primary that was fenced for this reason.
+    /// The site is a demoted primary whose fence is [`Fence::SecondaryAhead`].
     #[error("a secondary has writes that this cluster has lost")]
     SecondaryAhead,
     /// See [`PrimaryLink::Ahead`].
@@ -105,7 +106,7 @@ pub enum Problem<'a> {
     /// See [`LocalCopy::Missing`].
     #[error("the secondary has no complete copy of the data")]
     NoCopy,
-    /// The secondary's copy is outdated.
+    /// The secondary's data is outdated, and a full copy is replacing it.
     #[error("the secondary is receiving a full copy")]
     Copying,
     /// No site could take over from the primary.
@@ -128,7 +129,7 @@ pub enum Problem<'a> {
     SecondaryWithoutRecoveryKeys(&'a str),
 }
 
-/// The command that resolves a [`Problem`]. A site does not know the state of one that it cannot
+/// The command that resolves a [`Problem`]. A site does not know the state of a site that it cannot
 /// reach, so each text names the condition that the operator must check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy {
@@ -230,12 +231,12 @@ pub struct Health<'a> {
     pub lacks_promotable_copy: bool,
     /// The most urgent first. Empty: healthy.
     pub problems: Vec<Problem<'a>>,
-    /// For the most urgent problem that a command resolves.
+    /// The command for the most urgent of the problems that a command can resolve.
     pub remedy: Option<Remedy>,
 }
 
 impl<'a> Observation<'a> {
-    /// Judges the observation.
+    /// Derives the site's problems, and the command to recommend.
     #[must_use]
     pub fn health(&self) -> Health<'a> {
         let mut health = Health::default();
@@ -266,7 +267,8 @@ impl<'a> Observation<'a> {
             } else if !link.is_connected {
                 let problem = Problem::SecondaryDisconnected(link.id);
                 health.problems.push(problem);
-                // A connected secondary receives them within a second.
+                // Checked only while disconnected: a connected secondary receives new recovery keys
+                // within a second.
                 if link.has_copy && !link.has_recovery_keys {
                     let problem = Problem::SecondaryWithoutRecoveryKeys(link.id);
                     health.problems.push(problem);
@@ -411,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn a_primary_that_cannot_yield_to_a_promoted_secondary_is_not_told_to_resume() {
+    fn a_primary_that_cannot_store_its_demotion_is_not_told_to_resume_if_a_secondary_is_promoted() {
         let fence = Fence::DemotionNotStored { epoch: 1 };
         let promoted = [SecondaryLink {
             is_promoted: true,
@@ -451,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn a_primary_is_unprotected_until_the_first_copy_is_complete() {
+    fn a_primary_lacks_a_promotable_copy_until_the_first_full_copy_is_complete() {
         for has_copy in [false, true] {
             let observation = Observation {
                 role: Role::default().apply(Event::EnablePrimary).unwrap().role,

@@ -1,12 +1,13 @@
 //! Internal. The role of a site in DR replication, as a state machine without I/O.
 //!
-//! In: a state and an event. Out: the next state and its effects, or a typed refusal. The server
-//! makes every decision about a role here, so the model checker in `src/model` explores the code
-//! that runs. No key, certificate or address reaches this crate.
+//! It takes a state and an event, and returns the next state and its effects, or an error. The
+//! server makes every decision about a role here, so the model checker in `src/model` explores the
+//! code that runs. No key, certificate or address reaches this crate.
 //!
 //! - [`Role`]: the stored role, and the [`Event`]s that change it.
 //! - [`Promotion`]: whether a promotion without `force` may proceed.
-//! - [`Fence`]: whether a primary may act, which needs neither a quorum nor the seal.
+//! - [`Fence`]: whether a primary may serve clients; deciding that needs neither a quorum nor the
+//!   seal.
 //! - [`Observation`]: what the status reports and recommends.
 
 mod fence;

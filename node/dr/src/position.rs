@@ -2,14 +2,14 @@
 
 /// A point in a primary's history.
 pub trait HistoryPoint: PartialEq {
-    /// Whether the data at both points is the same, as far as they can tell.
+    /// Whether the data at both points is the same, as far as can be told from the points alone.
     fn matches(&self, other: &Self) -> bool {
         self == other
     }
 }
 
-/// A point in a primary's log. Storage that is reverted keeps its timeline and uses the same
-/// indexes again, so those two do not identify the data.
+/// A point in a primary's log. A primary whose disks are reverted to an earlier state keeps its
+/// timeline and reuses indexes, so timeline and index alone do not identify the data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogPosition {
     /// The log's timeline.

@@ -6,7 +6,8 @@
 //! - A promotion proceeds only if the site has the primary's last change, or nothing more can be
 //!   received.
 //! - A serving primary is asked to step aside only by a secondary that has stored every change from
-//!   before the request. If the promotion then fails, the primary is asked to resume.
+//!   before the promotion request. If the promotion then fails, the primary is asked to *resume*:
+//!   to become a primary again.
 //!
 //! A *probe* asks the primary whether it is demoted. To *drain* is to receive its last changes.
 //! Each `Safeguard` is always enabled, except in tests of the model checker.
@@ -18,7 +19,7 @@ use crate::{
     safeguard::Safeguard,
 };
 
-/// A stream that has been silent for this long delivers nothing more: two heartbeats.
+/// A stream that has been silent for this long, two heartbeat intervals, is assumed to have ended.
 const SILENCE_MS: u64 = 2000;
 
 /// What must happen before [`Event::Promote`](crate::Event::Promote).
@@ -48,7 +49,7 @@ impl PromotionPlan {
         }
     }
 
-    /// Judges the former primary's response to a probe.
+    /// Checks whether the former primary's response to a probe allows the promotion.
     ///
     /// # Errors
     /// If it responds and has not been superseded, and so may have accepted writes since.
@@ -75,15 +76,16 @@ impl PromotionPlan {
 pub struct Stream {
     /// There is a session: a connection on which the primary sends its changes to this site.
     pub is_connected: bool,
-    /// It has reported an error, or is receiving a full copy.
+    /// The stream has reported an error, or this site is receiving a full copy.
     pub is_stalled: bool,
-    /// The primary refuses it, because this site has writes that the primary has lost.
+    /// The primary refuses the session, because this site has writes that the primary has lost.
     pub is_ahead: bool,
     /// A verification has found a difference, and no full copy has replaced the data yet.
     pub is_different: bool,
-    /// The primary has announced that its changes will end.
+    /// The primary has announced that it is demoted, so the stream has a last change.
     pub will_end: bool,
-    /// The time through which all changes are stored, by this site's clock.
+    /// This site has stored every change that the primary made up to this time, by this site's
+    /// clock.
     pub stored_through_ms: Option<u64>,
     /// Since when the site has been waiting for a message. `None`: it is storing one.
     pub waiting_since_ms: Option<u64>,
@@ -102,11 +104,11 @@ pub struct Progress<'a, P> {
     pub is_final: bool,
     /// See [`Stream`].
     pub stream: Stream,
-    /// When the request began.
+    /// When the promotion request began.
     pub began_ms: u64,
     /// The current time.
     pub now_ms: u64,
-    /// The time to wait has run out.
+    /// The time that the promotion may wait for the primary's changes has run out.
     pub is_overdue: bool,
 }
 
@@ -147,7 +149,7 @@ pub enum Obstacle {
          stop the primary, and try again"
     )]
     PrimaryFailing(String),
-    /// The stream has not reached the beginning of the request.
+    /// The site may still lack changes that the primary made before the promotion request.
     #[error(
         "the primary is running, and this cluster has not caught up with it; try again when the \
          status has the state stream-wals and a low lag_ms"
@@ -183,7 +185,7 @@ pub enum Obstacle {
 pub enum Service {
     /// It was not asked to step aside.
     Unchanged,
-    /// It is a primary again, or still. A probe does not show whether it is fenced.
+    /// It has resumed, or has never stepped aside. A probe does not show whether it is fenced.
     Resumed,
     /// It was asked to resume, and has not responded since.
     Unknown,
@@ -236,9 +238,11 @@ impl<P> Default for Promotion<P> {
 }
 
 impl<P: HistoryPoint> Promotion<P> {
-    /// Decides the next step, from the response to a probe and what was read after it.
+    /// Decides the next step, from the response to a probe and from `progress`, which the caller
+    /// has read after that response.
     pub fn step(&mut self, probe: Response<P>, progress: &Progress<'_, P>) -> PromotionStep {
-        // A demoted primary that is restarting is waited for.
+        // A demoted primary that becomes unreachable may be restarting, so its last response is
+        // kept, and the promotion waits for its remaining changes.
         let is_restarting =
             matches!(self.last_probe, Response::Demoted { .. }) && probe == Response::Unreachable;
         if !is_restarting {
@@ -340,7 +344,7 @@ impl<P: HistoryPoint> Promotion<P> {
 }
 
 impl<P> Progress<'_, P> {
-    /// Whether the stream works, and has passed the beginning of the request.
+    /// Whether the stream works, and every change from before the promotion request is stored.
     fn has_caught_up(&self) -> bool {
         let stream = self.stream;
         stream.is_connected && !stream.is_stalled && stream.stored_through_ms > Some(self.began_ms)
@@ -446,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_index_of_another_history_is_not_drained() {
+    fn a_position_with_the_same_index_but_another_log_hash_is_not_drained() {
         let at = |is_final, log_hash: &str| LogPosition {
             timeline: "t".to_owned(),
             index: 20,
@@ -496,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_differs_never_proceeds() {
+    fn a_secondary_whose_data_differs_is_never_promoted() {
         let progress = progress(Stream {
             is_different: true,
             ..Stream::default()
@@ -517,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn a_superseded_site_never_proceeds() {
+    fn a_superseded_site_is_never_promoted() {
         let mut progress = progress(STREAMING);
         progress.copy = LocalCopy::Own;
         for probe in [Response::Accepted, demoted(7, None), Response::Unreachable] {
@@ -526,7 +530,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_closed_or_silent_stream_is_not_waited_for() {
+    fn a_promotion_waits_for_an_unreachable_primary_until_its_stream_is_closed_or_silent() {
         for (case, is_connected, will_end, waiting_since_ms, now_ms, waits) in [
             ("closed", false, false, None, 10_000, false),
             ("a slow write", true, false, None, 15_000, true),

@@ -6,7 +6,8 @@
 //! - A former primary counts as stopped only when it, or an operator, says so.
 //!
 //! A *probe* asks another site whether it is a primary, and a *report* tells the former primary of
-//! this site's promotion. Each `Safeguard` is always enabled, except in tests of the model checker.
+//! this site's promotion. An *activation token*, which a primary issues, gives a secondary its
+//! credentials. Each `Safeguard` is always enabled, except in tests of the model checker.
 
 use std::fmt;
 
@@ -15,7 +16,7 @@ use crate::{response::Response, safeguard::Safeguard};
 pub(crate) const SUPERSEDED: &str = "another cluster has been promoted, and may have writes that \
     this one lacks; use update-primary to follow it, and wait until the status has promotable=true";
 
-/// A site's part in DR replication.
+/// Whether a site is a primary, a secondary or neither.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Mode {
     /// It does not replicate.
@@ -42,7 +43,7 @@ impl fmt::Display for Mode {
 pub enum Confirmation {
     /// It may still serve.
     Missing,
-    /// It has. A quorum recovery there can undo that, so it is still probed.
+    /// It has confirmed. A quorum recovery there can undo its demotion, so it is still probed.
     Received,
 }
 
@@ -156,12 +157,12 @@ pub enum Event {
         /// The secondary's epoch.
         epoch: u64,
     },
-    /// The primary has sent its role, and this site continues with its data.
+    /// The primary has sent its role, and this site has that primary's data to continue from.
     PrimaryAnnounced(Announcement),
     /// The former primary has stopped serving clients.
     FormerPrimaryStopped {
-        /// Whether to keep probing it. The feature level may not allow that, and it ends after a
-        /// time.
+        /// Whether to keep probing it. `false` if the feature level does not allow probing, or if
+        /// the period for it has ended.
         keep_probing: bool,
     },
     /// The former primary may serve clients again.
@@ -185,7 +186,8 @@ pub enum Effect {
     DeletePosition,
     /// Adds a barrier key, so that two sites never encrypt with the same one.
     RotateBarrierKey,
-    /// Revokes the DR operation tokens, and deletes the key for the next activation.
+    /// Revokes the DR operation tokens, and deletes the private key with which the site would
+    /// decrypt its next activation token.
     RevokeOperatorCredentials,
     /// Lifts the [`Fence`](crate::Fence), after the change is committed.
     LiftFence,
@@ -228,7 +230,7 @@ pub enum RoleError {
         /// The site's epoch.
         own: u64,
     },
-    /// The primary has lost a promotion that this secondary has seen.
+    /// The primary's epoch is lower than this secondary's: it has lost the record of a promotion.
     #[error(
         "the primary is at epoch {offered}, and this cluster at {own}; to follow it anyway, use a \
          new activation token at update-primary with force=true"
@@ -251,7 +253,7 @@ pub enum RoleError {
 }
 
 impl Role {
-    /// Decides an event.
+    /// The role and the effects that result from `event`.
     ///
     /// # Errors
     /// If the event is not allowed in this role. Nothing changes then.
@@ -357,7 +359,8 @@ impl Role {
     /// The epoch for [`Event::Superseded`] when a secondary at `epoch` takes over.
     #[must_use]
     pub fn superseding_epoch(self, epoch: u64, stage: TakeoverStage) -> u64 {
-        // This site's own epoch stands for a promotion that has not happened yet.
+        // In `superseded_by`, this site's own epoch means that it has only stepped aside. So a
+        // completed promotion is recorded as at least the next epoch.
         epoch.saturating_add(u64::from(
             epoch == self.epoch && stage == TakeoverStage::Completed,
         ))
@@ -365,8 +368,8 @@ impl Role {
 
     /// What to send to the former primary, if anything.
     ///
-    /// A demotion may be undoing the promotion, so it suspends the calls until this site or a
-    /// successor is a primary.
+    /// An operator who demotes this site may be undoing its promotion, so nothing is sent until it
+    /// is promoted again, or is superseded by one of its secondaries.
     #[must_use]
     pub fn call_to_former_primary(self) -> Option<Call> {
         let is_withdrawn = self.is_demoted() && self.superseded_by <= self.epoch;

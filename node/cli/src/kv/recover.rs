@@ -60,7 +60,7 @@ pub struct KvRecoverCommand {
 
 impl RunCommand for KvRecoverCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        // Before the upload, which may take long.
+        // The paths and flags are checked before the snapshot's upload, which may take long.
         let mut api = cx.api()?;
         let source = self.path_args.locate(&mut api)?;
         let source_path = source.api_path("data");
@@ -70,7 +70,7 @@ impl RunCommand for KvRecoverCommand {
         };
         let body = self.request_body(source.is_versioned)?;
         if cx.server.output_policy {
-            // A preview would end at the first of the command's requests.
+            // The generic `-output-policy` would print the rule for only the first request.
             let policy = required_policy(&source_path, &path, self.snapshot_id.is_none());
             return Err(CliError::Preview(policy));
         }

@@ -2,7 +2,8 @@
 //! secret IDs, keys) are reported instead.
 //!
 //! A new role is copied completely or not at all. Settings and mappings apply to logins with any
-//! role, so if one of them fails to copy, logins at the auth method stay blocked.
+//! role, so if one of them fails to copy, logins at the target's auth method stay blocked after the
+//! migration (`gate.rs`).
 
 use std::collections::BTreeSet;
 
@@ -132,9 +133,9 @@ impl ServerMigration {
         for path in layout.settings {
             let path = format!("{mount_path}{path}");
             let is_copied = self.migrate_item(&path, |this| this.copy_auth_config(mount, &path))?;
-            // `jwt` and `oidc` accept no login without a configuration, so they need no block while
-            // the target has none. An operator has to write a configuration that has a client
-            // secret.
+            // `jwt` and `oidc` accept no login without a configuration, so logins need not be
+            // blocked while the target has none. A configuration with a client secret cannot be
+            // copied, so an operator has to write it.
             let needs_config = matches!(kind, "jwt" | "oidc");
             if !is_copied && (!needs_config || self.target.read(&path)?.is_some()) {
                 self.keep_logins_blocked(mount_path, &format!("{path} was not fully migrated"));
@@ -192,8 +193,8 @@ impl ServerMigration {
             if source.paths.contains(&path) || lowercase.contains(&path) {
                 continue;
             }
-            // A token role matters only if a policy of the source may allow creating tokens with
-            // it.
+            // A token role keeps logins blocked only if a policy of the source may allow creating
+            // tokens with it.
             let create_path = path.replacen("/roles/", "/create/", 1);
             let mut rules = self.policies.rules.values().flatten();
             if !mount.is_token_store() || rules.any(|rule| rule.may_write(&create_path)) {
@@ -253,7 +254,7 @@ impl ServerMigration {
         }
 
         // Without `bindpass`, searches run as the user, who may not see a group that denies access.
-        // A `binddn` on the target shows that an operator has set both.
+        // A `binddn` on the target shows that an operator has set `binddn` and `bindpass` there.
         if is_set("binddn") && (is_set("groupdn") || is_set("use_token_groups")) {
             let target_fields = self.target.read(path)?.unwrap_or_default();
             if parse_field::<String>(&target_fields, "binddn")?.is_empty() {

@@ -1,8 +1,9 @@
-//! Blocks logins on the target while it could allow more than the source.
+//! Blocks logins on the target of a migration while it could grant more access than the source.
 //!
-//! The gate is an MFA login enforcement with a method in which no user is enrolled. It is stored on
-//! the target, so it outlasts an interrupted run. It destroys nothing, so passwords and secret IDs
-//! that an operator has set there survive it.
+//! The *gate* is an MFA login enforcement with an MFA method in which no user is enrolled; it is
+//! *closed* for the auth methods that it lists. It is stored on the target, so it outlasts an
+//! interrupted run. It destroys nothing, so passwords and secret IDs that an operator has set there
+//! survive it.
 //!
 //! Invariants
 //! - It closes for all migrated auth methods before the first write that can change access. A run
@@ -31,8 +32,8 @@ pub(super) struct LoginGate {
 }
 
 impl LoginGate {
-    /// Registers an auth method of the target. After a new one, the next gated write closes the
-    /// gate again, so that it covers that method too.
+    /// Registers an auth method of the target. If it is new, the next write that can change access
+    /// closes the gate again, so that it covers that method too.
     pub(super) fn add_mount(&mut self, path: &str, accessor: &str) {
         // The token store has no logins.
         if path != TOKEN_STORE_PATH {
@@ -68,7 +69,7 @@ impl ServerMigration {
     /// Keeps logins at this auth method blocked after the run.
     pub(super) fn keep_logins_blocked(&mut self, path: &str, reason: &str) {
         if path == TOKEN_STORE_PATH {
-            // The token store has no logins, but a token from any login can use it.
+            // The token store has no logins, but a token from any login can use its roles.
             return self.keep_all_logins_blocked(reason);
         }
         self.gate.keep_blocked.insert(path.to_owned());

@@ -38,7 +38,7 @@ pub(super) struct MigratedIdentity {
     pub(super) aliases: Vec<MigratedAlias>,
     pub(super) member_entities: BTreeSet<String>,
     pub(super) member_groups: BTreeSet<String>,
-    /// The groups that it is a member of.
+    /// The IDs of the groups that it is a member of.
     pub(super) parents: BTreeSet<String>,
 }
 
@@ -111,7 +111,8 @@ pub(super) struct MigratedIdentityStores {
     pub(super) source: BTreeMap<String, MigratedIdentity>,
     /// The target's records before this run wrote any, by [`MigratedIdentity::match_key`].
     target: BTreeMap<String, MigratedIdentity>,
-    /// Source IDs of entities and groups that lack a restriction on the target, with the reason.
+    /// Source IDs of entities and groups that the target may restrict less than the source does,
+    /// with the reason.
     pub(super) missing_restrictions: BTreeMap<String, String>,
     /// Source IDs of the groups that an MFA enforcement names.
     pub(super) mfa_groups: BTreeSet<String>,
@@ -132,8 +133,8 @@ impl MigratedIdentityStores {
 }
 
 impl ServerMigration {
-    /// Copies all entities and groups. Their `disabled` flag is finalized later, when all
-    /// restrictions are known.
+    /// Copies all entities and groups. The entities' `disabled` flag gets its final value later
+    /// (`restrictions.rs`), when it is known which policies and MFA enforcements were copied.
     pub(super) fn copy_identities(&mut self) -> Result<MigratedIdentityStores, MigrateError> {
         let mut stores = MigratedIdentityStores::default();
         stores.is_complete = self.read_identity_stores(&mut stores)?;
@@ -187,11 +188,12 @@ impl ServerMigration {
 
         for record in failed.iter().filter_map(|id| stores.source.get(id)) {
             let reason = format!("{} was not fully migrated", record.report_name());
-            // A login without its alias gets a new entity, and joins no group.
+            // If an alias is missing on the target, its login gets a new entity or does not join
+            // the group, and so escapes the record's policies.
             for alias in &record.aliases {
                 self.keep_logins_blocked_by_accessor(&alias.accessor, &reason);
             }
-            // Its former members and policies could grant what the source has revoked.
+            // The target's group may still have members and policies that the source has removed.
             if let Some(existing) = stores.target.get(&record.match_key())
                 && record.base_path == GROUP_PATH
             {
@@ -291,7 +293,7 @@ impl ServerMigration {
             } else {
                 let aliases = record.aliases.iter();
                 for alias in aliases.filter(|alias| !migrated.contains(&alias.id)) {
-                    // Its name is not reported: for AppRole, it is the role ID.
+                    // The alias's name is not reported: for AppRole, it is the role ID.
                     let item = format!("{}-alias/id/{}", record.base_path, alias.id);
                     let reason = format!("only the target has {item}, an alias of {report_name}");
                     match mount_paths.get(&alias.accessor) {

@@ -1,8 +1,8 @@
 //! Copies the secrets of KV mounts.
 //!
 //! Invariants
-//! - Versions keep their numbers, which clients pin. An unreadable version is written empty and
-//!   then destroyed.
+//! - Versions keep their numbers, because clients may request a specific one. A version that cannot
+//!   be read on the source is written empty and then destroyed.
 //! - Each version is written with check-and-set, so none is written twice.
 //! - A secret is not modified if the target has a newer version than the source, or if a version
 //!   that is readable on the source has other data on the target, or was deleted there.

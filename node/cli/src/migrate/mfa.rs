@@ -1,5 +1,5 @@
-//! Copies TOTP methods and login enforcements. Users' secrets cannot be read, so an enforced login
-//! fails until the user is enrolled again.
+//! Copies TOTP methods and login enforcements. Users' TOTP secrets cannot be read, so a login that
+//! requires MFA fails until the user is enrolled again.
 
 use std::collections::BTreeSet;
 
@@ -133,7 +133,8 @@ impl ServerMigration {
                 continue;
             }
 
-            // The enforcement was not copied, so restrict everything that it applies to.
+            // The enforcement was not copied, so keep its auth methods blocked, and record its
+            // entities and groups, whose users `restrictions.rs` disables.
             let covered = self.auth_mounts.iter().filter(|(accessor, mount)| {
                 !mount.is_token_store()
                     && (enforcement.accessors.contains(*accessor)

@@ -10,8 +10,9 @@
 //! - An item that fails to copy is in the report, by path and reason, and so are the settings in
 //!   `system.rs` that are never copied. The report never contains a secret's value.
 //! - No login gets more access on the target than on the source. Logins are blocked while a run
-//!   changes anything but KV secrets (`gate.rs`). Afterward, a missing restriction fails closed:
-//!   the role is omitted, the entity is disabled, or the auth method stays blocked.
+//!   changes anything but KV secrets (`gate.rs`). Afterward, if something that limits access was
+//!   not copied, the run fails closed: the role is omitted, the entity is disabled, or the auth
+//!   method stays blocked.
 
 mod auth;
 mod gate;

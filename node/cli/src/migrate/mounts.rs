@@ -168,8 +168,8 @@ impl ServerMigration {
             }
         }
 
-        // This follows the loop: a failure of the token store blocks all auth methods, which must
-        // be registered with the gate first.
+        // This follows the loop: a failure to tune the token store blocks all auth methods, which
+        // must be registered with the gate first.
         for path in failed_tuning {
             let reason = format!("the tuning of {path} was not fully migrated");
             self.keep_logins_blocked(path, &reason);
@@ -178,8 +178,8 @@ impl ServerMigration {
     }
 
     /// Sets `disable_upsert` on a transit mount, so that encryption cannot create a new key under
-    /// the name of one that is not restored yet. Does nothing if the target has all of the source's
-    /// keys and the source allows upserts.
+    /// the name of a source key that an operator has not yet brought over. Does nothing if the
+    /// target has all of the source's keys and the source allows upserts.
     fn disable_upsert(&mut self, mount_path: &str, is_new: bool) -> Result<(), MigrateError> {
         let keys = format!("{mount_path}keys/");
         let config = format!("{mount_path}config/keys");

@@ -17,7 +17,7 @@ pub(super) const PASSWORD_POLICIES_PATH: &str = "sys/policies/password/";
 /// Fields that attach policies to a login or an identity. `value` is that of a GitHub mapping.
 const POLICY_FIELDS: [&str; 3] = ["policies", "token_policies", "value"];
 
-/// The state of the ACL policies, by lowercase name.
+/// What the migration knows about the ACL policies of both servers, by lowercase name.
 #[derive(Default)]
 pub(super) struct MigratedPolicies {
     /// The source's rules.
@@ -75,8 +75,8 @@ fn policy_names_in(item: &MigratedFields, key: &str) -> Vec<String> {
     names.filter(|name| !name.is_empty()).collect()
 }
 
-/// Whether it is Vault 2.0's `default-ceiling`, which serves its agent registry. One that an
-/// operator has extended is copied.
+/// Whether this is Vault 2.0's built-in policy `default-ceiling`, which only its agent registry
+/// uses. If an operator has added other rules, it does not count as built in, and is copied.
 fn is_builtin_default_ceiling(name: &str, rules: &[MigratedPolicyRule]) -> bool {
     let is_builtin = |rule: &MigratedPolicyRule| {
         rule.path.starts_with("agent-registry/")
@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_vaults_own_ceiling_is_ignored() {
+    fn only_an_unextended_default_ceiling_policy_counts_as_built_in() {
         let own = r#"path "agent-registry/registration/entity_id/{{identity.entity.id}}" { capabilities = ["read"] }
                      path "policy/default" { capabilities = ["read"] }"#;
         let extended = format!("{own}\npath \"kv/*\" {{ capabilities = [\"deny\"] }}");

@@ -49,8 +49,8 @@ fn reachable_records<'a>(
 }
 
 impl ServerMigration {
-    /// Sets the `disabled` flag of every migrated entity: disabled if it is on the source or lacks
-    /// a restriction on the target, and otherwise enabled.
+    /// Sets the `disabled` flag of every migrated entity: disabled if it is disabled on the source
+    /// or the target would restrict it less, and otherwise enabled.
     pub(super) fn disable_underrestricted_entities(
         &mut self,
         stores: &MigratedIdentityStores,
@@ -125,8 +125,8 @@ impl ServerMigration {
     }
 
     /// Finds the members of external groups that have not joined them on the target yet. An
-    /// external group restricts its members at every auth method, but on the target they join it
-    /// only by logging in at the group's auth method.
+    /// external group's policies and MFA apply to its members at every auth method, but on the
+    /// target they join it only by logging in at the group's auth method.
     fn find_unjoined_external_members(
         &mut self,
         stores: &MigratedIdentityStores,
@@ -158,7 +158,8 @@ impl ServerMigration {
                     continue;
                 }
 
-                // Collect every policy that those other logins can get.
+                // Collect every policy that the entity can get by logging in at its other auth
+                // methods.
                 let mut policies = BTreeSet::from(["default".to_owned()]);
                 for record in reachable_records(stores, entity, |record| &record.parents) {
                     policies.extend(attached_policies(&record.settings));

@@ -42,8 +42,8 @@ pub(super) fn parse(text: &str) -> Option<Vec<MigratedPolicyRule>> {
 }
 
 impl MigratedPolicyRule {
-    /// Whether a token with the `others` could do more without this rule. Only the most specific
-    /// rule applies, so a grant can restrict too.
+    /// Whether a token that also has the rules in `others` could do more without this rule. Only
+    /// the most specific rule applies, so a grant can restrict too.
     pub(super) fn restricts<'r>(&self, others: impl IntoIterator<Item = &'r Self>) -> bool {
         self.is_restriction
             || others.into_iter().any(|other| {
@@ -104,14 +104,14 @@ impl MigratedPolicyRule {
             .any(|prefix| literal_prefix.starts_with(*prefix) || prefix.starts_with(literal_prefix))
     }
 
-    /// Whether a template puts an ID into a name. The items of that name keep the source's ID, so
-    /// the rule misses them on the target.
+    /// Whether a template puts an ID into a name, as in `kv/{{identity.entity.id}}`. Copied items
+    /// keep the source's ID in their names, so the rule does not match them on the target.
     pub(super) fn has_id_template_in_name(&self) -> bool {
         !self.normalized_path().starts_with("identity/")
             && self.path.split("{{").skip(1).any(is_id_template)
     }
 
-    /// Whether this rule, after [`translate_ids`], can miss something that it covered on the
+    /// Whether this rule, after [`translate_ids`], can fail to match a path that it matched on the
     /// source.
     pub(super) fn is_broken_by_new_ids(&self, ids: &MigratedIdMap) -> bool {
         let path = self.normalized_path();
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_that_cannot_follow_an_id_are_found() {
+    fn rules_that_stop_matching_when_ids_change_are_detected() {
         for (path, expected) in [
             ("kv/{{ identity.entity.id }}/*", true),
             ("identity/group/id/old*", true),

@@ -163,8 +163,8 @@ impl ServerMigration {
         ))
     }
 
-    /// Keeps the logins blocked that could exceed a quota that was not migrated. `scope` is the
-    /// quota's `path` setting: what it applies to.
+    /// Keeps logins blocked at the auth methods whose clients could exceed an unmigrated quota.
+    /// `scope` is the quota's `path` setting: what it applies to.
     fn keep_logins_blocked_for_quota(
         &mut self,
         path: &str,

@@ -1,8 +1,8 @@
-//! Refuses a restore to a time that a wrong clock has made ambiguous, or warns of one.
+//! Refuses, or warns about, a restore to a time that a wrong clock has made ambiguous.
 //!
-//! Times in a backup never decrease. So after a clock was ahead, later changes all get its wrong
-//! time, until the real time catches up. A restore to a time in that interval would omit changes
-//! that were made before the requested time.
+//! Times in a backup never decrease. So after the cluster's clock was ahead, later changes all get
+//! its wrong time, until the real time catches up. A restore to a time in that interval would omit
+//! changes that were made before the requested time.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use strongroom_backup::{LogIndex, chain::names::is_future_dated};
 use strongroom_base::clock::rfc3339;
 use strongroom_kit::time::UnixMillis;
 
-/// How far a destination's clock may be behind the cluster's.
+/// How far the clock of the destination, which stores the backup, may be behind the cluster's.
 const MAX_STORAGE_SKEW: Duration = Duration::from_secs(60);
 
 /// A base snapshot or a change file.
@@ -36,15 +36,15 @@ pub(super) struct MisdatedError {
     last_correct: LogIndex,
 }
 
-/// The time to restore, and the time at which that is requested.
+/// The point in time to restore (`-until`), and the current time.
 #[derive(Clone, Copy)]
 pub(super) struct RestoreTimes {
     pub(super) until: UnixMillis,
     pub(super) now: UnixMillis,
 }
 
-/// `files`: those of the timeline to restore. Returns a warning if the wrong clock may be the
-/// destination's, which does no harm.
+/// Checks the times of `files`, those of the timeline to restore. Fails if the cluster's clock was
+/// ahead. Returns a warning if the wrong clock may instead be the destination's, which is harmless.
 pub(super) fn check(
     mut files: Vec<DatedFile>,
     RestoreTimes { until, now }: RestoreTimes,

@@ -1,8 +1,9 @@
 //! `operator raft snapshot restore -from`: lists a continuous backup, selects files and uploads
-//! them. Needs no key.
+//! them. It decrypts nothing, so it needs no seal key.
 //!
 //! A *link* is the parsed name of a change file: it covers the log indexes `(after, through]`, and
-//! `own` is the start of its digest.
+//! `own` is a prefix of the file's SHA-256. A *destination* is the directory or bucket that holds
+//! the backup.
 
 mod misdated;
 mod orphans;
@@ -201,7 +202,8 @@ impl PointInTime {
         Ok(Value::Array(listing.chains.iter().map(to_json).collect()))
     }
 
-    /// Uploads the files for the point to `target`. The inner error is the request's.
+    /// Uploads the files needed for `-until` to the API path `target`. The outer error is a failure
+    /// to select or read them; the inner error is the request's.
     pub(super) fn upload(
         &self,
         cx: &mut CommandContext<'_>,

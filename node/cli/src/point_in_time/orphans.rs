@@ -1,5 +1,5 @@
-//! Finds change files whose base is missing. They cannot be restored, but show that the backup went
-//! further.
+//! Finds *orphans*: change files whose base snapshot is missing. They cannot be restored, but show
+//! that the backup had later changes.
 //!
 //! A *link* is the parsed name of a change file, whose changes follow the log index `after`.
 
@@ -29,7 +29,8 @@ async fn bases(client: &DestinationClient) -> io::Result<Vec<BaseSnapshot>> {
         .collect())
 }
 
-/// Prefixes that match exactly the change files of the cluster's chains after `base`.
+/// File name prefixes that match exactly the change files of the same cluster's chains that are
+/// newer than `base`.
 fn later_prefixes(base: &BaseSnapshot) -> Vec<String> {
     let mut start = base.all_changes_prefix();
     let mut prefixes = Vec::new();
@@ -92,7 +93,7 @@ pub(super) async fn find(client: &DestinationClient) -> io::Result<Vec<ListedCha
         if !with_base.contains(&base.changes_prefix())
             && let Some(first) = links.iter().min()
         {
-            // An unreadable leftover must not prevent the restore of other chains.
+            // An unreadable orphan must not prevent the restore of other chains.
             let read = timeline(client, &base.name_of(first)).await;
             base.timeline = read.unwrap_or_else(|_| TimelineId::from_stored("unknown"));
             base.index = first.after;

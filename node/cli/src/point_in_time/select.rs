@@ -1,7 +1,9 @@
-//! Selects the files for a point in time from their names and sizes.
+//! Selects the backup files that a restore to a *point* (a time or a log index) needs, from their
+//! names and sizes.
 //!
 //! Invariants
-//! - An ambiguous point is an error, and so is one that may lie in a gap.
+//! - A point that several timelines contain is an error, and so is one that may lie in a *gap*: a
+//!   range of changes whose files are missing.
 //! - Missing files go unnoticed only at the end of the backup, where no later file reveals a gap.
 //!
 //! A *link* is the parsed name of a change file, which holds the changes with log indexes in
@@ -114,8 +116,8 @@ impl ListedChain {
         }
     }
 
-    /// Treats an empty file as missing, although its name still shows how far the backup went.
-    /// `files` has each change file with its size.
+    /// Treats an empty file as missing, although its name still counts toward `max_index` and
+    /// `max_time`. `files` has each change file with its size.
     pub(super) fn from_sizes(
         base: BaseSnapshot,
         base_bytes: u64,
@@ -152,7 +154,7 @@ impl ListedChain {
             .map_or(self.base.time_ms, |link| link.last_ms)
     }
 
-    /// Whether files lie beyond the unbroken sequence.
+    /// Whether the chain has change files after a missing one.
     pub(super) fn has_gap(&self) -> bool {
         self.max_index > self.end_index()
     }
@@ -218,7 +220,7 @@ pub(super) fn last_index_before(chains: &[ListedChain], base: &BaseSnapshot) -> 
     let earlier = chains.iter().filter(|chain| {
         chain.has_base && chain.base.timeline == base.timeline && chain.base.index < base.index
     });
-    // From the base's own index on, `select` would prefer it again.
+    // From the base's own index on, `select` would choose that base again.
     let end = earlier.map(ListedChain::end_index).max()?;
     Some(end.min(base.index.previous()))
 }
@@ -378,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_selected_through_the_point() {
+    fn files_are_selected_up_to_the_one_that_contains_the_point() {
         let chains = [chain("a", 10, &[(10, 20), (20, 30), (30, 40)])];
         for (until, files) in [
             (RestoreTarget::End, 3),
@@ -462,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_guessed() {
+    fn an_ambiguous_timeline_or_cluster_is_refused() {
         let mut chains = [chain("a", 10, &[(10, 40)]), chain("b", 20, &[(20, 30)])];
         refused(&chains, RestoreTarget::Index(25), "-timeline: a, b");
         refused(&chains, RestoreTarget::TimeMs(350), "-timeline: a, b");
@@ -513,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn the_point_before_a_base_does_not_need_it() {
+    fn the_last_index_before_a_base_is_restored_from_the_earlier_chain() {
         let chains = [chain("a", 10, &[(10, 30)]), chain("a", 20, &[(20, 40)])];
         assert_eq!(last_index_before(&chains, &chains[0].base), None);
         let LogIndex(index) = last_index_before(&chains, &chains[1].base).unwrap();

@@ -1,4 +1,5 @@
-//! Converts `-from` and `-from-option` to a destination, which is validated like the API's fields.
+//! Converts `-from` and `-from-option` to a `Destination`, the directory or bucket that holds a
+//! backup. It is validated like a destination that is configured through the API.
 
 use std::io;
 

@@ -1,5 +1,5 @@
-//! Streams the selected files to the server as one bundle, in the format of
-//! `strongroom_backup::chain::bundle`.
+//! Streams a base snapshot and its change files to the server as one request body, the *bundle*, in
+//! the format of `strongroom_backup::chain::bundle`.
 //!
 //! Invariants
 //! - Memory use does not depend on the files' sizes.
@@ -34,7 +34,7 @@ const QUEUE_LEN: usize = 8;
 /// A file of the chain.
 pub(super) struct UploadFile {
     pub(super) name: String,
-    /// The start of the file's SHA-256, in hexadecimal.
+    /// A prefix of the file's SHA-256, in hexadecimal.
     pub(super) digest: String,
     /// The latest index that can be restored if this file is damaged and the earlier ones are
     /// intact. `None`: the timeline has no earlier base snapshot.

@@ -60,7 +60,8 @@ impl TokenHelper {
             output.map(|output| limit_input(output, MAX_SECRET_BYTES).read_to_string(&mut token));
         let exited = self.wait_for_success("get", child);
         match read.transpose() {
-            // This takes precedence, because the closed pipe may have made the helper fail.
+            // This error takes precedence over the exit status, because the closed pipe may have
+            // made the helper fail.
             Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
                 let program = self.program.display();
                 Err(io::Error::other(format!(

@@ -62,7 +62,7 @@ pub struct AwsKmsKey {
     /// Key ID, alias, or the ARN of either.
     pub id: String,
     pub region: Option<String>,
-    /// The role to assume with the credentials that the chain finds.
+    /// The role to assume with the credentials that AWS's credential chain finds.
     pub role_arn: Option<String>,
 }
 

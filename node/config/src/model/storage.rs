@@ -36,7 +36,8 @@ pub struct RaftStorageConfig {
     pub leader_ineligible: bool,
     /// Leave the cluster at each graceful shutdown, and rejoin at the next start.
     pub leave_on_shutdown: bool,
-    /// Overrides the server's version for automated upgrades. Empty if unset.
+    /// The version that this node reports to autopilot's automated upgrades, instead of the
+    /// server's. Empty if unset.
     pub autopilot_upgrade_version: String,
     /// One node in each zone is a voter. Empty if the node is in no zone.
     pub autopilot_redundancy_zone: String,

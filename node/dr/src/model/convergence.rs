@@ -1,11 +1,12 @@
-//! Checks that sites which can reach each other end with exactly one that serves.
+//! Checks that sites which can reach each other end with exactly one that serves clients.
 //!
 //! `heal` repairs the network and the seals, and `settle` runs the protocol until nothing changes.
 
 use super::world::{Command, SiteId, World};
 use crate::{LocalCopy, Mode, Remedy};
 
-/// Whether, once the network is repaired, the protocol and the recommended commands get there.
+/// Whether, once the network is repaired, the protocol and the commands that the status recommends
+/// leave exactly one serving site in each group of linked sites.
 pub(super) fn converges(world: &World) -> bool {
     let mut world = world.clone();
     world.heal();
@@ -16,7 +17,8 @@ pub(super) fn converges(world: &World) -> bool {
     sites.all(|id| group_converges(&world, id, commands))
 }
 
-/// Every recommended command that a site accepts must get there, and there must be one.
+/// Whether the group of `id` reaches exactly one serving site within `commands` commands. If one is
+/// needed, some site must accept a recommended command, and every accepted one must converge.
 fn group_converges(world: &World, id: SiteId, commands: usize) -> bool {
     let group = world.linked_sites_of(id);
     let serving = group.iter().filter(|id| world.serves(**id)).count();
@@ -47,7 +49,8 @@ fn group_converges(world: &World, id: SiteId, commands: usize) -> bool {
     commands > 0 && !next.is_empty() && next.iter().all(|it| group_converges(it, id, commands - 1))
 }
 
-/// What an operator may do after reading `remedy` in the status of `id`.
+/// What an operator may do after reading `remedy` in the status of `id`. `is_last_resort` selects
+/// the alternative that the remedy offers if its first command is not possible.
 fn commands_for(
     world: &World,
     id: SiteId,

@@ -1,12 +1,14 @@
-//! Explores two and three sites with `stateright`.
+//! Model-checks DR replication between two or three sites with `stateright`.
 //!
-//! [`world`] stands in for storage and the network, and leaves every decision to the crate. From a
-//! replicating set, the checker tries each sequence of a bounded number of *incidents*: operator
-//! commands in any state, partitions, restarts, restores, quorum recoveries, failures of the seal
-//! and lost responses. Writes and the protocol's own steps are interleaved freely.
+//! [`world`] stands in for storage and the network, and leaves every decision to the crate's
+//! production code. Starting from a healthy replication set, the checker tries each sequence of a
+//! bounded number of *incidents*: operator commands in any state, partitions, restarts, restores,
+//! quorum recoveries, failures of the seal and lost responses. Writes and the protocol's own steps
+//! are interleaved freely.
 //!
 //! One site can *reach* another if the network is up and one has credentials for the other. So two
-//! secondaries of a lost primary cannot reach each other.
+//! secondaries of a lost primary cannot reach each other. A write *leaves service* when a site that
+//! lacks it starts to serve clients.
 
 mod convergence;
 mod world;

@@ -1,7 +1,8 @@
-//! The sites' storage, sessions and network, and what has really happened to them.
+//! The model checker's state: the sites' simulated storage, replication sessions and network.
 //!
 //! A field marked *Truth* records what really happened; only the invariants depend on it. An
-//! *incident* is an operator command or a fault, of which a run has a limited number.
+//! *incident* is an operator command or a fault, of which a run has a limited number. A *call* to a
+//! former primary *reports* the caller's promotion, or *probes* whether it is still demoted.
 
 use std::ops::Range;
 
@@ -31,7 +32,7 @@ struct Credential {
     ca: u8,
 }
 
-/// What happens to the response to a call.
+/// Whether the former primary's response to a call arrives.
 #[derive(Clone, Copy, PartialEq)]
 enum Delivery {
     Delivered,
@@ -56,7 +57,9 @@ enum WriteLoss {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Disk {
     role: Role,
+    /// The number of its replication set; 0 is the initial one.
     set: u8,
+    /// The number of its replication CA.
     ca: u8,
     /// Which sites are activated secondaries.
     secondaries: [bool; 3],
@@ -91,7 +94,7 @@ struct Site {
     session: Session,
     promotion: Option<Promotion<Point>>,
     is_isolated: bool,
-    /// It cannot store a change of its role.
+    /// Its seal is unavailable, so it cannot store a change of its role.
     has_lost_seal: bool,
 }
 
@@ -142,10 +145,10 @@ pub(super) struct World {
     count: usize,
     incidents_left: u8,
     writes: u8,
-    /// Numbers the CAs and the replication sets.
+    /// The counter from which new CAs and replication sets get their numbers.
     serial: u8,
-    /// The acknowledged writes of the first replication set that nobody has agreed to lose. Those
-    /// made while it has two primaries are included once only one is left.
+    /// The acknowledged writes of the first replication set that nobody has agreed to lose. While
+    /// the set has two primaries, no write is added; when one is left, its data becomes the value.
     protected: Writes,
     /// The site that an operator has demoted, if none has been promoted since.
     withdrawn: Option<SiteId>,
@@ -427,9 +430,10 @@ impl World {
     }
 }
 
-/// What the server does with the crate's decisions.
+/// Simulates how the server carries out the decisions of `Role`, `Fence` and `Promotion`.
 impl World {
-    /// `token`: the issuer of the activation token, if the event has one.
+    /// Applies `event` to the site's role, and stores the result with its effects. `token`: the
+    /// issuer of the activation token, if the event has one.
     fn store(&mut self, id: SiteId, event: Event, token: Option<SiteId>) -> Option<()> {
         let before = *self.disk(id);
         let transition = before.role.apply(event).ok()?;
@@ -490,7 +494,7 @@ impl World {
         Some(())
     }
 
-    /// Stores an event that demotes the site, or else fences it.
+    /// Stores an event that demotes the site. If storing fails, fences the site instead.
     fn demote(&mut self, id: SiteId, event: Event) -> Option<()> {
         let role = self.disk(id).role;
         let stored = self.store(id, event, None);
@@ -504,7 +508,8 @@ impl World {
         self.sites[id].fence = self.sites[id].fence.apply(event);
     }
 
-    /// `caller`: the secondary that is connecting.
+    /// Lifts the site's fence if its conditions are met. `caller`: the secondary that is
+    /// connecting.
     fn check_fence(&mut self, id: SiteId, caller: Option<SiteId>, limit: TimeLimit) {
         if self.sites[id].fence == Fence::Lifted {
             return;
@@ -514,7 +519,7 @@ impl World {
             role: self.disk(id).role,
             secondaries: self.secondaries(id).count(),
             connected: self.secondaries(id).filter(is_connected).count(),
-            // The worst case: its calls were lost.
+            // The worst case: no report of a promoted secondary has arrived.
             promoted: 0,
             is_overdue: limit == TimeLimit::Passed,
         };
@@ -526,18 +531,19 @@ impl World {
             self.take_over(id, WriteLoss::Forbidden);
         } else if self.mode(id) == Mode::Primary {
             // The fence was lifted too early if a promoted site can reach this one: that site's
-            // report will demote it, and its next write is lost.
+            // report will demote this one, which loses any write that it accepts until then.
             self.has_lost_write |= self.others(id).any(|other| self.would_depose(other, id));
         }
     }
 
+    /// Whether `id` is a primary at a later epoch whose report would reach and demote `former`.
     fn would_depose(&self, id: SiteId, former: SiteId) -> bool {
         self.mode(id) == Mode::Primary
             && self.disk(id).role.epoch > self.disk(former).role.epoch
             && self.dial(id, self.former_primary_of(id)) == Ok(former)
     }
 
-    /// What each leader's background tasks do at once.
+    /// What each leader's background tasks do immediately after every action.
     fn supervise(&mut self) {
         for id in self.ids() {
             if self.dial(id, self.primary_of(id)).is_err() {
@@ -550,14 +556,16 @@ impl World {
         }
     }
 
-    /// `id` starts to serve, so the writes that it lacks leave service.
+    /// `id` starts to serve clients, so the writes that it lacks are lost. That violates the
+    /// invariant if `loss` forbids it and a reachable site has one of them.
     fn take_over(&mut self, id: SiteId, loss: WriteLoss) {
         if self.disk(id).set != 0 {
             return;
         }
         let missing = self.protected & !self.disk(id).data;
         let is_reachable = |other: SiteId| {
-            // A site cannot dial its secondaries; it hears from those that call.
+            // A site cannot connect to its secondaries; it hears only from sites that connect to
+            // it.
             let calls = self.disk(other).role.call_to_former_primary().is_some();
             let callee = if calls {
                 self.former_primary_of(other)
@@ -667,7 +675,7 @@ impl World {
         let call = role.call_to_former_primary()?;
         let former = self.former_primary_of(id);
         let mut response = Response::Unreachable;
-        // The probe of a primary counts as a report too.
+        // A probe that a primary sends also reports its promotion.
         if call == Call::Report || role.mode == Mode::Primary {
             response = self.request(id, former, |world, former| world.report(id, former));
         }
@@ -689,7 +697,8 @@ impl World {
         let was_only_primary = self.is_only_primary(former);
         self.demote(former, Event::Superseded { epoch })?;
         self.sites[former].disk.is_deposed = true;
-        // No site serves in its place, so all its writes have left service.
+        // If the reporting site was demoted since, no site replaces `former`, so all writes are
+        // lost.
         self.has_lost_write |= was_only_primary && self.withdrawn == Some(id);
         if was_only_primary {
             self.protected &= self.disk(id).data;
@@ -791,6 +800,7 @@ impl World {
         }
     }
 
+    /// Delivers a call from every site whose former primary is `id`.
     fn wait_for_secondaries(&mut self, id: SiteId) {
         for other in self.others(id) {
             if self.former_primary_of(other) == Some(id) {
@@ -827,7 +837,8 @@ impl World {
             copy: self.copy(id),
             position: &(disk.position?, disk.data),
             is_final: false,
-            // Writes that are in flight were acknowledged after the request began.
+            // The model assumes that any write still in flight was acknowledged after the promotion
+            // request began.
             stream: Stream {
                 is_connected: session != Session::Closed,
                 is_stalled: session == Session::Copying,
@@ -866,13 +877,14 @@ impl World {
             }
         };
         if proceeds {
-            // The request ends either way.
+            // The promotion request ends even if storing the new role fails.
             let _ = self.promote(id, Event::Promote { force: false });
         }
         Some(())
     }
 
-    /// The wait is much longer than the pause between two calls, so it ends only without callers.
+    /// `dr_startup_wait` expires. It is much longer than the pause between a site's attempts to
+    /// connect, so every site that can reach this one does so first.
     fn end_startup_wait(&mut self, id: SiteId) -> Option<()> {
         (self.sites[id].fence == Fence::Starting).then_some(())?;
         self.wait_for_secondaries(id);
@@ -908,7 +920,7 @@ impl World {
         }
     }
 
-    /// Until the next restart.
+    /// The site cannot store a change of its role until its next restart.
     fn lose_seal(&mut self, id: SiteId) -> Option<()> {
         self.sites[id].has_lost_seal = true;
         (self.mode(id) == Mode::Primary).then_some(())
@@ -953,7 +965,7 @@ impl World {
             let before = self.sites.clone();
             for id in self.ids() {
                 self.supervise();
-                // Each does nothing where it does not apply.
+                // Each of these steps does nothing on a site to which it does not apply.
                 let _ = self.call_former_primary(id, Delivery::Delivered);
                 let _ = self.connect(id);
                 let _ = self.receive(id);
