@@ -1,8 +1,10 @@
 //! The login page, with a form for each auth method.
 
 use maud::{Markup, html};
-use strongroom_responses::access::{UiMountsResponse, UnauthenticatedMountInfo};
-use strongroom_responses::seal::SealStatus;
+use strongroom_responses::{
+    access::{UiMountsResponse, UnauthenticatedMountInfo},
+    seal::SealStatus,
+};
 
 use super::{sealed, setup};
 use crate::{
@@ -310,5 +312,25 @@ fn render_input(method: &LoginMethodForm, field: &LoginField, params: &FormParam
                 required[is_required] aria-describedby=[hint.as_ref()];
             @if let Some(hint) = &hint { p.hint id=(hint) { (field.hint) } }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::MockConsoleApi;
+
+    #[tokio::test]
+    async fn a_failed_status_request_does_not_mean_uninitialized() {
+        let offers_setup = async |api: MockConsoleApi| {
+            let page = render_login_page(&api, &FormParams::default(), None).await;
+            page.into_string().contains("This node is not initialized")
+        };
+        let (api, path) = (MockConsoleApi::default, "sys/seal-status");
+        let uninitialized = json!({ "initialized": false });
+        assert!(offers_setup(api().with_response(ApiMethod::Get, path, uninitialized)).await);
+        assert!(!offers_setup(api().with_error(ApiMethod::Get, path, 503)).await);
     }
 }
