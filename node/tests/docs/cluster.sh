@@ -1,6 +1,7 @@
 # The cluster of docs/start/cluster.md, for pages that assume it: the shipped unit and sample configurations, TLS and SoftHSM.
 # Node N listens on 127.0.0.N, and has its own copy of HOST_FOLDERS in /run/host-N.
-HOST_FOLDERS=(/etc/strongroom /usr/local/bin /var/{lib,log,backups}/strongroom /var/lib/softhsm/tokens)
+# They share /var/backups, so that a new leader continues a backup chain without a gap.
+HOST_FOLDERS=(/etc/strongroom /usr/local/bin /var/{lib,log}/strongroom /var/lib/softhsm/tokens)
 declare -A SERVICE
 . "$HERE/hosts.sh"
 

@@ -33,6 +33,10 @@ by_owners() { take "$@"; for key in "${KEYS[@]:0:3}"; do again <<<"$key"; done; 
 # refused TEXT WHY: that command must fail, and say so.
 refused() { take "$1"; fails "$COMMAND" "$2"; }
 
+# despite ERROR FUNCTION ARGUMENT…: the function repeats each command that must succeed while it fails with ERROR, a regular expression.
+# For a refusal that an election or a slow node causes, and that no earlier wait can rule out.
+despite() { local TRANSIENT=$1; "${@:2}"; }
+
 attempt() {
   local code=0
   echo "\$ $1"
@@ -43,7 +47,14 @@ attempt() {
 }
 
 die() { echo "error: $*"; exit 1; }
-succeeds() { attempt "$1" || die "exit code $?"; }
+succeeds() {
+  local code end=$((SECONDS + 300))
+  until attempt "$1"; do
+    code=$?
+    [[ -n ${TRANSIENT:-} && $OUT =~ $TRANSIENT && $SECONDS -lt $end ]] || die "exit code $code"
+    sleep 0.5
+  done
+}
 fails() { if attempt "$1"; then die 'it should have failed'; fi; prints "$2"; }
 prints() { [[ $OUT == *"$1"* ]] || die "it should have printed: $1"; }
 

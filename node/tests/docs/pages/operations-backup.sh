@@ -4,7 +4,7 @@ enter inspect; prints strongroom-seal
 on_nodes '1 2 3' enter daemon-reload
 enter snapshot-auto/status
 strongroom write sys/storage/raft/snapshot-auto/config/often storage_type=local interval=1s path_prefix=/var/backups/strongroom file_prefix=often
-wait_for compgen -G '/run/host-*/var/backups/strongroom/often*.snap'
+wait_for compgen -G '/var/backups/strongroom/often*.snap'
 strongroom delete sys/storage/raft/snapshot-auto/config/often
 
 enter backup/status; prints restorable_until
@@ -12,10 +12,12 @@ has_chain() { [[ -n $(strongroom read -field=chain sys/storage/raft/backup/statu
 wait_for has_chain
 strongroom delete sys/storage/raft/backup/config
 
+# An election interrupts a restore in a running cluster, which then changes nothing.
+on_leader() { despite 'Code: 503' enter "$@"; }
 strongroom write kv/app value=after
-enter -verify-only
+on_leader -verify-only
 has_secret after
-enter restore
+on_leader restore
 has_secret before
 
 crash 1 2 3
@@ -27,13 +29,12 @@ start 2 3
 voters 3
 has_secret before
 
-# The hosts share no storage, so the files are collected from whichever node leads.
-rm -f /run/host-*/var/backups/strongroom/backup-*
+# The restores read a copy of the files, which lacks the timeline that the first of them starts.
+rm -f /var/backups/strongroom/backup-*
 strongroom write sys/storage/raft/backup/config storage_type=local path_prefix=/var/backups/strongroom
 mkdir /run/collected
-collect() { find /run/host-*/var/backups/strongroom -name 'backup-*' -exec cp -t /run/collected {} +; }
 is_backed_up() {
-  collect
+  cp /var/backups/strongroom/backup-* /run/collected
   strongroom operator raft snapshot restore -from=/run/collected -list -format=json | jq -e "any(.until_index >= $1)"
 }
 write_backed_up() {
@@ -48,9 +49,9 @@ point=$(date -u +%FT%T.%3NZ)
 write_backed_up later
 write_backed_up later
 enter -list /var/backups/strongroom /run/collected; prints Timeline
-enter -verify-only /var/backups/strongroom /run/collected 2026-01-31T14:05:00Z "$point"
+on_leader -verify-only /var/backups/strongroom /run/collected 2026-01-31T14:05:00Z "$point"
 has_secret later
-enter -until /var/backups/strongroom /run/collected 2026-01-31T14:05:00Z "$point"
+on_leader -until /var/backups/strongroom /run/collected 2026-01-31T14:05:00Z "$point"
 has_secret earlier
 
 crash 1 2 3

@@ -32,7 +32,9 @@ operation_token() {
   by_owners -nonce NONCE "$(value Nonce)"
   enter -decode =OTP "=$otp" ENCODED_TOKEN "$(value 'Encoded Token')"
 }
-switch_back() { succeeds "strongroom operator dr switchover -address=$SITE_B -secondary-address=$SITE_A"; }
+# A pause of either site counts as lag, so the checks can fail at any time.
+switching() { despite 'more than -max-lag' "$@"; }
+switch_back() { switching succeeds "strongroom operator dr switchover -address=$SITE_B -secondary-address=$SITE_A"; }
 open_on() { # HOST
   start "$1"
   wait_for api "$1" sys/init
@@ -58,11 +60,11 @@ at "$GENERATE" operation_token
 
 # Storing an operation token can interrupt the stream.
 follows 4 1
-enter -check
-succeeds "strongroom operator dr switchover -address=$SITE_A -secondary-address=$SITE_B -check -dr-token=$BATCH"; prints 'All checks passed'
+switching enter -check
+switching succeeds "strongroom operator dr switchover -address=$SITE_A -secondary-address=$SITE_B -check -dr-token=$BATCH"; prints 'All checks passed'
 dr 1 '.mode == "primary"'
 follows 4 1
-enter switchover
+switching enter switchover
 VAULT_ADDR=$SITE_B has_secret before
 follows 1 4
 switch_back
@@ -122,7 +124,9 @@ fails 'on_secondary operator raft snapshot restore copy.snap' 'path disabled'
 succeeds 'on_secondary operator seal rotate'
 is_rewrapped() { [ "$(on_secondary read -field=fully_wrapped sys/sealwrap/rewrap)" = true ]; }
 wait_for is_rewrapped
-fails 'on_secondary operator seal may-destroy strongroom-seal' replaced
+# The answer names the snapshots only if the node has read them in time.
+keeps_key_for_replaced() { fails 'on_secondary operator seal may-destroy strongroom-seal' 'must be kept'; [[ $OUT == *replaced* ]]; }
+wait_for keeps_key_for_replaced
 rm -r /run/host-4/var/lib/strongroom/replaced
 wait_for on_secondary operator seal may-destroy strongroom-seal
 strongroom operator rotate

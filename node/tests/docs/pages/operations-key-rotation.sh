@@ -9,6 +9,8 @@ initialise
 enter 'seal rotate'
 wait_for may_destroy
 kill "$SERVER"
+# While it runs, it can keep the token's folder from being unmounted.
+wait "$SERVER"
 
 form_cluster 3
 enter '-cf tokens.tar'

@@ -3,12 +3,14 @@ cluster 4
 enter list-peers; prints strongroom-4
 enter sys/health; prints '"sealed":false'
 voters 4
-enter step-down
+despite 'no other eligible voter|transfer timed out' enter step-down
 voters 4
 # Naming the current leader is an error.
-if state '.leader == "strongroom-2"' >/dev/null; then enter -to= strongroom-2 strongroom-3; else enter -to=; fi
+transfer() { if state '.leader == "strongroom-2"' >/dev/null; then eval "${COMMAND/strongroom-2/strongroom-3}"; else eval "$COMMAND"; fi; }
+take -to=
+despite 'already the leader|is not responding|elected leader instead|transfer timed out' succeeds transfer
 voters 4
-enter remove-peer
+despite 'that a quorum needs' enter remove-peer
 is_removed() { [ "$(curl -s -o /dev/null -w '%{http_code}' --cacert ca.pem https://strongroom-4.example.com:8200/v1/sys/health)" = 530 ]; }
 wait_for is_removed
 crash 4

@@ -1,11 +1,21 @@
 . "$HERE/cluster.sh"
 cluster 3
 LOST=$VAULT_TOKEN
+# The leader collects the keys in memory, so an election discards the attempt. `submit` is then false, and `ceremony` starts over.
+submit() {
+  take "$@"
+  for key in "${KEYS[@]:0:3}"; do
+    if attempt "$COMMAND" <<<"$key"; then continue; fi
+    [[ $OUT == *'is in progress. Start one'* || $OUT == *'the leader has changed'* ]] || die 'the key was refused'
+    return 1
+  done
+}
+ceremony() { local first=$NEXT; until "$1"; do NEXT=$first; done; }
 generate_root() {
   local otp
   enter 'generate-root -init'
   otp=$(value 'OTP  ')
-  by_owners generate-root NONCE "$(value Nonce)"
+  submit generate-root NONCE "$(value Nonce)" || return
   enter -decode =OTP "=$otp" ENCODED_TOKEN "$(value 'Encoded Token')"
   VAULT_TOKEN=$OUT
 }
@@ -13,7 +23,7 @@ generate_root() {
 block hcl | strongroom policy write holder -
 HOLDER=$(strongroom token create -orphan -policy=holder -field=token)
 VAULT_TOKEN=$HOLDER
-generate_root
+ceremony generate_root
 ACCESSOR=$(strongroom token lookup -format=json "$LOST" | jq -r .data.accessor)
 enter accessors; prints "$ACCESSOR"
 enter 'token lookup' ACCESSOR "$ACCESSOR"
@@ -21,12 +31,15 @@ enter 'token revoke' ACCESSOR "$ACCESSOR"
 VAULT_TOKEN=$LOST fails 'strongroom token lookup' 'permission denied'
 
 VAULT_TOKEN=$HOLDER
-enter 'rotate-keys -target=recovery -init'
-by_owners rotate-keys NONCE "$(value Nonce)"
-mapfile -t KEYS < <(value 'Key [0-9]')
-NONCE=$(api 1 sys/rotate/recovery/verify | jq -r '.data.nonce // .nonce')
-prints "$NONCE"
-by_owners -verify VERIFICATION_NONCE "$NONCE"
+OLD_KEYS=("${KEYS[@]}")
+rotate_keys() {
+  KEYS=("${OLD_KEYS[@]}")
+  enter 'rotate-keys -target=recovery -init'
+  submit rotate-keys NONCE "$(value Nonce)" || return
+  mapfile -t KEYS < <(value 'Key [0-9]')
+  submit -verify VERIFICATION_NONCE "$(grep -oP -e '-verify -nonce=\K\S+' <<<"$OUT")"
+}
+ceremony rotate_keys
 
 # Again, with the new keys and without a token.
 VAULT_TOKEN='' fails 'strongroom operator generate-root -init' 'Code: 4'
@@ -34,6 +47,6 @@ sed -n '/^listener/,/^}/p' "$PAGE" >>/etc/strongroom/strongroom.hcl
 systemctl restart strongroom
 wait_for api 1 'sys/health?standbyok=true'
 NEXT=0 VAULT_TOKEN='' VAULT_ADDR=http://127.0.0.1:8210
-generate_root
+ceremony generate_root
 has_secret before
 NEXT=${#COMMANDS[@]}

@@ -28,6 +28,7 @@ on_nodes '1 2 3' upgrade
 VAULT_TOKEN=$ROOT has_secret before
 END=$NEXT NEXT=$UPGRADE
 on_nodes '3 2 1' upgrade
-enter 'upgrade finalize'; prints 'Active Feature Level      3'
+# A restarted node passes its health check before the leader has reached it.
+despite 'does not respond' enter 'upgrade finalize'; prints 'Active Feature Level      3'
 VAULT_TOKEN=$ROOT has_secret before
 NEXT=$END

@@ -88,5 +88,6 @@ cat strongroom-4.pem >/etc/strongroom/tls/server.pem
 cat strongroom-4-key.pem >/etc/strongroom/tls/server-key.pem
 sed -i '/retry_join/,/}/d; s/strongroom-3/strongroom-4/; s/127.0.0.3/127.0.0.4/' /etc/strongroom/strongroom.hcl
 systemctl enable --now strongroom
-enter 'raft join'
+# An election invalidates the challenge.
+despite 'Code: 503' enter 'raft join'
 wait_for has_voters 4

@@ -18,7 +18,10 @@ succeeds 'vault login -no-store -method=userpass -path=people username=ada passw
 kill "$SERVER"
 wait "$SERVER" || true
 export STRONGROOM_DEMO_BINARY=/run/bin/strongroom CARGO_TARGET_DIR=/run/unbuilt
-enter 'try-it dr'; prints 'DR secondary (stream-wals)'
+# The status that a start prints lacks a state during an election, or while a full copy replaces the data.
+shows() { deploy/try-it status | grep -F "$1"; }
+enter 'try-it dr'; prints 'Site B'
+wait_for shows 'DR secondary (stream-wals)'
 mapfile -t PRINTED < <(sed -n '/^    source /,$s/^    //p' <<<"$OUT")
 
 # The manual's examples work in the demo's terminal, even if an earlier `env` has left variables that override VAULT_*.
@@ -37,12 +40,21 @@ mapfile -t PRINTED < <(sed -n '/^    source /,$s/^    //p' <<<"$OUT")
 for COMMAND in "${PRINTED[@]}"; do
   if [ "$COMMAND" = 'deploy/try-it stop' ]; then
     succeeds 'deploy/try-it stop --keep'
-    succeeds deploy/try-it; prints 'DR primary'; prints 'DR secondary'
+    succeeds deploy/try-it; prints 'Site B'
+    wait_for shows 'DR primary'
+    wait_for shows 'DR secondary'
     succeeds 'deploy/try-it kill-node 5 && deploy/try-it start-node 5'
+    # HAProxy has marked the nodes as down while they were fenced.
+    wait_for curl -fsS "$VAULT_ADDR/v1/sys/health?standbyok=true"
     succeeds 'strongroom kv get dr-demo/app'
     prints correct-horse
   fi
-  again
-  if [[ $COMMAND == *'kv get'* ]]; then prints correct-horse; fi
+  # An election at either site interrupts replication, and a follower can apply a promotion late.
+  case $COMMAND in
+    *'dr status'*) despite 'replication is not healthy' again ;;
+    *'dr switchover'*) despite 'The checks failed' again ;;
+    *'kv get'*) despite 'path disabled in replication DR secondary mode' again; prints correct-horse ;;
+    *) again ;;
+  esac
 done
 prints 'is deleted'
