@@ -350,7 +350,7 @@ def test_a_cluster(tmp_path):
         second = stack.enter_context(node(tmp_path, "second", first))
         with node(tmp_path, "third", first) as third:
             wait_for(lambda: value(first, "vault_autopilot_failure_tolerance") == value(first, "vault_autopilot_healthy") == 1)
-            wait_for(lambda: value(second, "vault_core_post_unseal_count") == 1)
+            wait_for(lambda: value(second, "vault_core_post_unseal_count") == value(third, "vault_core_post_unseal_count") == 1)
             assert value(second, "vault_seal_decrypt", seal_wrapper_name="static") >= 1
 
             # Whichever node executes a request, the cluster counts it once.

@@ -183,9 +183,12 @@ def test_a_clock_step_is_reported_and_no_time_after_it_is_guessed(stepping, tmp_
     start(vault, {"storage_type": "local"}, path_prefix=str(tmp_path))
     before = write_and_tell_time(vault, "a")
     write_and_tell_time(vault, "b")
-    catch_up(vault)
+    chain = catch_up(vault)["chain"]
     step(by)
     catch_up(vault)
+    if by > vault.read(f"{BACKUP}/config")["base_interval"]:
+        # The step has made a new chain due. If its base got the correct time, it would end the error.
+        wait_for(lambda: status(vault)["chain"] != chain)
     step(0)
     wanted = write_and_tell_time(vault, "c")
     write_and_tell_time(vault, "d")
