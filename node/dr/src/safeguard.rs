@@ -1,14 +1,20 @@
 //! Lets a test turn off one safeguard, to show that the model checker notices. Other builds have no
 //! such switch.
 
-/// A rule whose absence violates an invariant.
+/// A rule of DR replication without which the model checker finds a violated invariant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Safeguard {
+    /// A promotion waits for the last writes of a primary that responds.
     AwaitLastWritesOfPrimary,
+    /// A former primary stays superseded until it has received the new primary's data.
     StaySupersededUntilCopied,
+    /// A promoted site that is demoted again stops reporting its promotion to the former primary.
     DemotionEndsPromotionReports,
+    /// A former primary that rejects a call is not assumed to have stopped serving.
     RefusalDoesNotConfirmDemotion,
+    /// A primary that has secondaries is fenced when it starts.
     FenceAtStartup,
+    /// A starting primary stays fenced if a secondary has writes that the primary lacks.
     FenceIfSecondaryAhead,
 }
 

@@ -56,7 +56,7 @@ fn count_records(
     context: &ConversionContext<'_>,
     namespaces: &[SourceNamespace],
 ) -> ConversionReport {
-    // The path of the mount that each storage folder counts under.
+    // Maps each storage folder to the path of the mount under which its records are counted.
     let mut mount_path_by_folder = std::collections::HashMap::new();
     for namespace in namespaces {
         let system = namespace.built_in_mount("system");

@@ -10,8 +10,8 @@
 //!
 //! Invariants
 //! - Every record of the snapshot is converted, known to be unneeded, or reported.
-//! - A restriction that cannot be carried over disables what it guards, or stops the import. The
-//!   few exceptions, such as the quota of a moved mount, are reported.
+//! - If Strongroom cannot enforce a restriction, the restricted object is disabled, or the import
+//!   stops. The few exceptions, such as the quota of a moved mount, are reported.
 //! - No decrypted value is written to disk, and no report or error contains a secret value.
 //! - Once the snapshot is open, converting needs no cluster and calls no other system, so a dry run
 //!   reports the same as an import.

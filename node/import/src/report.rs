@@ -31,7 +31,7 @@ pub struct ImportRecordCounts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FindingEffect {
-    /// The object's use is refused, because a restriction on it cannot be carried over.
+    /// The object's use is refused, because Strongroom cannot enforce a restriction on it.
     Disabled,
     /// The object is missing.
     NotImported,

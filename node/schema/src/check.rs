@@ -22,7 +22,8 @@ Nodes of the previous release share the cluster with this build during an upgrad
 - Neither stored nor sent between nodes, or a listed function was renamed: edit node/schema/src/scope.rs.
 See node/schema/README.md.";
 
-/// The value that declares that an item of a `code` section no longer exists.
+/// The value that declares that an item of a `code` section (a hand-written encoding) no longer
+/// exists.
 const REMOVED: &str = "removed";
 
 type SchemaSections = BTreeMap<String, SectionItems>;
@@ -93,8 +94,8 @@ fn rule_violation(
     let items = earlier.get(declaration.section)?;
     if let Some(old) = items.get(declaration.item) {
         let without_name = |value: &str| value.rsplit_once(" (").map(|(ty, _)| ty.to_owned());
-        // The Rust name of a prost field is not encoded. It must not move to another tag, which
-        // would change what both tags mean.
+        // The Rust name of a prost field is not encoded. So it may change, but not to the name of
+        // another tag, which would change what both tags mean.
         let is_renamed = kind == "proto"
             && without_name(old) == without_name(declaration.value)
             && !items.iter().any(|(item, value)| {

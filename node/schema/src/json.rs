@@ -1,5 +1,5 @@
-//! Extracts the `json` sections: serde types, with their nested types expanded so that no Rust name
-//! is part of the format.
+//! Extracts the `json` sections: serde types, with their nested types expanded so that renaming a
+//! Rust type does not change the schema.
 //!
 //! A *section* of the schema describes one format, as a map of *items*, such as fields, to their
 //! descriptions.
@@ -17,7 +17,7 @@ use crate::{
 
 /// serde options whose effect the schema shows. Others are rejected: the strict decoder of records
 /// (`api/kit/src/record.rs`) cannot find unknown fields behind `flatten`, `untagged` or `tag`, and
-/// would refuse what `skip_deserializing` writes.
+/// would reject a field that is written but has `skip_deserializing`.
 const SUPPORTED_SERDE_OPTIONS: &[&str] = &[
     "alias",
     "default",

@@ -1,8 +1,8 @@
 //! The schema of everything that Strongroom stores or sends between nodes. `README.md` describes
 //! how to change a format.
 //!
-//! In: the sources of a workspace, and one checked-in file for each feature level. Out: the changes
-//! that are not allowed.
+//! In: the sources of a workspace, and one checked-in file for each feature level. Out: the format
+//! changes that those files do not declare, or that break compatibility.
 //!
 //! Invariants
 //! - No product code is compiled, so the sources of any commit can be read.

@@ -72,7 +72,8 @@ pub(crate) const EXCLUDED_PATHS: &[&str] = &[
     "node/cli/",
     "node/config/",
     "raft/src/process/",
-    // Read-only types for format 0, the data of commit effacab. Test fixtures pin them.
+    // Read-only types for format 0, the data of commit effacab. Tests with that data detect changes
+    // to them.
     "api/core/src/format0/",
     "raft/src/disk/format0/",
     // The formats of Vault and OpenBao, and what `operator import` sends to a server of its own
@@ -223,7 +224,8 @@ pub(crate) const EXTRA_ENCODINGS: &[&str] = &[
     "seal encode_whole",
 ];
 
-/// Functions that the rules find, and that implement no format of Strongroom's own.
+/// Functions that the rules take for encodings, but that implement no stored format of Strongroom's
+/// own.
 pub(crate) const EXCLUDED_ENCODINGS: &[&str] = &[
     // Formats that a standard, Vault or RocksDB defines.
     "api/identity/src/oidc/",
@@ -254,7 +256,7 @@ pub(crate) const EXCLUDED_ENCODINGS: &[&str] = &[
     "seal/src/inspect.rs",
 ];
 
-/// The entry of [`WORD_LISTS`] that also gets the mount type in every `Endpoints::new`.
+/// The entry of [`WORD_LISTS`] to which the mount type of every `Endpoints::new` call is added too.
 pub(crate) const MOUNT_TYPES_LIST: &str = "mount types and options";
 
 /// Lists of names that are stored as strings. Each has a title, and the functions and constants

@@ -41,7 +41,7 @@ pub(crate) struct ItemDefinition {
     pub(crate) location: DefinitionLocation,
     /// The path of the type whose `impl` block it is in.
     pub(crate) impl_type: Option<Vec<String>>,
-    /// The trait of that block; empty if there is none.
+    /// The trait that the `impl` block implements; empty if there is none.
     pub(crate) trait_name: String,
 }
 

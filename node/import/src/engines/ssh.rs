@@ -14,7 +14,7 @@ use crate::{
     source::{ConversionStatus, json_record::JsonRecord},
 };
 
-/// The paths of the keys of a mount's single CA: the current one, then that of early releases.
+/// The storage paths of the keys of a mount's single CA: the current path, then the legacy one.
 const CA_PUBLIC_KEY_PATHS: [&str; 2] = ["config/ca_public_key", "public_key"];
 const CA_PRIVATE_KEY_PATHS: [&str; 2] = ["config/ca_private_key", "config/ca_bundle"];
 /// This record exists once OpenBao has migrated the single CA to an issuer.
@@ -275,9 +275,9 @@ mod tests {
 
     fn converted(records: &[(&str, String)]) -> ConvertedTestMount {
         let source = source_snapshot(SourceProduct::OpenBao, records.iter().cloned());
-        let done = convert_mount(&source, Mount::new("ssh/", "ssh", ""), Vec::new(), convert);
-        assert_eq!(done.pending_paths, Vec::<String>::new());
-        done
+        let result = convert_mount(&source, Mount::new("ssh/", "ssh", ""), Vec::new(), convert);
+        assert_eq!(result.pending_paths, Vec::<String>::new());
+        result
     }
 
     #[test]
@@ -288,29 +288,32 @@ mod tests {
             "config/ca_bundle",
             json!({ "certificate": key }).to_string(),
         );
-        let done = converted(std::slice::from_ref(&bundle));
-        let shown = done.mount.data(Read, "config/ca", "{}").unwrap();
+        let result = converted(std::slice::from_ref(&bundle));
+        let shown = result.mount.data(Read, "config/ca", "{}").unwrap();
         assert!(shown["public_key"].to_string().contains("ssh-ed25519 "));
-        let done = converted(&[bundle, (MIGRATION_LOG_PATH, "{}".to_owned())]);
-        assert!(done.mount.data.paths().is_empty());
+        let result = converted(&[bundle, (MIGRATION_LOG_PATH, "{}".to_owned())]);
+        assert!(result.mount.data.paths().is_empty());
     }
 
     #[test]
-    fn a_legacy_role_keeps_its_restrictions_and_an_unknown_one_is_left_out() {
+    fn a_legacy_role_keeps_its_restrictions_and_a_role_with_an_unknown_field_is_skipped() {
         let old = json!({ "key_type": "ca", "allow_user_certificates": true, "allowed_user_key_lengths": { "rsa": 4096 } });
         let newer = json!({ "key_type": "otp", "default_user": "u", "newer_restriction": true });
-        let done = converted(&[
+        let result = converted(&[
             ("public_key", "ssh-rsa AAAA".to_owned()),
             ("roles/old", old.to_string()),
             ("roles/newer", newer.to_string()),
             (ZERO_ADDRESS_PATH, json!({ "roles": ["newer"] }).to_string()),
         ]);
-        let shown = done.mount.data(Read, "roles/old", "{}").unwrap();
+        let shown = result.mount.data(Read, "roles/old", "{}").unwrap();
         assert_eq!(shown["allowed_user_key_lengths"], json!({ "rsa": [4096] }));
         assert_eq!(shown["algorithm_signer"], "ssh-rsa");
         assert_eq!(shown["not_before_duration"], 30);
         for path in ["roles/newer", ZERO_ADDRESS_PATH] {
-            assert!(done.mount.run_blocking(Read, path, "{}").is_err(), "{path}");
+            assert!(
+                result.mount.run_blocking(Read, path, "{}").is_err(),
+                "{path}"
+            );
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Converts transit keys. Each key becomes a backup for the `restore` endpoint, which preserves
-//! whether it is exportable.
+//! Converts transit keys. Each key is imported as a backup through transit's `restore` endpoint,
+//! which preserves the key's `exportable` flag.
 //!
 //! The source stores a key as a *policy* record, with its settings and the versions that may
 //! decrypt, and an *archive* record with all versions.
@@ -189,8 +189,9 @@ fn take_versions(
     };
     let archived: Vec<Map<String, Value>> = JsonRecord::parse(archive)?.take("keys")?;
 
-    // The archive is written before the key. After an interrupted trim it starts at a later version
-    // than the key says, and after an interrupted rotation it has a version that was never used.
+    // The source writes the archive before the policy record. After an interrupted trim the archive
+    // starts at a later version than the policy record says, and after an interrupted rotation it
+    // has a version that was never used.
     let count = u32::try_from(archived.len()).unwrap_or(u32::MAX);
     let first_archived = first_archived.max(last_archived.saturating_add(1).saturating_sub(count));
     for (number, version) in (first_archived..=last_archived).zip(archived) {
@@ -249,25 +250,25 @@ mod tests {
     fn converted(product: SourceProduct, records: &[(&str, Value)]) -> ConvertedTestMount {
         let records = records.iter().map(|(path, it)| (*path, it.to_string()));
         let mount = Mount::new("transit/", "transit", "");
-        let done = convert_mount(
+        let result = convert_mount(
             &source_snapshot(product, records),
             mount,
             Vec::new(),
             convert,
         );
-        assert_eq!(done.pending_paths, Vec::<String>::new());
-        done
+        assert_eq!(result.pending_paths, Vec::<String>::new());
+        result
     }
 
     #[test]
-    fn type_numbers_are_those_of_the_product() {
+    fn a_key_type_number_means_different_types_in_vault_and_openbao() {
         let records = [(
             "policy/k",
             json!({ "type": 11, "keys": { "1": version(1) } }),
         )];
         let shown = |product| {
-            let done = converted(product, &records);
-            done.mount.data(Read, "keys/k", "{}").unwrap()["type"].clone()
+            let result = converted(product, &records);
+            result.mount.data(Read, "keys/k", "{}").unwrap()["type"].clone()
         };
         assert_eq!(shown(SourceProduct::Vault), "hmac");
         if !strongroom_kit::fips::ENABLED {
@@ -276,20 +277,20 @@ mod tests {
     }
 
     #[test]
-    fn encrypt_does_not_replace_a_key_that_was_left_out() {
+    fn encrypt_creates_no_key_under_the_name_of_one_that_was_not_imported() {
         let keys = json!({ "1": version(1) });
         for policy in [
             json!({ "keys": keys, "type": 12 }),
             json!({ "keys": keys, "newer_restriction": true }),
             json!({ "keys": keys, "derived": true, "convergent_encryption": true }),
         ] {
-            let done = converted(SourceProduct::Vault, &[("policy/k", policy)]);
-            let effects: Vec<_> = done.findings.iter().map(|it| it.effect).collect();
+            let result = converted(SourceProduct::Vault, &[("policy/k", policy)]);
+            let effects: Vec<_> = result.findings.iter().map(|it| it.effect).collect();
             assert_eq!(
                 effects,
                 [FindingEffect::NotImported, FindingEffect::Disabled]
             );
-            let encrypted = done
+            let encrypted = result
                 .mount
                 .run_blocking(Write, "encrypt/k", r#"{"plaintext":""}"#);
             assert!(encrypted.is_err());
@@ -297,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn an_archive_that_is_ahead_of_its_key_keeps_the_numbers() {
+    fn version_numbers_are_kept_after_an_interrupted_rotation_or_trim() {
         let policy = json!({ "keys": { "3": version(3) }, "archive_version": 3, "min_decryption_version": 3 });
         let rotated = json!([{}, version(1), version(2), version(3), version(4)]);
         let trimmed = json!([version(2), version(3)]);

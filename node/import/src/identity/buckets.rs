@@ -43,7 +43,7 @@ pub(super) fn for_each_item(
             let stored = job.consume_record(&path)?.unwrap_or_default();
             let decompressed = decompress(&stored)?;
             for item in IdentityBucketProto::decode(decompressed.as_slice())?.items {
-                // A replica's cached copy of an entity.
+                // A copy of an entity that a replication secondary of the source has cached.
                 if item.id.ends_with(".tmp") {
                     continue;
                 }
@@ -64,7 +64,7 @@ pub(super) fn for_each_item(
 }
 
 /// Whether an item with this namespace ID belongs to the job's namespace. Fails if it belongs to
-/// another one that is imported.
+/// another imported namespace.
 pub(super) fn belongs_to_namespace(
     job: &MountJob<'_, '_>,
     namespaces: &[SourceNamespace],

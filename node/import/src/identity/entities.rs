@@ -25,12 +25,12 @@ use crate::{
     job::{MountJob, SourceNamespace},
 };
 
-/// The result of the first pass over all entities, which is needed to convert any one of them.
+/// The result of the first pass over all entities, without which no entity can be converted.
 pub(super) struct EntityConverter<'j, 'a> {
     job: &'j MountJob<'j, 'a>,
     /// The index of each entity, counted from 0.
     index_by_id: HashMap<String, usize>,
-    /// The encoded aliases of local mounts, by the entity's ID.
+    /// The protobuf-encoded aliases of local (not replicated) mounts, by the entity's ID.
     local_aliases: HashMap<String, Vec<u8>>,
     /// The lookup keys ([`alias_key`]) of the aliases that several entities have.
     duplicate_alias_keys: HashSet<String>,
@@ -41,7 +41,7 @@ pub(super) struct EntityConverter<'j, 'a> {
 struct UsedEntityIdentifiers {
     names: HashSet<String>,
     external_ids: HashSet<String>,
-    /// Only the keys of aliases that several entities have.
+    /// Lookup keys ([`alias_key`]), but only of the aliases that several entities have.
     aliases: HashSet<String>,
 }
 

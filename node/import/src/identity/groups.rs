@@ -159,8 +159,8 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
         Ok(())
     }
 
-    /// Whether an ID that is unknown in this namespace has the suffix of another imported
-    /// namespace.
+    /// Whether an ID that is unknown in this namespace ends with `.` and the ID of another imported
+    /// namespace. An ID without such a suffix belongs to the root namespace.
     fn is_in_other_namespace(&self, id: &str) -> bool {
         let suffix = id.split_once('.').map_or("root", |(_, suffix)| suffix);
         suffix != self.job.namespace.id
@@ -170,8 +170,8 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
                 .any(|namespace| namespace.id == suffix)
     }
 
-    /// Checks for memberships across namespaces, which Strongroom does not support. Dropping one is
-    /// safe only if it does nothing but grant capabilities; any other is an error.
+    /// Checks for memberships across namespaces, which Strongroom does not support. A membership
+    /// that only grants capabilities is dropped; any other is an error.
     fn check_cross_namespace_memberships(
         &self,
         group: &GroupProto,

@@ -37,7 +37,7 @@ pub(super) struct MfaConverter<'j, 'a> {
     folders: Vec<SourceFolder<'a>>,
     /// The TOTP methods of the ancestor namespaces, by ID.
     inherited_methods: HashMap<String, MfaMethodProto>,
-    /// The IDs of the methods that are stored in this namespace.
+    /// The IDs of the MFA methods that the import has stored in this namespace.
     stored_method_ids: HashSet<String>,
     /// The IDs of the groups that an enforcement of this namespace or of an ancestor selects.
     enforced_group_ids: HashSet<String>,
@@ -177,7 +177,8 @@ impl MfaConverter<'_, '_> {
         let subject = report_subject(&enforcement);
 
         for id in &enforcement.method_ids {
-            // An enforcement can use only methods of its own namespace, so copy an inherited one.
+            // An enforcement can use only methods of its own namespace, so copy a method of an
+            // ancestor into this namespace.
             if let Some(method) = self.inherited_methods.get(id)
                 && self.stored_method_ids.insert(id.clone())
             {

@@ -52,9 +52,9 @@ pub(crate) fn convert(
 struct RestrictivePolicies {
     /// Their names, case-folded.
     names: HashSet<String>,
-    /// Whether one of them has a template with the name of an entity.
+    /// Whether one of them uses an entity's name in a template.
     use_entity_names: bool,
-    /// Whether one of them has a template with the name of a group.
+    /// Whether one of them uses `identity.groups`, and so perhaps a group's name, in a template.
     use_group_names: bool,
 }
 

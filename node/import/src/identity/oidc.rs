@@ -94,7 +94,7 @@ fn convert_config(job: &MountJob<'_, '_>, stored: &[u8]) -> Result<bool, Convers
     Ok(has_issuer)
 }
 
-/// A public key that a named key has published.
+/// A public key that an OIDC key (a *named key* in the source) has published for verification.
 #[derive(Deserialize)]
 struct SourceOidcKeyRingEntry {
     key_id: String,
@@ -120,7 +120,8 @@ fn convert_key(job: &MountJob<'_, '_>, name: &str, stored: &[u8]) -> Result<(), 
     let now_ms = job.context.now_ms;
     for entry in record.take::<Vec<SourceOidcKeyRingEntry>>("key_ring")? {
         let expires_at_ms = match time::parse_unix_ms(&entry.expire_at)? {
-            // The entry has no expiry. No token that it signed outlives this time.
+            // The entry has no expiry. No token that its key has signed outlives
+            // `verification_ttl`.
             0 => now_ms.saturating_add(key.verification_ttl.saturating_mul(1000)),
             expires_at_ms => expires_at_ms,
         };

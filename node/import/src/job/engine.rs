@@ -1,7 +1,7 @@
 //! Runs a mount's own engine in memory, so that imported settings pass the same checks as requests.
 //!
-//! *Readback* means that later calls can read a write, because it is cached in memory. The server
-//! gets the write either way.
+//! *Readback* means that later calls can read a write, because it is cached in memory. The write is
+//! sent to the server that is being imported into either way.
 
 use std::{cell::RefCell, collections::HashMap, net::Ipv4Addr};
 
@@ -25,8 +25,9 @@ thread_local! {
 }
 
 impl MountJob<'_, '_> {
-    /// In an [atomic conversion](MountJob::convert_atomically): writes to an endpoint of the mount,
-    /// which must not call another system. Its writes are cached, so later calls can read them.
+    /// In an [atomic conversion](MountJob::convert_atomically): sends a write request to an
+    /// endpoint of the mount. Its handler must not call an external system. The handler's writes
+    /// are cached, so later calls can read them.
     pub(crate) fn write_endpoint(
         &self,
         path: &str,

@@ -32,7 +32,7 @@ struct ConversionStorageState {
     cached_values: BTreeMap<String, ZeroizingVec>,
     /// The paths and previous values that the current conversion has replaced, in order.
     undo_log: Vec<(String, Option<ZeroizingVec>)>,
-    /// Writes that the job has not taken yet.
+    /// Writes that the job has not collected with `take_unsent_writes` yet.
     unsent_writes: Vec<StorageWrite>,
     write_mode: WriteMode,
 }

@@ -92,7 +92,7 @@ fn convert_role(
         parse_with_token_settings(job, &format!("role/{name}"), json, &["period", "policies"])?;
 
     let role_id: String = role.take("role_id")?;
-    // The role ID of a login is trimmed, so no login could match this one in the source.
+    // The role ID of a login is trimmed, so no login could match this role ID in the source.
     if role_id.trim() != role_id {
         return Err(ConversionError::skipped(
             "its role ID begins or ends with white space; set another one",

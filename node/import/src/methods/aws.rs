@@ -71,7 +71,8 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
 fn convert_client_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionError> {
     let mut client = JsonRecord::parse(json)?;
     drop_rotation_settings(job, "config/client", &mut client);
-    // `role_arn` has no effect without `identity_token_audience`, which is refused.
+    // `role_arn` has no effect without `identity_token_audience`, and a configuration with that
+    // field is not imported.
     client.ignore(&["role_arn"]);
     // The source's AWS SDK adds a missing scheme.
     for field in ["endpoint", "iam_endpoint"] {

@@ -63,8 +63,8 @@ fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionE
         "resource",
         "tenant_id",
     ]);
-    // A rotation in Strongroom queries Entra ID for the existing secrets, so it needs none of
-    // these.
+    // When Strongroom rotates the client secret, it queries Entra ID for the existing ones, so it
+    // needs none of these fields.
     config.ignore(&[
         "client_secret_key_id",
         "new_client_secret_created",

@@ -68,7 +68,7 @@ fn convert_role(job: &MountJob<'_, '_>, name: &str, json: &[u8]) -> Result<(), C
         copy_flag_or_default(&mut role, "allow_gce_inference", false)?;
     }
 
-    // Old versions stored one value, which applies unless the list is set.
+    // Old versions stored a single value instead of a list. It applies unless the list is set.
     for (legacy_field, field) in [
         ("bound_instance_group", "bound_instance_groups"),
         ("bound_region", "bound_regions"),

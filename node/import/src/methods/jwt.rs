@@ -76,8 +76,8 @@ fn convert_role(job: &MountJob<'_, '_>, path: &str, json: &[u8]) -> Result<(), C
         );
     }
 
-    // The provider's polling interval applies, and only the callback mode `direct` asks for
-    // confirmation.
+    // Neither field is needed: Strongroom uses the OIDC provider's polling interval, and only the
+    // unsupported callback mode `direct` asks the user for confirmation.
     role.ignore(&["oidc_disable_confirmation", "poll_interval"]);
     role.copy_nonzero(&[
         "allowed_redirect_uris",

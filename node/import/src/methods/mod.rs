@@ -84,7 +84,7 @@ fn skip_records_to_block_logins(job: &MountJob<'_, '_>, prefix: &str) {
     job.report_unhandled_records(prefix, FindingEffect::Disabled, reason);
 }
 
-/// Reports those of the endpoint's warnings about a role that say that logins fail.
+/// Adds a finding for each warning in `response` that says that logins with the role fail.
 fn report_login_warnings(job: &MountJob<'_, '_>, subject: &str, response: &Response) {
     for warning in &response.warnings {
         if warning.contains("rejects every login") {

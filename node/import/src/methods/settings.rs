@@ -92,7 +92,8 @@ pub(super) fn drop_rotation_settings(
         );
     }
     config.ignore(&schedule);
-    // `identity_token_ttl` means nothing without an audience, which is refused.
+    // `identity_token_ttl` has no effect without `identity_token_audience`, and a configuration
+    // with that field is not imported.
     config.ignore(&[
         "disable_automated_rotation",
         "identity_token_ttl",

@@ -4,8 +4,8 @@
 //!
 //! Invariants
 //! - The file is read once, and its plaintext checksums are verified before a key is needed.
-//! - No value of the barrier is decrypted before the seal has authenticated the checksums. Only the
-//!   root key is decrypted earlier.
+//! - No value of the barrier is decrypted before the archive has matched the checksums that the
+//!   seal encrypted. Only the root key is decrypted earlier.
 //! - Every record of a [`SourceSnapshot`] has been decrypted once, so reading it later can fail
 //!   only with an I/O error of the temporary file.
 //! - Only bytes that the file itself contains are written to disk, never decrypted values.

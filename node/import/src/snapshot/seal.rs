@@ -26,7 +26,7 @@ pub enum SourceSeal {
         /// The number of shares that are required.
         threshold: u8,
     },
-    /// Auto-unseal, with the label of its `seal` stanza.
+    /// Auto-unseal, with the type that its `seal` stanza names, such as `awskms`.
     Auto(&'static str),
 }
 
@@ -201,13 +201,14 @@ pub(super) fn parse_root_key(json: &[u8]) -> Result<ZeroizingVec, ImportError> {
 /// The seal wrap layer that Vault Enterprise has put around a value.
 pub(super) enum SourceSealWrap {
     None,
-    /// The value was in an unencrypted blob. This is the inner value.
+    /// The value was in a blob that the seal has not encrypted. Holds the barrier ciphertext from
+    /// that blob.
     Unwrapped(Vec<u8>),
     SealWrapped,
 }
 
 /// Detects seal wrap. A wrapped value is a blob followed by `s`, or starts with the marker of Seal
-/// HA.
+/// HA, Vault Enterprise's use of several seals at once.
 pub(super) fn detect_seal_wrap(path: &str, value: &[u8]) -> SourceSealWrap {
     // The stored keys and the recovery key are blobs without being seal-wrapped. They are matched
     // by suffix, because a namespace with its own seal has them too.

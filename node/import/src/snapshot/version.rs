@@ -1,7 +1,7 @@
 //! Identifies the product and version that wrote the snapshot.
 //!
-//! `core/versions/` lists every version that has run on the data. The highest counts, because a
-//! downgrade does not undo its changes.
+//! `core/versions/` lists every version that has run on the data. The highest version is used,
+//! because a downgrade does not undo its changes.
 //!
 //! A `SpoolIndexEntry` is a record's path and the position of its value in a temporary file.
 
@@ -52,7 +52,7 @@ pub(super) fn identify(
     let version_record: SourceVersionRecord =
         serde_json::from_slice(&version_record).unwrap_or_default();
     let mut paths = entries.iter().map(|entry| &*entry.path);
-    // OpenBao 2.0 has Vault's layout. It was built in 2024, before any Vault 2.
+    // OpenBao 2.0 has Vault's storage paths. It was built in 2024, before any Vault 2.
     let is_openbao = paths.any(|path| path == "core/root-key" || path.starts_with("core/mounts/"))
         || (major == 2 && version_record.build_date.starts_with("2024-"));
     let (product, name, oldest, newest) = if is_openbao {

@@ -174,7 +174,8 @@ impl JsonRecord {
         }
     }
 
-    /// Only the check of [`JsonRecord::into_request`], for a record that becomes no request.
+    /// Fails if a stored field that was not taken has a nonzero value. For a record that is not
+    /// converted to a request.
     pub(crate) fn reject_unhandled_fields(self) -> Result<(), ConversionError> {
         self.into_request().map(drop)
     }

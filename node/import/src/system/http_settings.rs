@@ -24,7 +24,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             .map(drop)
     })?;
 
-    // A copy outside the barrier, for a sealed server.
+    // An unencrypted copy of `uiconfig`, which the source reads while it is sealed.
     job.source.mark_unneeded(&["uiconfig_plaintext"]);
     job.convert_record("uiconfig", |value| {
         let mut config = JsonRecord::parse(value)?;

@@ -16,7 +16,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let context = job.context;
     let namespace = job.namespace;
     let records = context.source.folder("");
-    // OpenBao's layout, and that of Vault and older versions of OpenBao.
+    // First OpenBao's folder, then the one that Vault and older versions of OpenBao use.
     let folders = [
         format!("{}{LOCKED_USERS_PREFIX}", namespace.folder),
         format!("{LOCKED_USERS_PREFIX}{}/", namespace.id),

@@ -24,7 +24,7 @@ pub(super) struct SourceMountEntry {
     /// A second UUID, which names the subfolder in which KV version 2 stores its records.
     pub(super) backend_aware_uuid: String,
     pub(super) namespace_id: String,
-    /// The current name of its type.
+    /// Its type, with legacy names such as `aws-ec2` replaced by the current ones.
     pub(super) mount_type: String,
     /// The mount's path inside its namespace, without `auth/`.
     path: String,
@@ -162,8 +162,8 @@ impl SourceMountEntry {
         }
 
         remaining_fields.ignore(&[
-            // Vault leaves "unmounting" on an auth method that has been moved, and continues to
-            // serve it.
+            // Vault leaves this field at "unmounting" after it has moved an auth method, and
+            // continues to serve that method.
             "mount_state",
             "table",
             "plugin_version",

@@ -154,7 +154,7 @@ fn add_mount(
     let path = [namespace.path.as_str(), &entry.local_path()].concat();
     let mount_records = data_folder(&namespace.folder, entry.is_auth, &entry.uuid);
     let mount_records = context.source.records(&mount_records);
-    // Vault always has this mount, so an empty one is left out without a finding.
+    // Vault always has this mount, so it is left out without a finding if it has no records.
     if entry.mount_type == "agent_registry" && mount_records.is_empty() {
         namespace.skipped_mount_paths.push(path);
         return Ok(());

@@ -169,7 +169,8 @@ fn convert_namespace(
     }
 
     let mut namespace = new_source_namespace(&id, path, folder, target);
-    // Strongroom stores a namespace's metadata and lock with its `sys/` mount, which is the first.
+    // Strongroom stores a namespace's metadata and API lock with its `sys/` mount, which is the
+    // first.
     if let Some(system) = namespace.mounts.first_mut() {
         layout::set_state(&mut system.target, metadata, unlock_key.reveal());
     }

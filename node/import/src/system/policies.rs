@@ -1,9 +1,9 @@
 //! Converts ACL, Sentinel and password policies.
 //!
 //! Invariant: no ACL policy or Sentinel role governing policy (`policy-rgp/`) that the source
-//! enforces is left out, since its denials would be lost. The exception is the unchanged text of
-//! [`BUILT_IN_POLICY_DIGESTS`]. A policy that cannot be enforced is stored as disabled, which
-//! denies every request of the tokens that have it.
+//! enforces is left out, since its denials would be lost. The exceptions are the policies of
+//! [`BUILT_IN_POLICY_DIGESTS`], if their text is unchanged. A policy that cannot be enforced is
+//! stored as disabled, which denies every request of the tokens that have it.
 
 use sha2::{Digest as _, Sha256};
 use strongroom_api::policy::StoredPolicy;
@@ -40,8 +40,8 @@ enum ParsedPolicy {
     Unneeded,
 }
 
-/// Stops the import if the namespace has Sentinel endpoint policies. They guard paths, not tokens,
-/// so there is nothing that could be disabled in their place.
+/// Stops the import if the namespace has Sentinel endpoint policies. They are attached to paths,
+/// not to tokens, so they cannot be imported as disabled policies.
 pub(super) fn reject_sentinel_endpoint_policies(
     context: &ConversionContext<'_>,
     namespace: &SourceNamespace,

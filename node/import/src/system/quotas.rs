@@ -1,5 +1,5 @@
-//! Converts quotas. A quota that cannot be enforced stops the import, since it may guard a whole
-//! namespace. One whose mount or namespace is not imported, or whose mount was moved, is only
+//! Converts quotas. A quota that cannot be enforced stops the import, since it may limit a whole
+//! namespace. A quota whose mount or namespace is not imported, or whose mount was moved, is only
 //! reported.
 
 use std::collections::HashSet;

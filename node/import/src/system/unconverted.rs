@@ -1,4 +1,4 @@
-//! Accounts for the server's records that are not converted.
+//! Marks the source's own records that are not converted as unneeded, or reports them.
 
 use crate::{
     FindingEffect,
@@ -32,7 +32,8 @@ const UNNEEDED_PATHS: &[&str] = &[
     "core/raft/",
     "core/versions/",
     "raftchunking/",
-    // These keys sign tokens that are also checked against a stored token.
+    // The keys that sign service tokens and JWT wrapping tokens. Such a token also has a stored
+    // record, which is enough to validate it.
     "core/index-header-hmac-key",
     "core/wrapping/",
     // The source's optional features that are turned on.

@@ -59,7 +59,7 @@ pub(super) fn convert(
             let status = match owner {
                 // No valid token can read the secret.
                 None | Some((_, TokenImportStatus::Invalid)) => ConversionStatus::Unneeded,
-                // The finding about its token covers it.
+                // The report already has a finding about the token that owns this secret.
                 Some((_, TokenImportStatus::Skipped { .. })) => ConversionStatus::Reported,
                 Some((owner, TokenImportStatus::Imported { .. }))
                     if owner.is_wrapping && path == WRAP_INFO_NAME =>

@@ -197,8 +197,8 @@ pub(super) fn nonzero_or(value: u64, fallback: u64) -> u64 {
     if value == 0 { fallback } else { value }
 }
 
-/// Moves the token's plain properties from `stored` to `entry`. The names in camel case are those
-/// of early versions.
+/// Moves the properties that do not depend on the token's lease from `stored` to `entry`. The names
+/// in camel case are those of early versions.
 fn take_properties(stored: &mut JsonRecord, entry: &mut TokenEntry) -> Result<(), ConversionError> {
     let names: [String; 2] = [stored.take("display_name")?, stored.take("DisplayName")?];
     let name = names.into_iter().find(|name| !name.is_empty());

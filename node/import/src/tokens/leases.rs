@@ -1,4 +1,4 @@
-//! Converts the leases of secrets. The credentials in their `data` are not copied.
+//! Converts the leases of secrets. The credentials in a lease's `data` field are not copied.
 //!
 //! The *tree* holds the source's tokens with their parents and import status. A token's `links` are
 //! its identifiers; its `salted_id` is the hash that names its record.
@@ -22,8 +22,8 @@ use crate::{
 
 /// The stored number of the batch token type.
 const BATCH_TOKEN_TYPE: u8 = 2;
-/// The name of a lease's external system, which holds its credentials, for an engine that has only
-/// one.
+/// The name of a lease's external system, which holds its credentials, for an engine that talks to
+/// only one system.
 const SINGLE_SYSTEM_NAME: &str = "-";
 
 /// The source's index of the token that each lease is revoked with, by lease ID.
@@ -173,8 +173,8 @@ impl LeaseConverter<'_, '_, '_> {
             || ["hvb.", "b."]
                 .iter()
                 .any(|prefix| token.reveal().starts_with(*prefix));
-        // The lease of a batch token is revoked with that token's parent, which only the index
-        // records.
+        // The lease of a batch token is revoked with that token's parent, which only the source's
+        // index of leases by token records.
         let owner = match self.tree.find(token.reveal()) {
             Some(token_index) => Some(token_index),
             None => match self.indexed_owner(source_id)? {

@@ -2,8 +2,8 @@
 //! namespaces.
 //!
 //! Tokens are read twice: first to decide which of them are imported, which depends on their
-//! ancestors, and then to send them. A finding identifies a token by its accessor or, if its record
-//! cannot be read, by the salted hash that names the record; never by its ID.
+//! ancestors, and then to send them to the server. A finding identifies a token by its accessor or,
+//! if its record cannot be read, by the salted hash that names the record; never by its ID.
 
 mod cubbyhole_folder;
 mod cubbyholes;
@@ -52,7 +52,7 @@ struct SourceToken<'j> {
     /// The name of its record: a salted hash of its ID.
     salted_id: &'j str,
     links: SourceTokenIdentifiers,
-    /// The token's entry is dropped here, and read again when the token is sent.
+    /// Holds no `TokenEntry`: that is read again when the token is sent to the server.
     validity: SourceTokenValidity<()>,
 }
 
@@ -135,8 +135,8 @@ pub(crate) fn convert(
     Ok(())
 }
 
-/// Whether the server can store a record under `path`, after adding its own prefix and name. Any
-/// other path would make it refuse the whole import.
+/// Whether the server can store a record under `path`, after adding its own prefix and name. A path
+/// that it cannot store would make it reject the whole import.
 fn is_storable_path(path: &str) -> bool {
     let is_name = |segment: &str| !matches!(segment, "" | "..");
     path.len() <= MAX_PATH_LEN
@@ -202,9 +202,9 @@ impl<'j, 'a> TokenConverter<'j, 'a> {
     /// Marks a token whose parent is missing as unsupported, unless it is certain that the parent
     /// is gone.
     ///
-    /// The source accepts a token whose parent is gone, and its tidy operation makes it an orphan.
-    /// But a parent whose record cannot be read still exists, and as long as the parent's lease
-    /// exists, the source will revoke the token together with that lease.
+    /// The source accepts a token whose parent is gone, and its tidy operation makes that token an
+    /// orphan. But a parent whose record cannot be read still exists, and as long as the parent's
+    /// lease exists, the source will revoke the token together with that lease.
     fn reject_unconfirmed_orphans(
         &self,
         tokens: &mut [SourceToken<'_>],

@@ -1,8 +1,8 @@
 //! Builds the data that each auth method needs to renew a token, from the source's record of the
 //! login.
 //!
-//! Only named fields are copied, because the source also stores LDAP passwords and GitHub tokens
-//! there.
+//! Only the fields that this file names are copied, because that record also holds LDAP passwords
+//! and GitHub tokens.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -36,8 +36,8 @@ struct SourceLogin<'e> {
     entry: &'e TokenEntry,
 }
 
-/// Completes the renewable `entry` of an auth method from the `auth` field of its lease. Returns
-/// how its renewal differs from the source's, if it does.
+/// Completes `entry`, a renewable token that an auth method has issued, from the `auth` field of
+/// the token's lease. Returns how its renewal differs from the source's, if it does.
 pub(super) fn prepare_for_renewal(
     method_type: &str,
     mut auth: JsonRecord,
@@ -138,8 +138,8 @@ impl SourceLogin<'_> {
         }
     }
 
-    /// A renewal checks the role's bounds against `client`. Attributes that the source did not
-    /// store are empty, and match no bound.
+    /// A renewal checks the role's `bound_*` fields against `client`, the cloud identity that
+    /// logged in. Attributes that the source did not store are empty, and match no bound.
     fn cloud_renewal_data(&self, client: &Value, policies: &str) -> Option<StringMap> {
         Some(string_map([
             ("role", self.field("role")?),
@@ -164,7 +164,8 @@ impl SourceLogin<'_> {
     fn gcp_workload(&self) -> Option<Value> {
         let metadata_field = |name: &str| self.metadata(name).unwrap_or_default();
         let account_id = self.metadata("service_account_id")?;
-        // Strongroom treats an account ID as a sign that Google signed the login.
+        // Strongroom takes a nonempty account ID to mean that the login used an instance identity
+        // token, which Google signs.
         let is_instance = !metadata_field("instance_id").is_empty();
         let (account_id, project) = if is_instance {
             (account_id, metadata_field("project_id"))
@@ -189,7 +190,7 @@ impl SourceLogin<'_> {
         let (instance, region) = match self.field("canonical_arn") {
             Some(canonical_arn) => {
                 let id = self.field("client_user_id")?.split(':').next()?;
-                // The ARN of an assumed role lacks the role's path.
+                // Only a user's ARN is complete: that of an assumed role lacks the role's path.
                 let full_arn = self
                     .field("client_arn")
                     .filter(|arn| arn.contains(":user/"));

@@ -22,8 +22,8 @@ pub(super) fn taken_at(name: &str, prefix: &str) -> Option<UnixNanos> {
         .then(|| digits.parse().ok().map(UnixNanos))?
 }
 
-/// The name for a snapshot at `now`. After a clock was set back, that of the exact time can exist
-/// already.
+/// The name for a snapshot taken at `now`. If that name is in use, as after a clock was set back,
+/// the first later millisecond with an unused name is chosen.
 pub(super) fn unused_name(prefix: &str, now: UnixMillis, is_used: impl Fn(&str) -> bool) -> String {
     let mut names = (now.0..u64::MAX).map(|ms| format!("{prefix}-{ms}000000{SUFFIX}"));
     names.find(|name| !is_used(name)).unwrap_or_default()

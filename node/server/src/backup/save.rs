@@ -2,12 +2,13 @@
 //! directory.
 //!
 //! Invariants
-//! - Memory does not grow with the data: a held checkpoint is read twice (tar wants to know the
-//!   length before), and what the reader has not taken yet is bounded.
-//! - Nothing is sent before the HSM has shown that it can seal the checksums.
-//! - They are sealed by the key that was active at the start, which the snapshot has on record. A
-//!   restore that drops it makes the save fail.
-//! - Writing the archive takes half a CPU at most for each snapshot, so that requests keep theirs.
+//! - Memory does not grow with the data: a RocksDB checkpoint is read twice, because a tar header
+//!   needs the length first, and the queue of chunks for the client is bounded.
+//! - Nothing is sent before a test encryption has shown that the HSM can encrypt the checksums.
+//! - They are encrypted by the seal key that was active at the start, which the snapshot lists. A
+//!   restore that removes that key makes the save fail.
+//! - Writing the archive takes half a CPU at most for each snapshot, to leave CPU time for
+//!   requests.
 //! - A client that reads nothing for [`STALL_TIMEOUT`] is disconnected, which releases the
 //!   checkpoint.
 //!
@@ -44,7 +45,7 @@ use tokio::{
 use super::state::Snapshots;
 use crate::process::options::cluster_uuid;
 
-/// Snapshots that are taken at the same time: each keeps the state from deleting obsolete files.
+/// The maximum number of concurrent snapshots. Each keeps RocksDB from deleting obsolete files.
 pub(crate) const AT_ONCE: usize = 2;
 /// The longest time that a client may read nothing.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -161,7 +162,7 @@ impl Snapshot {
         out.into_inner().map_err(io::IntoInnerError::into_error)
     }
 
-    /// The file as it is written.
+    /// Streams the file while a blocking task writes it.
     pub(crate) fn stream(self) -> BodyStream {
         let (chunks, mut taken) = mpsc::channel(MAX_QUEUED_CHUNKS);
         let runtime = Handle::current();
@@ -230,7 +231,7 @@ pub struct SourcePosition {
 
 /// The data that a snapshot is made of.
 pub trait Source {
-    /// The state that the rows are of.
+    /// The log position of the state that the rows are read from.
     fn position(&self) -> SourcePosition;
 
     /// The members, whether each votes, and the log index of that membership.
@@ -282,7 +283,7 @@ impl Source for OfflineState {
     }
 }
 
-/// What `meta.json` says, from one pass over the rows.
+/// Computes the content of `meta.json` in one pass over the rows.
 pub fn snapshot_meta(source: &impl Source, facts: StrongroomMeta) -> io::Result<Meta> {
     let mut length = rows::Length::empty();
     let mut count = 0;
@@ -330,7 +331,8 @@ pub fn snapshot_meta(source: &impl Source, facts: StrongroomMeta) -> io::Result<
     Ok(meta.stamp())
 }
 
-/// Hands bytes to an async reader, waiting for it within limits.
+/// Sends bytes to an async reader through a channel. Fails if the channel stays full for
+/// [`STALL_TIMEOUT`].
 struct ChannelWriter {
     chunks: mpsc::Sender<io::Result<Bytes>>,
     runtime: Handle,
@@ -374,7 +376,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_of_the_time_is_a_pause() {
+    fn the_pause_after_a_chunk_equals_its_work_time_up_to_a_limit() {
         let mut throttle = Throttle::new();
         let after = |ms| throttle.since + Duration::from_millis(ms);
         let (soon, late) = (after(3), after(3000));
@@ -385,7 +387,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reader_that_went_away_ends_the_writer() {
+    async fn a_write_fails_after_the_reader_has_disconnected() {
         let (chunks, taken) = mpsc::channel(MAX_QUEUED_CHUNKS);
         let mut out = ChannelWriter {
             chunks,

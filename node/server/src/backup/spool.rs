@@ -69,7 +69,7 @@ pub(super) async fn spool(
     })
 }
 
-/// On the disk of the data directory: a snapshot must not take the room that the node itself needs.
+/// Fails if `size` exceeds `room`, the free space above the data directory's `disk_reserve`.
 pub(super) fn check_disk_reserve(FreeBytes(room): FreeBytes, size: u64) -> io::Result<()> {
     if size > room {
         return Err(io::Error::other(format!(

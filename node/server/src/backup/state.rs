@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 use super::retained::Retained;
 use crate::handles::{HostHandle, KeyStore, NodeClusterHandle, ServingHandle};
 
-/// For saving a snapshot, whoever asks for it.
+/// The handles and limits for saving a snapshot, for a client, a schedule or the continuous backup.
 pub(crate) struct Snapshots {
     pub(crate) host: Arc<HostHandle>,
     pub(crate) cluster: Arc<NodeClusterHandle>,

@@ -75,7 +75,8 @@ pub(crate) fn position(number: u64, header: &Header) -> String {
     format!("change file {number} (after index {after}, through {through})")
 }
 
-/// Adds to the rejection of a change file that the chain can be restored through `index`.
+/// Appends a hint to the error about a change file: the chain can still be restored through
+/// `index`.
 pub(crate) fn with_restorable_index(error: SnapshotError, index: LogIndex) -> SnapshotError {
     let SnapshotError::BadSnapshot(reason) = error else {
         return error;
@@ -126,7 +127,7 @@ fn read_base(
 /// A verified base, and change files that continue it without gaps. They are not authenticated yet.
 pub(crate) struct Chain {
     pub(crate) base: RestoreCandidate,
-    /// The newest seal configuration. Old keys stay listed, so it has the keys of all files.
+    /// The newest seal configuration. Old seal keys stay listed, so it names those of all files.
     pub(crate) seal: SealConfig,
     /// The seal keys that the change files are wrapped with.
     pub(crate) wrappings: BTreeSet<Wrapping>,
@@ -263,8 +264,8 @@ impl Chain {
         header: &Header,
         changes: &[AppliedChange],
     ) -> Result<(), SnapshotError> {
-        // Overcounting uses of the barrier key is safe, and those after the requested point did
-        // happen.
+        // Overcounting uses of the barrier key is safe, and the encryptions after the requested
+        // point did happen.
         self.puts = self.puts.max(header.put_count);
 
         let until = self.reader.until;
@@ -349,8 +350,8 @@ impl Chain {
         meta.strongroom.rows = rows;
         meta.strongroom.puts = self.puts;
         meta.strongroom.created.clone_from(&point.time);
-        // These are the base's keys. Only the check of the sealed checksums reads them, and this
-        // file has no sealed checksums.
+        // These are the base's seal keys. They are read only when the checksums that the seal has
+        // encrypted are checked, and the merged file has no such checksums.
         meta.strongroom.seal_keys.clear();
 
         let out = BufWriter::new(self.disk.create_file(length.0)?);

@@ -172,8 +172,8 @@ impl RestoreCandidate {
     /// match the snapshot.
     pub async fn check_sealed_checksums(&self, hsm: &Hsm) -> Result<(), SnapshotError> {
         if self.point_in_time.is_some() {
-            // This node merged it from a base that passed this check and from authenticated change
-            // files, unless the restore is forced.
+            // This node merged the snapshot from a base that passed this check and from
+            // authenticated change files, unless the restore is forced.
             return Ok(());
         }
 
@@ -216,8 +216,8 @@ impl RestoreCandidate {
         let mut merged = keyring.with_ca_of(cluster_keyring);
         if self.bundle.config.level() < strongroom_kit::Feature::Replication.level() {
             // The snapshot's feature level has no DR replication, so the restored keyring must have
-            // no replication state. Replication is disabled, so at most the private key for a
-            // future activation is dropped.
+            // no replication state. Replication is disabled, so all that can be lost is the private
+            // key that awaits a DR activation token.
             merged.set_replication(zeroize::Zeroizing::default());
         }
 
@@ -378,43 +378,43 @@ mod tests {
 
     use super::*;
 
-    /// An upload of this many MiB, of which nobody has said how long it is.
+    /// An upload of this many MiB without a declared length.
     fn upload(mib: usize) -> BodyStream {
         let pieces = (0..mib).map(|_| Ok::<_, io::Error>(Bytes::from(vec![7; 1 << 20])));
         BodyStream::from_stream(futures_util::stream::iter(pieces))
     }
 
-    /// A disk with this much room, of which every look takes [`SPACE_CHECK_INTERVAL_BYTES`]; and
-    /// how often it was looked at.
+    /// Returns a count of free space checks, and a mock check that reports `bytes` at first and
+    /// [`SPACE_CHECK_INTERVAL_BYTES`] less at each further call.
     fn disk(bytes: u64) -> (Arc<AtomicU64>, impl Fn() -> io::Result<u64> + Clone + Send) {
-        let looks = Arc::new(AtomicU64::new(0));
-        let counted = Arc::clone(&looks);
+        let checks = Arc::new(AtomicU64::new(0));
+        let counted = Arc::clone(&checks);
         let room = move || {
             let before = counted.fetch_add(1, Ordering::SeqCst);
             Ok(bytes.saturating_sub(before * SPACE_CHECK_INTERVAL_BYTES))
         };
-        (looks, room)
+        (checks, room)
     }
 
     #[tokio::test]
-    async fn an_upload_stops_where_the_reserve_begins() {
+    async fn an_upload_is_rejected_before_it_uses_the_disk_reserve() {
         let dir = tempfile::tempdir().unwrap();
-        let (looks, room) = disk(12 << 20);
+        let (checks, room) = disk(12 << 20);
         let refused = spool_to_disk(&mut upload(64), dir.path(), room)
             .await
             .unwrap_err();
         assert!(matches!(refused, SnapshotError::NoRoom(_)), "{refused}");
         assert!(refused.to_string().contains("disk_reserve"), "{refused}");
-        assert_eq!(looks.load(Ordering::SeqCst), 4, "three times 4 MiB fit");
-        // What says how long it is, is not taken at all.
+        assert_eq!(checks.load(Ordering::SeqCst), 4, "three times 4 MiB fit");
+        // An upload whose declared length does not fit is rejected before it is read.
         let mut whole = BodyStream::new(Full::from(vec![7; 13 << 20]));
-        let (looks, room) = disk(12 << 20);
+        let (checks, room) = disk(12 << 20);
         let refused = spool_to_disk(&mut whole, dir.path(), room)
             .await
             .unwrap_err();
         assert!(matches!(refused, SnapshotError::NoRoom(_)), "{refused}");
-        assert_eq!(looks.load(Ordering::SeqCst), 1);
-        // Nothing is left of either.
+        assert_eq!(checks.load(Ordering::SeqCst), 1);
+        // Neither upload has left a file.
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
 
         let (_, room) = disk(64 << 20);

@@ -20,7 +20,7 @@ use crate::keys::adapters::BarrierPort;
 const FORMAT0_SOFTWARE_VERSION: &str = "0.1.0";
 
 /// Whether the snapshot in `file` has format 0: it has none of the names that only later formats
-/// store. `barrier` has its keys. Blocks.
+/// store. `barrier` has the snapshot's keyring. Blocks.
 pub fn is_format0(
     mut file: &File,
     meta: &Meta,

@@ -4,7 +4,7 @@
 //! bootstrapped as a single voter without a network, (3) the *intent*, a record of which HSM key
 //! will be used, is committed, (4) that key is generated, or found if it exists, and tested by
 //! encrypting and decrypting the canary, (5) *one* command commits the seal configuration, the
-//! wrapped keys and the first entries together.
+//! wrapped keys and the initial data (mounts, root token, cluster name) together.
 //!
 //! Invariants
 //! - Before step 5 the node is not initialized, and a later init continues from the recorded
@@ -66,8 +66,8 @@ pub(crate) struct InitParameters {
     feature_level: u32,
 }
 
-/// Validates what the API layer could not: the shares and threshold of the recovery key or, with
-/// `is_manual_unseal`, of the unseal key.
+/// Validates what depends on the type of seal: the shares and threshold of the recovery key or,
+/// with `is_manual_unseal`, of the unseal key.
 pub(crate) fn validate_request(
     request: &InitRequest,
     is_manual_unseal: bool,
@@ -213,8 +213,8 @@ impl BootstrapNode {
         Ok(())
     }
 
-    /// Returns the bundle in the state. It exists after step 5, also if that init was interrupted
-    /// afterwards.
+    /// Returns the seal bundle in the state. It exists after step 5, even if that init was
+    /// interrupted afterwards.
     pub(crate) fn committed_bundle(&self) -> Result<Option<SealBundle>, bundle::BundleError> {
         SealBundle::from_state(&self.raft.state())
     }
@@ -364,7 +364,7 @@ impl BootstrapNode {
         hsm.establish_key(&intent).await.map_err(hsm_error)
     }
 
-    /// Returns the API's first entries (mounts, root token, cluster name), encrypted under the new
+    /// Returns the initial data (mounts, root token, cluster name), encrypted under the new
     /// keyring, and the root token.
     async fn initial_entries(
         &self,
@@ -395,7 +395,7 @@ impl BootstrapNode {
 }
 
 /// Adds a break-glass key to `config`, and opens the HSM with the result. Returns the new
-/// configuration and the key's shares, which are all that remains of the key.
+/// configuration and the key's shares, because the key itself is not stored.
 async fn add_break_glass(
     hsm: &Hsm,
     config: &SealConfig,

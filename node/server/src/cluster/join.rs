@@ -13,7 +13,8 @@
 //!   HSM holds another key is rejected.
 //! - The joiner stores nothing of the cluster before it has verified the grant. Before that it only
 //!   removes the remains of an interrupted init.
-//! - The joiner commits by writing `node.json` last; everything before that can be repeated.
+//! - The join takes effect on the joiner when it writes `node.json`, the last step; everything
+//!   before that can be repeated.
 //! - `join_gate.rs` issues the challenges and verifies the answers.
 
 use std::{net::SocketAddr, path::Path, time::Duration};
@@ -298,7 +299,7 @@ pub(crate) async fn complete_join(
     };
     bundle.save(dir).map_err(|e| failed(&e))?;
     // Create the log before the identity: a member without a log is assumed to have lost it, and
-    // does not start.
+    // refuses to start.
     let log_dir = dir.to_owned();
     let owner = identity.clone();
     let created = tokio::task::spawn_blocking(move || create_log(&log_dir, &owner)).await;
@@ -418,7 +419,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_checked() {
+    fn a_cluster_address_needs_a_host_and_a_valid_port() {
         for (address, ok) in [
             ("127.0.0.1:8201", true),
             ("[::1]:8201", true),

@@ -3,9 +3,9 @@
 //!
 //! A challenge is a secret, wrapped by the leader's HSM, and a numbered nonce. One secret serves
 //! all requests within a minute, so unauthenticated clients cause one HSM call a minute (one a
-//! second while the HSM fails), however many requests they send, and cannot lock a node out. The
-//! joiner's answer is an HMAC under the secret over all its claims about itself. The leader's
-//! response to that, the grant, has an HMAC over all its fields.
+//! second while the HSM fails), however many requests they send, and cannot keep a node from
+//! joining. The joiner's answer is an HMAC under the secret over all its claims about itself. The
+//! leader's response to that, the grant, has an HMAC over all its fields.
 //!
 //! Invariants
 //! - No state is stored for a client that requests a challenge, only for one that has
@@ -13,7 +13,7 @@
 //! - A challenge is valid for one join, of the node that it was issued to, at the leader that
 //!   issued it, in the same term.
 //! - A join invalidates every earlier challenge for that node name, so an answer that is replayed,
-//!   or that an attacker has delayed, displaces no member.
+//!   or that an attacker has delayed, cannot replace the member of that name.
 
 use std::{
     collections::HashMap,
@@ -139,7 +139,7 @@ pub(crate) struct ChallengeSecret {
     secret: SecretBytes,
     /// The secret, wrapped by the HSM, in base64.
     wrapped: String,
-    /// The seal keys that wrap the secret.
+    /// The seal configuration, which lists the keys that wrap the secret.
     seal_config: SealConfig,
     /// The term of the leader that created it. Another leader does not know which nodes have joined
     /// since.
@@ -328,20 +328,20 @@ mod tests {
 
     /// A leader whose HSM has wrapped a secret.
     fn leader() -> IssuedChallenges {
-        let mut given = IssuedChallenges::default();
-        given.secrets.push(Arc::new(ChallengeSecret {
+        let mut issued = IssuedChallenges::default();
+        issued.secrets.push(Arc::new(ChallengeSecret {
             secret: secret(7),
             wrapped: "wrapped".to_owned(),
             seal_config: config(),
             term: TERM,
             created_at: Instant::now(),
         }));
-        given
+        issued
     }
 
-    /// What node `name` answers to a challenge that it was given now.
-    fn answer(given: &mut IssuedChallenges, name: &str) -> JoinAnswerRequest {
-        let challenge = given.issue(&config(), TERM, name).unwrap().unwrap();
+    /// Issues a challenge to the node `name`, and returns that node's correct answer.
+    fn answer(issued: &mut IssuedChallenges, name: &str) -> JoinAnswerRequest {
+        let challenge = issued.issue(&config(), TERM, name).unwrap().unwrap();
         let mut answer = JoinAnswerRequest {
             server_id: name.to_owned(),
             answer: String::new(),
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_bound_to_everything_it_says() {
+    fn changing_any_field_of_an_answer_invalidates_it() {
         let changes: [fn(&mut JoinAnswerRequest); 13] = [
             |a| a.server_id = "n3".to_owned(),
             |a| a.nonce.push('0'),
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn a_join_voids_every_challenge_its_name_had() {
+    fn a_join_invalidates_all_earlier_challenges_for_its_node_name() {
         let mut leader = leader();
         let held_back = answer(&mut leader, "n2");
         let used = answer(&mut leader, "n2");
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn challenges_end_with_the_term_and_with_time() {
+    fn a_challenge_expires_with_the_raft_term_and_after_the_accept_period() {
         let mut leader = leader();
         let early = answer(&mut leader, "n2");
         // Another node led in between, and may have admitted the same node.
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_is_bound_to_its_answer_and_to_everything_it_gives() {
+    fn a_grant_is_authentic_only_for_its_answer_and_with_all_fields_unchanged() {
         let mut leader = leader();
         let answer = answer(&mut leader, "n2");
         let mut good = JoinGrant {

@@ -22,7 +22,7 @@ use crate::process::files;
 /// Records that the cluster has removed this node.
 const LEFT_MARKER_FILE: &str = "left";
 /// The files and directories that belong to one cluster membership. The identity, `node.json`, is
-/// moved last: without it, the rest belongs to no node.
+/// moved last: once it is gone, the node counts as uninitialized.
 const MEMBERSHIP_FILES: [&str; 7] = [
     "raft",
     "state",
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_data_is_moved_and_everything_else_stays() {
+    fn archiving_moves_only_the_membership_files() {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name);
         assert!(!has_left(dir.path()).unwrap());

@@ -72,7 +72,7 @@ impl RestoreKind {
     }
 }
 
-/// The result of a step that has reached the log.
+/// The result of a restore step whose command Raft has committed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RestoreStepOutcome {
     Applied,

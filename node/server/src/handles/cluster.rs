@@ -17,9 +17,9 @@ pub(crate) struct NodeClusterHandle {
     /// The cluster's name.
     pub(crate) name: String,
     pub(crate) forwarder: Arc<Forwarder>,
-    /// Held for reading while a joining node is admitted. Held for writing while the members are
-    /// checked for a higher feature level, while that level is committed, and while a restore is
-    /// committed.
+    /// Held for reading while a joining node is admitted. Held for writing while the leader checks
+    /// that all members support a higher feature level, while that level is committed, and while a
+    /// restore is committed.
     pub(crate) join_lock: RwLock<()>,
 }
 

@@ -9,16 +9,17 @@ use tokio::sync::Mutex;
 
 use crate::{keys::bundle::SealBundle, net::cluster_tls::NodeTlsIdentity};
 
-/// The keys in use, the Raft state that stores newer ones, and the seal that decrypts them.
+/// The seal bundle in use, the Raft state in which a rotation stores a newer one, and the seal that
+/// decrypts them.
 pub(crate) struct KeyStore {
     pub(crate) raft: Raft,
     pub(crate) hsm: Hsm,
-    /// The keys in use, wrapped.
+    /// The seal configuration, and the wrapped root key and keyring, that this node uses.
     pub(crate) bundle: ArcSwap<SealBundle>,
-    /// This node's certificate for the cluster port, and the CAs that it trusts. They follow the
-    /// keyring.
+    /// This node's certificate for the cluster port, and the CAs that it trusts. They are updated
+    /// when the CAs in the keyring change.
     pub(crate) tls_identity: Arc<NodeTlsIdentity>,
-    /// Held while the HSM decrypts keys, or while they are replaced.
+    /// Held while the HSM decrypts a root key and keyring, or while those in use are replaced.
     pub(crate) update_lock: Mutex<()>,
     /// Set while the state may have newer keys than those in use, and this node cannot read or
     /// decrypt them. Other nodes should then serve the reads.
@@ -26,7 +27,7 @@ pub(crate) struct KeyStore {
 }
 
 impl KeyStore {
-    /// The health of the seal that the keys in use need.
+    /// The health of the seal that decrypts `bundle`.
     pub(crate) fn seal_health(&self) -> SealHealth {
         self.hsm.health_for(Some(&self.bundle.load().config))
     }

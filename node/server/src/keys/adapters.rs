@@ -345,7 +345,7 @@ impl BarrierPort {
         }
     }
 
-    /// Creates a barrier that follows the node's newest keys.
+    /// Creates a barrier that uses the node's current keyring, also after a rotation.
     pub(crate) fn with_node_keys(
         keys: Arc<NodeKeys>,
         encryption_counter: Arc<EncryptionCounter>,
@@ -357,9 +357,9 @@ impl BarrierPort {
         }
     }
 
-    /// The cluster's count of encrypted values, from which the use of the active key is computed.
-    /// It is 0 on a DR secondary, whose own count would overstate that use: it includes the values
-    /// that its primary has encrypted, and more.
+    /// The cluster's count of encrypted values, from which the number of encryptions with the
+    /// active barrier key is computed. It is 0 on a DR secondary, whose own count would overstate
+    /// that number: it includes the values that its primary has encrypted, and more.
     fn cluster_encryption_count(&self) -> u64 {
         if self.dr_role().is_secondary() {
             return 0;
@@ -467,7 +467,7 @@ fn barrier_error(error: barrier::BarrierError) -> BarrierError {
     }
 }
 
-/// Implements [`SealWrap`] on the seal crate's wrapper.
+/// Implements [`SealWrap`] on the seal crate's [`SealWrapper`].
 pub struct SealWrapPort(Arc<SealWrapper>);
 
 impl SealWrapPort {

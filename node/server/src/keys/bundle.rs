@@ -121,8 +121,8 @@ impl SealBundle {
     /// initialization.
     pub fn load_newest(dir: &Path, state: &RaftState) -> Result<Option<Self>, BundleError> {
         let state = match Self::from_state(state) {
-            // The keys in the file give access to the cluster port, through which the state is
-            // repaired.
+            // The state is damaged. The keyring in `seal.json` has the cluster CA, with which this
+            // node connects to its peers to repair the state.
             Err(error @ BundleError::State(_)) if state.damage().is_some() => {
                 return Self::load_file(dir)?.ok_or(error).map(Some);
             }

@@ -30,7 +30,7 @@ use super::{
 /// The limit for committing one change.
 pub(crate) const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// [`format_chain`] for `map_err`, where the error of a function is text.
+/// [`format_chain`] for `map_err`, in functions whose error type is `String`.
 pub(crate) fn error_text(error: impl std::error::Error + 'static) -> String {
     format_chain(&error)
 }
@@ -71,8 +71,8 @@ impl From<CoreParameterError> for ClusterError {
     }
 }
 
-/// The core parameters that exist, each with the log index of its write. All were read at the same
-/// restore count.
+/// The core parameters that exist, each with the log index of its write. No restore happened
+/// between the reads.
 pub(crate) struct CoreParameters {
     restores: u64,
     values: HashMap<&'static str, (u64, Bytes)>,

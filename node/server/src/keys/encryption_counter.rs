@@ -6,8 +6,8 @@
 //! *lost puts*, and the node's next command reports them ([`Command::lost_puts`]).
 //!
 //! Invariants
-//! - The count outlives the process, and every node adds to the same one. It may be too low by what
-//!   is in flight on other nodes, and by what a node had not reported when it was killed.
+//! - The count outlives the process, and is shared by all nodes. It lacks the encryptions in flight
+//!   on other nodes, and those that a node had not reported when it was killed.
 //! - Whatever the order of events, a value is eventually counted once; twice if the node never
 //!   learned that its command was applied.
 //!
@@ -134,58 +134,61 @@ pub(crate) fn exhaustion_warning(encryptions: u64) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// The count that the state would have, and this node's opinion of the whole.
+    /// A node's counter, and a simulation of the count in the replicated state.
     #[derive(Default)]
-    struct Counted {
-        here: Arc<EncryptionCounter>,
+    struct SimulatedCluster {
+        counter: Arc<EncryptionCounter>,
         replicated: u64,
     }
 
-    impl Counted {
-        fn apply(&mut self, told: InFlightEncryptions) {
-            self.replicated += told.lost_puts + told.puts.unsigned_abs();
-            told.mark_applied();
+    impl SimulatedCluster {
+        fn apply(&mut self, in_flight: InFlightEncryptions) {
+            self.replicated += in_flight.lost_puts + in_flight.puts.unsigned_abs();
+            in_flight.mark_applied();
         }
 
         fn total(&self) -> i64 {
-            i64::try_from(self.replicated).unwrap() + self.here.unreported.load(Ordering::Relaxed)
+            i64::try_from(self.replicated).unwrap()
+                + self.counter.unreported.load(Ordering::Relaxed)
         }
     }
 
     #[test]
     fn every_value_is_counted_once_whatever_becomes_of_its_command() {
-        let mut counted = Counted::default();
-        let encrypt = |here: &EncryptionCounter, values: u64| {
-            (0..values).for_each(|_| here.record_encryption(0))
+        let mut counted = SimulatedCluster::default();
+        let encrypt = |counter: &EncryptionCounter, values: u64| {
+            (0..values).for_each(|_| counter.record_encryption(0))
         };
-        // Two commands at a time, of which the second is lost; a value that never gets into one.
-        encrypt(&counted.here, 3);
-        encrypt(&counted.here, 2);
-        let first = counted.here.count_for_command(3);
+        // Two concurrent commands, of which the second is never applied; then a value that is
+        // encrypted but never put into a command.
+        encrypt(&counted.counter, 3);
+        encrypt(&counted.counter, 2);
+        let first = counted.counter.count_for_command(3);
         assert_eq!(first.lost_puts, 2);
-        let second = counted.here.count_for_command(2);
+        let second = counted.counter.count_for_command(2);
         assert_eq!(second.lost_puts, 0);
         counted.apply(first);
         drop(second);
-        encrypt(&counted.here, 1);
+        encrypt(&counted.counter, 1);
         assert_eq!(counted.total(), 6);
-        encrypt(&counted.here, 1);
-        let last = counted.here.count_for_command(1);
+        encrypt(&counted.counter, 1);
+        let last = counted.counter.count_for_command(1);
         assert_eq!(last.lost_puts, 1);
         counted.apply(last);
         assert_eq!((counted.replicated, counted.total()), (7, 7));
-        // A repetition: what it tells of is counted with it, its own values with the next command.
-        encrypt(&counted.here, 3);
-        let again = counted.here.count_for_command(2);
+        // A duplicate of an applied command: the state counts its `lost_puts`, and the next command
+        // reports its own values.
+        encrypt(&counted.counter, 3);
+        let again = counted.counter.count_for_command(2);
         assert_eq!(again.lost_puts, 1);
         counted.replicated += again.lost_puts;
         again.mark_not_applied();
         assert_eq!((counted.replicated, counted.total()), (8, 10));
-        assert_eq!(counted.here.count_for_command(0).lost_puts, 2);
+        assert_eq!(counted.counter.count_for_command(0).lost_puts, 2);
     }
 
     #[test]
-    fn warnings_come_early() {
+    fn the_warning_starts_at_its_threshold_and_names_the_limit() {
         assert_eq!(exhaustion_warning(WARN_THRESHOLD - 1), None);
         let text = exhaustion_warning(WARN_THRESHOLD).unwrap();
         assert!(

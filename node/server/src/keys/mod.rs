@@ -1,9 +1,9 @@
-//! A node's active keys, and how it follows the cluster's rotations while it serves.
+//! A node's active keys, and how it switches to new ones after a rotation while it serves.
 //!
 //! The wrapped keys are values of the replicated state ([`bundle`]), so the log determines the
-//! index from which new keys apply. Every node polls them periodically, and checks immediately when
-//! it finds evidence of newer keys: a value with an unknown key term, or a write that was rejected
-//! because it was encrypted with an old key.
+//! index from which new keys apply. Every node polls the stored keys periodically, and checks
+//! immediately when it finds evidence of newer keys: a value with an unknown key term, or a write
+//! that was rejected because it was encrypted with an old keyring.
 //!
 //! Invariants
 //! - A node never uses keys that are not committed. It returns to older keys only in a restore,
@@ -121,8 +121,8 @@ impl NodeKeys {
         let caught_up = async {
             tokio::select! {
                 _ = in_use.wait_for(|in_use| in_use.since >= stored_index) => {}
-                // After a restore, these keys are no longer updated, and whatever uses them is
-                // superseded.
+                // After a restore, these keys are no longer updated, and the core that uses them is
+                // replaced.
                 _ = state.wait_for_restore(self.in_use().restores) => {}
             }
         };

@@ -1,7 +1,7 @@
 //! The cluster's DR replication state, which is stored as JSON in its keyring.
 //!
-//! As a result, only the seal can decrypt it, it stays with the cluster in a restore, and changing
-//! it fails every write in flight.
+//! As a result, only the seal can decrypt it, a restore does not replace it with the snapshot's,
+//! and changing it fails every write in flight, since writes require an unchanged keyring.
 
 use std::collections::BTreeMap;
 

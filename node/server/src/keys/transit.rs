@@ -155,7 +155,7 @@ struct TransitAuth {
 /// The reason that a request failed. The texts are for operators.
 #[derive(Debug, thiserror::Error)]
 enum TransitRequestError {
-    /// With the reason that the configuration has reported.
+    /// The token could not be read from its file.
     #[error("{address}: {reason}")]
     ReadToken {
         address: String,

@@ -13,8 +13,8 @@ pub(crate) enum UnsealTrialError {
     /// from seal-wrapping values.
     #[error("{0}")]
     FailedProof(String),
-    /// No failed proof needs to be recorded: the seal is unavailable, `break_glass` is set, or the
-    /// connection to the HSM has already detected the wrong key and rejects all calls.
+    /// The trial found no new failure of the seal key: the seal is unavailable, `break_glass` is
+    /// set, or the connection to the HSM has already detected the wrong key and rejects all calls.
     #[error("{0}")]
     Inconclusive(String),
 }

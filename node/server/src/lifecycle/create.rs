@@ -76,8 +76,9 @@ pub(crate) async fn initialize(
     created
 }
 
-/// Runs the checks of [`restore`], and amends the snapshot. If it needs unseal keys that the node
-/// lacks, fails and makes the node accept them.
+/// Runs the checks of [`restore`], and adds to `candidate` the values that the restore amends, such
+/// as CRL numbers. If the snapshot needs unseal keys that the node lacks, fails and lets operators
+/// provide them.
 pub(crate) async fn check_snapshot(
     shared: &SharedNodeState,
     candidate: &mut RestoreCandidate,
@@ -129,7 +130,7 @@ pub(crate) async fn restore(
     let populate = async |bootstrap_node: &BootstrapNode| {
         let bundle = bootstrap_node.restore(&hsm, candidate, id).await?;
         if let Err(error) = shared.hsm.open_restored(&bundle.config).await {
-            // Unsealing retries this.
+            // The node tries again when it unseals.
             tracing::warn!(error = %format_chain(&error), "decrypting the keys of the restored data failed");
         }
         Ok((report, bundle))

@@ -9,7 +9,7 @@ use tracing::Instrument as _;
 
 use crate::process::task_span;
 
-/// Runs tasks until a token is cancelled, and reports a panic of any of them.
+/// Runs tasks until `stop` is cancelled, and reports a panic of any of them.
 pub(super) struct CriticalTasks {
     stop: CancellationToken,
     /// The name of the task that has panicked.

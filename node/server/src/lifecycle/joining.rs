@@ -1,4 +1,4 @@
-//! Tries the nodes that an uninitialized node may join.
+//! Contacts the nodes through which an uninitialized node may join a cluster.
 //!
 //! A *challenge* is a secret that the cluster's seal has encrypted; decrypting it authenticates
 //! this node.
@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The number of targets beyond which join requests do not extend the list. Each target that does
-/// not respond adds seconds to a round.
+/// not respond adds seconds to a round, which is one attempt at every target.
 const MAX_TARGETS: usize = 16;
 /// The reason that `seal-status` reports.
 pub(crate) const WAITING_FOR_UNSEAL_KEYS: &str =

@@ -12,8 +12,8 @@
 //! Invariants
 //! - Only this task changes the phase, starts Raft, or writes the identity (`node.json`). It also
 //!   stops Raft, except at process exit ([`stop::close`](crate::stop::close)).
-//! - Until the node is unsealed, only this task writes `seal.json`. Afterwards, that file follows
-//!   rotations and restores ([`serving`](crate::tasks::serving)).
+//! - Until the node is unsealed, only this task writes `seal.json`. Afterwards, the
+//!   [`serving`](crate::tasks::serving) task updates it after rotations and restores.
 //! - Every failure to join or unseal that is not a [`FatalError`] is retried: the listener stays
 //!   up, `seal-status` reports the reason, and no operator is needed when the cause goes away.
 //! - Before unseal, no connection on the cluster port is made or accepted. A join uses the other
@@ -83,8 +83,8 @@ pub(crate) async fn run_lifecycle(
         .await
         .map_err(|error| FatalError::data_directory(dir, error))?;
     loop {
-        // Record the feature level before unsealing, which may take operators days: an older
-        // version must not open this directory meanwhile.
+        // Write the feature level to `node.json` before unsealing, which may take operators days:
+        // an older version must not open this directory meanwhile.
         if let LifecycleStage::Sealed(node) = &stage {
             let recorded = feature_level::record(dir, node.bundle.config.level()).await;
             recorded.map_err(|error| FatalError::data_directory(dir, error))?;
@@ -156,8 +156,8 @@ async fn load_initial_stage(
         .into());
     }
 
-    // An identity without seal data means that an init was interrupted. Its log shows whether it
-    // had finished.
+    // A `node.json` without a seal bundle means that an init was interrupted. The Raft log shows
+    // whether it had committed its last step.
     let bootstrap_node = init::start_single_node(&shared.config, identity.clone(), stores).await?;
     let committed = bootstrap_node.committed_bundle();
     bootstrap_node.close().await;

@@ -1,6 +1,6 @@
 //! Executes a quorum recovery: an operator's `raft/peers.json` replaces the membership of a cluster
 //! that has lost its quorum. It runs between unsealing and the start of Raft, because the listed
-//! nodes need their certificates to compare logs.
+//! nodes compare their logs over the cluster port, whose certificates come from the keyring.
 
 use std::{path::Path, sync::Arc};
 

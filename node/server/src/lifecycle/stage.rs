@@ -105,7 +105,7 @@ pub(crate) enum ClusterPortError {
 
 /// The state of the lifecycle task. Unlike a [`NodePhase`](crate::shared::NodePhase), which the
 /// listeners read, a stage owns the node's identity and stores. There is no unsealed stage: the
-/// node serves within `Sealed`, once that is unsealed.
+/// task unseals the node and serves requests while it runs the `Sealed` stage.
 pub(crate) enum LifecycleStage {
     Uninitialized,
     Sealed(Box<SealedNode>),

@@ -8,8 +8,8 @@ use strongroom_engines::import::{KvActor, KvHistory, KvVersion};
 
 use crate::{error::ConversionError, source::time::Timestamp};
 
-/// The limit on missing versions between a secret's stored versions. Each one takes space in the
-/// imported metadata.
+/// The limit on missing versions between a secret's stored versions. Each missing version takes
+/// space in the imported metadata.
 const MAX_MISSING_VERSIONS: u64 = 10_000;
 
 #[derive(Message)]

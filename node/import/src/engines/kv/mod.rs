@@ -51,8 +51,8 @@ fn check_name(name: &str, max_len: usize) -> Result<(), ConversionError> {
     Ok(())
 }
 
-/// In an [atomic conversion](MountJob::convert_atomically): sends the data of a secret. Fails if it
-/// is too large for any cluster to store.
+/// In an [atomic conversion](MountJob::convert_atomically): queues the write of a secret's data.
+/// Fails if the data is too large for any cluster to store.
 fn put_secret_data(
     job: &MountJob<'_, '_>,
     subject: &str,

@@ -1,8 +1,8 @@
 //! Converts KV version 2.
 //!
-//! Each version is converted in its own atomic step, whose writes are sent when it ends, so memory
-//! use does not grow with a secret's history. The metadata, which makes the versions readable, is
-//! written last.
+//! Each version is converted in its own atomic step, whose writes are sent to the server when it
+//! ends, so memory use does not grow with a secret's history. The metadata, which makes the
+//! versions readable, is written last.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +32,8 @@ struct Kv2Converter<'c, 'j, 'a> {
     salt: ZeroizingVec,
     /// Secrets of version 1 that an unfinished upgrade has not moved yet.
     unmoved_v1_names: BTreeSet<&'a str>,
-    /// Whether any imported secret records who wrote it. It becomes `record_attribution`.
+    /// Whether any imported secret records who wrote it. If so, the mount's configuration gets
+    /// `record_attribution`.
     has_attribution: bool,
 }
 
@@ -68,8 +69,9 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         );
     }
 
-    // The salt and the key that hide names in storage are not needed. Neither is version data that
-    // no metadata refers to: a crash left it behind, and the source cannot read it either.
+    // The salt and the key that hide names in storage are not needed. Neither is the data of a
+    // version that no metadata refers to: a crash left it behind, and the source cannot read it
+    // either.
     records.mark_unneeded(&[
         "archive/metadata",
         "policy/metadata",

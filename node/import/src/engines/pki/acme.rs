@@ -74,8 +74,8 @@ fn convert_settings(job: &MountJob<'_, '_>, mut config: JsonRecord) -> Result<()
     job.run_in_engine(async |cx| import::acme_settings(cx, &fields).await)
 }
 
-/// Converts the records below the accounts. Returns the latest certificate expiry of each account,
-/// in seconds since the Unix epoch.
+/// Converts the records in each account's folder that name the certificates issued to it. Returns
+/// the latest certificate expiry of each account, in seconds since the Unix epoch.
 fn convert_certificates<'a>(job: &MountJob<'_, 'a>) -> Result<HashMap<&'a str, i64>, ImportError> {
     let mut last_expiries = HashMap::<&str, i64>::new();
     for name in job.source.relative_paths(ACCOUNTS_PREFIX) {

@@ -22,8 +22,8 @@ use crate::{
 };
 
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
-    // Settings come before the issuers, because each change of a setting would rebuild the issuers'
-    // CRLs.
+    // Settings are converted before the issuers, because each change of a setting would rebuild the
+    // issuers' CRLs.
     settings::convert(job)?;
     job.convert_each("role/", |name, json| roles::convert(job, name, json))?;
     let reason = "CEL roles are not supported; replace it with a role";

@@ -52,7 +52,8 @@ pub(super) fn convert(
         role.set(field, is_set.unwrap_or(true));
     }
 
-    // A source without this field does not let a request choose the start of the validity period.
+    // A source that stores no `not_before_bound` does not let a request choose the start of the
+    // validity period.
     role.set("not_before_bound", "forbid");
     role.copy_nonzero(&[
         "allowed_other_sans",

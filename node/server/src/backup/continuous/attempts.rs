@@ -13,11 +13,11 @@ use strongroom_kit::backoff::backoff_delay;
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(30);
 
-/// When one kind of work is due, and how it has failed.
+/// When one of the writer's tasks may next run, its consecutive failures, and its last error.
 pub(super) struct RetryState {
-    /// The destination's URL, which starts each error.
+    /// The destination's URL, with which each error message begins.
     location: String,
-    /// The start and length of the pause.
+    /// The start and length of the delay before the next attempt.
     pub(super) pause: Option<(Instant, Duration)>,
     pub(super) errors: u32,
     pub(super) error: String,

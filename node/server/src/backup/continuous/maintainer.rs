@@ -1,4 +1,5 @@
-//! Runs the verification and retention of the chains beside the writer, and keeps their results.
+//! Runs the verification and retention of the chains concurrently with the writer, and keeps their
+//! results.
 //!
 //! The *writer* is the leader's task that uploads the backup. A *pass* is one run of verification
 //! and retention. A chain has *caught up* once it has the changes that were applied when it became
@@ -31,8 +32,9 @@ use super::{attempts::RetryState, tail::ChainTail};
 const PASS_INTERVAL: Duration = Duration::from_secs(300);
 /// The time between passes while the last one has left files unverified.
 const BACKLOG_INTERVAL: Duration = Duration::from_secs(1);
-/// The least age at which the replacement of a damaged chain is itself replaced. It doubles each
-/// time, so that a destination that damages every file is not flooded with base snapshots.
+/// The minimum age before a damaged chain is replaced, if its predecessor was damaged too. It
+/// doubles with each further damaged chain, so that a destination that damages every file is not
+/// flooded with base snapshots.
 const REPLACEMENT_DELAY: Duration = Duration::from_secs(60);
 
 struct FinishedPass {
@@ -44,18 +46,18 @@ struct FinishedPass {
 /// The verification and retention for one writer.
 pub(super) struct ChainMaintainer {
     retention: ChainRetention,
-    /// Moved into the task while a pass runs, and empty until that ends.
+    /// The state that passes share. It is moved into `task` while a pass runs.
     maintenance: ChainMaintenance,
     task: JoinSet<FinishedPass>,
     started_at: Option<Instant>,
-    /// A pass for the current chain is due as soon as that has caught up.
+    /// A pass for the current chain is due as soon as that chain has caught up.
     is_requested: bool,
     pub(super) attempts: RetryState,
     /// `None` until a pass has listed the destination.
     chains: Option<BTreeMap<BaseSnapshot, ChainSummary>>,
     /// The last chain that was damaged while it was the current one, until a later one is verified.
     damaged: Option<(BaseSnapshot, ChainDamage)>,
-    /// Chains in a row that were damaged while they were the current one.
+    /// The number of consecutive chains that were damaged while they were the current one.
     damaged_in_a_row: u32,
 }
 
@@ -78,8 +80,8 @@ impl ChainMaintainer {
         self.is_requested = true;
     }
 
-    /// Starts a pass if one is due. A backup that `is_failing` does not wait for its chain to catch
-    /// up, because it may need the space.
+    /// Starts a pass if one is due. If uploads are failing (`is_failing`), it does not wait for the
+    /// chain to catch up, because they may need the space that retention frees.
     pub(super) fn start_if_due(
         &mut self,
         client: &Arc<DestinationClient>,
@@ -196,18 +198,20 @@ impl ChainMaintainer {
             && age >= self.replacement_delay()
     }
 
-    /// How long the replacement of the last damaged chain must wait.
+    /// The age that the last damaged chain must have before a new chain replaces it.
     pub(super) fn replacement_delay(&self) -> Duration {
         replacement_delay(self.damaged_in_a_row)
     }
 
-    /// The backup's error, from the damage of the current chain until its successor is verified.
+    /// The error that the backup reports from when the current chain is found damaged until its
+    /// successor is verified.
     pub(super) fn damage_error(&self) -> Option<String> {
         let (_, damage) = self.damaged.as_ref()?;
         Some(format!("{damage}; a new chain replaces the damaged one"))
     }
 
-    /// What can be restored, including what was added to `tail` since the last pass.
+    /// Lists the ranges that can be restored, including the changes that were uploaded to the
+    /// current chain since the last pass. `tail` is that chain's last file.
     pub(super) fn inventory(
         &mut self,
         revision: &str,

@@ -49,7 +49,7 @@ const FLUSH_POLL: Duration = Duration::from_millis(20);
 /// How much of the log is read to find the oldest change that is not in the backup.
 const PEEK_BYTES: usize = 64 << 10;
 
-/// What the writer publishes. 0 stands for none.
+/// The writer's progress, which [`run`] reads. An index of 0 means that there is none.
 #[derive(Default)]
 struct WriterProgress {
     /// The last index in the current chain.
@@ -231,8 +231,8 @@ async fn reconcile(
     Ok(())
 }
 
-/// The backup of this timeline has all changes through this index, according to the replicated
-/// status.
+/// Returns the log index through which the backup of this timeline has all changes, according to
+/// the backup's status in the replicated state.
 async fn recorded_index(raft: &Raft, core: &Core) -> Result<LogIndex, StorageError> {
     let status = Box::pin(backup::status(core)).await?;
     let is_current = status.timeline == TimelineId::of(&raft.state()).as_str();
@@ -243,7 +243,7 @@ fn is_own(cluster: &NodeClusterHandle, config: &Config) -> bool {
     config.cluster_id == cluster_uuid(&cluster.id)
 }
 
-/// The first change that is more than a write of the backup's status.
+/// The first change that affects a key other than that of the backup's status.
 fn first_data_change<'c>(
     changes: &'c [AppliedChange],
     status_key: &[u8],

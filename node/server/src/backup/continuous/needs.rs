@@ -1,14 +1,16 @@
-//! The backup chains that this node can see, and the seal keys that each needs.
+//! The backup chains at the destinations that this node can read, and the seal keys that each
+//! needs.
 //!
 //! Invariants
-//! - A chain or bucket that cannot be read is unknown, not empty.
-//! - A file's name contains its digest, so its keys are read once.
-//! - At most one task reads, however often it is asked and however long a destination hangs.
+//! - A chain or bucket that cannot be read is reported as an error, never as needing no keys.
+//! - A file's name contains its digest, so the list of seal keys that it needs is read only once.
+//! - At most one task scans the destinations, however many callers wait and however long a
+//!   destination hangs.
 //!
 //! A *link* is the parsed name of a change file, and `ends` are the files that no other continues.
-//! A location `counts` until an operator deletes it. A configuration `is_own` unless it was
-//! restored from another cluster. `recorded_index` is the last uploaded index according to the
-//! replicated status.
+//! A location `counts` (its files must be checked for seal keys) until an operator deletes it. A
+//! configuration `is_own` unless it was restored from another cluster. `recorded_index` is the last
+//! uploaded index according to the replicated status.
 
 use std::{io, path::Path, sync::Arc, time::Instant};
 
@@ -59,7 +61,7 @@ struct ChainScanState {
 pub(crate) struct RetainedChains(Arc<Mutex<ChainScanState>>);
 
 impl RetainedChains {
-    /// After `deadline`, reading goes on for the next call.
+    /// Fails at `deadline`; the scan then continues in the background, for the next call to use.
     pub(crate) async fn list(
         &self,
         snapshots: &Snapshots,
@@ -162,7 +164,8 @@ async fn scan_destinations(
     Ok(chains.into_iter().map(|(_, chain)| chain).collect())
 }
 
-/// A header lists the keys of all change files before it, so only the last ones are read.
+/// A change file's header also lists the seal keys of all change files before it, so only the base
+/// and the last change files are read.
 async fn scan_chain(
     client: &DestinationClient,
     destination: &Destination,

@@ -25,9 +25,9 @@ pub(crate) struct ContinuousBackup {
     pub(crate) snapshots: Arc<Snapshots>,
     pub(crate) log_hold: Arc<LogHold>,
     pub(crate) flush: Flush,
-    /// The last measurement; on the leader only.
+    /// The backup's lag and whether it is failing, as last measured; on the leader only.
     pub(crate) health: ArcSwapOption<strongroom_core::backup::Health>,
-    /// What the writer has found at the destination; on the leader only.
+    /// The restorable ranges and verification errors at the destination; on the leader only.
     pub(crate) inventory: ArcSwapOption<strongroom_core::backup::BackupInventory>,
 }
 
@@ -35,7 +35,7 @@ pub(crate) struct ContinuousBackup {
 #[derive(Default)]
 pub(crate) struct Flush {
     pub(super) wanted: AtomicLogIndex,
-    /// The backup lacks no change through this log index.
+    /// The backup has all changes through this log index.
     pub(super) reached: AtomicLogIndex,
 }
 

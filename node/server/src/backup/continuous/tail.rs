@@ -32,8 +32,8 @@ use crate::{
     keys::bundle::SealBundle,
 };
 
-/// How many of the newest chains a new writer examines. Enough for the newest, one that an earlier
-/// writer abandoned, and the one that was being extended.
+/// How many of the newest chains a new writer (the leader's upload task) examines. Enough for the
+/// newest, a chain that an earlier writer abandoned, and the one that was being extended.
 const RESUME_CANDIDATES: usize = 3;
 
 /// The last file of a chain.
@@ -58,11 +58,11 @@ impl ChainTail {
         }
     }
 
-    /// Returns the chain to extend now, and a newer one, if any, which takes over when the first
-    /// has reached its base.
+    /// Returns the chain to extend now, and a newer chain, if any, which is extended instead once
+    /// the first has reached the index of the newer one's base.
     ///
     /// `bases` are oldest first. `usable` runs from the recorded index to the applied one: changes
-    /// before it may need a seal key that has been destroyed.
+    /// before that range may need a seal key that has been destroyed.
     pub(super) async fn find_resumable(
         client: &DestinationClient,
         mut bases: Vec<BaseSnapshot>,
@@ -85,7 +85,7 @@ impl ChainTail {
         Ok((newest, None))
     }
 
-    /// `None`: the last file is damaged.
+    /// Finds the last file of the chain of `base`. Returns `None` if that file is damaged.
     async fn find(client: &DestinationClient, base: BaseSnapshot) -> io::Result<Option<Self>> {
         let links = store::links(client, &base).await?;
         let files = links.len();
@@ -121,7 +121,7 @@ impl ChainTail {
         last_change_at: UnixMillis,
     ) -> io::Result<Self> {
         let cluster = hex::encode(snapshots.cluster.id);
-        // First, so that a destination that is down costs no snapshot.
+        // List the destination first, so that no snapshot is taken in vain while it is down.
         let newest = store::bases(client, &cluster).await?.pop_last();
         let _writing = snapshots
             .retained
@@ -162,8 +162,8 @@ impl ChainTail {
         Ok(Self::at_base(base))
     }
 
-    /// Uploads `batch`, which must follow this file. `complete_at`: a time at which there was no
-    /// later change.
+    /// Uploads `batch` as the chain's next change file. `complete_at` is a time at which no change
+    /// after `batch` had been applied.
     pub(super) async fn extend(
         &mut self,
         serving: &ServingHandle,
@@ -174,7 +174,7 @@ impl ChainTail {
         let served = serving
             .active_core()
             .ok_or_else(|| io::Error::other("the node is sealed"))?;
-        // From the state, which is at least as new as the changes.
+        // Read the seal bundle from the state, which is at least as new as the changes.
         let bundle = SealBundle::from_state(&serving.raft.state()).map_err(io::Error::other)?;
         let bundle = bundle.filter(|bundle| {
             bundle.restores == served.restores
@@ -185,8 +185,8 @@ impl ChainTail {
         let through = LogIndex(batch.through);
         let mut last_ms = self.last_ms;
         for change in &mut batch.changes {
-            // An unknown time counts as late, so that a restore to a time never includes a later
-            // change.
+            // A change without a timestamp gets the current time, so that a restore to a time never
+            // includes a later change.
             last_ms = last_ms.max(if change.time_ms == 0 {
                 now
             } else {

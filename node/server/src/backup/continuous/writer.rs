@@ -1,16 +1,17 @@
 //! The leader's writer, for one configuration and one timeline.
 //!
 //! Invariants
-//! - A chain is extended until it reaches the next chain's base, also by the next writer.
-//!   Otherwise the gap is reported. Bases and maintenance are tasks of their own, and end with the
-//!   writer.
-//! - A chain that ends before the recorded status is not continued: its missing changes may need a
-//!   destroyed seal key. Nor is any chain without a recorded status.
-//! - While a restore is staged, files are written without changes too, and carry the current time.
-//!   They show that the timeline was idle until the restore, so that those times can be restored.
+//! - A chain is extended until it reaches the next chain's base, also by the next writer. Otherwise
+//!   the gap is reported. Base uploads, and verification with retention, run in separate tasks that
+//!   end with the writer.
+//! - A chain that ends before the index in the recorded status is not continued: its missing
+//!   changes may need a destroyed seal key. If no status is recorded, no chain is continued.
+//! - While a restore is staged, change files are written even without changes, with the current
+//!   time. They show that the timeline was idle until the restore, so that those times can be
+//!   restored.
 //! - A damaged chain is extended until its replacement exists.
-//! - The backup counts as failing while its time is ahead of the clock, because new changes cannot
-//!   be restored by time.
+//! - The backup counts as failing while its last change is dated after the leader's clock, because
+//!   new changes cannot be restored by time.
 //!
 //! The writer uploads the continuous backup. A chain's *tail* is its last file, which ends at the
 //! log index `through`. To *record* the status is to commit it through Raft. The *inventory* lists
@@ -49,12 +50,12 @@ use crate::backup::{locations::LocationKind, scheduled::COMMIT_TIMEOUT};
 const CHANGE_FILE_BYTES: usize = 4 << 20;
 /// A chain with this many change files gets a successor.
 const FILES_PER_CHAIN: usize = 20_000;
-/// It is not extended beyond this many, so that it can still be listed.
+/// A chain is not extended beyond this many files, so that it can still be listed.
 const MAX_FILES: usize = 90_000;
 const TICK: Duration = Duration::from_millis(250);
 const STATUS_COMMIT_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Whether changes are still waiting after a step.
+/// Whether more changes are waiting after one call of `upload_changes`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum UploadBacklog {
     Drained,
@@ -96,8 +97,8 @@ pub(super) struct ChainWriter {
     maintainer: ChainMaintainer,
 }
 
-/// Removes what describes a destination's files. `last_index` stays, since the log hold depends on
-/// it.
+/// Clears the fields of the status that describe the files at a destination. `last_index` stays,
+/// since the log hold depends on it.
 fn clear_chain_status(status: &mut Status) {
     status.chain.clear();
     (status.base_index, status.base_ms) = (0, 0);
@@ -334,8 +335,8 @@ impl ChainWriter {
         {
             Ok(found) => found,
             Err(ChangesError::Failed(reason)) => {
-                // The unreadable changes are skipped only with a base that was due anyway. A new
-                // base for each failure would soon displace all retained chains.
+                // Skip the unreadable changes only if the next chain's base exists anyway. With a
+                // new base for each failure, retention would soon delete all older chains.
                 if let Some(next) = &self.next {
                     report_gap(tail.through, next);
                     self.tail = None;
@@ -369,7 +370,7 @@ impl ChainWriter {
         let is_required = has_data_change || is_behind || is_closing;
         let is_restoring = self.backup.cluster.raft.state().staged_restore().is_some();
         if through == tail.through || !(is_required || is_restoring) {
-            // The chain lacks nothing that the next base has.
+            // The chain has all data changes up to the next base, so the next chain can begin.
             if self.next.is_some() {
                 self.tail = None;
             }
@@ -378,7 +379,7 @@ impl ChainWriter {
 
         let complete_at = (is_restoring && !is_behind).then_some(read_at);
         match Box::pin(tail.extend(&self.backup.serving, &client, found, complete_at)).await {
-            // The backup lacks no change, so the restore may proceed.
+            // This file had no data change, so the restore that waits for the backup may proceed.
             Err(error) if !is_required => {
                 tracing::warn!(%error, "the end of the timeline could not be recorded");
                 return Ok(UploadBacklog::Drained);
@@ -390,7 +391,7 @@ impl ChainWriter {
         Ok(UploadBacklog::pending_if(is_behind || self.next.is_some()))
     }
 
-    /// Starts the upload of a base when one is due, and collects it.
+    /// Starts the upload of a base when one is due, and collects the result of a finished upload.
     async fn upload_base_if_due(&mut self, core: &Core) {
         if let Some(joined) = self.uploads.try_join_next() {
             let result = joined.unwrap_or_else(|error| Err(error.into()));
@@ -440,7 +441,8 @@ impl ChainWriter {
         self.uploads.spawn(upload.in_current_span());
     }
 
-    /// Collects the last pass of verification and retention, and starts the next.
+    /// Collects the result of the last run of verification and retention, and starts the next if
+    /// due.
     fn maintain(&mut self) {
         if let Some(outcome) = self.maintainer.collect() {
             if self
@@ -498,7 +500,8 @@ impl ChainWriter {
         self.progress
             .errors
             .store(u64::from(errors), Ordering::Relaxed);
-        // The texts are compared only to log and commit a new message at once.
+        // The error texts are compared only so that a new message is logged and committed
+        // immediately.
         let is_new_message = error != self.status.last_error;
         if is_new_message && failed.is_none() && errors > 0 {
             tracing::error!(%error, "continuous backup is unhealthy");
@@ -536,6 +539,7 @@ impl ChainWriter {
     }
 }
 
+/// Whether a rewrap (re-encryption with the current keys) has finished after the log index `index`.
 async fn is_rewrapped_since(core: &Core, index: LogIndex) -> bool {
     let counts = Box::pin(rewrap::value_counts(core.storage())).await;
     counts.is_ok_and(|counts| {

@@ -1,9 +1,9 @@
 //! A JSON file in the data directory that lists where this node has written snapshots or backups.
 //!
 //! Invariants
-//! - A list that cannot be read is never replaced, so it stays unknown until an operator repairs or
+//! - A list that cannot be read is never replaced, so loading it fails until an operator repairs or
 //!   deletes it.
-//! - That stops no backup: new locations go to a second file, which is read together with the
+//! - Backups continue meanwhile: new locations go to a second file, which is read together with the
 //!   first.
 
 use std::{
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_damaged_list_stays_unknown_and_loses_no_later_entry() {
+    fn a_damaged_list_fails_to_load_until_repaired_and_keeps_entries_added_meanwhile() {
         for damage in ["", "[1", "{}"] {
             let data = tempfile::tempdir().unwrap();
             let file = data.path().join("list");

@@ -4,11 +4,11 @@
 //! The record has three files, in the formats that version 0.2.0 reads.
 //!
 //! Invariants
-//! - A location is on record before a file is written there, so its files count for the seal keys
-//!   after its schedule or configuration is changed or deleted.
+//! - A location is recorded before a file is written there, so its files are still checked for the
+//!   seal keys that they need after its schedule or configuration is changed or deleted.
 //! - Until an operator deletes it, a location that is no longer in the state, or a directory that
-//!   is missing or was replaced, is unknown, not empty. The exception is [`REPLACED`], unless it is
-//!   a link or a mount point.
+//!   is missing or was replaced, causes an error instead of being treated as empty. Only the folder
+//!   [`REPLACED`] may be missing, unless it is a symbolic link or a mount point.
 //!
 //! A location *counts* if its files must be checked before a seal key may be destroyed.
 
@@ -69,7 +69,8 @@ pub(crate) enum LocationError {
     Storage(#[from] StorageError),
 }
 
-/// What uses a location that is also stored in the replicated state.
+/// The two kinds of location that are also stored in the replicated state, by what is written
+/// there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LocationKind {
     SnapshotBucket,
@@ -77,7 +78,7 @@ pub(super) enum LocationKind {
 }
 
 impl LocationKind {
-    /// Where an operator deletes the location `id`.
+    /// The API path at which an operator deletes the location `id`.
     pub(super) fn api_path(self, id: &str) -> String {
         match self {
             Self::SnapshotBucket => format!("sys/storage/raft/snapshot-auto/location/{id}"),
@@ -161,7 +162,8 @@ pub(super) struct WrittenLocation {
 }
 
 impl WrittenLocation {
-    /// Whether it still counts. Fails if it is not in the state, and no operator has deleted it.
+    /// Whether the location still counts. Fails if it is missing from the replicated state although
+    /// no operator has deleted it.
     pub(super) async fn counts(
         &self,
         core: &Core,
@@ -194,7 +196,8 @@ impl WrittenLocation {
     }
 }
 
-/// Where a schedule writes on this node. Such a location is not stored in the replicated state.
+/// A directory on this node to which a snapshot schedule writes. Such a location is not stored in
+/// the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct SnapshotDirectory {
     pub(super) path_prefix: String,
@@ -212,8 +215,8 @@ impl SnapshotDirectory {
         }
     }
 
-    /// Records that this node writes there, and forgets the directories that hold no snapshot any
-    /// more. Blocks.
+    /// Records that this node writes to this directory, and removes the entries of directories that
+    /// hold no snapshot any more. Blocks.
     pub(super) fn remember(mut self, data_dir: &Path) -> io::Result<()> {
         let dir = Path::new(&self.path_prefix);
         let inode = dir.metadata()?.ino();
@@ -256,7 +259,7 @@ impl SnapshotDirectory {
     }
 }
 
-/// A mount point has another inode while its volume is not mounted.
+/// Fails if `directory` no longer has `inode`, as when a mount point's volume is not mounted.
 fn check_inode(directory: &str, inode: Option<u64>, remedy: String) -> Result<(), LocationError> {
     if inode.is_none_or(|inode| {
         Path::new(directory)
@@ -271,8 +274,8 @@ fn check_inode(directory: &str, inode: Option<u64>, remedy: String) -> Result<()
     })
 }
 
-/// Whether it is known to be neither a symbolic link nor a mount point, so that its files cannot
-/// outlive it.
+/// Whether `dir` is known to be neither a symbolic link nor a mount point, so that deleting it
+/// deletes its files.
 fn is_plain_directory(dir: &Path) -> bool {
     use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
     let mount = StatxAttributes::MOUNT_ROOT;
@@ -290,7 +293,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_replaced_directory_is_noticed_and_stays_on_record() {
+    async fn a_replaced_directory_is_detected_and_its_entry_is_kept() {
         let data = tempfile::tempdir().unwrap();
         let dir = data.path().join("volume");
         let destination = Destination {

@@ -1,10 +1,12 @@
-//! The scheduled snapshots that this node can see, and the seal keys that each needs.
+//! The scheduled snapshots in the locations that this node can read, and the seal keys that each
+//! needs.
 //!
-//! In: the schedules, and the record of locations. Out: one result for each file.
+//! In: the schedules, and this node's list of the locations that it has written to. Out: the seal
+//! keys of each file, or why they are unknown.
 //!
 //! Invariants
 //! - A bucket counts once an upload to it was started.
-//! - At most one task reads directories, and one reads buckets, however often they are asked and
+//! - At most one task reads directories, and one reads buckets, however many callers wait and
 //!   however long a location hangs.
 //!
 //! A location *counts* if its files must be checked before a seal key may be destroyed.
@@ -60,20 +62,21 @@ impl Retained {
         self.writing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// To be called before the checkpoint is taken, and dropped after the file has its name.
+    /// Call this before the RocksDB checkpoint is taken, and drop the guard once the file is stored
+    /// under its final name.
     pub(crate) fn begin_writing(&self, applied: LogIndex) -> WritingGuard<'_> {
         self.writing().push(applied);
         WritingGuard(self, applied)
     }
 
-    /// Every snapshot that is being written holds at least this log index. To be read before
-    /// [`Retained::list`].
+    /// Every snapshot that is being written contains all changes through this log index. Call this
+    /// before [`Retained::list`].
     pub(crate) fn writing_since(&self) -> Option<LogIndex> {
         self.writing().iter().copied().min()
     }
 
-    /// All files of `schedules` and of earlier ones. After `deadline`, reading goes on for the next
-    /// call.
+    /// Lists the snapshots in the directories of `schedules` and of former schedules. Fails at
+    /// `deadline`; the scan then continues in the background and fills the cache for the next call.
     pub(crate) async fn list(
         &self,
         data_dir: &Path,
@@ -100,7 +103,7 @@ impl Retained {
 }
 
 impl RetainedInBuckets {
-    /// The snapshots of all locations. After `deadline`, reading goes on for the next call.
+    /// Lists the snapshots in all buckets. `deadline` works as in [`Retained::list`].
     pub(crate) async fn list(
         &self,
         core: &Core,
@@ -120,7 +123,7 @@ impl RetainedInBuckets {
     }
 }
 
-/// `directories`, and those on record. Blocks.
+/// The places to scan: `directories`, and those that this node has recorded writing to. Blocks.
 fn directory_sources(
     data_dir: &Path,
     mut directories: BTreeSet<SnapshotDirectory>,
@@ -171,7 +174,7 @@ mod tests {
 
     use super::*;
 
-    /// `None`: unknown.
+    /// The number of snapshots, or `None` if the scan fails.
     async fn count(data_dir: &Path) -> Option<usize> {
         let deadline = Instant::now() + std::time::Duration::from_secs(600);
         let found = Retained::default().list(data_dir, &[], deadline).await;
@@ -200,7 +203,7 @@ mod tests {
     async fn only_the_folder_of_replaced_data_may_be_deleted() {
         let temporary = tempfile::tempdir().unwrap();
         let data = temporary.path();
-        // Unlike a deletion, this keeps the inode from being used again.
+        // Renames the folder: unlike a deletion, that keeps its inode from being reused.
         let remove = |from: &str, to: &str| fs::rename(data.join(from), data.join(to)).unwrap();
         write_snapshot(data, REPLACED);
         assert_eq!(count(data).await, Some(1));
@@ -221,7 +224,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn deleting_a_link_does_not_release_the_files_behind_it() {
+    async fn the_scan_fails_if_the_folder_of_replaced_data_was_a_symlink_and_is_deleted() {
         let temporary = tempfile::tempdir().unwrap();
         let data = temporary.path();
         fs::create_dir(data.join("elsewhere")).unwrap();

@@ -1,8 +1,9 @@
 //! Reads from snapshots, in directories and buckets, which seal keys they need.
 //!
 //! Invariants
-//! - A location that cannot be listed, or a file that cannot be read, is unknown, not empty.
-//! - The needs are read from the file itself, once for each version of it.
+//! - A location that cannot be listed, or a file that cannot be read, is reported as an error,
+//!   never as needing no keys.
+//! - The needed keys are read from the file itself, and again only if the file changes.
 //!
 //! A *wrapping* names the seal keys that can decrypt a value, according to its header. A
 //! `PhysicalKeyName` names one seal's key.
@@ -48,12 +49,12 @@ pub(crate) enum ScanError {
     List {
         url: String,
         error: io::Error,
-        /// Where an operator deletes the location.
+        /// The API path at which an operator deletes the location.
         api_path: Option<String>,
     },
     #[error("they are still being read, or their location does not respond; try again")]
     Pending,
-    /// With what cannot be read.
+    /// Holds the name of what cannot be read, for the message.
     #[error("the node cannot read the {0} yet")]
     NotServing(&'static str),
     #[error(transparent)]
@@ -85,7 +86,7 @@ pub(in crate::backup) async fn await_scan_until<T>(
 pub(super) struct SnapshotSource {
     pub(super) destination: Destination,
     pub(super) file_prefix: String,
-    /// Where an operator deletes the location.
+    /// The API path at which an operator deletes the location.
     pub(super) api_path: Option<String>,
 }
 
@@ -103,7 +104,8 @@ pub(in crate::backup) struct NeededSealKeysCache {
 }
 
 impl NeededSealKeysCache {
-    /// The needs of this `version` of the file at `path`. Awaits `read` unless they are cached.
+    /// The seal keys that the file at `path` needs. `version` changes when the file is replaced.
+    /// Awaits `read` unless they are cached.
     pub(in crate::backup) async fn get_or_read(
         &mut self,
         path: String,
@@ -186,8 +188,8 @@ impl NeededSealKeysCache {
                 keys.inspect_err(|error| is_not_found = error.kind() == io::ErrorKind::NotFound)
             };
             let snapshot = self.get_or_read(path, cache_version, Box::pin(read)).await;
-            // Retention may just have deleted it. A 404 alone does not prove that: it can be a
-            // proxy's.
+            // Retention may just have deleted the file. A 404 alone does not prove that, because it
+            // can come from a proxy.
             if !is_not_found || !client.list(&file.name).await?.is_empty() {
                 snapshots.push(snapshot);
             }
@@ -196,7 +198,7 @@ impl NeededSealKeysCache {
     }
 }
 
-/// For a symbolic link, the version of its target.
+/// Returns a string that changes when the file, or the target of a symbolic link, is replaced.
 async fn content_version(file: &ListedFile, path: &str) -> io::Result<String> {
     if file.is_regular {
         return Ok(file.version.clone());
@@ -215,7 +217,7 @@ async fn content_version(file: &ListedFile, path: &str) -> io::Result<String> {
     ))
 }
 
-/// Every key that a snapshot uses, also where one of several seals would be enough.
+/// Every seal key that a snapshot uses, even where any one of several seals could decrypt a value.
 pub(in crate::backup) async fn read_needed_seal_keys(
     client: &DestinationClient,
     name: &str,
@@ -226,7 +228,8 @@ pub(in crate::backup) async fn read_needed_seal_keys(
             collector.add(&row.key, &row.value);
             Ok(())
         });
-        // A restore without `-force` opens the sealed checksums too.
+        // A restore without `-force` also decrypts the snapshot's checksums, which the seal has
+        // encrypted.
         collector.add(&[], &snapshot.map_err(io::Error::other)?.sealed);
         let found = collector.finish().map_err(io::Error::other)?;
         let wrappings = found.needs.wrappings().into_iter();

@@ -1,11 +1,11 @@
-//! The files of one schedule, in a directory or in a bucket: lists them, reads whose they are, and
-//! deletes the superseded ones.
+//! The files of one schedule, in a directory or in a bucket: lists them, reads which cluster and
+//! schedule wrote each, and deletes those that newer snapshots supersede.
 //!
 //! Invariants
 //! - A file that cannot be read or deleted is reported, and does not keep the others from being
 //!   deleted.
-//! - A snapshot supersedes nothing until it has been read back intact. Only success is cached, so
-//!   a fault of the download is not taken for lasting damage.
+//! - No older snapshot is deleted in favor of one that has not been read back intact. Only success
+//!   is cached, so a faulty download is not mistaken for a damaged file.
 //!
 //! `Foreign` marks a file of another cluster, schedule or product. `retain` is the number of
 //! snapshots to keep, and `to` is their destination.
@@ -37,7 +37,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// After this many failed reads or deletions, the rest is left for the next run.
 const MAX_FAILURES: usize = 10;
 
-/// What earlier runs have read.
+/// The metadata and verification results that earlier attempts of the schedule have read.
 #[derive(Clone, Default)]
 pub(super) struct ContentCache(Arc<Mutex<CachedContents>>);
 
@@ -57,7 +57,7 @@ impl ContentCache {
     }
 }
 
-/// Why files that `retain` may not allow are still there.
+/// Why more than `retain` snapshots may remain.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PruneError {
     #[error("the older snapshots could not be listed")]
@@ -91,7 +91,7 @@ pub(super) enum PruneError {
 pub(super) struct PrunePlan {
     /// The names of the files to delete, oldest first.
     expired: Vec<String>,
-    /// Why a file is kept that `retain` may not allow.
+    /// Why a file is kept although it may be in excess of `retain`.
     problem: Option<PruneError>,
 }
 
@@ -139,8 +139,8 @@ impl ScheduleFiles {
             .sum()
     }
 
-    /// Finds what the new snapshot, named `newest`, supersedes. Without one, the last intact
-    /// snapshot takes its place. It can take long, and deletes nothing.
+    /// Finds the files that may be deleted now that the snapshot `newest` is saved. Without
+    /// `newest`, the last intact snapshot takes its place. This can take long, and deletes nothing.
     pub(super) async fn plan(
         &self,
         retention: &ScheduleRetention,
@@ -201,8 +201,8 @@ impl ScheduleFiles {
             .map_or(Ok(()), Err)
     }
 
-    /// The names of the `files` that intact snapshots supersede. A retained one that cannot be read
-    /// back becomes unreadable in `files`, and an older one takes its place.
+    /// The names of the `files` that intact snapshots supersede. A snapshot that would be kept but
+    /// cannot be read back is marked as unreadable in `files`, and an older one is kept as well.
     async fn expired(
         &self,
         retention: &ScheduleRetention,
@@ -263,7 +263,7 @@ impl ScheduleFiles {
         (self.to.url(&file.name), file.version.clone())
     }
 
-    /// One result for each of the `listed` files, in the same order.
+    /// Reads the metadata of each of the `listed` files. The results are in the same order.
     pub(super) async fn inspect(&self, listed: &[(UnixNanos, ListedFile)]) -> Vec<SnapshotFile> {
         let mut earlier = std::mem::take(&mut self.cache.lock().files);
         let mut files = Vec::new();

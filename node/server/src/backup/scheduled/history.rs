@@ -5,7 +5,7 @@ use strongroom_backup::{retention::snapshots::UnixNanos, timeline::ScheduleTimel
 use strongroom_core::snapshot_auto::SnapshotScheduleStatus;
 use strongroom_kit::time::UnixMillis;
 
-/// Where the schedule's last attempt took place.
+/// The cluster and timeline of the schedule's last attempt, relative to the current ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ScheduleHistory {
     /// On the current timeline.
@@ -13,8 +13,8 @@ pub(super) enum ScheduleHistory {
     /// On an earlier timeline of this cluster.
     Restored,
     OtherCluster,
-    /// The outcome does not say. Version 0.2.0 records nothing for a directory, and feature level 1
-    /// has no field for it.
+    /// The outcome has no timeline. Version 0.2.0 records none for a schedule that writes to a
+    /// directory, and feature level 1 has no field for it.
     Unrecorded,
 }
 
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_the_outcome_does_not_know_shows_a_restore() {
+    fn a_file_newer_than_the_last_recorded_snapshot_indicates_a_restore() {
         for (timeline, last_saved, newest, want) in [
             ("c/0", Some(1), 2, false),
             ("c/1", Some(1), 2, true),

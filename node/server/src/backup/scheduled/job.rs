@@ -4,13 +4,14 @@
 //! - Nothing is deleted before the attempt is committed, so a node that has lost its leadership or
 //!   its quorum deletes nothing.
 //! - Retention also runs if the snapshot could not be written, because the destination may be full.
-//!   It does not after an earlier failure, when a restore may still be unnoticed.
+//!   It does not run if the attempt failed before that step, because a restore may then be
+//!   undetected.
 //! - A schedule that was restored from another cluster fails until it is written again: that
 //!   cluster may still use the location.
 //!
 //! A schedule's `location` is the ID of its bucket location, and empty for a directory.
 //! `directory_user` finds another schedule that writes the same files. Retention is *suspended*
-//! after a restore that the feature level cannot record.
+//! (deletes nothing) after a restore if the feature level is too low to record the restore's time.
 
 use std::{io, sync::Arc, time::Instant};
 
@@ -68,7 +69,7 @@ enum ScheduleJobError {
     Prune(#[from] PruneError),
 }
 
-/// What is due.
+/// The work that is due for a schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ScheduleTask {
     Snapshot,
@@ -122,8 +123,9 @@ impl ScheduleJob {
             }
             Err(error @ ScheduleJobError::NotWritten(..)) => {
                 let error = format_chain(&error);
-                // `prune` commits the previous start time. The new one is stored only together with
-                // its error: without that, the next leader would not retry the attempt.
+                // `prune` commits the previous start time. The new start time is stored only
+                // together with the error: without the error, the next leader would not retry the
+                // attempt.
                 let pruned = self.prune(None, self.outcome.last_start_ms);
                 Some(match Box::pin(pruned).await {
                     Ok(()) => error,
@@ -147,7 +149,8 @@ impl ScheduleJob {
                 .clone_from(&self.snapshots.host.config.storage.node_id);
         }
 
-        // Keeps what a write of the schedule has changed during the attempt.
+        // Preserve the status fields that an operator's write of the schedule has changed
+        // meanwhile.
         let recorded = self.record(|stored| {
             if was_suspended && !stored.is_retention_suspended() && stored.timeline.is_empty() {
                 return stored;
@@ -173,7 +176,7 @@ impl ScheduleJob {
         }
         let files = Box::pin(self.open()).await?;
         let at_destination = |error| ScheduleJobError::Destination(files.to.url(""), error);
-        // First, so that a destination that is down costs no snapshot.
+        // List the files first, so that no snapshot is taken in vain while the destination is down.
         let listed = files.list().await.map_err(at_destination)?;
         Box::pin(self.enter_timeline(&files, &listed)).await?;
 
@@ -210,8 +213,9 @@ impl ScheduleJob {
         Ok(url)
     }
 
-    /// Records the timeline, and a restore if there was one. Runs before a snapshot is taken, so
-    /// that each one contains its timeline.
+    /// Records the current timeline in the schedule's status, with the time if a restore is
+    /// detected. Runs before a snapshot is taken, so that the status in each snapshot has its
+    /// timeline.
     async fn enter_timeline(
         &mut self,
         files: &ScheduleFiles,
@@ -223,7 +227,7 @@ impl ScheduleJob {
             ScheduleHistory::Continuous => return Ok(()),
             ScheduleHistory::Restored | ScheduleHistory::OtherCluster => true,
             ScheduleHistory::Unrecorded if self.outcome.is_retention_suspended() => true,
-            // Nothing distinguishes it from a schedule that was just created.
+            // Without a timeline or a last snapshot, a restored schedule looks like a new one.
             ScheduleHistory::Unrecorded
                 if !can_record_timeline && self.outcome.last_url.is_empty() =>
             {
@@ -265,7 +269,8 @@ impl ScheduleJob {
         Ok(())
     }
 
-    /// `saved_url`: the new snapshot, if one was written.
+    /// Deletes the snapshots in excess of `retain`. `saved_url` is the new snapshot, if one was
+    /// written.
     async fn prune(
         &self,
         saved_url: Option<&str>,
@@ -292,7 +297,8 @@ impl ScheduleJob {
         };
         let plan = Box::pin(files.plan(&retention, saved_url.map(file_name))).await?;
 
-        // After the downloads: a restore, or a higher `retain`, may have come in the meantime.
+        // Commit only after `plan` has downloaded the files: the commit fails, and so prevents the
+        // deletion, if the data was restored or `retain` was raised in the meantime.
         let committed = self.record(|stored| SnapshotScheduleStatus {
             last_start_ms,
             ..stored

@@ -5,7 +5,8 @@
 //! Invariants
 //! - A failed snapshot is retried sooner than the schedule says. If only its retention failed, only
 //!   that is retried.
-//! - Each attempt is a task of its own. They take turns only while they hold a checkpoint.
+//! - Each attempt is a task of its own. They run concurrently, except that only one at a time holds
+//!   a RocksDB checkpoint.
 //!
 //! A schedule's `location` is the ID of its bucket location, and empty for a directory.
 
@@ -42,7 +43,7 @@ use super::{names::unused_name, state::Snapshots};
 use crate::handles::{NodeClusterHandle, ServingHandle};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// For recording an outcome.
+/// The limit for committing the status of a schedule or a backup.
 pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The last job that this node started for a schedule.
@@ -71,7 +72,8 @@ pub(crate) async fn run(snapshots: Arc<Snapshots>) {
             }
         }
 
-        // Before the outcomes are read, so that those of finished jobs are among them.
+        // Collected before the outcomes are read, so that a job that counts as finished has
+        // recorded its outcome by then.
         let unfinished = jobs.iter().filter(|(_, job)| !job.task.is_finished());
         let unfinished: Vec<_> = unfinished.map(|(name, _)| name.clone()).collect();
         let timeline = timeline(&snapshots.cluster);
@@ -92,7 +94,7 @@ pub(crate) async fn run(snapshots: Arc<Snapshots>) {
             let is_current = schedules
                 .iter()
                 .any(|(other, schedule, _)| other == name && *schedule == job.schedule);
-            // An upload ends with its schedule, and with this node's leadership.
+            // Abort an upload if its schedule was changed or deleted, or this node no longer leads.
             if !is_current && !job.schedule.location.is_empty() {
                 job.task.abort();
             }
@@ -129,7 +131,7 @@ pub(crate) async fn run(snapshots: Arc<Snapshots>) {
     }
 }
 
-/// Changes with every restore and quorum recovery.
+/// Returns the current timeline, which changes with every restore and quorum recovery.
 pub(crate) fn timeline(cluster: &NodeClusterHandle) -> ScheduleTimeline {
     let state = cluster.raft.state();
     let counts = TimelineCounts {
@@ -174,7 +176,8 @@ fn due(
     (outcome.has_only_retention_failed() && may_retry).then_some(ScheduleTask::Retention)
 }
 
-/// Saves a snapshot in the directory of a schedule that is not stored. Returns the file's name.
+/// Saves one snapshot in the directory of `schedule`, which the caller has built for this call
+/// only. Returns the file's name.
 pub(crate) async fn save_once(
     snapshots: &Snapshots,
     schedule: &SnapshotSchedule,

@@ -1,8 +1,8 @@
 //! Writes one scheduled snapshot to its destination.
 //!
-//! A directory receives it as it is produced, which needs no space in the data directory. For a
-//! bucket, it is first written to an unnamed local file, so a slow bucket holds neither a
-//! checkpoint nor a download slot.
+//! It is written to a directory as it is produced, which needs no space in the data directory. For
+//! a bucket, it is first written to an unnamed local file, so a slow bucket holds neither a RocksDB
+//! checkpoint nor one of the permits that limit concurrent snapshots.
 //!
 //! A `stamp` names, inside the snapshot, the schedule that owns it.
 
@@ -26,7 +26,7 @@ use crate::backup::{
     state::Snapshots,
 };
 
-/// Uploads a snapshot as `name`. `checkpoint_lock` is held with the checkpoint.
+/// Uploads a snapshot as `name`. `checkpoint_lock` is held until the local file is written.
 pub(super) async fn to_bucket(
     snapshots: &Snapshots,
     checkpoint_lock: &Mutex<()>,
@@ -98,7 +98,7 @@ pub(super) async fn to_directory(
     written.await
 }
 
-/// Removes what interrupted attempts have left. Blocks.
+/// Removes the partial files that interrupted attempts have left. Blocks.
 fn remove_partial_files(directory: &SnapshotDirectory) -> io::Result<()> {
     for entry in fs::read_dir(&directory.path_prefix)? {
         let path = entry?.path();
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn space_is_counted() {
+    fn existing_and_new_snapshots_must_fit_in_local_max_space() {
         for (limit, size, fits) in [(0, 1000, true), (100, 40, true), (100, 41, false)] {
             assert_eq!(
                 check_local_max_space(LocalSpace { limit, used: 60 }, size).is_ok(),
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_leaves_the_reserve_alone() {
+    fn a_snapshot_that_would_use_the_disk_reserve_is_rejected() {
         assert!(check_disk_reserve(FreeBytes(10), 10).is_ok());
         let refused = check_disk_reserve(FreeBytes(9), 10).unwrap_err();
         assert!(refused.to_string().contains("disk_reserve"), "{refused}");

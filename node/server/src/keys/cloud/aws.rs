@@ -2,8 +2,8 @@
 //!
 //! Source: AWS Key Management Service API Reference.
 //!
-//! `seal.variable` looks up an environment variable, which a setting of the `seal` stanza may stand
-//! in for.
+//! `seal.variable` returns an environment variable, or the setting of the `seal` stanza that
+//! replaces it.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use serde::Deserialize;
@@ -281,7 +281,7 @@ mod tests {
     use super::{KmsArn, key_id_in_region};
 
     #[test]
-    fn a_configured_arn_is_sent_only_to_its_region() {
+    fn a_configured_arn_of_another_region_is_rejected_unless_the_key_is_multi_region() {
         let sent = |id: &str| key_id_in_region(id, "us-east-2");
         for id in ["alias/a", "mrk-1", "arn:aws:kms:us-east-2:1:alias/a"] {
             assert_eq!(sent(id).unwrap(), id);

@@ -2,8 +2,8 @@
 //!
 //! Source: Azure Key Vault REST API reference, version 7.4.
 //!
-//! `seal.variable` looks up an environment variable, which a setting of the `seal` stanza may stand
-//! in for.
+//! `seal.variable` returns an environment variable, or the setting of the `seal` stanza that
+//! replaces it.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL};
 use serde::Deserialize;
@@ -59,7 +59,7 @@ impl AzureKeyVaultClient<'_> {
         })
     }
 
-    /// Uses the recorded key and version in the configured vault.
+    /// Uses the key name and version that are stored with the ciphertext, in the configured vault.
     pub(super) async fn decrypt(
         &self,
         encrypted: &RemoteCiphertext,

@@ -6,8 +6,8 @@
 //!   stored with the ciphertext. Decryption uses the stored name.
 //! - The stored name is not authenticated, so it never selects a host, a region or a Google
 //!   project.
-//! - Each operation ends within [`TIMEOUT`]. Every [`CloudKmsError`] counts as transient, since a
-//!   key can be enabled and a permission granted.
+//! - Each operation ends within [`TIMEOUT`]. Every [`CloudKmsError`] counts as transient, since an
+//!   operator can enable a disabled key or grant a missing permission.
 //! - Only the code of a service's error is shown, because its text can quote the request.
 //!
 //! `encrypt_keyed` and `decrypt_keyed` keep that stored name apart from the ciphertext; `encrypt`
@@ -215,7 +215,7 @@ fn json_with_secret(fields: &Value, name: &str, base64: &str) -> ZeroizingVec {
     json.into_bytes().into()
 }
 
-/// The parser's message is not used, because it quotes values.
+/// Parses a JSON response. The parser's error message is dropped, because it quotes values.
 fn parse_response<T: DeserializeOwned>(response: &OutboundResponse) -> Result<T, CloudKmsError> {
     serde_json::from_slice(&response.body).map_err(|_| CloudKmsError::MalformedResponse)
 }
