@@ -312,7 +312,7 @@ impl BootstrapNode {
 
         if !is_client_waiting() {
             return Err(InitError::Failed(
-                "the client disconnected before the keys were generated; nothing was initialized"
+                "the client disconnected before the keys were stored; nothing was initialized"
                     .to_owned(),
             ));
         }
