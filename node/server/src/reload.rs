@@ -1,7 +1,7 @@
 //! On SIGHUP, rereads the configuration and applies its `seal` stanzas.
 //!
-//! The consequences for the cluster are decided in [`seal_key`](super::rotation::seal_key), as
-//! after a restart.
+//! Whether the cluster then changes its seal key is decided in
+//! [`seal_key`](super::rotation::seal_key), as after a restart.
 //!
 //! Invariants
 //! - Either all stanzas are applied or none, and the log says which. If they are unchanged, no seal

@@ -56,10 +56,10 @@ use crate::{
 /// serves requests (the log is written on its own thread). More threads than cores cost time: with
 /// three on two cores, a request takes 5% longer.
 const MIN_WORKERS: usize = 2;
-/// How long an idle blocking thread lives. These threads take turns at Raft's check of the disk,
-/// every 200 ms, so as many survive as there are checks in this period, each with its stack and
-/// allocator caches. At least one must survive: work fails if there is no thread and none can be
-/// started.
+/// How long an idle blocking thread lives. Tokio runs Raft's disk check, every 200 ms, on these
+/// threads in rotation. So one thread, with its stack and allocator caches, stays alive for each
+/// check in this period. At least one must: blocking work fails if there is no thread and none can
+/// be started.
 const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_millis(500);
 /// How long requests in flight may take to finish at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -281,7 +281,7 @@ async fn start_unix_listeners(
 /// while after a crash.
 fn initial_phase(config: &ServerConfig) -> NodePhase {
     let dir = &config.storage.path;
-    // After an interrupted join, or after leaving, a node may have a seal file without being a
+    // After an interrupted join, or after leaving, a node may have a `seal.json` without being a
     // member. The lifecycle task reports files that do not parse.
     let is_member =
         matches!(RaftIdentity::load(dir), Ok(Some(_))) && matches!(leave::has_left(dir), Ok(false));

@@ -135,7 +135,7 @@ pub(crate) struct SharedNodeState {
     pub(crate) lifecycle_requests: mpsc::Sender<LifecycleRequest>,
     /// The unseal keys that operators have provided so far.
     pub(crate) unseal_attempt: SharedUnsealAttempt,
-    /// Allows only one restore and one verification at a time, in any phase.
+    /// Allows only one restore and one snapshot verification at a time, in any phase.
     pub(crate) restore_coordinator: Arc<RestoreCoordinator>,
     /// Identifies this node's attempt to initialize a cluster, while it runs and after it has
     /// succeeded.
@@ -394,11 +394,11 @@ impl SharedNodeState {
 }
 
 /// How long after startup requests may be held for a node that is about to serve. A load balancer
-/// that has not noticed the restart still sends requests. Clients with a shorter timeout have given
-/// up by then.
+/// that has not noticed the restart still sends requests. A client with a shorter timeout gives up
+/// before the hold ends.
 const STARTUP_HOLD_TIMEOUT: Duration = Duration::from_secs(15);
-/// Replaces [`STARTUP_HOLD_TIMEOUT`] during a failure that may be brief, such as an HSM that still
-/// counts the previous process's sessions.
+/// Replaces [`STARTUP_HOLD_TIMEOUT`] during a failure that may be brief, such as an HSM whose
+/// session limit is still used up by the previous process.
 const DEGRADED_HOLD_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why a snapshot of a cluster with a Shamir seal cannot be restored into an empty node yet.
@@ -426,7 +426,8 @@ pub(crate) async fn create_cluster_from_snapshot(
             send_restore_request(shared, candidate, permit.id, request).await
         }
         ReceivedUpload::NeedsUnsealKeys(base) => {
-            // A verify-only restore fails, and makes the node accept the unseal keys.
+            // This verify-only restore is expected to fail for lack of unseal keys, which makes the
+            // node start accepting them.
             request.options.verify_only = true;
             send_restore_request(shared, base, permit.id, request).await?;
             Err(retryable_error("the node was unlocked during the upload"))

@@ -1,5 +1,5 @@
-//! Metrics that are also exported under a second name: Vault's, or one in standard terms. Aliases
-//! are computed only when metrics are read.
+//! Metrics that are also exported under a second name: Vault's, or a clearer one that replaces a
+//! released name. Aliases are computed only when metrics are read.
 
 use super::{MetricSeries, MetricsSnapshot};
 

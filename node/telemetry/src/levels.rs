@@ -41,7 +41,8 @@ pub(super) fn monitor_filter() -> EnvFilter {
 }
 
 fn build_filter(configured: Level, current: &[Level; LOGGERS.len()]) -> EnvFilter {
-    // Below `warn`, libraries log one level less verbosely, or their output would dominate the log.
+    // At `info`, `debug` and `trace`, libraries log one level less verbosely, or their output would
+    // dominate the log.
     let library_level = match configured.as_str() {
         "TRACE" => "debug",
         "DEBUG" => "info",
@@ -51,8 +52,8 @@ fn build_filter(configured: Level, current: &[Level; LOGGERS.len()]) -> EnvFilte
     // Two libraries are too noisy. cryptoki logs an error for every mechanism that it has no name
     // for. openraft warns about every missed heartbeat, which the transport already reports once.
     // It also logs an error for every membership change that conflicts with another one, although
-    // the change is planned again, and for every message that arrives after it has stopped, even in
-    // a graceful shutdown. The reason why it stopped is still logged.
+    // the change is retried, and for every message that arrives after it has stopped, even in a
+    // graceful shutdown. The reason why it stopped is still logged.
     let mut directives = format!(
         "{library_level},cryptoki::mechanism=off,openraft=error,openraft::raft=off,\
          openraft::core::heartbeat=off,openraft::core::sm::handle=off"
@@ -105,14 +106,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_speaks_from_its_level_on() {
+    fn each_logger_enables_the_events_at_its_own_level() {
         let subscriber = tracing_subscriber::fmt()
             .with_env_filter(filter(Level::INFO))
             .with_writer(std::io::sink)
             .with_filter_reloading();
         register_reload_handle(Level::INFO, subscriber.reload_handle());
         tracing::subscriber::with_default(subscriber.finish(), || {
-            let speaks = || {
+            let enabled_events = || {
                 [
                     tracing::enabled!(target: "strongroom_raft::log", Level::DEBUG),
                     tracing::enabled!(target: "strongroom_kit", Level::DEBUG),
@@ -141,7 +142,7 @@ mod tests {
                 (None, Some(Level::ERROR), [false, false, false, false]),
             ] {
                 set_level(logger, level).unwrap();
-                assert_eq!(speaks(), want, "{logger:?} {level:?}");
+                assert_eq!(enabled_events(), want, "{logger:?} {level:?}");
             }
         });
         assert_eq!(current_levels().len(), LOGGERS.len());

@@ -260,7 +260,7 @@ mod tests {
         LogFile::new(path, options)
     }
 
-    /// Of the files in `dir`, in order of their names.
+    /// The contents of the files in `dir`, in the order of their names.
     fn contents(dir: &Path) -> Vec<String> {
         let mut paths: Vec<_> = fs::read_dir(dir)
             .unwrap()

@@ -335,7 +335,7 @@ mod tests {
         lines.map(text).collect()
     }
 
-    /// One test, because the subscribers belong to the process.
+    /// A single test, because the list of subscribers is global to the process.
     #[tokio::test]
     async fn subscribers_are_bounded_and_independent_of_the_log_level() {
         let own_log = tracing_subscriber::fmt::layer()

@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_holds_what_its_bounds_say() {
+    fn a_value_falls_between_the_bounds_of_its_bucket() {
         for value in [1e-7, 0.000_3, 0.5, 1.0, 1.1, 4.0, 5.0, 1000.0, 65536.0] {
             let i = bucket_index(value);
             assert!(value <= bucket_upper_bound(i), "{value}");
@@ -465,17 +465,17 @@ mod tests {
     }
 
     #[test]
-    fn an_interval_holds_what_came_in_it() {
+    fn an_interval_holds_only_the_samples_recorded_during_it() {
         let registry: &'static MetricsRegistry = Box::leak(Box::default());
-        let listener = RegistryRecorder(registry);
+        let recorder = RegistryRecorder(registry);
         let (key, metadata) = (
             Key::from_name("a"),
             Metadata::new("", metrics::Level::INFO, None),
         );
-        let times = listener.register_histogram(&key, &metadata);
-        let number = listener.register_counter(&key, &metadata);
+        let histogram = recorder.register_histogram(&key, &metadata);
+        let number = recorder.register_counter(&key, &metadata);
         for (interval, values) in [vec![1.0], vec![2.0, 4.0], vec![]].iter().enumerate() {
-            values.iter().for_each(|value| times.record(*value));
+            values.iter().for_each(|value| histogram.record(*value));
             number.increment(values.len() as u64);
             registry.end_interval(interval as u64);
             let (begin, end) = registry.last_interval(0).unwrap();
@@ -483,9 +483,9 @@ mod tests {
                 name: "a".to_owned(),
                 labels: Vec::new(),
             };
-            let came = end.distributions[&series].since(begin.distributions.get(&series));
-            assert_eq!(came.count, values.len() as u64);
-            assert!((came.sum - values.iter().sum::<f64>()).abs() < 1e-9);
+            let recorded = end.distributions[&series].since(begin.distributions.get(&series));
+            assert_eq!(recorded.count, values.len() as u64);
+            assert!((recorded.sum - values.iter().sum::<f64>()).abs() < 1e-9);
         }
         for interval in 3..30 {
             registry.end_interval(interval);
@@ -497,13 +497,13 @@ mod tests {
     }
 
     #[test]
-    fn further_labels_of_a_name_share_one_series() {
+    fn labels_beyond_the_limit_share_one_overflow_series() {
         let registry: &'static MetricsRegistry = Box::leak(Box::default());
-        let listener = RegistryRecorder(registry);
+        let recorder = RegistryRecorder(registry);
         let metadata = Metadata::new("", metrics::Level::INFO, None);
         for number in 0..2 * MAX_SERIES_PER_NAME {
             let key = Key::from_parts("a", &[("mount", number.to_string())]);
-            listener.register_counter(&key, &metadata).increment(1);
+            recorder.register_counter(&key, &metadata).increment(1);
         }
         let counters = registry.snapshot(0).counters;
         assert_eq!(counters.len(), MAX_SERIES_PER_NAME + 1);
@@ -550,11 +550,11 @@ mod tests {
     #[test]
     fn the_number_of_series_is_bounded() {
         let registry: &'static MetricsRegistry = Box::leak(Box::default());
-        let listener = RegistryRecorder(registry);
+        let recorder = RegistryRecorder(registry);
         let metadata = Metadata::new("", metrics::Level::INFO, None);
         for number in 0..2 * MAX_SERIES {
             let key = Key::from_name(format!("n{number}"));
-            listener.register_counter(&key, &metadata).increment(1);
+            recorder.register_counter(&key, &metadata).increment(1);
         }
         assert_eq!(registry.snapshot(0).counters.len(), MAX_SERIES);
     }

@@ -413,17 +413,17 @@ mod tests {
         }
     }
 
-    /// Two commits, one request, one gauge.
-    fn reading() -> MetricsSnapshot {
+    /// A snapshot with two commit durations and three rejected requests.
+    fn sample_snapshot() -> MetricsSnapshot {
         let registry: &'static MetricsRegistry = Box::leak(Box::default());
-        let listener = RegistryRecorder(registry);
+        let recorder = RegistryRecorder(registry);
         let metadata = Metadata::new("", metrics::Level::INFO, None);
-        let times = Key::from_name("strongroom.commit_seconds");
-        let times = listener.register_histogram(&times, &metadata);
-        times.record(0.25);
-        times.record(2.0);
+        let histogram = Key::from_name("strongroom.commit_seconds");
+        let histogram = recorder.register_histogram(&histogram, &metadata);
+        histogram.record(0.25);
+        histogram.record(2.0);
         let key = Key::from_parts("strongroom.refused_total", &[("why", "a\"b")]);
-        listener.register_counter(&key, &metadata).increment(3);
+        recorder.register_counter(&key, &metadata).increment(3);
         registry.snapshot(10_000)
     }
 
@@ -436,11 +436,11 @@ mod tests {
     }
 
     #[test]
-    fn prometheus_gets_histograms_of_ours_and_summaries_of_vaults() {
+    fn prometheus_exports_native_metrics_as_histograms_and_vault_metrics_as_summaries() {
         let page = prometheus_page(
             &[gauge()],
             &naming(None),
-            &reading(),
+            &sample_snapshot(),
             &MetricsSnapshot::default(),
             |_| "words".to_owned(),
         );
@@ -468,18 +468,18 @@ mod tests {
         }
         let types = page.lines().filter(|l| l.starts_with("# TYPE"));
         let mut names: Vec<_> = types.collect();
-        let cumulative = names.len();
+        let header_count = names.len();
         names.dedup();
-        assert_eq!(names.len(), cumulative, "each family has one heading");
+        assert_eq!(names.len(), header_count, "each family has one heading");
     }
 
     #[test]
-    fn json_is_go_metrics() {
+    fn json_has_the_format_of_go_metrics() {
         let page = json_page(
             &[gauge()],
             &naming(Some("h")),
             &MetricsSnapshot::default(),
-            &reading(),
+            &sample_snapshot(),
         );
         assert_eq!(page["Timestamp"], "1970-01-01 00:00:00 +0000 UTC");
         assert_eq!(
@@ -523,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn another_prefix_stands_for_vaults() {
+    fn a_configured_prefix_replaces_only_the_vault_prefix() {
         let naming = MetricNaming {
             prefix: "bank".to_owned(),
             host: None,

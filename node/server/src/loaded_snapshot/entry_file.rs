@@ -1,5 +1,5 @@
-//! The entries of a snapshot in a temporary file that allows lookups, which the gzip archive does
-//! not.
+//! The entries of a snapshot in a temporary file that allows lookups by key; the snapshot's gzip
+//! archive can only be read from the start.
 //!
 //! The file is a sequence of blocks in key order. Only each block's last key, position and checksum
 //! are in memory, so the file is meaningless to any other process.
@@ -44,7 +44,7 @@ struct EntryFileWriter {
 }
 
 impl SnapshotEntryFile {
-    /// Copies the entries of a verified archive into the empty `file`. Blocks.
+    /// Copies the entries of a verified archive into the empty `file`. Does blocking I/O.
     pub(super) fn from_archive(mut archive: File, file: File) -> Result<Self, SnapshotError> {
         archive.rewind().map_err(spool_error)?;
         let mut writer = EntryFileWriter::new(file);

@@ -1,10 +1,12 @@
 //! Opens an uploaded snapshot or backup chain, so that the API can read single secrets from it.
 //!
 //! Invariants
-//! - The upload is verified and authenticated as for a restore, and that cannot be forced.
+//! - The upload is verified and authenticated as for a restore, and no `force` option skips these
+//!   checks.
 //! - The data stays as it is in the snapshot, ciphertext under encrypted names, in an unlinked
 //!   file. It never reaches Raft.
-//! - The snapshot's keys are opened on a handle of their own. The node's keys are not touched.
+//! - The snapshot's seal keys are *opened* (found in the HSM, or decrypted) on a separate `Hsm`
+//!   handle. The keys that the node serves with are not touched.
 //!
 //! A *candidate* is an upload whose plaintext checksums match. Its *wrappings* name the seal keys
 //! that its values need, and the `KeyProver` tests that this node can use them.
@@ -97,8 +99,8 @@ async fn receive_and_index(
     })
 }
 
-/// Returns a handle with the snapshot's seal keys, once a key that the cluster has on record has
-/// authenticated the snapshot.
+/// Returns a handle with the snapshot's seal keys, once a key that the cluster's seal configuration
+/// lists has authenticated the snapshot.
 async fn open_seal_keys(
     prover: &KeyProver,
     candidate: &RestoreCandidate,

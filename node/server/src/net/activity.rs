@@ -109,7 +109,7 @@ impl ConnectionActivity {
         }
     }
 
-    /// The connection accepts no further request.
+    /// A graceful shutdown has begun: the connection accepts no further request.
     pub(super) fn on_closing(&self) {
         let mut state = self.state();
         state.is_closing = true;
@@ -206,7 +206,7 @@ mod tests {
             outcome(&activity, false).await,
             (ConnectionPhase::Headers, 10)
         );
-        // Further bytes do not extend it.
+        // Further bytes do not extend the header timeout.
         activity.on_read();
         assert_eq!(
             outcome(&activity, false).await,

@@ -375,22 +375,22 @@ mod tests {
         Keyring::generate(0, &ca.certificate, &ca.key).unwrap()
     }
 
-    /// Whether `client` and `server` come to terms.
-    fn meet(client: &ClusterTls, server: &ClusterTls) -> bool {
+    /// Whether `client` and `server` complete a TLS handshake.
+    fn handshake_succeeds(client: &ClusterTls, server: &ClusterTls) -> bool {
         let name = node_dns_name(&ID, RaftId(2)).try_into().unwrap();
         let client = Arc::clone(&client.client);
         let mut client = rustls::ClientConnection::new(client, name).unwrap();
         let mut server = rustls::ServerConnection::new(Arc::clone(&server.server)).unwrap();
         while client.is_handshaking() || server.is_handshaking() {
-            let mut there = Vec::new();
-            let mut back = Vec::new();
-            client.write_tls(&mut there).unwrap();
-            server.read_tls(&mut there.as_slice()).unwrap();
+            let mut to_server = Vec::new();
+            let mut to_client = Vec::new();
+            client.write_tls(&mut to_server).unwrap();
+            server.read_tls(&mut to_server.as_slice()).unwrap();
             if server.process_new_packets().is_err() {
                 return false;
             }
-            server.write_tls(&mut back).unwrap();
-            client.read_tls(&mut back.as_slice()).unwrap();
+            server.write_tls(&mut to_client).unwrap();
+            client.read_tls(&mut to_client.as_slice()).unwrap();
             if client.process_new_packets().is_err() {
                 return false;
             }
@@ -399,28 +399,28 @@ mod tests {
     }
 
     #[test]
-    fn nodes_know_one_another_through_every_step_of_a_change_of_the_ca() {
+    fn nodes_authenticate_each_other_at_every_step_of_a_ca_rotation() {
         let mut keyring = keyring();
         let one = node_tls(&keyring, &ID, RaftId(1), &["x/1"]).unwrap();
         let other = node_tls(&keyring, &ID, RaftId(2), &["x/1"]).unwrap();
         assert_eq!(one.server.alpn_protocols, vec![b"x/1".to_vec()]);
-        assert!(meet(&one, &other));
+        assert!(handshake_succeeds(&one, &other));
         let before = one.identity.ca_state().digest;
         let new = generate_ca(&ID).unwrap();
         keyring.prepare_ca(&new.certificate, &new.key);
-        for still_changing in [true, true, false] {
+        for is_rotating in [true, true, false] {
             // One node is a step ahead of the other.
             one.identity.reload_trusted_cas(&keyring).unwrap();
-            assert!(meet(&one, &other));
+            assert!(handshake_succeeds(&one, &other));
             other.identity.reload_trusted_cas(&keyring).unwrap();
-            assert!(meet(&one, &other));
+            assert!(handshake_succeeds(&one, &other));
             assert_eq!(one.identity.ca_state(), other.identity.ca_state());
-            assert_eq!(one.identity.ca_state().is_rotating, still_changing);
+            assert_eq!(one.identity.ca_state().is_rotating, is_rotating);
             keyring.advance_ca();
         }
         assert_ne!(one.identity.ca_state().digest, before);
         let foreign = node_tls(&super::tests::keyring(), &ID, RaftId(1), &["x/1"]).unwrap();
-        assert!(!meet(&foreign, &other) && !meet(&other, &foreign));
+        assert!(!handshake_succeeds(&foreign, &other) && !handshake_succeeds(&other, &foreign));
     }
 
     #[test]

@@ -166,15 +166,16 @@ async fn respond<S: AsyncRead + Unpin>(
         aborted = poll_fn(|context| monitor.poll_aborted(context)) => return Err(aborted),
         response = listener.service.handle(request, client) => response,
     };
-    // Requests become ready in groups, after a read index or a commit. Yielding lets the whole
-    // group build its responses before any is sent: each stage finds its code in the CPU caches,
-    // and a peer on this machine is woken less often.
+    // Many requests finish together, because they wait for the same ReadIndex or commit. Yielding
+    // lets the whole group build its responses before any is sent: the code for building, and then
+    // for sending, stays in the CPU caches, and a client on this machine is woken less often.
     tokio::task::yield_now().await;
     Ok(response.map(|body| MonitoredResponseBody { body, monitor }))
 }
 
-/// Whether `path` transfers a snapshot or streams the log. These requests are long-running and have
-/// their own limits. They exist only in the root namespace, so their paths have no prefix.
+/// Whether `path` transfers a snapshot or streams the server's log output. These requests are
+/// long-running and have their own limits. They exist only in the root namespace, so their paths
+/// have no namespace prefix.
 fn is_streamed_path(path: &str) -> bool {
     let is_snapshot = matches!(
         path.trim_end_matches('/'),

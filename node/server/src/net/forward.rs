@@ -46,7 +46,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The longest an unsent request waits for a leader and for a connection to it.
 const SEND_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long to wait for a former leader's response. A leader that transferred leadership or was
-/// deposed still responds to the requests it has received; one that has vanished does not.
+/// deposed still responds to the requests it has received; one that has crashed or is unreachable
+/// does not.
 const FORMER_LEADER_GRACE: Duration = Duration::from_millis(500);
 
 /// The longest wait for the response to a streamed request. The leader cuts off a stalled upload
@@ -496,7 +497,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn all_who_wait_share_one_attempt_to_connect_and_learn_of_its_failure_together() {
+    async fn concurrent_callers_share_one_connection_attempt_and_its_failure() {
         let pool = ForwardConnectionPool::default();
         let attempts = Arc::new(AtomicU32::new(0));
         let (fail, _) = watch::channel(false);
@@ -524,7 +525,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_is_waited_for_until_another_node_has_led_for_a_moment() {
+    async fn a_response_is_awaited_until_another_node_has_led_for_the_grace_period() {
         let role = |leader| RaftRole {
             leader,
             ..RaftRole::default()

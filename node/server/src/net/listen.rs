@@ -3,7 +3,7 @@
 //!
 //! Invariants
 //! - Connections are bounded. Beyond [`MAX_CONNECTIONS`], the client with the most unauthenticated
-//!   connections (those that have sent no valid token) loses one.
+//!   connections (those that have sent no valid token) has one of them closed (*evicted*).
 //! - A peer that stalls in the handshake or in the request head is disconnected.
 //! - Certificates are reloaded on SIGHUP; if the new pair fails to load, the old one stays in use.
 
@@ -366,32 +366,32 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_silent_client_is_let_go_and_a_speaking_one_loses_nothing() {
-        let soon = Duration::from_millis(50);
+    async fn reading_the_preface_disconnects_a_stalled_client_and_loses_no_bytes() {
+        let short_timeout = Duration::from_millis(50);
         let stop = CancellationToken::new();
         let (silent, server) = tokio::io::duplex(64);
-        assert!(read_preface(server, soon, &stop).await.is_none());
+        assert!(read_preface(server, short_timeout, &stop).await.is_none());
         drop(silent);
 
-        // One that stops where it could still become HTTP/2.
+        // A client that stalls within the HTTP/2 preface.
         for start in [&b"P"[..], b"PRI * HT"] {
-            let (mut stopping, server) = tokio::io::duplex(64);
-            stopping.write_all(start).await.unwrap();
-            assert!(read_preface(server, soon, &stop).await.is_none());
-            drop(stopping);
+            let (mut stalled, server) = tokio::io::duplex(64);
+            stalled.write_all(start).await.unwrap();
+            assert!(read_preface(server, short_timeout, &stop).await.is_none());
+            drop(stalled);
         }
 
         let longer = [HTTP2_PREFACE, b"and more"].concat();
         for whole in [&b"GET"[..], b"PUT /v1/a", HTTP2_PREFACE, &longer] {
-            let (mut speaking, server) = tokio::io::duplex(64);
-            // In pieces: the version shows only with the last of them.
+            let (mut client, server) = tokio::io::duplex(64);
+            // Send the first byte separately: the version may not be known until the rest arrives.
             let (first, rest) = whole.split_at(1);
-            speaking.write_all(first).await.unwrap();
-            let begun = tokio::spawn(async move {
+            client.write_all(first).await.unwrap();
+            let reading = tokio::spawn(async move {
                 read_preface(server, Duration::from_secs(60), &CancellationToken::new()).await
             });
-            speaking.write_all(rest).await.unwrap();
-            let mut stream = begun.await.unwrap().unwrap();
+            client.write_all(rest).await.unwrap();
+            let mut stream = reading.await.unwrap().unwrap();
             let mut read = vec![0; whole.len()];
             stream.read_exact(&mut read).await.unwrap();
             assert_eq!(read, whole);
@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_client_does_not_hide_behind_the_send_buffer() {
+    async fn the_kernel_queues_less_than_a_mebibyte_for_a_client_that_does_not_read() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let _client = TcpStream::connect(listener.local_addr().unwrap())
             .await

@@ -3,8 +3,8 @@
 //!
 //! Invariants
 //! - Only members can call: the cluster port requires mutual TLS, and a client's request is
-//!   forwarded only if its path is the API's.
-//! - Version 0.1.0 responds with 404 and does nothing else.
+//!   forwarded only if it has an API path, so never with [`PATH_PREFIX`].
+//! - A member that runs version 0.1.0 responds to every call with 404, without any effect.
 
 use std::{sync::Arc, time::Instant};
 

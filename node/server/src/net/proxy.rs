@@ -124,7 +124,7 @@ mod tests {
 
     const LOCAL: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
 
-    fn binary(client: &str) -> Vec<u8> {
+    fn v2_header(client: &str) -> Vec<u8> {
         let client = client.parse().unwrap();
         let header = ProxyHeader::with_address(ProxiedAddress::stream(client, client));
         let mut bytes = vec![0; 256];
@@ -133,27 +133,27 @@ mod tests {
         bytes
     }
 
-    fn at(network: &str, only: bool) -> Option<ProxyProtocolPolicy> {
+    fn authorized(network: &str, deny: bool) -> Option<ProxyProtocolPolicy> {
         Some(ProxyProtocolPolicy::Authorized {
             addresses: vec![network.parse().unwrap()],
-            deny_unauthorized: only,
+            deny_unauthorized: deny,
         })
     }
 
-    /// The client that is taken for the one behind a connection from 10.0.0.9 that begins with
+    /// The client address that is determined for a connection from 10.0.0.9 that begins with
     /// `prefix`.
-    async fn taken(prefix: &[u8], proxies: Option<ProxyProtocolPolicy>) -> io::Result<IpAddr> {
+    async fn client_ip(prefix: &[u8], proxies: Option<ProxyProtocolPolicy>) -> io::Result<IpAddr> {
         let (mut sender, receiver) = tokio::io::duplex(8192);
         sender.write_all(prefix).await.unwrap();
         sender.write_all(b"GET / HTTP/1.1").await.unwrap();
         drop(sender);
-        // As a socket that takes both versions of IP shows it.
+        // The IPv4-mapped address that a dual-stack socket reports.
         let from = "::ffff:10.0.0.9".parse().unwrap();
         let (client, mut stream) = read_client_address(receiver, from, proxies.as_ref()).await?;
         let mut rest = Vec::new();
         stream.read_to_end(&mut rest).await.unwrap();
         assert!(rest.ends_with(b"GET / HTTP/1.1"));
-        // Without a setting for it the prefix is the client's own.
+        // If the PROXY protocol is disabled, the header is passed on as the client's data.
         assert_eq!(
             rest.len(),
             14 + if proxies.is_none() { prefix.len() } else { 0 }
@@ -162,25 +162,29 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn listed_load_balancers_are_believed() {
-        let v2 = binary("1.2.3.4:5");
-        let v6 = binary("[2001:db8::1]:5");
+    async fn only_the_header_of_a_trusted_peer_sets_the_client_address() {
+        let v2 = v2_header("1.2.3.4:5");
+        let v6 = v2_header("[2001:db8::1]:5");
         let text = b"PROXY TCP4 1.2.3.4 10.0.0.1 56324 443\r\n";
-        let own = "10.0.0.9";
-        let named = "1.2.3.4";
+        let peer_ip = "10.0.0.9";
+        let header_ip = "1.2.3.4";
         for (prefix, proxies, want) in [
-            (&v2[..], None, Some(own)),
-            (&v2, Some(ProxyProtocolPolicy::UseAlways), Some(named)),
-            (&v2, at("10.0.0.9/32", true), Some(named)),
-            (&v2, at("10.0.0.0/8", false), Some(named)),
-            (&v2, at("10.0.0.8/32", false), Some(own)),
-            (&v2, at("10.0.0.8/32", true), None),
-            (b"", at("10.0.0.8/32", true), None),
-            (text, at("10.0.0.9/32", true), Some(named)),
-            (&v6, at("10.0.0.9/32", true), Some("2001:db8::1")),
-            (LOCAL, at("10.0.0.9/32", true), Some(own)),
-            (b"PROXY UNKNOWN\r\n", at("10.0.0.9/32", true), Some(own)),
-            (b"", at("10.0.0.9/32", true), Some(own)),
+            (&v2[..], None, Some(peer_ip)),
+            (&v2, Some(ProxyProtocolPolicy::UseAlways), Some(header_ip)),
+            (&v2, authorized("10.0.0.9/32", true), Some(header_ip)),
+            (&v2, authorized("10.0.0.0/8", false), Some(header_ip)),
+            (&v2, authorized("10.0.0.8/32", false), Some(peer_ip)),
+            (&v2, authorized("10.0.0.8/32", true), None),
+            (b"", authorized("10.0.0.8/32", true), None),
+            (text, authorized("10.0.0.9/32", true), Some(header_ip)),
+            (&v6, authorized("10.0.0.9/32", true), Some("2001:db8::1")),
+            (LOCAL, authorized("10.0.0.9/32", true), Some(peer_ip)),
+            (
+                b"PROXY UNKNOWN\r\n",
+                authorized("10.0.0.9/32", true),
+                Some(peer_ip),
+            ),
+            (b"", authorized("10.0.0.9/32", true), Some(peer_ip)),
             (
                 b"PROXY TCP4 1.2.3.4\r\n",
                 Some(ProxyProtocolPolicy::UseAlways),
@@ -188,14 +192,14 @@ mod tests {
             ),
         ] {
             let case = format!("{} {proxies:?}", prefix.escape_ascii());
-            let taken = taken(prefix, proxies).await.ok();
-            assert_eq!(taken, want.map(|want| want.parse().unwrap()), "{case}");
+            let client_ip = client_ip(prefix, proxies).await.ok();
+            assert_eq!(client_ip, want.map(|want| want.parse().unwrap()), "{case}");
         }
     }
 
     proptest! {
         #[test]
-        fn whatever_comes_is_taken_or_refused(
+        fn arbitrary_bytes_are_parsed_or_rejected_without_a_panic(
             start in 0_usize..4,
             bytes in prop::collection::vec(any::<u8>(), 0..200),
         ) {
@@ -209,9 +213,9 @@ mod tests {
         }
 
         #[test]
-        fn a_prefix_is_whole_at_its_last_byte(address: [u8; 4], port: u16) {
+        fn a_header_is_incomplete_until_its_last_byte(address: [u8; 4], port: u16) {
             let client = std::net::SocketAddr::from((address, port));
-            let whole = binary(&client.to_string());
+            let whole = v2_header(&client.to_string());
             for length in 0..whole.len() {
                 prop_assert_eq!(parse_header(&whole[..length]).unwrap(), ProxyHeaderState::Incomplete);
             }

@@ -3,7 +3,7 @@
 //! to their modules.
 //!
 //! The traits document their methods. On a node that is not unsealed, most fail with `NotLeader` or
-//! `Superseded`, the storage error for data that a restore has replaced.
+//! `Superseded`; the latter otherwise means that a restore has replaced the data.
 
 mod gauges;
 mod integrity;
@@ -90,7 +90,7 @@ impl LocalNode for NodePort {
             tokio::select! {
                 () = changed => {}
                 () = self.0.stop.cancelled() => {}
-                // Poll as well: not all of these conditions notify `changed`.
+                // Poll as well: `expects_core_soon` can become false without a notification.
                 () = tokio::time::sleep(remaining.min(CORE_POLL_INTERVAL)) => {}
             }
         }
@@ -382,7 +382,8 @@ impl NodeCluster for NodePort {
         let mut grant =
             join::admit_learner(&unsealed.raft, &bundle, &unsealed.cluster.id, &request).await?;
 
-        // A level change that had timed out may have been committed before the admission.
+        // Check again: a request to raise the level may have timed out, and still have been
+        // committed before the node was admitted.
         check_level()?;
         secret.sign_grant(&request.answer, &mut grant);
         Ok(grant)
@@ -411,7 +412,7 @@ impl NodeShares for NodePort {
         recovery::shares_match_key(shares, key)
     }
 
-    /// Builds the batch that makes `key` the recovery key.
+    /// Builds the batch of writes that makes `key` the recovery key.
     async fn recovery_key_rows(
         &self,
         key: &[u8],
@@ -631,7 +632,8 @@ impl NodeSnapshots for NodePort {
         Some(hex::encode(self.0.unsealed()?.raft.state().timeline()))
     }
 
-    /// The timeline as snapshot schedules record it.
+    /// The timeline as snapshot schedules record it: the cluster ID, and the numbers of restores
+    /// and quorum recoveries.
     fn schedule_timeline(&self) -> Option<String> {
         let unsealed = self.0.unsealed()?;
         let timeline = crate::backup::scheduled::timeline(&unsealed.cluster);
@@ -843,8 +845,8 @@ pub(crate) fn held_requests_counter() -> &'static Counter {
     &HELD
 }
 
-/// How long a caller waits while the node does not yet know whether it is initialized. Other nodes
-/// time out this request after two seconds.
+/// How long a caller waits while the node does not yet know whether it is initialized. Another node
+/// that asks for the init status gives up after two seconds.
 const INIT_STATE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The longest delay between two checks for a core.

@@ -1,8 +1,9 @@
 //! The node's part of the seal report: the seal keys with their attributes, and the headers of
 //! stored values.
 //!
-//! `Whole` is a value that the seal key encrypted in one call, `EnvelopeOnly` an envelope used
-//! because it could not, and an `Intent` a seal key that is about to be created.
+//! `Whole` is a value that the seal key encrypted in one call, without a data key. `EnvelopeOnly`
+//! is an envelope that was used because the seal key could not do that, and an `Intent` a seal key
+//! that is about to be created.
 
 use std::time::Instant;
 

@@ -1,7 +1,7 @@
 //! Manual unseal: operators submit their shares of the unseal key to each node, one at a time.
 //!
-//! Any client that reaches the port may submit shares. So no more shares are held than the
-//! threshold, and no share is reported as right or wrong before the last one has arrived.
+//! Any client that reaches the port may submit shares. So the node holds at most a threshold of
+//! shares in memory, and no share is reported as right or wrong before the last one has arrived.
 //!
 //! Invariants
 //! - A key that does not unlock the cluster's seal changes nothing; all shares must then be
@@ -32,8 +32,8 @@ use crate::{
     unsealed_node::UnsealedNode,
 };
 
-/// How long the response to the last share waits for the node to serve. A node that is about to
-/// join may need longer.
+/// How long the response to the last share waits for the node to serve. A node that must first join
+/// a cluster may need longer.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay between two checks of a condition that this module waits for.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -123,8 +123,8 @@ pub(crate) async fn handle_unseal_step(
     wait_until_serving(shared).await;
     if migrate && let Some(unsealed) = shared.unsealed() {
         unsealed.seal_key_rotation.wakeup.notify_one();
-        // Only a single node waits: in a larger cluster, the others may not have been restarted
-        // yet.
+        // Wait only in a cluster of one node: in a larger one, the others may not have been
+        // restarted with the new seal yet.
         if unsealed.raft.status().members.len() < 2 {
             wait_for_migration(shared).await;
         }
@@ -132,15 +132,15 @@ pub(crate) async fn handle_unseal_step(
     Ok(())
 }
 
-/// Returns the seal configuration that `step` applies to. A step of a migration first waits for
-/// auto-unseal, and fails if the cluster's feature level does not allow the new seal.
+/// Returns the seal configuration that `step` applies to. A step of a seal migration first waits
+/// for auto-unseal, and fails if the cluster's feature level does not allow the new seal.
 async fn prepare_step(
     shared: &SharedNodeState,
     step: &UnsealStep,
 ) -> Result<SealConfig, UnsealError> {
     let is_migration = matches!(step, UnsealStep::Share { migrate: true, .. });
     if is_migration && can_auto_unseal(shared) {
-        // The node unseals itself with the seal that it still has.
+        // The node unseals itself with the old seal, which is still in its configuration.
         wait_until_serving(shared).await;
     }
     let config = seal_config_for_step(shared, step)?;
@@ -231,8 +231,8 @@ pub(crate) fn lacks_unseal_keys(shared: &SharedNodeState) -> bool {
 }
 
 /// Returns the newer of the seal configuration in use and the one in the state. A node that crashed
-/// before it stored new keys starts with the old ones, and finds the new ones, which need unseal
-/// keys, in its log.
+/// before it wrote a new seal bundle to `seal.json` starts with the old one. Its Raft log then has
+/// the new one, which needs new unseal keys.
 fn newest_config(unsealed: &UnsealedNode) -> Result<SealConfig, BundleError> {
     let in_use = unsealed.key_store.bundle.load_full();
     let stored = SealBundle::from_state(&unsealed.raft.state())?;

@@ -1,5 +1,5 @@
-//! This node's *vitals* for `sys/nodes`: its state, and recent counts and latencies of requests,
-//! HSM calls and disk syncs.
+//! This node's *vitals* for `sys/nodes`: its current health, and recent counts and latencies of
+//! requests, HSM calls and disk syncs.
 //!
 //! The `slow_` latencies are 99th percentiles, and the others medians.
 

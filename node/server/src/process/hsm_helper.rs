@@ -44,8 +44,8 @@ pub fn main(arguments: &[String], init_logging: fn(LogLevel, LogFormat)) -> u8 {
         return 1;
     };
     init_logging(log_level, log_format);
-    // When memory runs out, the kernel should kill the helper. This comes first, because a hardened
-    // process may not write to this file.
+    // When memory runs out, the kernel should kill the helper rather than the node. This comes
+    // first, because a hardened process may not write to this file.
     if let Err(error) = std::fs::write("/proc/self/oom_score_adj", "1000") {
         tracing::info!(%error, "the HSM helper process could not raise its OOM score");
     }
@@ -85,7 +85,8 @@ fn parse(arguments: &[String]) -> Option<HelperArguments> {
 
 fn serve(memory_locking: MemoryLocking) -> Result<(), Box<dyn std::error::Error>> {
     harden(memory_locking)?;
-    // Kills a helper that is stuck and would not notice that its socket is closed.
+    // When the node exits, the kernel kills the helper, which may be stuck and not notice that its
+    // socket is closed.
     set_parent_process_death_signal(Some(Signal::KILL))?;
     Ok(helper::serve()?)
 }

@@ -1,4 +1,4 @@
-//! The priority of the CPU pool's threads.
+//! The priority of the threads of the *CPU pool*, which runs CPU-intensive work for requests.
 //!
 //! They run at a higher nice value than the rest of the server. If the process is allowed to leave
 //! `SCHED_IDLE` again, they also run under that policy, the only one that a waking `SCHED_BATCH`
@@ -6,7 +6,8 @@
 //! reasons.
 //!
 //! Invariant: only the watchdog moves a thread into `SCHED_IDLE`, and it moves a starved thread out
-//! again. It does not allocate to do so, because a starved thread may hold a lock of the allocator.
+//! again. It does not allocate to do so, because a starved thread may hold a lock of the memory
+//! allocator.
 //!
 //! Source: sched(7), proc_pid_stat(5).
 
@@ -36,7 +37,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// For this many polls, a thread that was starved stays out of `SCHED_IDLE`.
 const POLLS_OUTSIDE_IDLE: u32 = 20;
 
-/// Starts the watchdog, which inherits its priority from the first thread that uses this.
+/// Starts the watchdog, which inherits its priority from the first thread that accesses this
+/// static.
 static WATCHDOG: LazyLock<io::Result<mpsc::Sender<WatchedThread>>> = LazyLock::new(|| {
     let (sender, threads) = mpsc::channel();
     let thread = std::thread::Builder::new().name("cpu-watchdog".to_owned());
@@ -54,8 +56,8 @@ pub(crate) fn lower_thread_priority() {
 fn try_lower_thread_priority() -> io::Result<()> {
     let watchdog = WATCHDOG.as_ref();
     let nice = (getpriority_process(None)? + NICE_INCREMENT).min(MAX_NICE);
-    // Overshoot by one and step back: the step back needs the same permission as leaving
-    // `SCHED_IDLE`.
+    // Raise the nice value one too far, then lower it again: lowering it needs the same permission
+    // as leaving `SCHED_IDLE`.
     setpriority_process(None, (nice + 1).min(MAX_NICE))?;
     if nice == MAX_NICE || setpriority_process(None, nice).is_err() {
         return Err(io::Error::other(format!(

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lowest_limit_above_the_process_counts() {
+    fn the_lowest_limit_of_the_cgroup_and_its_ancestors_applies() {
         let root = tempfile::tempdir().unwrap();
         for (file, text) in [
             ("a/memory.max", "700\n"),

@@ -30,8 +30,8 @@ pub(crate) fn listener_settings(
     }
 }
 
-/// The limits that all listeners share. They leave room for the largest body that any listener
-/// accepts.
+/// The limits that all listeners share. The memory limits among them allow for the largest body
+/// that any listener accepts.
 pub(crate) fn shared_limits(config: &ServerConfig) -> RequestLimits {
     let listeners = config.all_listeners();
     let max_sizes = listeners.map(|listener| listener.max_request_size.unwrap_or(MAX_BODY_BYTES));

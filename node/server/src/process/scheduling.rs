@@ -61,8 +61,8 @@ pub(super) fn priority_for_nice(nice: i32) -> Option<ThreadPriority> {
 mod tests {
     use super::*;
 
-    /// Runs on a thread of its own, which starts with `nice` more: policy and nice value, first and
-    /// afterwards.
+    /// On a new thread, adds `nice` to the nice value and calls `use_batch_scheduling`. Returns the
+    /// policy and the nice value before and after that call.
     fn before_and_after(nice: i32) -> [(ThreadSchedulePolicy, i32); 2] {
         let now = || {
             let nice = getpriority_process(None).unwrap();
@@ -81,8 +81,8 @@ mod tests {
 
     #[test]
     fn the_policy_is_set_and_the_nice_value_stays() {
-        for more in [0, 1, 5] {
-            let [before, after] = before_and_after(more);
+        for increment in [0, 1, 5] {
+            let [before, after] = before_and_after(increment);
             let policy = if before.0 == ThreadSchedulePolicy::Normal(Other) {
                 ThreadSchedulePolicy::Normal(Batch)
             } else {
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn every_nice_value_can_be_kept() {
+    fn every_nice_value_has_a_priority_that_maps_back_to_it() {
         for nice in -20..=19 {
             let policy = ThreadSchedulePolicy::Normal(Batch);
             assert_eq!(

@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_goes_with_its_user_and_what_was_left_behind_with_the_next() {
+    fn a_directory_is_removed_on_drop_and_an_abandoned_one_at_the_next_creation() {
         let parent = tempfile::tempdir().unwrap();
         let used = ScratchDir::create_in(parent.path()).unwrap();
         fs::write(used.path().join("file"), "x").unwrap();

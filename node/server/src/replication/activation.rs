@@ -1,7 +1,9 @@
-//! Gives a secondary its primary: redeems an activation token, or replaces the primary's addresses.
+//! Sets or changes the primary that a secondary follows: redeems an activation token, or replaces
+//! the primary's addresses.
 //!
 //! *Pinned* addresses were set by an operator, so the primary's own list does not replace them.
-//! `pending_key` is the private key that awaits a token issued for its public key.
+//! `pending_key` is a private key that this cluster has generated, so that the primary can issue an
+//! activation token for its public key.
 
 use std::time::{Duration, Instant};
 
@@ -205,8 +207,8 @@ impl Operation {
     }
 
     /// Returns the operations that clear the position's `is_final`, so that replication from the
-    /// new primary can continue there. Returns none if the position is not final: it may be
-    /// advancing, so the command must not be conditional on it.
+    /// new primary can continue at that position. Returns none if the position is not final: it may
+    /// be advancing, so the command must not be conditional on it.
     async fn clear_final_flag_ops(&self) -> Result<Vec<Op>, ReplicationError> {
         let raft = &self.dr.cluster.raft;
         let Some(position) = Position::load(raft).await?.filter(|it| it.point.is_final) else {

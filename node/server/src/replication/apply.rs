@@ -1,8 +1,8 @@
 //! Stores a primary's changes and keys on a secondary.
 //!
 //! Invariants
-//! - A command of the primary is never split, and each command here is conditional on the position
-//!   before it: a change is applied once.
+//! - A command of the primary is never split across this cluster's commands. Each of those is
+//!   conditional on the previous position, so a change is applied once.
 //! - A barrier key is retired only when the primary's values no longer need it, and neither do this
 //!   cluster's own.
 //!
@@ -33,7 +33,7 @@ use crate::{
     rotation,
 };
 
-/// One session's changes.
+/// Stores the changes that the primary sends in one session (one connection).
 pub(super) struct ChangeApplier<'a> {
     dr: &'a Replication,
     active: Arc<ActiveCore>,
@@ -94,7 +94,8 @@ impl<'a> ChangeApplier<'a> {
         Ok(())
     }
 
-    /// Stores `changes`, and returns the point that the copy has reached.
+    /// Stores `changes`, and returns the point of the primary's history that this cluster has
+    /// reached.
     pub(super) async fn apply_changes(
         &mut self,
         changes: Changes,
@@ -105,8 +106,8 @@ impl<'a> ChangeApplier<'a> {
         let through = changes.through.ok_or(ProtocolError::MissingPosition)?;
         let active = Arc::clone(&self.active);
         active.keys.catch_up().await.map_err(internal)?;
-        // Read before the replication state is checked and anything is wrapped. The commands are
-        // conditional on this keyring, so they fail if it changes afterwards.
+        // Note which keyring is in use before the replication state is checked and anything is
+        // wrapped. The commands are conditional on that keyring, so they fail if it changes later.
         let in_use = active.keys.in_use();
         if !active.keys.replication().follows(self.upstream) {
             return Err(ReplicationError::NotFollowing);
@@ -138,7 +139,8 @@ impl<'a> ChangeApplier<'a> {
         let mut effects = match layers.wrap_all(rows, in_use.seal_key).await {
             Ok(effects) => effects.into_iter(),
             // This cluster's seal cannot do direct seal wrap. The primary's log keeps the value in
-            // that layer even after its mount has been converted, so only a full copy gets past it.
+            // that layer even after its mount has been converted, so only a full copy, which has
+            // the converted value, lets replication continue.
             Err(error) if has_direct && layers.wrapper.direct_refusal().is_some() => {
                 return Err(FullCopyReason::DirectSealWrap(error.into()).into());
             }

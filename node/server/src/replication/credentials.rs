@@ -1,10 +1,10 @@
-//! The certificates and activation tokens of replication, under a CA of the primary that is not its
-//! members' CA.
+//! The certificates and activation tokens of replication, which are issued by the primary's
+//! replication CA, not by the CA for its own nodes.
 //!
 //! Invariants
 //! - A secondary's certificate is valid only for a client, so it cannot pose as the primary.
-//! - A certificate alone authorizes nothing: the primary's state must list it, and after the
-//!   activation its holder's secret too.
+//! - A certificate alone authorizes nothing: the primary's replication state must list it, and the
+//!   secondary must present the secret that it chose at its activation.
 
 use std::sync::Arc;
 
@@ -134,7 +134,7 @@ fn private_key(der: &[u8]) -> PrivateKeyDer<'static> {
     PrivatePkcs8KeyDer::from(der.to_vec()).into()
 }
 
-/// The primary's side, with a certificate that exists only in memory.
+/// The primary's TLS configuration, with a certificate that exists only in memory.
 pub(super) fn server_tls(authority: &Authority) -> Result<Arc<ServerConfig>, ReplicationError> {
     let own = KeyPair::generate().map_err(internal)?;
     let certificate = issue(
@@ -153,7 +153,7 @@ pub(super) fn server_tls(authority: &Authority) -> Result<Arc<ServerConfig>, Rep
     Ok(Arc::new(config))
 }
 
-/// The secondary's side. Fails if its key is not that of its certificate.
+/// The secondary's TLS configuration. Fails if its private key does not match its certificate.
 pub(super) fn client_tls(upstream: &Upstream) -> Result<Arc<ClientConfig>, ReplicationError> {
     let chain = vec![der(&upstream.certificate)?.to_vec().into()];
     let mut config = ClientConfig::builder_with_protocol_versions(&[&TLS13])
@@ -164,7 +164,7 @@ pub(super) fn client_tls(upstream: &Upstream) -> Result<Arc<ClientConfig>, Repli
     Ok(Arc::new(config))
 }
 
-/// The ID and the record of the secondary that has this certificate.
+/// The ID and the record of the secondary whose certificate has this [`fingerprint`].
 pub(super) fn known<'s>(
     state: &'s ReplicationState,
     certificate: &str,

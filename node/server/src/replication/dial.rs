@@ -38,8 +38,8 @@ pub(super) const MAX_ADDRESSES: usize = 64;
 
 pub(super) type Connection = wire::Connection<TlsStream<TcpStream>>;
 
-/// Ends a session after a seal migration to or from an HSM: the primary must decide again whether
-/// the secondary's seal is acceptable.
+/// Fails, and so ends the session, if this cluster's seal has migrated to or from an HSM since the
+/// session began: the primary must decide again whether the secondary's seal is acceptable.
 pub(super) fn check_seal(key_store: &KeyStore, had_hsm: bool) -> Result<(), ReplicationError> {
     if has_hsm(&key_store.bundle.load().config) == had_hsm {
         return Ok(());
@@ -64,8 +64,8 @@ pub(super) fn hello(dr: &Replication, upstream: &Upstream, purpose: Purpose, epo
         secret: upstream.secret.reveal().to_owned(),
         cluster_id: cluster_uuid(&dr.cluster.id),
         epoch,
-        // A primary of version 0.2.0 reads only this field, and then requires `allow_without_hsm`
-        // for a break-glass key too.
+        // A primary of version 0.2.0 reads only this field. Reporting no HSM at the activation
+        // makes it require `allow_without_hsm` for a break-glass key too.
         has_hsm: seal == DrSealProtection::Hsm || (has_break_glass && purpose != Purpose::Activate),
         has_hsm_and_break_glass: Some(has_break_glass),
         node: Some(own_addresses(&dr.host)),
@@ -141,7 +141,7 @@ async fn send_hello(
     Ok((connection, welcome))
 }
 
-/// The primary's next message, unless that ends the session.
+/// Returns the primary's next message. One that ends the session becomes an error.
 pub(super) async fn receive(
     connection: &mut Connection,
     limit: Duration,

@@ -1,7 +1,7 @@
-//! Hashes a cluster's replicated data as of one checkpoint, in the background.
+//! Hashes a cluster's replicated data as of one RocksDB checkpoint, in the background.
 //!
 //! The digest covers stored names and barrier ciphertext, which are the same at both sites. It does
-//! not cover local values or the seal's layer, so a rewrap on one site does not change it.
+//! not cover local values or the seal wrap, so a rewrap on one site does not change it.
 //!
 //! Invariants
 //! - A value that cannot be read or unwrapped fails the scan; none is skipped.
@@ -31,7 +31,8 @@ use super::{
 };
 use crate::{handles::ActiveCore, rotation};
 
-/// Values that are unwrapped at a time. Few, so that clients and replication keep most of the HSM.
+/// Values that are unwrapped at a time. Few, to leave most of the HSM's capacity to clients and
+/// replication.
 const CONCURRENT_UNWRAPS: usize = 4;
 
 /// Why the data has no digest.
@@ -111,7 +112,8 @@ async fn scan(checkpoint: Checkpoint, active: Arc<ActiveCore>) -> Result<DataDig
         for row in rows.map_err(ScanError::Unwrap)? {
             hasher.add(&row);
         }
-        // Works half of the time at most, and slows down with a busy disk, processor or HSM.
+        // Pause for as long as the batch took, so that the scan runs at most half of the time, and
+        // slows down with a busy disk, processor or HSM.
         tokio::time::sleep(began.elapsed()).await;
     }
     // The batches also end if reading has failed.

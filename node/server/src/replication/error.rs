@@ -13,7 +13,7 @@ use strongroom_seal::hsm::HsmError;
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 
-/// A request that a retry would not change. Nothing was stored.
+/// Why a request is refused; a retry would be refused too. Nothing was stored.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error(transparent)]
@@ -94,7 +94,7 @@ pub(crate) enum Refusal {
     ByPrimary(String),
 }
 
-/// Why a secondary does not follow a primary.
+/// Why a secondary refuses to follow a primary.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub(crate) enum MembershipError {
     #[error(
@@ -127,7 +127,7 @@ pub(crate) enum WeakerSeal {
     Unreported,
 }
 
-/// Why the primary's changes cannot be continued.
+/// Why a secondary cannot continue with the stream of changes, and needs a full copy.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FullCopyReason {
     #[error("the primary's log no longer has the changes that this cluster lacks")]
@@ -183,7 +183,7 @@ pub(crate) enum ReplicationError {
     Protocol(#[from] ProtocolError),
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// A failure of Raft, the seal or TLS that replication has nothing to add to.
+    /// A failure of Raft, the seal or TLS that is passed on with its own message.
     #[error(transparent)]
     Internal(Cause),
 

@@ -1,9 +1,10 @@
 //! Keeps this node's [`Fence`], and exchanges it with the other members.
 //!
 //! Invariants
-//! - A node lifts the fence only as the leader, and otherwise adopts it from a member. A change is
-//!   sent to all members at once, and a fenced node keeps exchanging its fence with them.
-//! - Nothing here needs the seal or a quorum, except the leader's check.
+//! - A node lifts the fence only as the leader, and otherwise adopts the newest fence of another
+//!   member. A change is sent to all members at once, and a fenced node keeps exchanging its fence
+//!   with them.
+//! - Nothing here needs the seal or a quorum, except [`check`], which runs on the leader.
 
 use std::{
     fs, io,
@@ -24,13 +25,13 @@ use crate::net::member_call::{self, MemberCallError};
 
 /// The name of the call between members.
 pub(crate) const CALL: &str = "dr-fence";
-/// In the data directory: the last fence that [survives a restart](Fence::survives_restart), or the
-/// record that it has ended.
+/// In the data directory: the last fence that [survives a restart](Fence::survives_restart), or a
+/// record that this fence was lifted.
 const FILE: &str = "dr-fence.json";
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long after the first election requests are held instead of refused: a secondary that is
-/// running connects within two seconds.
+/// How long requests wait for the fence to be lifted instead of being refused, counted from when a
+/// node that has just started first sees a leader. A running secondary connects within two seconds.
 const HOLD: Duration = Duration::from_secs(5);
 
 pub(super) fn current(dr: &Replication) -> Fence {
@@ -53,7 +54,7 @@ pub(crate) fn allows_background_work(dr: &Replication) -> bool {
     current(dr) == Fence::Lifted
 }
 
-/// Like [`cause`], but first waits for the fence of a node that has just started.
+/// Like [`cause`], but on a node that has just started, first waits for the fence to be lifted.
 pub(crate) async fn wait(dr: &Replication, deadline: Instant) -> Option<FenceCause> {
     if cause(dr) == Some(FenceCause::Starting) {
         let since = dr.links.fence.waiting_since.get().copied();
@@ -73,7 +74,7 @@ pub(super) async fn apply(dr: &Replication, event: FenceEvent) {
     }
 }
 
-/// Handles [`CALL`].
+/// Handles [`CALL`]: keeps the newer of this node's fence and the caller's, and returns it.
 pub(crate) fn exchange(dr: &Replication, theirs: VersionedFence) -> VersionedFence {
     update(dr, |own| own.max(theirs));
     *dr.links.fence.current.borrow()
@@ -90,7 +91,7 @@ fn update(dr: &Replication, next: impl FnOnce(VersionedFence) -> VersionedFence)
     let has_changed = dr.links.fence.current.send_if_modified(|own| {
         let next = next(*own);
         let previous = std::mem::replace(own, next);
-        // Under the lock, so that the file changes in the same order.
+        // Write under the channel's lock, so that the file changes in the same order as the fence.
         if previous != next
             && (previous.fence().survives_restart() || next.fence().survives_restart())
         {
@@ -117,8 +118,8 @@ fn store(dir: &Path, fence: VersionedFence) {
     }
 }
 
-/// The fence in [`FILE`]. An unreadable file counts as `SecondaryAhead` with the time 0, so it
-/// fences the node until any later change replaces it.
+/// The fence in [`FILE`]. An unreadable file counts as `SecondaryAhead` with the oldest possible
+/// timestamp, so it fences the node until any later change replaces it.
 fn load(dir: &Path) -> VersionedFence {
     let stored = match fs::read(dir.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Some(VersionedFence::default()),
@@ -129,7 +130,8 @@ fn load(dir: &Path) -> VersionedFence {
 }
 
 async fn exchange_with_members(dr: &Replication) {
-    // Without replication the fence has no effect, and a follower asks once that is enabled.
+    // Without replication the fence has no effect, and a follower fetches the other members' fence
+    // once replication is enabled.
     let active = dr.serving.active_core();
     if active.is_none_or(|active| active.keys.replication().role().mode == Mode::Disabled) {
         return;
@@ -196,7 +198,7 @@ pub(super) async fn run(dr: &Replication) {
     let mut has_warned = false;
     loop {
         let Some(active) = dr.serving.active_core() else {
-            // Requests are held from the moment that there is a core.
+            // Poll faster, because requests wait for the fence as soon as there is a core.
             tokio::time::sleep(POLL_INTERVAL / 10).await;
             continue;
         };

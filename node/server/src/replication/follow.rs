@@ -1,5 +1,5 @@
-//! A secondary's leader: keeps a session with the primary, and passes its messages to
-//! [`apply`](super::apply) or [`full_copy`](super::full_copy).
+//! Runs on a secondary's leader: keeps a *session* (a connection) open to the primary, and passes
+//! its messages to [`apply`](super::apply) or [`full_copy`](super::full_copy).
 //!
 //! The *transit key* is exported from the TLS session and encrypts the keyring that is sent; it is
 //! unrelated to the transit engine.
@@ -47,7 +47,7 @@ struct Follower<'f> {
     wants_full_copy: bool,
     /// The last session has stored changes.
     has_progressed: bool,
-    /// What the primary was told of this cluster's seal.
+    /// Whether this cluster has told the primary that its seal is an HSM.
     has_hsm: bool,
 }
 
@@ -92,7 +92,7 @@ impl Follower<'_> {
                 tracing::warn!("DR replication needs a full copy: {}", format_chain(reason));
                 self.wants_full_copy = true;
             }
-            // The keys of a full copy are being decrypted.
+            // A full copy has just been committed, and this node is still decrypting its keyring.
             Err(_) if self.dr.serving.active_core().is_none() => {}
             Err(error) => {
                 let why = format_chain(error);
@@ -109,7 +109,8 @@ impl Follower<'_> {
         }
     }
 
-    /// `Ok`: a step is done, and the next one needs a new connection.
+    /// Runs one session. `Ok` means that it has ended as planned: after a snapshot of diverged
+    /// data, a full copy, or a verification that found a difference.
     async fn session(&mut self) -> Result<(), ReplicationError> {
         let dr = self.dr;
         let active = active_core(&dr.serving)?;
@@ -141,7 +142,8 @@ impl Follower<'_> {
 
         let mut name = replaced::name_of(position.as_ref(), upstream);
         if verification.needs_full_copy {
-            // Other data may have been saved at the same position.
+            // Add the time of the mismatch, because a snapshot of different data may have been
+            // saved at the same position.
             name = format!("{name}-{}", verification.report.mismatch_ms);
         }
         let has_diverged = welcome.has_diverged || verification.needs_full_copy;
@@ -169,7 +171,8 @@ impl Follower<'_> {
         Box::pin(self.stream(&mut connection, applier, verifier)).await
     }
 
-    /// Stores the primary's changes until that fails, or the data turns out to differ.
+    /// Stores the primary's changes until that fails, or a verification finds that the data
+    /// differs.
     async fn stream(
         &mut self,
         connection: &mut Connection,
@@ -211,7 +214,8 @@ impl Follower<'_> {
                 }
             }
             if Box::pin(verifier.poll(wants_verification)).await == Some(Comparison::Different) {
-                // Tells the primary now, because saving the data may take long.
+                // Report the mismatch now, because the next session first saves a snapshot of the
+                // data, which may take long.
                 return wire::send(connection, self.ack(index), IDLE_TIMEOUT).await;
             }
         }

@@ -2,8 +2,8 @@
 //!
 //! Invariants
 //! - The previous copy stays whole and promotable until the one command that commits the new one.
-//! - The cluster keeps its seal, root key, CA, replication state and local values, which are
-//!   re-encrypted by the primary's keys.
+//! - The cluster keeps its seal, root key, CA, replication state and local values, the last of
+//!   which are re-encrypted with the primary's barrier key.
 //! - All values of a copy are wrapped by the seal key that is active when it is committed: a rewrap
 //!   does not see staged values.
 //! - Memory does not grow with the data.
@@ -62,7 +62,7 @@ pub(super) struct FullCopy<'c> {
     /// Encrypts with the primary's keys.
     barrier: Barrier,
     local: UnreplicatedPrefixes,
-    /// Version of the seal key that was active at the beginning.
+    /// Version of the seal key that was active when the copy began.
     seal_key: u32,
     permit: RestorePermit,
     chunks: u64,
@@ -123,7 +123,7 @@ impl<'c> FullCopy<'c> {
         stepped.map_err(|error| ReplicationError::StoreCopy(error.into()))
     }
 
-    /// Returns the number of rows so far.
+    /// Seal-wraps and stages `rows`. Returns the number of rows staged so far.
     pub(super) async fn stage(&mut self, rows: Vec<Row>) -> Result<u64, ReplicationError> {
         if rows.iter().any(|row| self.local.contains(&row.key)) {
             return Err(ProtocolError::LocalValue.into());

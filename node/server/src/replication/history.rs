@@ -43,8 +43,8 @@ pub(super) async fn has_diverged(raft: &Raft, point: &TimelinePoint) -> Result<b
     Ok(own != point.log_hash)
 }
 
-/// Whether `point`, which is on an earlier timeline, is in this cluster's log or older than it. The
-/// secondary is then behind, and must not be promoted in this cluster's place.
+/// Whether `point`, which is on an earlier timeline, is in this cluster's log or precedes its
+/// start. The secondary is then behind, and must not be promoted in this cluster's place.
 pub(super) async fn is_in_past(raft: &Raft, point: &TimelinePoint) -> Result<bool, ChangesError> {
     if point.index >= raft.state().applied() {
         return Ok(false);
@@ -73,7 +73,8 @@ fn log_covers(
     Ok(is_on_timeline && (hash.is_empty() || point.log_hash.is_empty() || hash == point.log_hash))
 }
 
-/// Whether the last change through `point` is newer than the point itself.
+/// Whether this cluster's last change up to the index of `point` has a later timestamp than
+/// `point`, which shows that the log was rewritten.
 async fn was_written_later(raft: &Raft, point: &TimelinePoint) -> Result<bool, ChangesError> {
     for after in (point.index.saturating_sub(LOOK_BACK)..point.index).rev() {
         let entry = match raft.changes(after, 0).await {

@@ -48,13 +48,14 @@ const PEEK_BYTES: usize = 4 << 10;
 struct Confirmed {
     timeline: TimelineId,
     indexes: BTreeMap<String, LogIndex>,
-    /// Those whose index is that of an incomplete full copy. `None` below feature level 3.
+    /// The secondaries whose index is that of a full copy that they have not confirmed yet. `None`
+    /// below feature level 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     copying: Option<Vec<String>>,
 }
 
 impl Confirmed {
-    /// 0 if there is none.
+    /// The stored index of this secondary; 0 if there is none.
     fn index(&self, certificate: &str) -> LogIndex {
         self.indexes.get(certificate).copied().unwrap_or_default()
     }
@@ -91,7 +92,8 @@ impl Confirmed {
         }
     }
 
-    /// Whether the next leader would hold too much log with `stored`, or report a wrong status.
+    /// Whether these positions must replace `stored`, because with those the next leader would keep
+    /// too many log entries, or report a wrong status.
     fn must_replace(&self, stored: &Self, recovery_key_index: LogIndex) -> bool {
         self.indexes.iter().any(|(certificate, &index)| {
             let old = stored.index(certificate);

@@ -1,4 +1,4 @@
-//! What a leader knows of the other clusters from its connections. It is in memory only.
+//! What a leader knows of each other cluster from its connections (a *link*), in memory only.
 //!
 //! Ages are measured with [`Instant`], so that a step of the wall clock does not change them.
 
@@ -22,10 +22,10 @@ use super::{
     wire::{Ack, Addresses, HEARTBEAT, TimelinePoint, VerificationReport},
 };
 
-/// How long a secondary's request counts as current: several of its retries.
+/// How long a secondary's last message counts as recent: long enough for several of its retries.
 const RECENT: Duration = Duration::from_secs(10);
 
-/// A reading of both clocks.
+/// A reading of the wall clock and the monotonic clock.
 #[derive(Clone, Copy)]
 pub(super) struct Moment {
     /// Only to display, or to compare with a time from another node.
@@ -69,9 +69,9 @@ fn is_recent(time: Option<Instant>, now: Instant) -> bool {
 /// This node's connections to other clusters, and its fence.
 #[derive(Default)]
 pub(crate) struct Links {
-    /// The replication state has changed.
+    /// Notified when the replication state has changed.
     pub(super) changed: Notify,
-    /// Held while the leader is asked for the status, which anybody may request.
+    /// Allows one call to the leader for the status at a time, because the status needs no token.
     pub(super) status_request: tokio::sync::Mutex<()>,
     pub(super) fence: NodeFence,
     /// By the fingerprint of the secondary's certificate.
@@ -83,17 +83,17 @@ pub(crate) struct Links {
 #[derive(Default)]
 pub(super) struct NodeFence {
     pub(super) current: watch::Sender<VersionedFence>,
-    /// Reads the stored fence into `current`.
+    /// Set once the stored fence has been read into `current`.
     pub(super) load_once: OnceLock<()>,
     /// When this node, while fenced, first saw that its cluster has a replication CA and a leader.
     pub(super) waiting_since: OnceLock<Instant>,
 }
 
-/// A primary's view of one secondary.
+/// A primary's view of one secondary, which the fields' comments call "it".
 #[derive(Clone, Default)]
 pub(super) struct LinkToSecondary {
     pub(super) node: Addresses,
-    /// What it last reported, even if it was refused for that.
+    /// The kind of seal that it last reported, even if that seal was refused as too weak.
     pub(super) seal: DrSealProtection,
     /// Cancelled when the last session has ended, or to end it.
     pub(super) session: Option<CancellationToken>,
@@ -112,7 +112,7 @@ pub(super) struct LinkToSecondary {
     pub(super) backlog: Option<Backlog>,
     /// Its clock minus this node's. The network delay lowers it, so the lag is never understated.
     pub(super) clock_offset_ms: i64,
-    /// What it last reported.
+    /// The state of its verifications, as it last reported it.
     pub(super) verification: VerificationReport,
     /// An operator has requested a verification that it has not begun yet.
     pub(super) wants_verification: bool,
@@ -134,7 +134,7 @@ impl LinkToSecondary {
             .is_some_and(|session| !session.is_cancelled())
     }
 
-    /// Whether it is known to be a secondary still.
+    /// Whether it has recently acknowledged changes or asked for them, and reported no promotion.
     pub(super) fn is_following(&self, now: Instant) -> bool {
         let last_message_at = self.last_message_at.map(|at| at.instant);
         let is_streaming = self.is_connected() && is_recent(last_message_at, now);
@@ -176,15 +176,16 @@ pub(super) struct LinkToPrimary {
     pub(super) node: Addresses,
     pub(super) is_connected: bool,
     pub(super) is_demoted: bool,
-    /// As of its last message.
+    /// Whether the primary was fenced when it sent its last message.
     pub(super) is_fenced: bool,
     /// As [`LinkToSecondary::last_message_at`].
     pub(super) last_message_at: Option<Moment>,
-    /// Since when this cluster has been waiting for changes or keys. `None`: it is storing some.
+    /// Since when this cluster has been waiting for changes or keys. `None` while it is storing
+    /// those that it has received.
     pub(super) waiting_since: Option<Instant>,
-    /// The rows so far of a full copy in progress.
+    /// The number of rows that a full copy in progress has staged so far.
     pub(super) copied_rows: Option<u64>,
-    /// As of the last changes that were stored. An idle primary sends empty ones.
+    /// Updated after each message of changes is stored. An idle primary sends empty messages.
     pub(super) freshness: Option<CopyFreshness>,
     /// The last session was refused, because this cluster has writes that the primary has lost.
     pub(super) is_ahead: bool,
@@ -192,7 +193,7 @@ pub(super) struct LinkToPrimary {
     pub(super) verification: VerificationState,
 }
 
-/// How current a secondary's copy is: the age of the time through which it has all changes.
+/// How current a secondary's copy is: how long ago the primary's data was last equal to it.
 #[derive(Clone, Copy)]
 pub(super) struct CopyFreshness(Age);
 
@@ -203,7 +204,7 @@ impl CopyFreshness {
         Self(Age::of(time, stored_at))
     }
 
-    /// Between two messages, the last measurement holds.
+    /// The last measured lag. It grows only once the next message is overdue.
     pub(super) fn lag(self, now: Instant) -> Duration {
         if now <= self.0.measured_at + HEARTBEAT {
             self.0.initial
@@ -300,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_promotion_sees_the_times_of_the_stream_relative_to_its_beginning() {
+    fn stream_times_are_relative_to_the_given_origin() {
         let start = Instant::now();
         let stored_at = moment(PRIMARY_TIME + SECOND, start + 3 * SECOND);
         let link = LinkToPrimary {

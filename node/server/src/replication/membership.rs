@@ -1,8 +1,8 @@
 //! Checks that a secondary's new primary belongs to its replication set and has its data.
 //!
-//! An activation token is not signed, so it proves neither. The proof is the keyring that a primary
-//! of any version sends before its data: only a cluster with the same data has the name key and the
-//! HMAC key.
+//! An activation token is not signed, so it proves neither of the two. The proof is the keyring
+//! that a primary of any version sends before its data: only a cluster with the same data has the
+//! name key and the HMAC key.
 //!
 //! Invariant: a secondary stores the CA of another primary only after this check. TLS authenticates
 //! every later session by that CA.
@@ -58,8 +58,8 @@ impl MembershipProof {
         })
     }
 
-    /// Compares it with this cluster's state and keyring. `accepts_old_primary`: the primary need
-    /// not report its set.
+    /// Compares the proof with this cluster's state and keyring. `accepts_old_primary`: the primary
+    /// need not report its set.
     pub(super) fn verify(
         &self,
         state: &ReplicationState,

@@ -2,10 +2,9 @@
 //! state calls for.
 //!
 //! A secondary's leader ([`follow`]) connects to its primary's leader ([`source`]), which sends
-//! barrier ciphertext without the seal's layer ([`rows`]). [`operations`] change the
-//! [state](crate::keys::replication). [`verification`] compares the data of the two clusters.
-//! Every decision about the cluster's role is made in [`strongroom_dr`], and stored by
-//! [`transition`].
+//! barrier ciphertext without seal wrap ([`rows`]). [`operations`] change the
+//! [state](crate::keys::replication). [`verification`] compares the data of the two clusters. Every
+//! decision about the cluster's role is made in [`strongroom_dr`], and stored by [`transition`].
 //!
 //! Invariants
 //! - A secondary's replicated values equal the primary's at its [`position`], which is written in
@@ -68,7 +67,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// new sessions to overlap, and for its probes and reports, which connect separately.
 const MAX_SESSIONS: usize = 4 * operations::MAX_SECONDARIES;
 
-/// A task that runs while the cluster has certain credentials. Dropping it stops the task.
+/// A task that calls a primary or a former primary, and restarts when the certificate for that
+/// primary changes. Dropping it stops the task.
 #[derive(Default)]
 struct UpstreamTask {
     certificate: Option<String>,
@@ -131,12 +131,13 @@ async fn supervise(dr: &Arc<Replication>, dr_connections: &mpsc::Sender<PeerStre
     let mut former_primary_caller = UpstreamTask::default();
     let mut accepted_ca = None;
     loop {
-        // Whichever comes first.
+        // Wait for the interval or a change of the replication state, whichever comes first.
         let _ = tokio::time::timeout(POLL_INTERVAL, dr.links.changed.notified()).await;
         let is_leader = dr.cluster.raft.role().is_ready_leader;
         let state = match dr.serving.active_core() {
             Some(active) => active.keys.replication(),
-            // A full copy has just replaced the data; the tasks wait for its keys.
+            // A full copy has just replaced the data; leave the tasks running until its keyring is
+            // decrypted.
             None if is_leader => continue,
             None => Arc::default(),
         };
@@ -165,7 +166,8 @@ async fn supervise(dr: &Arc<Replication>, dr_connections: &mpsc::Sender<PeerStre
 /// replication CA accepts the secondaries that this CA has certified. Otherwise, a secondary
 /// accepts its primary's [reachability test](reverse_link), and any other cluster accepts nobody.
 ///
-/// `current` is the certificate of the last call; nothing is done while it stays the same.
+/// `current` is the certificate that the previous call of this function used; nothing is done while
+/// it stays the same.
 fn listen(
     raft: &Raft,
     state: &ReplicationState,

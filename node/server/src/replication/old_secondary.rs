@@ -1,7 +1,7 @@
 //! Protects a serving primary from the promotion of a secondary that runs version 0.2.0.
 //!
-//! That version promotes itself at once unless the response to its probe has a demotion, and it
-//! probes only without `force`. So the primary decides in its place.
+//! That version promotes itself at once unless the response to its probe names a point of demotion,
+//! and it probes only without `force`. So the primary decides whether the promotion may proceed.
 //!
 //! A *probe* asks the primary whether it is demoted, and at which point of its log.
 
@@ -42,7 +42,8 @@ impl Operation {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        // The state shows the result, also if a concurrent probe has demoted the cluster.
+        // The stored state is read below, so an error does not matter if a concurrent probe has
+        // demoted the cluster.
         if let Err(error) = self.commit(Event::Demote, EventContext::default()).await {
             tracing::warn!(%error, "stepping aside for a DR secondary failed");
         }

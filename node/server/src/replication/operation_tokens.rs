@@ -1,7 +1,8 @@
 //! A secondary's DR operation tokens, which the replication state holds as hashes.
 //!
-//! Below feature level 3, no expiry can be stored. A token from then, or from version 0.2.0, gets
-//! its [`TTL`] when the cluster reaches that level, so that it outlasts the upgrade.
+//! Below feature level 3, no expiry can be stored. A token that was issued at a lower level, or by
+//! version 0.2.0, gets its [`TTL`] when the cluster reaches that level, so that it outlasts the
+//! upgrade.
 
 use std::time::{Duration, Instant};
 
@@ -26,11 +27,12 @@ const ACCESSOR_LEN: usize = 24;
 const TIDY_INTERVAL: Duration = Duration::from_secs(1);
 /// Long, because each attempt to change the replication state calls the HSM.
 const TIDY_RETRY_DELAY: Duration = Duration::from_secs(60);
-/// How long an expiry must have been more than [`TTL`] ahead before it is capped. The clock may be
-/// behind for a moment instead, and its correction would then end every token.
+/// How long an expiry must have been more than [`TTL`] ahead before it is capped. The cause may be
+/// a clock that is briefly behind; tokens that are capped then would all expire when it is
+/// corrected.
 const CAP_DELAY: Duration = Duration::from_secs(15 * 60);
 
-/// Derived from the stored hash, so that every token has one.
+/// A token's accessor. It is derived from the stored hash, so tokens of earlier versions have one.
 fn accessor(hash: &str) -> String {
     let mut accessor = fingerprint(format!("accessor {hash}"));
     accessor.truncate(ACCESSOR_LEN);
@@ -282,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_token_gives_way_and_leaves_no_expiry_behind() {
+    fn beyond_the_limit_the_oldest_token_is_removed_with_its_expiry() {
         let mut state = secondary();
         for number in 0..=MAX_TOKENS {
             add(&mut state, &number.to_string(), START, true);

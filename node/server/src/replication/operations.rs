@@ -46,7 +46,7 @@ pub(crate) enum PrimaryUpdate {
     Forced,
 }
 
-/// One request on the leader.
+/// The context of one operator request, which runs on the leader.
 pub(crate) struct Operation {
     pub(super) dr: Arc<Replication>,
     pub(super) active: Arc<ActiveCore>,

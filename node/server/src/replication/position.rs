@@ -26,7 +26,8 @@ const PATH: &str = "core/replication-position";
 #[serde(deny_unknown_fields)]
 struct StoredPosition {
     timeline: String,
-    /// `None`: the log index of this row, which the cluster's demotion has written.
+    /// `None` if this cluster's own demotion wrote the row; the index is then the row's
+    /// `mod_index`.
     index: Option<u64>,
     time_ms: u64,
     is_final: bool,
@@ -43,7 +44,7 @@ struct StoredPosition {
 #[derive(Clone)]
 pub(super) struct Position {
     pub(super) point: TimelinePoint,
-    /// The index in this cluster's log.
+    /// The index in this cluster's log at which the position was written.
     pub(super) mod_index: LogIndex,
     /// The point is this cluster's own demotion.
     pub(super) is_own: bool,
@@ -81,7 +82,7 @@ impl Position {
         }))
     }
 
-    /// The condition that it is still stored.
+    /// The precondition that the stored position is unchanged.
     pub(super) fn unchanged(&self) -> Op {
         Op::Check {
             key: key(),
@@ -90,7 +91,7 @@ impl Position {
     }
 }
 
-/// The end of this cluster's own history. `None`: it is not demoted.
+/// The position at which this cluster was demoted; `None` if it is not demoted.
 pub(super) async fn demotion(
     raft: &Raft,
     state: &ReplicationState,
@@ -135,7 +136,7 @@ pub(super) fn put(
     })
 }
 
-/// Stores that this cluster's own history ends with this command.
+/// Returns the operation that records this cluster's demotion at the index of its own command.
 pub(super) fn put_demotion(raft: &Raft) -> Result<Op, ReplicationError> {
     let state = raft.state();
     put_stored(&StoredPosition {
@@ -160,11 +161,11 @@ pub(super) fn delete() -> Op {
 /// How a secondary's data relates to this cluster's.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum HistoryRelation {
-    /// It equals the data at this index of this cluster's log.
+    /// The secondary's data equals the data at this index of this cluster's log.
     At(LogIndex),
-    /// It is an earlier state that this cluster's log does not have.
+    /// The secondary has an earlier state that this cluster's log does not have.
     Behind,
-    /// It may have writes that this cluster lacks.
+    /// The secondary may have writes that this cluster lacks.
     Diverged,
 }
 

@@ -35,7 +35,7 @@ use crate::{
     rotation,
 };
 
-/// Where secondaries reach this cluster.
+/// The addresses at which secondaries reach this cluster.
 pub(super) fn addresses(
     raft: &Raft,
     authority: Option<&Authority>,
@@ -51,7 +51,7 @@ pub(super) fn addresses(
     Ok(addresses)
 }
 
-/// This cluster's keys for a secondary, and their terms.
+/// This cluster's keys for a secondary, and the key terms of its barrier keys.
 pub(super) async fn export(
     key_store: &KeyStore,
     transit_key: &RootKey,

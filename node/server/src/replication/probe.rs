@@ -1,5 +1,5 @@
-//! Requests to a primary or a former primary. Each uses a new connection, because the stream may be
-//! interrupted or behind.
+//! Requests to a primary or a former primary. Each uses a new connection, because the one that
+//! streams changes may be interrupted or have a backlog.
 //!
 //! A *probe* asks whether the primary is demoted; a *report* tells it that this cluster has been
 //! promoted.
@@ -34,7 +34,7 @@ pub(super) fn log_position(point: &TimelinePoint) -> LogPosition {
 
 /// The hello of a [`request`]. The primary only checks that a position is present. Without one, it
 /// would treat a probe as coming from a secondary of version 0.2.0 that is about to promote itself,
-/// and a request to step aside as a report.
+/// and would treat a request to step aside as a report.
 pub(super) fn hello(dr: &Replication, upstream: &Upstream, purpose: Purpose, epoch: u64) -> Hello {
     Hello {
         position: Some(TimelinePoint::default()),
@@ -42,8 +42,8 @@ pub(super) fn hello(dr: &Replication, upstream: &Upstream, purpose: Purpose, epo
     }
 }
 
-/// Repeats a request until the primary has executed or refused it, for at most `limit`: it may be
-/// restarting.
+/// Repeats a request until the primary has executed or refused it, for at most `limit`: the primary
+/// may be restarting.
 pub(super) async fn request(
     upstream: &Upstream,
     hello: &Hello,

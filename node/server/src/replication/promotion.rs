@@ -102,7 +102,8 @@ impl Operation {
         Ok(warnings)
     }
 
-    /// On a primary that has stepped aside at `epoch`: the secondary's promotion has failed.
+    /// Makes a primary that has stepped aside at `epoch` serve clients again, because the
+    /// secondary's promotion has failed.
     pub(super) async fn resume_after_failed_promotion(
         &self,
         epoch: u64,
@@ -143,7 +144,8 @@ impl Operation {
         transition::apply(dr, &mut state, &mut keyring, event, context).map(drop)
     }
 
-    /// Waits until nothing more can be expected from the primary.
+    /// Waits until this cluster has the primary's last writes, or cannot get any more of them. Asks
+    /// a primary that is still serving to step aside.
     async fn drain(&self) -> Result<Drained, ClusterError> {
         let raft = &self.dr.cluster.raft;
         let began = Instant::now();
@@ -261,14 +263,15 @@ impl Operation {
         }
     }
 
-    /// Leaves half of the request's time for what follows the wait.
+    /// The deadline for a wait of at most `limit`. It leaves half of the request's remaining time
+    /// for the steps that follow.
     fn end_of_wait(&self, limit: Duration) -> Instant {
         let now = Instant::now();
         now + limit.min(self.deadline.saturating_duration_since(now) / 2)
     }
 
-    /// The current state, while this node leads a secondary. If a full copy has just ended, waits
-    /// for its keys to be decrypted, at most until `until`.
+    /// Returns the replication state; fails unless this node leads a secondary. If a full copy has
+    /// just ended, waits for its keys to be decrypted, at most until `until`.
     async fn secondary_state(&self, until: Instant) -> Result<Arc<ReplicationState>, ClusterError> {
         let is_leader = || self.dr.cluster.raft.role().is_ready_leader;
         while is_leader() && self.dr.serving.active_core().is_none() && Instant::now() < until {

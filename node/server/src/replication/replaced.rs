@@ -19,7 +19,8 @@ use crate::{
 /// The file beside the folder [`REPLACED`] with the name of the data that was saved last.
 const LAST_SAVED: &str = "replaced.last";
 
-/// Names a secondary's data. Without a position, it has not changed since the activation.
+/// Returns a name that identifies a secondary's current data. Data without a position has not
+/// changed since the activation, so the activation's certificate identifies it.
 pub(super) fn name_of(position: Option<&Position>, upstream: &Upstream) -> String {
     match position {
         Some(Position { point, .. }) => format!("{}-{}", point.timeline, point.index),

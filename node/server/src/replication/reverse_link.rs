@@ -1,4 +1,5 @@
-//! Tests that a primary reaches the cluster port of a secondary, as it must after a switchover.
+//! Tests that a primary reaches the cluster port of a secondary, as it must once the two have
+//! swapped roles.
 //!
 //! Every node of a secondary completes a TLS handshake for [`ALPN`] with its replication
 //! certificate, and closes the connection. The primary accepts only the certificate that it issued
@@ -45,7 +46,7 @@ pub(super) enum ReverseLinkError {
     Timeout,
 }
 
-/// The secondary's side.
+/// The TLS configuration with which a secondary accepts the test.
 pub(super) fn server_tls(upstream: &Upstream) -> Result<Arc<ServerConfig>, ReverseLinkError> {
     let der = |text: &str| encoding::base64(text).map_err(|_| ReverseLinkError::Encoding);
     let chain = vec![der(&upstream.certificate)?.to_vec().into()];
@@ -65,7 +66,8 @@ impl Operation {
         id: &str,
         addresses: &[String],
     ) -> Result<BTreeMap<String, String>, ClusterError> {
-        // A secondary's level is at least its primary's, and version 0.2.0 does not respond.
+        // Version 0.2.0 does not accept the test. This check rules that version out, because a
+        // secondary's feature level is at least its primary's.
         self.require_feature(Feature::ReplicationGuards)?;
         let state = self.active.keys.replication();
         state.role().require(Mode::Primary).map_err(Refusal::from)?;

@@ -1,5 +1,5 @@
-//! Translates stored values between two seals: the primary removes its seal's layer, and the
-//! secondary adds the same kind of layer.
+//! Translates stored values between two seals: the primary removes its seal wrap, and the secondary
+//! adds the same kind of seal wrap with its own seal.
 //!
 //! Invariant: names and barrier ciphertext stay as they are, and no value gets a weaker layer than
 //! it had.
@@ -148,8 +148,8 @@ impl Layers<'_> {
         })
     }
 
-    /// Writes the marker that makes a later rewrap complete the values that only some seals have
-    /// wrapped.
+    /// Returns the operation that stores a marker: some values are wrapped by only some of several
+    /// seals, so a later rewrap must add the others.
     pub(super) fn partial_wrap_marker_op(self) -> Result<Op, ReplicationError> {
         Ok(Op::Put {
             key: self.barrier.key(PARTLY_WRAPPED).map_err(internal)?.into(),

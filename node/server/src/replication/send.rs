@@ -3,8 +3,9 @@
 //! Invariants
 //! - The secondary's authorization and the cluster's mode are checked after data is read, and
 //!   before it is sent.
-//! - Keys are sent before the values that need them. If a logged value needs a key that is gone,
-//!   the stream of changes ends and the secondary takes a full copy, which has only current values.
+//! - Keys are sent before the values that need them. If a value in the Raft log needs a key that is
+//!   gone, the stream of changes ends and the secondary takes a full copy, which has only current
+//!   values.
 //! - A demoted primary sends nothing past its demotion.
 //! - A point's time is not before that of its last change; see [`history`].
 //!
@@ -47,7 +48,7 @@ use crate::{
 /// How long changes are collected before they are sent.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
 
-/// The point at `index`, which is the last one as of now.
+/// The point at `index`, with the current time: the caller knows of no later change.
 pub(super) fn head(timeline: &TimelineId, index: LogIndex) -> TimelinePoint {
     TimelinePoint {
         timeline: timeline.to_string(),
@@ -79,7 +80,7 @@ pub(super) struct Sender<'s> {
     sent: KeyVersions,
     /// The terms of the last keyring that was sent.
     terms: Vec<u32>,
-    /// This cluster's seal when the secondary was accepted.
+    /// Whether this cluster's seals were all HSMs when the secondary was accepted.
     has_hsm: bool,
 }
 
@@ -106,7 +107,8 @@ impl<'s> Sender<'s> {
         })
     }
 
-    /// Sends the changes `after` a log index until that fails, or else a full copy.
+    /// Streams the changes `after` a log index until an error occurs. Without an index, sends a
+    /// full copy.
     pub(super) async fn run(mut self, after: Option<LogIndex>) {
         let ended = match after {
             Some(after) => self.stream_changes(after).await,

@@ -44,15 +44,15 @@ use crate::{
     keys::replication::{KnownSecondary, ReplicationState},
 };
 
-/// For each step before the data flows.
+/// Timeout for each step of a connection before the data flows.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// A secondary may take this long for one message: its HSM may be slow.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a secondary that keeps acknowledging is given for the messages in the socket buffers,
-/// which may be megabytes. Closing earlier would reset the connection, and lose the end of a full
-/// copy.
+/// How long a secondary that keeps acknowledging is given to read the last messages from the socket
+/// buffers, which may be megabytes. Closing earlier would reset the connection, and lose the end of
+/// a full copy.
 const LINGER: Duration = Duration::from_secs(3600);
-/// Messages that wait for the connection.
+/// How many messages may wait to be written to the connection.
 const QUEUE: usize = 2;
 
 type Connection = wire::Connection<PeerStream>;
@@ -72,8 +72,8 @@ pub(super) async fn serve(dr: Arc<Replication>, stream: PeerStream) {
         return;
     };
 
-    // Any node takes the report of a promotion: the address that the promoted cluster has may not
-    // be the leader's. A probe must get its response during an election too.
+    // Any node handles the report of a promotion, because the promoted cluster may not know the
+    // leader's address. A probe must get its response during an election too.
     let for_any_node = [Purpose::Promoted, Purpose::Probe].map(i32::from);
     let last = if dr.cluster.raft.role().is_ready_leader || for_any_node.contains(&hello.purpose) {
         match Box::pin(respond(&dr, &certificate, &hello, &mut connection)).await {
@@ -87,11 +87,12 @@ pub(super) async fn serve(dr: Arc<Replication>, stream: PeerStream) {
     } else {
         PrimaryMessage::NotLeader(true).into()
     };
-    // The secondary reports the failure.
+    // If this send fails, the secondary reports that.
     let _ = wire::send(&mut connection, last, STEP_TIMEOUT).await;
 }
 
-/// `None`: the session is over.
+/// Handles the caller's `hello`, and returns the `Welcome` to send. `None`: a replication session
+/// has run and ended.
 async fn respond(
     dr: &Arc<Replication>,
     certificate: &str,
@@ -111,7 +112,8 @@ async fn respond(
         });
     }
     if let Err(error) = refreshed {
-        // A node without a quorum or a seal must not serve when it gets them back.
+        // Without a quorum or a seal, the demotion cannot be stored. Fence the cluster, so that it
+        // does not serve clients once it has recovered.
         if is_report && authenticated.is_ok() {
             let epoch = state
                 .role()
@@ -135,8 +137,8 @@ async fn respond(
         // A retry: the secondary is already activated, but the response was lost.
         Purpose::Activate if known.is_active() => {}
         Purpose::Activate => activate(dr, (id, certificate), hello, deadline).await?,
-        // `internal` keeps an error from becoming a refusal, which version 0.2.0 would take for a
-        // confirmation.
+        // `internal` keeps an error from becoming a refusal, which a caller of version 0.2.0 would
+        // treat as a confirmation that this cluster is demoted.
         Purpose::Promoted if is_report => takeover::handle_report(dr, role, hello.epoch, deadline)
             .await
             .map_err(internal)?,
@@ -357,12 +359,13 @@ async fn is_ahead(
 ) -> Result<bool, ReplicationError> {
     let raft = &dr.cluster.raft;
     if theirs.is_on(&TimelineId::of(&raft.state())) {
-        // Without a hash, the divergence is a guess from the clock, which must not stop clients.
+        // Without a log hash, the divergence was inferred from timestamps, which are too unreliable
+        // to fence the primary.
         return Ok(theirs.index > raft.state().applied() || !theirs.log_hash.is_empty());
     }
-    // A secondary that had a complete copy of this timeline has since received a later one. Any
-    // other may still have an earlier primary's data. Below this feature level, a stored position
-    // may be that of an incomplete copy.
+    // The secondary is on another timeline. If it once had a complete copy of this one, the other
+    // must be later; otherwise it may just have an earlier primary's data. Below feature level 3, a
+    // stored position may be that of an incomplete copy.
     lag::restore_positions(dr, active).await?;
     let level = dr.key_store.bundle.load().config.level();
     let has_left_timeline = level >= Feature::ReplicationGuards.level()

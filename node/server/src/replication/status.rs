@@ -130,7 +130,8 @@ pub(super) async fn report(
     // link state.
     let link = dr.links.primary().clone();
     let stream = link.stream(Instant::now());
-    // A new leader, or one with new credentials, has not loaded the result yet. `None`: unreadable.
+    // A new leader, or one with new credentials, has not loaded the last verification's result yet,
+    // so read it from storage. `None`: it is unreadable.
     let is_different = match &state.upstream {
         Some(upstream) if !link.verification.is_result_known => {
             Box::pin(verification::has_stored_mismatch(active, upstream))
@@ -240,7 +241,7 @@ fn add_own_copy(
     }
 }
 
-/// With several secondaries, the cluster's own fields show the worst of their reports.
+/// With several secondaries, the top-level fields of `status` show the worst of their reports.
 fn add_verification(status: &mut DrStatus, reports: &[(String, VerificationReport)]) {
     let time = |ms: Option<u64>| ms.and_then(format_timestamp).unwrap_or_default();
     status.last_verified = time(reports.iter().map(|(_, it)| it.verified_ms).min());

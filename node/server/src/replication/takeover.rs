@@ -1,5 +1,6 @@
-//! Makes a former primary stop serving, and stay so: the promoted cluster calls it over the link
-//! that it had as a secondary, until the former primary follows it.
+//! Makes a former primary stop serving, and checks that it stays demoted. The promoted cluster
+//! calls it with the credentials that it had as a secondary, until the former primary becomes its
+//! secondary.
 //!
 //! A *report* tells the former primary of the promotion; a *probe* checks that it is still demoted.
 
@@ -36,7 +37,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// it is promoted again (`wait_for_secondaries`).
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// On the promoted cluster's leader. Runs until it is dropped.
+/// Sends reports and probes from the promoted cluster's leader. Runs until it is dropped.
 pub(super) async fn call_former_primary(dr: Arc<Replication>, upstream: Upstream) {
     let mut last_problem = None;
     loop {
@@ -56,7 +57,8 @@ pub(super) async fn call_former_primary(dr: Arc<Replication>, upstream: Upstream
     }
 }
 
-/// Returns why the former primary has not confirmed, if it has not.
+/// Sends one report or probe. Returns why the former primary has not confirmed its demotion, if it
+/// has not.
 async fn call_once(
     dr: &Replication,
     upstream: &Upstream,
@@ -105,8 +107,8 @@ async fn call_once(
     Ok(None)
 }
 
-/// On any node of the former primary: a secondary has been promoted at `epoch`. If that cannot be
-/// stored, the cluster is fenced.
+/// On any node of the former primary: a secondary has been promoted at `epoch`. If the demotion
+/// cannot be stored, the cluster is fenced.
 pub(super) async fn handle_report(
     dr: &Replication,
     role: Role,

@@ -25,9 +25,9 @@ use crate::{
     rotation::{self, RequiredSeals},
 };
 
-/// Attempts while others keep changing the keyring.
+/// Maximum attempts to commit while other commands keep changing the keyring.
 const ATTEMPTS: usize = 8;
-/// How long after a promotion a former primary is still probed once it has confirmed.
+/// How long after a promotion a former primary is still probed once it has confirmed its demotion.
 const PROBE_PERIOD: Duration = Duration::from_secs(90 * 24 * 3600);
 
 type Precondition<'a> =
@@ -57,7 +57,7 @@ pub(super) enum EventOutcome {
     Unchanged,
 }
 
-/// Applies `event` to the stored role. Only the leader can.
+/// Applies `event` to the stored role. Works only on the leader.
 pub(super) async fn commit(
     dr: &Replication,
     deadline: Instant,
@@ -160,7 +160,8 @@ pub(super) async fn change(
         let mut state = ReplicationState::of(keyring)?;
         let was_secondary = state.is_secondary();
         let ops = decide(&mut state, keyring)?;
-        // A failover must not wait for a seal, which may have been at the lost site.
+        // A failover must not wait for every seal, because one of them may have been at the lost
+        // site.
         let seals = if was_secondary || state.is_secondary() {
             RequiredSeals::AvailableSeals
         } else {

@@ -66,8 +66,8 @@ struct StoredVerification {
 }
 
 impl StoredVerification {
-    /// Returns the result that applies to the activation with this certificate. A new activation
-    /// discards a match, but keeps a mismatch, which only a full copy repairs.
+    /// Returns the result that applies to the secondary while it has this certificate. A new
+    /// activation discards a match, but keeps a mismatch, which only a full copy repairs.
     fn for_certificate(self, certificate: &str) -> Self {
         if self.certificate == certificate || self.needs_full_copy {
             self
@@ -105,7 +105,8 @@ pub(super) struct PrimaryVerifier {
 }
 
 impl PrimaryVerifier {
-    /// The log index at which the next message of changes must end.
+    /// The log index of the primary's checkpoint, at which the next message of changes must end.
+    /// `None` if there is no checkpoint, or the secondary has been told of it.
     pub(super) fn boundary(&self) -> Option<LogIndex> {
         if self.has_sent_point {
             return None;
@@ -179,8 +180,8 @@ impl<'v> SecondaryVerifier<'v> {
         }
     }
 
-    /// Whether the data at `index` of this cluster's log is known to be the copy of `point`.
-    /// Another leader may have stored more changes, or have been promoted.
+    /// Whether the data at `index` of this cluster's log is known to be the copy of `point`. Under
+    /// another leader, the cluster may have stored more changes, or have been promoted.
     async fn is_copy_at(&self, point: &TimelinePoint, index: LogIndex) -> bool {
         let raft = &self.dr.cluster.raft;
         let keys = &self.active.keys;
@@ -202,7 +203,7 @@ impl<'v> SecondaryVerifier<'v> {
     }
 
     /// Requests a verification if one is due or `is_requested` by the primary, and concludes one
-    /// that has ended. Returns its result then.
+    /// that has ended. Returns the result of the one that it has concluded.
     pub(super) async fn poll(&mut self, is_requested: bool) -> Option<Comparison> {
         self.request(is_requested);
         if let Some(result) = self.scan.as_mut().and_then(DigestScan::try_finish) {
@@ -308,8 +309,8 @@ pub(super) async fn has_stored_mismatch(
     Ok(read_stored(active, upstream).await?.needs_full_copy)
 }
 
-/// Adopts the result that an earlier leader has stored, unless this one has its own. A failed read
-/// is reported, and makes a verification due; it does not stop replication.
+/// Adopts the result that an earlier leader has stored, unless this leader already knows the
+/// result. A failed read is reported, and makes a verification due; it does not stop replication.
 pub(super) async fn load(dr: &Replication, active: &ActiveCore, upstream: &Upstream) {
     if dr.links.primary().verification.is_result_known {
         return;
@@ -333,7 +334,8 @@ pub(super) async fn load(dr: &Replication, active: &ActiveCore, upstream: &Upstr
     }
 }
 
-/// The report of each activated secondary by its ID, or a secondary's own. On the leader.
+/// The report of each activated secondary by its ID, or on a secondary its own. Only the leader has
+/// them.
 pub(super) fn reports(
     dr: &Replication,
     state: &ReplicationState,
@@ -433,7 +435,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_credentials_void_a_match_but_not_a_mismatch() {
+    fn a_new_certificate_discards_a_stored_match_but_keeps_a_mismatch() {
         let stored = |needs_full_copy| StoredVerification {
             certificate: "old".to_owned(),
             verified_ms: 1,

@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mismatch_lasts_until_the_data_is_equal_and_causes_no_series_of_copies() {
+    fn a_mismatch_is_reported_until_a_match_and_a_repeated_one_delays_the_next_verification() {
         let (mut state, now) = (VerificationState::default(), Instant::now());
         for is_first in [true, false] {
             state.conclude(Different, WALL, now);
@@ -195,8 +195,8 @@ mod tests {
         let (mut state, now) = (VerificationState::default(), Instant::now());
         state.conclude(Equal, WALL, now);
         let before = state.report.clone();
-        for forgotten in [&before, &VerificationReport::default()] {
-            let result = Comparison::since(&before, forgotten);
+        for without_new_result in [&before, &VerificationReport::default()] {
+            let result = Comparison::since(&before, without_new_result);
             assert!(matches!(result, Some(Failed(_))));
         }
         state.report.is_verifying = true;

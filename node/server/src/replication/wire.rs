@@ -29,7 +29,7 @@ use super::error::{FullCopyReason, ProtocolError, Refusal, ReplicationError, int
 pub(super) const ALPN: &str = "strongroom-dr/1";
 /// The TLS exporter label of the key that encrypts a keyring in transit.
 const KEY_LABEL: &[u8] = b"EXPORTER-strongroom-dr-keyring";
-/// A primary sends something this often.
+/// A primary sends a message at least this often.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(1);
 /// The approximate size of the log entries or values in a message. One command or value may be
 /// larger.
@@ -105,7 +105,7 @@ pub(super) struct Hello {
     pub(super) has_hsm: bool,
     #[prost(message, optional, tag = "6")]
     pub(super) node: Option<Addresses>,
-    /// `None`: it has no copy.
+    /// `None`: the secondary has no complete copy.
     #[prost(message, optional, tag = "7")]
     pub(super) position: Option<TimelinePoint>,
     #[prost(bool, tag = "8")]
@@ -121,7 +121,8 @@ pub(super) struct Hello {
 /// The secondary has handled a message.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Ack {
-    /// It has stored all changes through this index; 0: none in this session.
+    /// The secondary has stored all changes through this index of the primary's log; 0: none in
+    /// this session.
     #[prost(uint64, tag = "1")]
     pub(super) index: u64,
     /// `None` if the sender runs version 0.2.0.
@@ -140,7 +141,7 @@ pub(super) struct VerificationReport {
     /// A new value asks the primary to start a verification in this session; 0: none.
     #[prost(uint64, tag = "1")]
     pub(super) request_id: u64,
-    /// One is requested or in progress.
+    /// A verification is requested or in progress.
     #[prost(bool, tag = "2")]
     pub(super) is_verifying: bool,
     /// When the current copy was last found equal.
@@ -190,7 +191,8 @@ pub(super) struct Welcome {
     /// demoted.
     #[prost(message, optional, tag = "4")]
     pub(super) demotion: Option<TimelinePoint>,
-    /// With `demotion`: the primary's `superseded_by`. `None` if the sender runs version 0.2.0.
+    /// With `demotion`: the epoch of the promotion that has superseded the primary, or 0. `None` if
+    /// the sender runs version 0.2.0.
     #[prost(uint64, optional, tag = "5")]
     pub(super) superseded_by: Option<u64>,
 }
@@ -203,7 +205,8 @@ pub(super) struct KeysMessage {
     /// Encrypted by the session's [`transit_key`].
     #[prost(bytes = "vec", tag = "1")]
     pub(super) keyring: Vec<u8>,
-    /// See [`strongroom_seal::hsm::shared_key`].
+    /// The recovery key or, if it also unseals the primary, a digest of it; see
+    /// [`strongroom_seal::hsm::shared_key`].
     #[prost(bytes = "vec", tag = "2")]
     pub(super) recovery_key: Vec<u8>,
     #[prost(uint32, tag = "3")]
@@ -221,7 +224,7 @@ pub(super) struct KeysMessage {
     /// From this log index on, the primary's values need only the barrier keys in `keyring`.
     #[prost(uint64, tag = "9")]
     pub(super) index: u64,
-    /// The primary's changes will end with a final point.
+    /// The primary is demoted, so its changes will end with a point that `is_final`.
     #[prost(bool, tag = "10")]
     pub(super) is_demoted: bool,
     /// The primary's replication set. Empty if the sender runs version 0.2.0.
@@ -307,7 +310,7 @@ pub(super) enum PrimaryMessage {
     /// Another attempt, or another node, may succeed.
     #[prost(string, tag = "3")]
     Failed(String),
-    /// The changes cannot be continued, and why.
+    /// Why the stream of changes cannot continue, so that a full copy is needed.
     #[prost(string, tag = "4")]
     NeedsFullCopy(String),
     #[prost(message, tag = "5")]
@@ -318,7 +321,7 @@ pub(super) enum PrimaryMessage {
     Rows(Rows),
     #[prost(message, tag = "8")]
     Copied(FullCopyEnd),
-    /// The next message takes longer than [`HEARTBEAT`].
+    /// A keep-alive: the next message is not ready within [`HEARTBEAT`].
     #[prost(bool, tag = "9")]
     Busy(bool),
     #[prost(bool, tag = "10")]
@@ -340,8 +343,8 @@ pub(super) struct PrimaryEnvelope {
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
     )]
     pub(super) message: Option<PrimaryMessage>,
-    /// With [`PrimaryMessage::Failed`], which version 0.2.0 can display: the failure is
-    /// [`ReplicationError::SecondaryAhead`].
+    /// Marks a [`PrimaryMessage::Failed`] as [`ReplicationError::SecondaryAhead`]. Version 0.2.0
+    /// ignores this flag, and displays the failure's text.
     #[prost(bool, tag = "13")]
     pub(super) is_secondary_ahead: bool,
     /// In a session, after the [`Welcome`]: the primary is fenced. Never set by version 0.2.0.

@@ -51,7 +51,8 @@ async fn is_backed_up(backup: &ContinuousBackup, attempts: usize) -> bool {
     if !Box::pin(expects_backup(&core)).await {
         return true;
     }
-    // `flush` would do nothing, and leave the result of an earlier one.
+    // If the backup's configuration is unreadable, `flush` would do nothing, and leave the result
+    // of an earlier flush.
     if backup::config_version(&core).await.is_err() {
         return false;
     }

@@ -4,7 +4,8 @@
 //! members that provide no [proof](super::key_proof), and may pause a cluster that is in service.
 //!
 //! A *wrapping* is a combination of seal keys that a value is wrapped with. `parse_or_secondary`
-//! reads the replication state from a keyring, and takes an unreadable one for a secondary's.
+//! reads the replication state from a keyring, and treats the cluster as a secondary if that state
+//! is unreadable.
 
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_base::errors::format_chain;
@@ -96,8 +97,8 @@ pub(crate) async fn check_in_cluster(
     };
 
     if !force {
-        // Only a key that this cluster has on record may authenticate the snapshot. The snapshot's
-        // own handle is used only if the checksums are sealed with such a key.
+        // Only a key that this cluster's seal configuration lists may authenticate the snapshot.
+        // The snapshot's own handle is used only if the checksums are sealed with such a key.
         let is_cluster_key = context
             .key_store
             .hsm
@@ -110,7 +111,8 @@ pub(crate) async fn check_in_cluster(
         candidate.check_sealed_checksums(verifier).await?;
     }
 
-    // The members prove the keyring that would be committed, not the one in the snapshot.
+    // The members prove that they can decrypt the keyring that would be committed, not the one in
+    // the snapshot.
     let revocation = revoke_foreign_secondaries(&mut cluster_keyring, candidate, &hsm).await?;
     let keyring = candidate.wrap_keyring(&hsm, &cluster_keyring).await?;
     let request = proof_request(&candidate.bundle_with_keyring(&keyring), candidate)?;
@@ -207,8 +209,9 @@ pub(super) async fn is_cluster_paused(
     }
 }
 
-/// Fails unless the cluster is already paused. A cluster restored for a drill accepts the original
-/// cluster's tokens, so a wrong address would be enough to replace the original's data.
+/// Fails unless the cluster is already paused. A cluster restored for a recovery drill accepts the
+/// original cluster's tokens, so a request sent to the wrong address would be enough to replace the
+/// original's data.
 async fn require_paused(context: &RestoreContext) -> Result<(), SnapshotError> {
     if is_cluster_paused(context, RestoreOptions::default()).await? {
         return Ok(());
@@ -396,7 +399,7 @@ fn add_other_seal_hint(
     ))
 }
 
-/// Whether each part of the cluster's active key opens every value of the snapshot.
+/// Whether each part of the cluster's active seal key can decrypt every value of the snapshot.
 fn needs_only_active_key(candidate: &RestoreCandidate, current: &SealConfig) -> bool {
     let config = &candidate.bundle.config;
     config.active() == current.active()

@@ -11,7 +11,8 @@
 //!   keyring are decrypted, each bound to its own path, so the call cannot be used to decrypt any
 //!   other value.
 //!
-//! `open_cold` opens seal keys as after a restart; `open_warm` may reuse those in memory.
+//! To *open* a seal key is to find it in the HSM and check its canary, or to decrypt it with its
+//! key protector. `open_cold` does that as after a restart; `open_warm` may reuse those in memory.
 
 use std::{sync::Arc, time::Duration};
 

@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_missing_proof_can_be_forced() {
+    fn force_overrides_a_missing_proof_but_not_a_failed_one() {
         // The number of warnings, or the HTTP status.
         for (members, force, needs_only_active_key, want) in [
             ("vvv", false, false, Ok(0)),
@@ -229,11 +229,11 @@ mod tests {
             ("vxu", true, false, Ok(2)),
         ] {
             let proofs: Vec<_> = members.chars().map(member).collect();
-            let allowance = MissingProofPolicy {
+            let policy = MissingProofPolicy {
                 force,
                 needs_only_active_key,
             };
-            let decided = evaluate_proofs(&proofs, allowance).map(|warnings| warnings.len());
+            let decided = evaluate_proofs(&proofs, policy).map(|warnings| warnings.len());
             let is_bad = |error| matches!(error, SnapshotError::BadSnapshot(_));
             let decided = decided.map_err(|error| if is_bad(error) { 400 } else { 503 });
             assert_eq!(decided, want, "{members}, force: {force}");

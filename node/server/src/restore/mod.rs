@@ -13,7 +13,8 @@
 //!
 //! Invariants
 //! - Before step 6, no change is visible, and an abort discards the staged data. If the outcome of
-//!   step 6 is unknown, "nothing was changed" is reported only if an abort precedes it in the log.
+//!   step 6 is unknown, "nothing was changed" is reported only if the Raft log has an abort before
+//!   any commit of this restore.
 //! - A snapshot is never committed if a member reports that it cannot open one of its keys, even
 //!   with force. [`member_proofs`] says when a member's proof may be missing.
 //! - No node is admitted between steps 5 and 6, and step 6 does nothing if the cluster's keyring or
@@ -103,7 +104,7 @@ pub(crate) async fn restore(
     let checked = checked.inspect_err(|error| tracing::info!(%error, "rejected a snapshot"))?;
     let raft = &context.cluster.raft;
     let plan = {
-        // Not held any longer, because the restore replaces the core.
+        // Hold the core only within this block, because the restore replaces it.
         let core = context.serving.core();
         let cluster = RunningCluster {
             raft,
@@ -116,7 +117,7 @@ pub(crate) async fn restore(
     drop(checked.hsm);
     if plan.is_snapshot_paused && !request.paused {
         Box::pin(checks::check_paused_snapshot(context, options.force)).await?;
-        // So that the commit repeats the check.
+        // Set the flag, so that `commit` repeats this check.
         request.paused = true;
     }
     if options.verify_only {
@@ -127,7 +128,8 @@ pub(crate) async fn restore(
     }
 
     if !options.force {
-        // Before staging, which takes long and adds to the log that a failing backup holds.
+        // Check before staging, which takes long, and adds log entries that Raft cannot purge while
+        // the backup is failing.
         let backed_up = backup_guard::require_backed_up(&context.backup, FLUSHES_BEFORE_STAGING);
         Box::pin(backed_up).await?;
     }

@@ -1,7 +1,7 @@
 //! Reads a snapshot with its own keys, to find what a restore undoes and to amend its data.
 //!
-//! Invariant: data that cannot be read fails only a paused restore. Otherwise it becomes a
-//! warning, because a restore may be the way out of that failure.
+//! Invariant: data that cannot be read fails only a paused restore. Otherwise it becomes a warning,
+//! because the restore may be needed to recover from that very failure.
 //!
 //! *Amendments* are values that the restore writes on top of the snapshot's: higher CRL numbers
 //! (the *counters*) and the paused state.

@@ -34,9 +34,9 @@ use crate::cluster::{
 /// The result of [`receive`].
 pub(crate) enum ReceivedUpload {
     Ready(Box<RestoreCandidate>),
-    /// A node that is in no cluster needs unseal keys to decrypt the chain. Holds the base with the
-    /// chain's seal configuration, only so that the node asks for those keys: it must not be
-    /// restored.
+    /// A node that is in no cluster needs unseal keys to decrypt the chain. Holds the base snapshot
+    /// with the chain's seal configuration, only so that the node asks for those keys: it must not
+    /// be restored.
     NeedsUnsealKeys(Box<RestoreCandidate>),
 }
 
@@ -53,7 +53,7 @@ fn is_chain(file: &File) -> bool {
 }
 
 /// Whether the unseal keys of `old` open all seal keys of `new`, because at most a rekey (new
-/// shares) lies between them.
+/// shares) happened between the two configurations.
 fn differs_only_by_rekey(old: &SealConfig, new: &SealConfig) -> bool {
     let is_shamir = old
         .active()
@@ -122,8 +122,8 @@ async fn replay_chain(
     if !options.force {
         // The base's checksums, encrypted by its seal.
         let sealed = &chain.base.verified_archive.sealed;
-        // `trust` alone is not enough: in a running cluster, the base's own configuration must not
-        // vouch for the base.
+        // `trust` alone is not enough: in a running cluster, the base must not be authenticated by
+        // a key that only its own seal configuration lists.
         let verifier = match trust.cluster_hsm {
             Some(cluster_hsm) if !cluster_hsm.shares_keys_of(&hsm, sealed) => cluster_hsm,
             None if !trust.accepts(sealed) => return Err(SnapshotError::OtherSeal),

@@ -85,8 +85,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Confirms this node's CAs and, on the leader, takes the next step once all members have
-/// confirmed. Returns what the step is waiting for, or an empty string.
+/// Stores the digest of this node's CAs as its confirmation and, on the leader, takes the next step
+/// once all members have confirmed. Returns what the step is waiting for, or an empty string.
 async fn run_next_step(
     cluster: &NodeClusterHandle,
     key_store: &KeyStore,
@@ -105,8 +105,8 @@ async fn run_next_step(
         let mut batch = Batch::default();
         let path = format!("{CA_DIGEST_FOLDER}/{}", cluster.raft_id);
         batch.put(path, digest.as_bytes().to_vec(), Layer::Barrier);
-        // A guarded storage sends its command to the leader, so any node can commit this. The empty
-        // read set adds no condition.
+        // `guarded` storage sends its commands to the leader, so any node can commit this. Its
+        // guard lists no reads, so the command has no precondition.
         let guarded_storage = storage.guarded(Arc::new(ReadSetGuard::new(Vec::new())));
         guarded_storage
             .commit(batch, &RequestId::random(), deadline)

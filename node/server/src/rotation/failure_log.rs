@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_lasts_is_reported_and_each_cause_once() {
+    fn only_a_persistent_failure_is_reported_and_each_cause_once() {
         let mut failure_log = FailureLog::default();
         let start = Instant::now();
         for (second, failure, reported) in [

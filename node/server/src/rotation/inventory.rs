@@ -136,7 +136,8 @@ struct InventoryEntry {
     name: PhysicalKeyName,
     /// The names of all seals that have used the key.
     seals: Vec<String>,
-    /// The most active state among the seal key versions that use the key; `version` has it.
+    /// The highest-ranking state among the seal key versions that use the key. `version` is the
+    /// newest version in that state.
     state: PhysicalKeyState,
     version: Option<u32>,
     /// The number of stored values that need the key; `None` if unknown.
@@ -262,7 +263,7 @@ impl PhysicalKeyInventory {
         }
     }
 
-    /// Keeps the keys that stored values need, or may need.
+    /// Adds a reason to keep each key that stored values need, or may need.
     fn add_value_counts(&mut self, view: &ClusterKeyView, counts: &ValueCounts) {
         let config = &view.config;
         let active = config.active().map_or(0, |key| key.version);
@@ -346,8 +347,8 @@ impl PhysicalKeyInventory {
         }
     }
 
-    /// Keeps every key if `node` is behind: it may restart with any keys between those in its file
-    /// and the current ones.
+    /// Adds a reason to keep every key if `node` is behind: after a restart, it may need any seal
+    /// key from the one in its `seal.json` to the current one.
     fn add_seal_file_keys(&mut self, view: &ClusterKeyView, node: &str, report: &KeyReport) {
         let stored = report.seal_file.as_ref();
         for name in stored.iter().flat_map(|stored| &stored.keys) {
@@ -380,8 +381,8 @@ impl PhysicalKeyInventory {
         }
     }
 
-    /// Keeps the keys that `node`'s snapshots need. A snapshot at `settled_index` or later needs no
-    /// keys beyond those of the stored values.
+    /// Adds a reason to keep each key that `node`'s snapshots need. A snapshot at `settled_index`
+    /// or later needs no keys beyond those of the stored values.
     fn add_snapshots(&mut self, node: &str, details: &KeyReportDetails, settled_index: LogIndex) {
         if details
             .in_flight_snapshot_index
@@ -419,8 +420,8 @@ impl PhysicalKeyInventory {
         }
     }
 
-    /// Keeps the keys that `node`'s backup chains need. Changes after `settled_index` need no keys
-    /// beyond those of the stored values.
+    /// Adds a reason to keep each key that `node`'s backup chains need. Changes after
+    /// `settled_index` need no keys beyond those of the stored values.
     fn add_backups(&mut self, node: &str, details: &KeyReportDetails, settled_index: LogIndex) {
         if details
             .backed_up_through_index
@@ -464,7 +465,7 @@ impl PhysicalKeyInventory {
         }
     }
 
-    /// Keeps the keys that a `seal` stanza in `node`'s configuration refers to.
+    /// Adds a reason to keep each key that a `seal` stanza in `node`'s configuration refers to.
     fn add_stanza(&mut self, config: &SealConfig, node: &str, stanza: &ConfiguredKey) {
         let key = &stanza.key;
         if key.is_unseal_key() {
@@ -485,8 +486,8 @@ impl PhysicalKeyInventory {
         if key.is_in_hsm() && active.is_some_and(|part| part.label != key.label) {
             return;
         }
-        // Earlier versions and former targets of an alias are not in use, although the stanza has
-        // their name.
+        // Earlier versions of a cloud KMS key, and former targets of a KMS alias, are not in use,
+        // although the stanza has their name.
         if key.is_in_cloud() && active.is_some() && !stanza.disabled {
             return;
         }
@@ -495,7 +496,7 @@ impl PhysicalKeyInventory {
         let is_not_active_yet = active.is_none() && !stanza.disabled;
         let is_named = |entry: &InventoryEntry| {
             let is_hmac = |name: &PhysicalKeyName| name.is_hmac && name.has_label_of(&entry.name);
-            // A new stanza may reach an old HSM under another name.
+            // A new stanza may refer to a previously used HSM under another seal name.
             (is_not_active_yet || entry.seals.contains(&key.seal))
                 && (stanza.may_select(&entry.name)
                     || (is_not_active_yet && stanza.secondary.iter().any(is_hmac)))
@@ -625,7 +626,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_snapshot_of_replaced_data_is_not_called_disposable() {
+    fn a_snapshot_of_replaced_data_is_reported_as_possibly_the_only_copy() {
         assert_eq!(snapshot_reason("a", Vec::new()), None);
         let scheduled = snapshot_reason("a", vec!["/backup/1.snap"]).unwrap();
         assert!(scheduled.starts_with("1 scheduled snapshot"), "{scheduled}");

@@ -125,8 +125,8 @@ pub(super) async fn is_configured_on_no_member(
     })
 }
 
-/// Returns the members that cannot open `next` now, although all have recorded finding it. For a
-/// member that does not respond, its record is trusted.
+/// Returns the members that cannot open `next` now, although all have recorded that they found it
+/// in their HSM. For a member that does not respond, its record is trusted.
 pub(super) async fn members_failing_proof(reporter: &KeyReporter, next: &SealKey) -> Vec<String> {
     let query = KeyReportQuery {
         parts_to_prove: next.parts().cloned().collect(),
@@ -140,8 +140,8 @@ pub(super) async fn members_failing_proof(reporter: &KeyReporter, next: &SealKey
     failing.collect()
 }
 
-/// Drops the intent and the prepared key. The key stays on record, so that its version is not
-/// reused.
+/// Drops the intent and the prepared key. A prepared key stays in the seal configuration as
+/// decrypt-only, so that its version is not reused.
 pub(super) async fn drop_pending_key(
     raft: &Raft,
     parameters: &CoreParameters,

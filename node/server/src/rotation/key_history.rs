@@ -1,5 +1,5 @@
 //! The keys outside an HSM, such as static and transit keys, that have protected the cluster's seal
-//! key. The seal configuration names only the first and the current one.
+//! key. The seal configuration names only the original key and the current one.
 
 use std::time::Instant;
 

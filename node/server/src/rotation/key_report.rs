@@ -1,4 +1,5 @@
-//! A member's report on seal keys: those in its configuration, on its disk and in its snapshots.
+//! A member's report on seal keys: those that its configuration names, and those that its
+//! `seal.json`, snapshots and backups need.
 //!
 //! Invariants
 //! - A report is built after it was requested and is never written to storage, so none describes an
@@ -37,8 +38,8 @@ use crate::{
 
 /// The name of the call between members.
 pub(crate) const CALL_NAME: &str = "seal-keys";
-/// Timeout for a *basic* report: one with only the configured and stored keys, which needs neither
-/// the HSM nor snapshots.
+/// Timeout for a *basic* report: one that names only the keys of the configuration and of
+/// `seal.json`, which needs neither the HSM nor snapshots.
 const BASIC_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a member may take to apply the requested index.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -47,7 +48,8 @@ const DETAILS_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a member's HSM or transit server may take to open keys.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What a report must include in addition to the member's configured and stored keys.
+/// What a report must include in addition to the keys of the member's configuration and
+/// `seal.json`.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct KeyReportQuery {
@@ -64,7 +66,7 @@ pub(crate) struct KeyReportQuery {
 pub(crate) struct KeyReport {
     /// The keys that the `seal` stanzas of the member's configuration name.
     pub(super) configured: Vec<ConfiguredKey>,
-    /// The keys in `seal.json`; `None` if that file cannot be read.
+    /// The keys that `seal.json` is wrapped with; `None` if that file cannot be read.
     #[serde(rename = "stored")]
     pub(super) seal_file: Option<SealFileKeys>,
     /// Why a key of [`KeyReportQuery::parts_to_prove`] could not be opened; `None` if all were
@@ -74,8 +76,8 @@ pub(crate) struct KeyReport {
     pub(super) details: Option<KeyReportDetails>,
 }
 
-/// The keys in `seal.json`. After a crash the state can be older than that file, so only the file
-/// is certain to be on the node.
+/// The keys that `seal.json` is wrapped with. A crash can lose the latest changes to the state, so
+/// only that file shows which keys the node needs at its next start.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct SealFileKeys {
     /// The log index of the bundle in the file.
@@ -166,8 +168,8 @@ async fn request_report(
     }
 }
 
-/// Requires another member's seal to open `part` now. On success, returns the log index of the keys
-/// on that member's disk, or 0 if it is unknown.
+/// Requires another member's seal to open `part` now. On success, returns the log index of the seal
+/// bundle in that member's `seal.json`, or 0 if it is unknown.
 pub(crate) async fn prove_on_member(
     cluster: &NodeClusterHandle,
     member: RaftId,
@@ -260,7 +262,8 @@ async fn prove_parts(hsm: &Hsm, parts: &[SealKey]) -> Result<(), HsmError> {
     Ok(())
 }
 
-/// Reads `seal.json`, and rewrites it if a crash or a full disk has left it behind the keys in use.
+/// Reads `seal.json`, and rewrites it if a crash or a full disk has left it older than the seal
+/// bundle in use.
 fn read_seal_file_keys(reporter: &KeyReporter) -> Option<SealFileKeys> {
     let dir = &reporter.host.config.storage.path;
     let mut stored = SealBundle::load_file(dir).ok().flatten();

@@ -1,11 +1,12 @@
 //! Reports whether the cluster has finished changing its keys. `sys/sealwrap/rewrap` reports
 //! `fully_wrapped` only then, and only once all values are rewrapped.
 //!
-//! Invariant: a change counts as finished only if every member has just confirmed its configuration
-//! and its disk.
+//! Invariant: a change counts as finished only if every member has just reported that its
+//! configuration and its `seal.json` use the active keys.
 //!
 //! An *intent* is a seal key that is about to be created; a *prepared* key exists, but is not
-//! active yet. A *basic report* lists a member's configured and stored keys.
+//! active yet. A *basic report* names the keys that a member's configuration and its `seal.json`
+//! use.
 
 use std::time::{Duration, Instant};
 
@@ -30,8 +31,8 @@ use crate::{
     net::member_call::MemberCallError,
 };
 
-/// How long the response with new unseal keys waits for the members to store the seal data that
-/// those keys open.
+/// How long the response with new unseal keys waits for the members to store the seal bundle that
+/// those keys decrypt.
 const MEMBER_STORE_TIMEOUT: Duration = Duration::from_secs(5);
 const MIGRATION_PENDING: &str = "the new seal is not active yet; `strongroom status` on the \
     leader shows whether it needs key shares";
@@ -99,7 +100,8 @@ fn seal_key_status(key: &SealKey) -> SealKeyStatus {
     }
 }
 
-/// Whether `member` reports that the keys that unseal its disk are not the active ones.
+/// Whether `member` reports that its `seal.json` is unreadable, or not wrapped with the active
+/// keys.
 fn has_old_keys_on_disk(member: &MemberKeyReport, config: &SealConfig) -> bool {
     member.report.as_ref().is_ok_and(|report| {
         let stored = report.seal_file.as_ref();
@@ -128,7 +130,7 @@ fn describe_unconfirmed_members(
         return None;
     }
     let active = format_labels(&config.active_keys());
-    // The console's page of keys matches the start of this message.
+    // The console's page about keys recognizes this message by its first words.
     Some(format!(
         "the cluster uses {active}; {}",
         objections.join("; ")

@@ -1,4 +1,5 @@
-//! Each member's replicated record of the seal keys that it has found and stored.
+//! Each member's replicated record of two seal key versions: the prepared one that it has found in
+//! its HSM, and the one that wraps its seal bundle.
 //!
 //! Version 0.1.0 writes and reads the same records. Unlike a [report](super::key_report), a record
 //! can be read while its node is down.
@@ -30,7 +31,7 @@ const KEY_SEARCH_INTERVAL: Duration = Duration::from_secs(30);
 /// Where each member stores its [`MemberKeyRecord`], under its Raft ID.
 const MEMBER_KEYS_FOLDER: &str = "sys/seal-keys";
 
-/// The seal keys that a member has.
+/// The seal key versions, unseal keys and seals that a member uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct MemberKeyRecord {
     /// Version of the prepared (not yet active) seal key that the member has found in its HSM; 0 if
@@ -59,7 +60,7 @@ pub(super) enum UnsealKeyState {
     NeedsOperators,
 }
 
-/// Records which keys this node has, for the leader to read.
+/// Stores this node's [`MemberKeyRecord`] if it has changed, for the leader to read.
 pub(super) async fn publish_key_record(
     host: &HostHandle,
     cluster: &NodeClusterHandle,
@@ -91,7 +92,7 @@ pub(super) async fn publish_key_record(
     {
         *last_key_search = Instant::now();
         let _guard = key_store.update_lock.lock().await;
-        // Newer keys may have been opened while waiting for the lock.
+        // Another task may have loaded a newer seal bundle during the wait for the lock.
         let newest = key_store.bundle.load_full();
         host.hsm.reopen(&newest.config).await?;
     }
@@ -112,8 +113,8 @@ pub(super) async fn publish_key_record(
     let json = serde_json::to_vec(&record)?;
     let mut batch = Batch::default();
     batch.put(path, json, Layer::Barrier);
-    // A guarded storage sends its command to the leader, so any node can commit this. The empty
-    // read set adds no condition.
+    // `guarded` storage sends its commands to the leader, so any node can commit this. Its guard
+    // lists no reads, so the command has no precondition.
     let guarded_storage = storage.guarded(Arc::new(ReadSetGuard::new(Vec::new())));
     let deadline = Instant::now() + COMMIT_TIMEOUT;
     guarded_storage

@@ -77,7 +77,7 @@ pub(crate) enum RequiredSeals {
 /// What a step of the rewrap task leaves to do.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RewrapBacklog {
-    /// Nothing, at least for this node.
+    /// No values are left to re-encrypt, or another node continues the work.
     Drained,
     MorePending,
 }
@@ -197,7 +197,8 @@ pub(crate) async fn change_keyring_with_ops<E: From<StorageError>>(
     Ok(())
 }
 
-/// Decrypts the keys in the state. The caller must hold [`KeyStore::update_lock`].
+/// Decrypts the root key and the keyring that the state holds. The caller must hold
+/// [`KeyStore::update_lock`].
 pub(crate) async fn decrypt_stored_keys(
     raft: &Raft,
     hsm: &Hsm,
@@ -344,7 +345,7 @@ async fn rewrap_step(
     }
 
     let change = |keyring: &mut Keyring| {
-        // A restore may since have brought other data that needs these terms.
+        // A restore may since have installed other data that needs these key terms.
         if active_core.matches_state(&key_store.raft.state())
             && !ReplicationState::of(keyring)?.is_secondary()
         {

@@ -6,9 +6,9 @@
 //!    yet.
 //! 3. Every member records that it has found the key in its HSM.
 //! 4. One command activates the key, which then wraps the root key, the recovery key and the
-//!    keyring. The command also brings a new root key and barrier key, and starts a CA rotation, so
-//!    that the old HSM key and an old disk together reveal nothing that is written later and, once
-//!    that rotation has finished, cannot be used to impersonate a node.
+//!    keyring. The command also installs a new root key and barrier key, and starts a CA rotation,
+//!    so that the old HSM key and an old disk together reveal nothing that is written later and,
+//!    once that rotation has finished, cannot be used to impersonate a node.
 //! 5. Values that the old key wraps are rewrapped in the background
 //!    ([`run_rewrap`](super::run_rewrap)).
 //!
@@ -22,8 +22,8 @@
 //! - A seal is added or removed only when all members are configured alike, because nodes with old
 //!   and new configurations take turns leading during a rollout.
 //! - Nothing is wrapped with a key until every member has recorded that its HSM has it.
-//! - Old keys stay on record and decrypt old values and snapshots for as long as the HSM has them.
-//!   Keys in the HSM are never deleted.
+//! - Old keys stay in the seal configuration, and decrypt old values and snapshots for as long as
+//!   the HSM has them. Keys in the HSM are never deleted.
 
 use std::{
     sync::Arc,
@@ -334,7 +334,7 @@ async fn activate(
     }
 
     // Clear the reason first: a request that sees the commit before this returns must not mistake
-    // it for the cause of a failure.
+    // an old reason for the cause of a failure.
     rotation.blocked_reason.store(None);
     fail_point("seal-found");
     commit_activation(
@@ -453,8 +453,8 @@ async fn commit_activation(
     let hsm = &key_store.hsm;
     let change = {
         let _guard = key_store.update_lock.lock().await;
-        // After a restore, opening the keys in `parameters` would replace the restored ones in the
-        // seal's handle.
+        // After a restore, opening the seal keys in `parameters` would make `hsm` use those instead
+        // of the restored ones.
         if !active_core.matches_state(&cluster.raft.state()) {
             return Err(RotationStepError::Superseded);
         }

@@ -1,6 +1,6 @@
 //! The state that the seal key rotation task shares with operators' requests.
 //!
-//! The *reporter* asks the members which seal keys they have configured and stored.
+//! The *reporter* asks the members which seal keys their configuration and `seal.json` use.
 
 use std::sync::Arc;
 

@@ -2,7 +2,7 @@
 //! node.
 //!
 //! Such a node fails its health check. It then receives no request that would reveal its recovery,
-//! and a load balancer that looks for the active node would find none.
+//! and a load balancer that looks for the active node would find none while this node leads.
 
 use std::{
     sync::Arc,

@@ -154,7 +154,8 @@ pub(crate) async fn follow_leadership(
     }
 }
 
-/// The version that autopilot uses for a member: its `upgrade_version` if set, otherwise its own.
+/// The version that autopilot uses for a member: its `upgrade_version` if set, otherwise the
+/// version of its binary.
 pub(crate) fn upgrade_version(info: &PeerInfo) -> String {
     if info.upgrade_version.is_empty() {
         info.version.clone()

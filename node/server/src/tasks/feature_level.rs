@@ -1,6 +1,7 @@
 //! Follows the cluster's feature level: records it in the data directory, then lets the API use it.
 //!
-//! Needs no HSM, so a node whose HSM is unavailable is protected from a downgrade too.
+//! Needs no HSM, so a node whose HSM is unavailable records the level too, which keeps an older
+//! binary from starting on its data.
 //!
 //! Invariants
 //! - This node writes nothing in the formats of a level that is not recorded in its data directory.
@@ -84,7 +85,7 @@ pub(crate) async fn record_changes(
                 Err(error @ (SealConfigError::Level { .. } | SealConfigError::Format { .. })) => {
                     return error;
                 }
-                // The keyring task reports these.
+                // `tasks::keyring` reports these errors.
                 Err(SealConfigError::Parse(_) | SealConfigError::Content(_)) => {}
             }
         }

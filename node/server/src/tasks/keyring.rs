@@ -1,4 +1,4 @@
-//! Follows the keyring in the state, so that this node uses the newest keys.
+//! Watches the keyring in the state, so that this node uses the newest keys.
 //!
 //! `keyring_at` and `since` are the log indexes at which a keyring was written.
 
@@ -37,8 +37,8 @@ pub(super) enum LoadKeysError {
     ClusterCas(#[from] ClusterTlsError),
 }
 
-/// Follows the keys in the state. Never returns: the caller drops it when a restore replaces the
-/// data.
+/// Loads the seal bundle and the keyring from the state whenever they change. Never returns: the
+/// caller drops it when a restore replaces the data.
 pub(crate) async fn reload_on_change(
     host: &HostHandle,
     key_store: &KeyStore,

@@ -1,8 +1,9 @@
 //! Decides when a node that has just joined reports itself healthy.
 //!
 //! An orchestrator that replaces machines stops the next old node as soon as the new one passes its
-//! health check. So the check fails while losing a voter would cost the quorum and a pending
-//! promotion or demotion is about to change that. The node still serves requests in the meantime.
+//! health check. So the check fails while losing a voter would cost the quorum, and autopilot is
+//! about to change that by promoting a learner or demoting an unresponsive voter. The node still
+//! serves requests in the meantime.
 //!
 //! Invariants
 //! - Once a node has been found ready, it stays ready until it is sealed or restarted. A restarted
@@ -267,7 +268,7 @@ mod tests {
 
     #[test]
     fn a_new_node_waits_only_for_promotions_that_quorum_depends_on() {
-        for (text, is_settled) in [
+        for (text, is_ready) in [
             ("V L", false),
             ("V V", true),
             ("V V L", false),
@@ -286,7 +287,7 @@ mod tests {
         ] {
             assert_eq!(
                 members(text).gains_no_failure_tolerance_by_waiting(),
-                is_settled,
+                is_ready,
                 "{text}"
             );
         }

@@ -187,8 +187,8 @@ async fn can_prove_active_key(key_store: &KeyStore) -> bool {
     if config.active_parts().any(|part| part.is_software_key()) {
         return true;
     }
-    // An overloaded HSM counts as working, because the load would follow leadership to the next
-    // node.
+    // An overloaded HSM counts as working, because the same load would overload the next leader's
+    // HSM.
     let proof = timeout(PROBE_TIMEOUT, key_store.hsm.prove_any_seal(config)).await;
     matches!(proof, Ok(Ok(()) | Err(HsmError::Overloaded)))
 }

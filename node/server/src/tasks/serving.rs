@@ -1,8 +1,8 @@
 //! Maintains a [`Core`] whose keys match the data in the state.
 //!
 //! The first core is built with the keys that the node was unsealed with. It is replaced whenever
-//! the data is: by a restore, which raises the state's restore count, or by the repair of a state
-//! that has diverged from the other members'.
+//! the data is replaced: by a restore, which raises the state's restore count, or by the repair of
+//! a state that has diverged from the other members'.
 //!
 //! Invariants
 //! - A core is used only with data of the restore count that it was built for; otherwise its writes
@@ -11,7 +11,7 @@
 //!   numbers may be the same.
 //! - While the HSM cannot open the new keys, the node retries with backoff and reports that in
 //!   `sys/seal-status`.
-//! - `seal.json` follows the keys in the state.
+//! - `seal.json` is rewritten whenever the seal bundle in the state changes.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -143,8 +143,8 @@ pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring)
                     &keys,
                 ) => {}
                 () = wait_for_divergence_repair(&supervisor.cluster.raft, mismatches) => {
-                    // The core's caches may hold values of the replaced state under a current log
-                    // index.
+                    // The core's caches may hold values of the diverged state, which look current
+                    // because the repair keeps the log indexes.
                     supervisor.serving.rebuilding.store(true, Ordering::Release);
                     supervisor.serving.current.store(None);
                     continue;
@@ -256,8 +256,8 @@ async fn decrypt_newest_keys(supervisor: &CoreSupervisor) -> (Arc<SealBundle>, K
     }
 }
 
-/// Decrypts the keys that a restore has brought, and loads their CAs, because this node may have
-/// missed a step of a CA rotation before the restore.
+/// Decrypts the keyring of the restored data, and loads its CAs, because this node may have missed
+/// a step of a CA rotation before the restore.
 async fn decrypt_restored_keys(
     key_store: &KeyStore,
     restore_coordinator: &RestoreCoordinator,

@@ -109,7 +109,7 @@ pub(crate) async fn run(
         }
 
         // After a failed proof, reinitialize the HSM, but rarely, because each time costs a login.
-        // A connection that the HSM's supervisor has dropped is already being reestablished.
+        // Skip that while the HSM is disconnected: `seal` is then already reconnecting.
         let is_connected = host.hsm.health_for(Some(&bundle.config)) == SealHealth::Ok;
         let is_due =
             last_reinitialized.is_none_or(|instant| instant.elapsed() >= HEALTHY_TRIAL_INTERVAL);

@@ -1,4 +1,5 @@
-//! Opens a RocksDB database of format 0 read-only, and reads its `meta` column family.
+//! Opens a RocksDB database of format 0 (the earlier disk format) read-only, and reads its `meta`
+//! column family.
 
 use std::{
     fs::{self, File},
@@ -28,7 +29,8 @@ pub(super) fn invalid_data(reason: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason.into())
 }
 
-/// Converts `error`, dropping the advice that is meant for a starting node.
+/// Converts `error`, without the repair advice in its message, which is meant for a node that fails
+/// to start.
 pub(super) fn to_io_error(error: OpenError) -> io::Error {
     if let OpenError::Damaged { path, why: reason } = &error {
         return invalid_data(format!("{}: {reason}", path.display()));
