@@ -6,7 +6,8 @@
 //!
 //! Invariants
 //! - One Raft id belongs to one data directory forever: a wiped directory gets a new id, because
-//!   the old one stood for votes and acknowledged entries that are gone.
+//!   the other nodes rely on the votes and entries that were stored under the old id, which are
+//!   gone.
 //! - The file is replaced atomically: a temporary file is written, synced and renamed, and then the
 //!   directory is synced.
 //! - An unknown version is refused.
@@ -341,7 +342,7 @@ mod tests {
 
     use super::*;
 
-    fn some() -> RaftIdentity {
+    fn sample_identity() -> RaftIdentity {
         RaftIdentity {
             cluster_id: [0xab; 16],
             raft_id: 7,
@@ -353,20 +354,26 @@ mod tests {
     fn an_identity_is_written_once() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(RaftIdentity::load(dir.path()).unwrap(), None);
-        some().save(dir.path()).unwrap();
-        some().save(dir.path()).unwrap();
-        assert_eq!(RaftIdentity::load(dir.path()).unwrap(), Some(some()));
+        sample_identity().save(dir.path()).unwrap();
+        sample_identity().save(dir.path()).unwrap();
+        assert_eq!(
+            RaftIdentity::load(dir.path()).unwrap(),
+            Some(sample_identity())
+        );
         let other = RaftIdentity {
             raft_id: 8,
-            ..some()
+            ..sample_identity()
         };
         let error = other.save(dir.path()).unwrap_err();
         assert!(matches!(error, IdentityError::Taken { .. }), "{error}");
-        assert_eq!(RaftIdentity::load(dir.path()).unwrap(), Some(some()));
+        assert_eq!(
+            RaftIdentity::load(dir.path()).unwrap(),
+            Some(sample_identity())
+        );
     }
 
     #[test]
-    fn what_is_not_understood_is_refused() {
+    fn a_malformed_file_or_unknown_version_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let id = "ab".repeat(16);
         for (text, want) in [
@@ -392,7 +399,7 @@ mod tests {
         }
     }
 
-    fn directory() -> (tempfile::TempDir, RaftIdentity) {
+    fn directory_with_identity() -> (tempfile::TempDir, RaftIdentity) {
         let dir = tempfile::tempdir().unwrap();
         let identity = RaftIdentity {
             cluster_id: [7; 16],
@@ -409,7 +416,7 @@ mod tests {
 
     #[test]
     fn the_level_rises_and_never_falls() {
-        let (dir, identity) = directory();
+        let (dir, identity) = directory_with_identity();
         let dir = dir.path();
         let first = text(dir);
         assert!(first.contains("\"version\": 1") && !first.contains("level"));
@@ -426,8 +433,8 @@ mod tests {
     }
 
     #[test]
-    fn a_higher_level_is_neither_recorded_nor_opened() {
-        let (dir, _) = directory();
+    fn an_unsupported_feature_level_is_neither_recorded_nor_loaded() {
+        let (dir, _) = directory_with_identity();
         let dir = dir.path();
         let higher = FEATURE_LEVELS.end() + 1;
         record_feature_level(dir, 2).unwrap();
@@ -447,7 +454,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_cluster_id_survives_hex(id: [u8; 16]) {
+        fn a_cluster_id_round_trips_through_hex(id: [u8; 16]) {
             prop_assert_eq!(cluster_id_from_hex(&cluster_id_hex(&id)), Some(id));
         }
 

@@ -5,7 +5,7 @@
 //! node.json                identity (identity.rs)
 //! raft.lock                held while a process has the stores open
 //! raft/<number>.seg        the log (log/segments.rs)
-//! raft/DURABLE             the witness: a lower bound of what was synced (log/witness.rs)
+//! raft/DURABLE             the witness: number of the last synced change (log/witness.rs)
 //! raft/SET-BACK            the log has lost acknowledged entries, and is never opened again
 //! raft/peers.json          written by an operator, removed once it is applied (recovery/)
 //! state/CURRENT            name of the live generation

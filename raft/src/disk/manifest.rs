@@ -39,8 +39,8 @@ pub(crate) enum ManifestAccess {
 }
 
 /// Refuses a database at `path` whose manifest has lost synced data. A new database passes. With
-/// [`ManifestAccess::ReadWrite`], a torn write is truncated and the rest is synced, because any
-/// later record is taken as proof of that sync.
+/// [`ManifestAccess::ReadWrite`], a torn write is truncated and the rest is synced, because the
+/// next check assumes that every record which is followed by another was synced.
 pub(crate) fn check(path: &Path, access: ManifestAccess) -> Result<(), OpenError> {
     let Some(file) = current_manifest_path(path) else {
         return Ok(());
@@ -163,7 +163,7 @@ pub(crate) mod tests {
 
     /// Returns the offset of every fragment in `log`.
     pub(crate) fn fragment_offsets(log: &[u8]) -> Vec<usize> {
-        let mut places = Vec::new();
+        let mut offsets = Vec::new();
         for (number, block) in log.chunks(BLOCK_BYTES).enumerate() {
             let mut at = 0;
             while let Some(header) = block
@@ -173,11 +173,11 @@ pub(crate) mod tests {
                 if *header == [0; HEADER_BYTES] {
                     break;
                 }
-                places.push(number * BLOCK_BYTES + at);
+                offsets.push(number * BLOCK_BYTES + at);
                 at += HEADER_BYTES + usize::from(u16::from_le_bytes([header[4], header[5]]));
             }
         }
-        places
+        offsets
     }
 
     /// Builds a log with records of these lengths, as RocksDB writes it.
@@ -187,12 +187,12 @@ pub(crate) mod tests {
             let mut left = *length;
             let mut is_first = true;
             loop {
-                let room = BLOCK_BYTES - log.len() % BLOCK_BYTES;
-                if room < HEADER_BYTES {
-                    log.resize(log.len() + room, 0);
+                let block_remaining = BLOCK_BYTES - log.len() % BLOCK_BYTES;
+                if block_remaining < HEADER_BYTES {
+                    log.resize(log.len() + block_remaining, 0);
                     continue;
                 }
-                let part = left.min(room - HEADER_BYTES);
+                let part = left.min(block_remaining - HEADER_BYTES);
                 left -= part;
                 let kind = match (is_first, left == 0) {
                     (true, true) => FRAGMENT_FULL,

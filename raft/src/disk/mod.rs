@@ -117,7 +117,7 @@ impl Stores {
     }
 
     /// Like [`Stores::open`], for a node that has been a member. Its log is never recreated,
-    /// because it stands for the node's votes and for the entries that it has acknowledged.
+    /// because the other nodes rely on the votes and acknowledged entries in it.
     ///
     /// # Errors
     /// As [`Stores::open`]; also `Damaged` when the log or its vote is gone.
@@ -192,8 +192,8 @@ impl Stores {
         let applied = self.state.position().borrow().applied;
         let installed = self.state.installed_log_id().map_err(io_error)?;
         match applied {
-            // Only if nothing was applied after the installation. Otherwise the log must hold those
-            // later entries, and its purge preceded them.
+            // Only if nothing was applied after the installation. Otherwise the log was already
+            // purged before the later entries were appended, and must still hold them.
             Some(applied) if Some(applied) == installed => {
                 if self
                     .log
@@ -260,7 +260,7 @@ impl Stores {
         }
     }
 
-    /// Closes the state first, because it is the one of the two that may lag behind.
+    /// Closes the state first: it may be behind the log, but must never be ahead of it.
     pub(crate) fn close_blocking(self) {
         self.state.close();
         self.log.close();

@@ -1,12 +1,12 @@
 //! The data of a stopped node: its state with the rest of its log applied in memory, for a
 //! snapshot.
 //!
-//! The whole log is applied, not only up to the recorded commit index: that index lags behind what
-//! was acknowledged.
+//! The whole log is applied, not only up to the recorded commit index: acknowledged writes may lie
+//! after that index, which is recorded late.
 //!
 //! Invariants
 //! - Nothing in the directory is created, changed or removed.
-//! - Memory grows with the entries that the state had not flushed, not with the state.
+//! - Memory use grows with the log entries after the state's last flush, not with the state's size.
 //!
 //! A state's *position* is its last applied entry, with the membership and counters at that entry.
 

@@ -1,4 +1,4 @@
-//! How the state's RocksDB is opened, and the identity it carries.
+//! Opens the state's RocksDB, and checks the cluster id and Raft id that are stored in it.
 //!
 //! Invariants
 //! - Synced data is never dropped silently: `manifest.rs` checks the manifest before RocksDB reads
@@ -31,8 +31,8 @@ use crate::{
 };
 
 const FAMILIES: [&str; 3] = [CF_KV, CF_KV_B, CF_META];
-/// Table files travel in Raft snapshots and must open after a rollback, so the version is pinned
-/// instead of following RocksDB's default.
+/// Other nodes receive table files in Raft snapshots, and an older release must open them after a
+/// downgrade, so their format version is pinned instead of following RocksDB's default.
 const TABLE_FORMAT: i32 = 7;
 
 fn db_options() -> Options {
@@ -46,7 +46,7 @@ fn db_options() -> Options {
     // Otherwise a finished file's megabytes are written at once, and the log's sync waits behind
     // them.
     options.set_bytes_per_sync(1 << 20);
-    // A flush then holds a whole number of batches, across all families.
+    // A flush then never contains only part of a write batch, even across column families.
     options.set_atomic_flush(true);
     options
 }
@@ -127,8 +127,8 @@ fn table_options(family: &str, block_cache: &Cache) -> BlockBasedOptions {
     // makes it smaller.
     table.set_index_block_restart_interval(16);
     if family == CF_META {
-        // Idempotency records are read in ranges at start-up. Large blocks mean fewer reads, and an
-        // eighth of the index size.
+        // Idempotency records (the outcomes of recent requests) are read in ranges at start-up.
+        // Large blocks mean fewer reads, and an eighth of the index size.
         table.set_block_size(32 << 10);
     } else {
         // Start-up loads every index, and they stay in memory. This makes them a quarter of their
@@ -148,8 +148,8 @@ pub(crate) fn open(path: &Path) -> Result<DB, OpenError> {
     // are deleted next, and allocating new pages costs more than the disk I/O.
     if has_direct_io(path) {
         options.set_use_direct_io_for_flush_and_compaction(true);
-        // Each file in a compaction gets a buffer of this size, in locked memory. The default is 2
-        // MiB.
+        // Each file in a compaction gets a buffer of this size, in memory that the server may have
+        // locked (mlock). The default is 2 MiB.
         options.set_compaction_readahead_size(512 << 10);
         // The crate has no setter for this option.
         let direct = options.get_options_from_string("use_direct_io_for_compaction_reads=true");
@@ -330,7 +330,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_leave_the_cache_with_their_files() {
+    fn blocks_are_evicted_from_the_cache_when_their_file_is_deleted() {
         let dir = tempfile::tempdir().unwrap();
         let mut options = db_options();
         let block_cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES);
@@ -341,7 +341,7 @@ mod tests {
         let db = DB::open_cf_descriptors(&options, dir.path(), families).unwrap();
         let family = cf(&db, CF_KV).unwrap();
         for _ in 0..4 {
-            // Write two keys, because a compaction only moves files that have one.
+            // Write two keys: compaction would move a file with a single key, not rewrite it.
             db.put_cf(family, "a", [7; 32 << 10]).unwrap();
             db.put_cf(family, "b", [7; 32 << 10]).unwrap();
             db.flush_cf(family).unwrap();
@@ -349,7 +349,7 @@ mod tests {
         }
         assert!(block_cache.get_usage() >= 256 << 10);
         db.compact_range_cf(family, None::<&[u8]>, None::<&[u8]>);
-        // Its threads may still be deleting the files.
+        // RocksDB's background threads may still be deleting the files.
         db.cancel_all_background_work(true);
         assert!(
             block_cache.get_usage() < 64 << 10,

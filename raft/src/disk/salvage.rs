@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A log that fails its start-up checks, or that lacks entries which the state has applied, is
-//!   refused: the node's vote could undo an acknowledged write.
+//!   refused: the node's vote could elect a leader that lacks an acknowledged write.
 //! - A state that can be neither rebuilt here nor fetched from another member is refused, and its
 //!   files stay.
 

@@ -10,7 +10,7 @@
 //!   the next one, forever.
 //! - The same holds for a consumer of the change stream (`disk/state/change_stream.rs`), within the
 //!   same bound and while the disk has enough free space.
-//! - A failure (a full disk) loses only the snapshot, which is retried.
+//! - A failure to take a snapshot (a full disk) does not stop the node; the snapshot is retried.
 
 use std::{
     sync::{
@@ -301,8 +301,8 @@ impl CompactionTask {
         }
     }
 
-    /// The position of the change stream's consumer, if it can still continue and the disk has
-    /// enough free space.
+    /// The index after which the change stream's consumer needs the log, if none of those entries
+    /// is purged yet and the disk has enough free space.
     fn change_consumer_index(&self) -> Option<u64> {
         let purged = self.log.last_purged().map_or(0, |id| id.index);
         let after = match self.change_stream_hold.load(Ordering::Relaxed) {
@@ -413,75 +413,75 @@ mod tests {
     };
 
     #[test]
-    fn a_snapshot_is_due_by_entries_when_looked_at_and_by_bytes_always() {
-        let facts = |applied, snapshot, bytes_since| CompactionInputs {
+    fn a_snapshot_is_due_by_entry_count_at_each_interval_and_by_log_size_at_any_time() {
+        let inputs = |applied, snapshot, bytes_since| CompactionInputs {
             applied,
             snapshot_index: snapshot,
             bytes_since_snapshot: bytes_since,
             ..CompactionInputs::default()
         };
-        for (facts, interval_elapsed, want) in [
-            (facts(99, None, 0), true, false),
-            (facts(100, None, 0), true, true),
-            (facts(100, None, 0), false, false),
-            (facts(199, Some(100), 0), true, false),
-            (facts(200, Some(100), 0), true, true),
-            (facts(101, Some(100), 5000), false, true),
-            // Nothing was applied since: the same snapshot again.
-            (facts(100, Some(100), 5000), true, false),
-            (facts(90, Some(100), 0), true, false),
+        for (inputs, interval_elapsed, want) in [
+            (inputs(99, None, 0), true, false),
+            (inputs(100, None, 0), true, true),
+            (inputs(100, None, 0), false, false),
+            (inputs(199, Some(100), 0), true, false),
+            (inputs(200, Some(100), 0), true, true),
+            (inputs(101, Some(100), 5000), false, true),
+            // Nothing was applied since the last snapshot, so a new one would be identical.
+            (inputs(100, Some(100), 5000), true, false),
+            (inputs(90, Some(100), 0), true, false),
         ] {
             assert_eq!(
-                facts.is_snapshot_due(&OPTIONS, interval_elapsed),
+                inputs.is_snapshot_due(&OPTIONS, interval_elapsed),
                 want,
-                "{facts:?} {interval_elapsed}"
+                "{inputs:?} {interval_elapsed}"
             );
         }
     }
 
     #[test]
-    fn what_is_kept_is_what_somebody_may_need() {
-        let some = CompactionInputs {
+    fn a_purge_keeps_trailing_entries_and_those_that_a_lagging_member_needs() {
+        let base = CompactionInputs {
             applied: 1000,
             snapshot_index: Some(900),
             purged: 100,
             ..CompactionInputs::default()
         };
-        for (facts, want) in [
-            (some, Some(850)),
+        for (inputs, want) in [
+            (base, Some(850)),
             (
                 CompactionInputs {
                     snapshot_index: None,
-                    ..some
+                    ..base
                 },
                 None,
             ),
             (
                 CompactionInputs {
                     snapshot_index: Some(120),
-                    ..some
+                    ..base
                 },
                 None,
             ),
             (
                 CompactionInputs {
                     purged: 850,
-                    ..some
+                    ..base
                 },
                 None,
             ),
-            // Large entries: fewer of them are kept, but never one that no snapshot covers is lost.
+            // Large entries: fewer are kept, but none after the snapshot is purged.
             (
                 CompactionInputs {
                     trailing_bytes_index: 880,
-                    ..some
+                    ..base
                 },
                 Some(880),
             ),
             (
                 CompactionInputs {
                     trailing_bytes_index: 950,
-                    ..some
+                    ..base
                 },
                 Some(900),
             ),
@@ -489,30 +489,30 @@ mod tests {
             (
                 CompactionInputs {
                     needed_after: Some(300),
-                    ..some
+                    ..base
                 },
                 Some(300),
             ),
             (
                 CompactionInputs {
                     needed_after: Some(100),
-                    ..some
+                    ..base
                 },
                 None,
             ),
             (
                 CompactionInputs {
                     needed_after: Some(950),
-                    ..some
+                    ..base
                 },
                 Some(850),
             ),
-            // It is too far behind.
+            // The member needs more than `MAX_RETAINED_LOG_BYTES` of log.
             (
                 CompactionInputs {
                     needed_after: Some(300),
                     max_retained_bytes_index: 500,
-                    ..some
+                    ..base
                 },
                 Some(500),
             ),
@@ -520,17 +520,17 @@ mod tests {
                 CompactionInputs {
                     needed_after: Some(300),
                     max_retained_bytes_index: 870,
-                    ..some
+                    ..base
                 },
                 Some(850),
             ),
         ] {
-            assert_eq!(facts.purge_upto(&OPTIONS), want, "{facts:?}");
+            assert_eq!(inputs.purge_upto(&OPTIONS), want, "{inputs:?}");
         }
     }
 
     #[test]
-    fn nodes_do_not_all_look_at_once() {
+    fn the_snapshot_interval_is_jittered() {
         let interval = Duration::from_secs(120);
         let waits: Vec<_> = (0..20).map(|_| with_jitter(interval)).collect();
         assert!(
@@ -542,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn only_much_that_has_stopped_growing_is_flushed() {
+    fn only_large_memtables_that_have_stopped_growing_are_flushed() {
         for (before, now, want) in [
             (9 << 20, 9 << 20, true),
             (9 << 20, (9 << 20) + 2048, true),

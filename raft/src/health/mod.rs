@@ -32,8 +32,8 @@ impl From<ReportedHealth> for HealthReply {
             free_space: health.free_space.to_u32(),
             median_sync_us: health.median_sync_us.unwrap_or(0),
             in_flight_sync_us: health.in_flight_sync_us,
-            // Version 0.1.0 does not know `damaged`, so only `stopping` keeps such a leader from
-            // transferring leadership to a damaged node.
+            // Version 0.1.0 does not know `damaged`, so only `stopping` keeps a leader of that
+            // version from transferring leadership to a damaged node.
             stopping: health.stopping || health.damaged,
             min_level: health.min_level,
             max_level: health.max_level,

@@ -6,9 +6,9 @@
 //! - A node that is low on disk space accepts no proposals; one that has almost none accepts no
 //!   entries either. No data is lost by that, because a refused write was not acknowledged.
 //! - Leadership moves only to a node that reports better health, except that a leader with a nearly
-//!   full disk also accepts one that reports nothing. A node that transferred it waits before it
-//!   does so again for the same reason (`watchdog.rs`): two slow nodes do not pass it back and
-//!   forth.
+//!   full disk also transfers it to a node that does not report its health. A node waits before it
+//!   transfers leadership again for the same reason (`watchdog.rs`): two slow nodes do not pass it
+//!   back and forth.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering},
@@ -88,7 +88,8 @@ pub(crate) fn classify_free_space(previous: FreeSpace, headroom: DiskHeadroom) -
 }
 
 /// Default bytes to keep free on a disk of `size` bytes: 2 %, at least 96 MiB and at most 1 GiB.
-/// Half of the minimum holds what log and state may still have to write: full memtables are 40 MiB.
+/// Half of the minimum is enough for the pending writes of log and state: full memtables are 40
+/// MiB.
 pub(crate) fn default_reserve(size: u64) -> u64 {
     (size / 50).clamp(96 << 20, 1 << 30)
 }
@@ -316,7 +317,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_ends_below_the_reserve_and_comes_back_a_quarter_above() {
+    fn free_space_is_low_below_the_reserve_and_recovers_a_quarter_above_it() {
         use FreeSpace::{Critical, Low, Sufficient};
         for (before, free, want) in [
             (Sufficient, 1000, Sufficient),
@@ -354,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reserve_follows_the_disk_within_bounds() {
+    fn the_default_reserve_is_proportional_to_the_disk_size_within_bounds() {
         for (size, want) in [
             (0, 96 << 20),
             (10 << 30, (10u64 << 30) / 50),
@@ -365,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn proposals_are_refused_by_room_and_by_backlog() {
+    fn proposals_are_refused_for_low_disk_space_or_an_apply_backlog() {
         let vitals = RaftVitals::default();
         assert_eq!(vitals.backpressure(), None);
         vitals.set_backlog(MAX_BACKLOG_ENTRIES);
@@ -379,9 +380,9 @@ mod tests {
         assert_eq!(vitals.backpressure(), None);
     }
 
-    fn health(room: FreeSpace, sync_us: u64) -> ReportedHealth {
+    fn health(free_space: FreeSpace, sync_us: u64) -> ReportedHealth {
         ReportedHealth {
-            free_space: room,
+            free_space,
             median_sync_us: Some(sync_us).filter(|time| *time != 0),
             ..ReportedHealth::default()
         }
@@ -418,25 +419,25 @@ mod tests {
     }
 
     #[test]
-    fn who_is_unfit() {
+    fn a_full_hung_or_slow_disk_makes_a_leader_unfit() {
         use FreeSpace::{Critical, Low, Sufficient};
-        let beat = Duration::from_millis(100);
+        let heartbeat = Duration::from_millis(100);
         for (own, want) in [
             (health(Sufficient, 0), None),
             (health(Sufficient, 100_000), None),
             (health(Sufficient, 131_072), Some(UnfitToLead::SlowSyncs)),
             (health(Low, 10), Some(UnfitToLead::DiskFull)),
             (health(Critical, 131_072), Some(UnfitToLead::DiskFull)),
-            // However quick the others were.
+            // A hung sync counts even if the median sync is fast.
             (syncing(10, 999_999), None),
             (syncing(10, 1_000_000), Some(UnfitToLead::SyncHung)),
         ] {
-            assert_eq!(unfit_reason(own, beat), want, "{own:?}");
+            assert_eq!(unfit_reason(own, heartbeat), want, "{own:?}");
         }
     }
 
     #[test]
-    fn who_takes_over() {
+    fn an_unfit_leader_chooses_a_healthier_successor() {
         use FreeSpace::{Critical, Low, Sufficient};
         let candidate = |id, lag, health| SuccessorCandidate { id, lag, health };
         let slow = health(Sufficient, 1 << 18);

@@ -165,8 +165,8 @@ impl IntegrityMonitor {
             );
         };
 
-        // If the digest request is still pending, its entry arrived within a snapshot or was never
-        // written.
+        // If the digest request is still pending, this node will never apply its command: an
+        // installed snapshot covered it, or it was never committed.
         if self.state.applied() >= call.index {
             drop(self.state.digest_requests.remove(&verification_id));
         }

@@ -7,7 +7,7 @@
 //! ```
 //! The command's request id identifies the verification, and its log index is where digests are
 //! computed. To a member that did not receive `StartCheck`, or that runs an older version, it is an
-//! ordinary command: no format changes, and a replay of the log computes nothing.
+//! ordinary command. So the log needs no new entry type, and replaying it computes no digest.
 
 use std::{sync::Arc, time::Duration};
 

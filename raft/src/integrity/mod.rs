@@ -61,7 +61,7 @@ pub(crate) struct IntegrityMonitor {
     checks: IntegrityChecks,
     /// When this node last took part in a comparison.
     last_comparison_at: Mutex<Option<Instant>>,
-    /// The voters whose majority last overruled this node's digest.
+    /// The voters of the last majority whose digest differed from this node's.
     majority_voters: Mutex<Vec<u64>>,
     /// The damage that [`IntegrityMonitor::record_damage`] has handled, and that may now be
     /// repaired.

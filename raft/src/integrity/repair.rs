@@ -22,8 +22,8 @@ use crate::{
 
 /// Longest pause between two failed attempts.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
-/// Election timeouts for which a damaged leader waits for its successor before it stops applying
-/// entries.
+/// Election timeouts for which a damaged leader waits for another node to become the leader, before
+/// its repair pauses apply.
 const TRANSFER_ELECTION_TIMEOUTS: u32 = 3;
 /// Election timeouts for each step of a local repair.
 const STEP_ELECTION_TIMEOUTS: u32 = 10;
@@ -51,7 +51,7 @@ enum RepairError {
     Local(io::Error),
 }
 
-/// A member that the state could be copied from. The lowest is tried first.
+/// A member that the state could be copied from. Candidates are tried in their sort order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct RepairCandidate {
     is_learner: bool,
@@ -133,8 +133,8 @@ impl IntegrityMonitor {
             if local_snapshot
                 .is_some_and(|local_snapshot| local_snapshot.index() >= durable_committed)
             {
-                // The replacement must be newer than the local snapshot. A failure is ignored: the
-                // source may be far enough without this entry.
+                // Append an entry: the copy must be newer than the local snapshot. A failure is
+                // ignored, since the source may already have applied later entries.
                 drop(self.propose_empty_command([0; 16]).await);
             }
 
@@ -204,8 +204,8 @@ impl IntegrityMonitor {
         // a new segment.
         let index = match self.propose_empty_command([0; 16]).await {
             Ok(applied) => applied.index,
-            // Continue without it if possible: the quorum may depend on a member that is waiting
-            // for this repair.
+            // Continue without the entry if possible: the quorum may depend on a member that is
+            // waiting for this repair.
             Err(error) => {
                 let applied = self.state.applied();
                 let local_snapshot = self.state.snapshots.newest();

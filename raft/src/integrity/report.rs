@@ -127,7 +127,7 @@ impl DigestVerdict {
 
         let voters = members.iter().filter(|member| member.voter).count();
         let differ = groups.len() > 1;
-        // A single voter is a majority, but one copy is no evidence against another.
+        // A sole voter is a majority, but one digest alone does not show that a learner's is wrong.
         let required_voters = (voters / 2 + 1).max(if differ { 2 } else { 1 });
         match groups
             .into_iter()
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_majority_of_all_voters_overrules_a_member() {
+    fn a_digest_prevails_only_with_a_majority_of_all_voters() {
         let majority =
             |digest, voters: &[u64]| DigestVerdict::Majority([digest; 32], voters.to_vec());
         // Digests of voters and of learners; 0: none.

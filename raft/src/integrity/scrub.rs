@@ -25,8 +25,8 @@ use crate::{
     },
 };
 
-/// The first periodic run begins after 50 to 100 % of this delay: a node may never run for a whole
-/// interval, and its files may have changed while it was stopped.
+/// The first periodic run begins after 50 to 100 % of this delay: a node may always be restarted
+/// before a whole interval has passed, and its files may have changed while it was stopped.
 const FIRST_RUN_DELAY: Duration = Duration::from_secs(600);
 /// Longer intervals are capped to this, so that adding them to an `Instant` cannot overflow.
 const MAX_INTERVAL: Duration = Duration::from_secs(10 * 365 * 24 * 3600);

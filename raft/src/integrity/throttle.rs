@@ -39,8 +39,8 @@ impl<'a> ScrubThrottle<'a> {
         }
     }
 
-    /// Accounts for one key-value pair or log record, and sleeps at the end of a slice. Idle time
-    /// earns no burst.
+    /// Accounts for one key-value pair or log record, and sleeps at the end of a slice. A slice
+    /// that took longer than the rate requires does not let later ones go faster.
     pub(super) fn consume(&mut self, bytes: usize) -> io::Result<ThrottleSlice> {
         self.slice_bytes += bytes as u64 + ITEM_COST_BYTES;
         if self.slice_bytes < SLICE_BYTES {

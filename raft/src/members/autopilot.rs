@@ -42,7 +42,8 @@ pub struct ServerHealth {
     pub leader: bool,
     /// Whether `last_contact` is within the operator's last-contact threshold.
     pub alive: bool,
-    /// Whether it responds and keeps up, by the operator's thresholds, and reports no damage.
+    /// Whether its last contact and its lag are within the operator's thresholds, and it reports no
+    /// damage.
     pub healthy: bool,
     /// Time since its last response. If it has never responded, the time since it became a member
     /// or this node became the leader, whichever is later. Zero for the leader.
@@ -60,7 +61,7 @@ pub struct ServerHealth {
 pub struct AutopilotStatus {
     /// Every member, by Raft id.
     pub servers: Vec<ServerHealth>,
-    /// Healthy voters that may fail before the cluster stops.
+    /// How many healthy voters may fail without the cluster losing its quorum.
     pub failure_tolerance: usize,
     /// The progress of an upgrade to another version.
     pub upgrade: AutopilotUpgradeStatus,
@@ -70,7 +71,7 @@ pub struct AutopilotStatus {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum TransferAttempt {
     Started,
-    /// It has failed, or its target was unfit.
+    /// It has failed, or its target was stopping, damaged or short of disk space.
     Failed,
 }
 

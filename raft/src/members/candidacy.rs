@@ -1,16 +1,17 @@
-//! Decides whether this node may campaign (start an election), and prompts the detection of its
-//! removal from the cluster.
+//! Decides whether this node may campaign (start an election), and contacts the other members to
+//! learn whether it was removed from the cluster.
 //!
 //! In: the membership, this node's health, the time since the last contact with a leader. Out:
 //! openraft's switch for elections, which after start-up only this module sets; probes of the
-//! members, whose refusals `net` records.
+//! members. `net` records any refusal that reports this node's removal.
 //!
 //! Invariants
 //! - A node that is outdated, damaged or ineligible to lead waits longer before it campaigns, and
-//!   then does: a cluster of such nodes has a leader. A node does not campaign at all while it is
-//!   stopping, its disk is critically full, or it lacks the membership of a quorum recovery.
-//! - Only a leader with a fresh quorum reports that a node was removed, and it must do so for some
-//!   time without the node hearing from any leader in between (`removal_reason` in
+//!   then does, so that a cluster of only such nodes still elects a leader. A node does not
+//!   campaign at all while it is stopping, its disk is critically full, or it has voted after a
+//!   quorum recovery but has not received the new membership yet.
+//! - Only a leader whose quorum has recently responded reports that a node was removed, and it must
+//!   do so for some time without the node hearing from any leader in between (`removal_reason` in
 //!   `net/cluster.rs`). A single report from a leader that is just being replaced is not enough.
 //!   The exception is a node that a quorum recovery has left out: one report from the recovered
 //!   cluster suffices.
@@ -29,8 +30,8 @@ use crate::{
     types::Membership,
 };
 
-/// Election timeouts that a node waits if a voter of a newer version could lead; others campaign
-/// after one to two.
+/// Election timeouts that a node waits if a voter of a newer version could lead; other nodes
+/// campaign after one to two election timeouts.
 const OUTDATED_ELECTION_TIMEOUTS: u32 = 4;
 /// Election timeouts that a damaged node waits, so that any healthy voter comes first. It does not
 /// wait forever, because it may have the longest log.
@@ -149,7 +150,7 @@ mod tests {
     use crate::types::PeerInfo;
 
     #[test]
-    fn who_should_not_lead_waits() {
+    fn outdated_and_ineligible_nodes_delay_their_campaign() {
         let timing = RaftTimeouts {
             heartbeat: Duration::from_millis(100),
             election_min: Duration::from_millis(500),

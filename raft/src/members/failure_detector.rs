@@ -7,9 +7,9 @@
 //!
 //! When a process dies, its kernel closes its connections at once, and refuses new ones on its
 //! port. A follower that sees both ends *its own* lease and requests a pre-vote. A voter that has
-//! not seen it still holds its lease and refuses, so one follower's broken network elects no new
-//! leader. A vanished machine or a hung process closes nothing; in those cases the lease expires as
-//! usual.
+//! not seen both still holds its lease and refuses, so a network fault at one follower causes no
+//! election. A vanished machine or a hung process closes nothing; in those cases the lease expires
+//! as usual.
 //!
 //! Invariants
 //! - Only an address that *refuses* the connection counts; a timeout, a reset or a response does
@@ -142,8 +142,8 @@ impl LeaderFailureDetector {
             )
         });
 
-        // A node that should not lead has already ended its lease, and leaves the election to the
-        // others.
+        // A node that should not lead does not campaign. It has already ended the old leader's
+        // lease, so it can vote for another node.
         if !is_voter || !candidacy::may_campaign_immediately(&self.members) {
             return;
         }
@@ -194,7 +194,7 @@ mod tests {
     use crate::types::LeaderId;
 
     #[test]
-    fn only_the_leader_that_is_followed_is_looked_into() {
+    fn only_a_closed_connection_from_the_current_leader_starts_a_probe() {
         let vote = |node_id, committed| Vote {
             leader_id: LeaderId { term: 3, node_id },
             committed,

@@ -228,8 +228,8 @@ fn to_membership_change(action: AutopilotAction) -> MembershipChange {
     match action {
         // An empty change moves openraft from the joint configuration to the new set of voters. A
         // node that loses its vote remains as a learner, since it is no longer known whether it was
-        // meant to leave; a replaced one is dropped next. `Transfer` never gets here:
-        // `execute_action` handles it.
+        // meant to leave; if a newer node has its name, the next action removes it. `Transfer`
+        // never gets here: `execute_action` handles it.
         AutopilotAction::FinishJointConsensus | AutopilotAction::Transfer(_) => MembershipChange {
             change: ChangeMembers::AddVoterIds(BTreeSet::new()),
             former_voters: FormerVoters::KeepAsLearners,

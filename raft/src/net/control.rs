@@ -6,8 +6,8 @@
 //! Invariants
 //! - This layer never sends a call twice.
 //! - If calls are pending and nothing arrives for [`ControlLink::response_timeout`], counted from
-//!   the oldest call or the last response, the connection is closed. A half-open connection would
-//!   otherwise swallow calls for minutes.
+//!   the oldest call or the last response, the connection is closed. Otherwise calls would be sent
+//!   on a half-open connection, and lost, for minutes.
 
 use std::{
     io,
@@ -295,19 +295,19 @@ mod tests {
         net::{PeerDirectory, ProposeCall, frame::FrameCodec},
     };
 
-    const SILENCE: Duration = Duration::from_secs(1);
-    const LONG: Duration = Duration::from_secs(60);
+    const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+    const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
-    type Answer = oneshot::Receiver<Result<PeerReply, PeerCallError>>;
+    type ReplyReceiver = oneshot::Receiver<Result<PeerReply, PeerCallError>>;
 
     /// A connection on which the test acts as the peer.
-    struct Wire {
+    struct TestConnection {
         calls: mpsc::Sender<PendingCall>,
         peer: Framed<DuplexStream, FrameCodec>,
         serving: tokio::task::JoinHandle<io::Result<()>>,
     }
 
-    impl Wire {
+    impl TestConnection {
         fn new() -> Self {
             let (ours, theirs) = tokio::io::duplex(64 << 10);
             let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -325,13 +325,13 @@ mod tests {
                 identity,
                 Arc::<PeerDirectory>::default(),
                 Arc::new(tls),
-                LONG,
+                LONG_TIMEOUT,
             );
             let running = ControlConnection {
                 peer_id: 2,
                 purpose: ConnectionPurpose::Control,
                 dialer: Arc::new(dialer),
-                response_timeout: SILENCE,
+                response_timeout: RESPONSE_TIMEOUT,
                 role: watch::channel(RaftRole::default()).1,
                 last_dial_failed: Arc::default(),
             };
@@ -347,17 +347,17 @@ mod tests {
             }
         }
 
-        fn ask(&self, call: PeerCall) -> Answer {
+        fn send_call(&self, call: PeerCall) -> ReplyReceiver {
             let (tx, rx) = oneshot::channel();
             self.calls.try_send((call, tx)).unwrap();
             rx
         }
 
-        async fn take(&mut self) -> u64 {
+        async fn receive_call(&mut self) -> u64 {
             self.peer.next().await.unwrap().unwrap().seq
         }
 
-        async fn answer(&mut self, seq: u64) {
+        async fn reply(&mut self, seq: u64) {
             let message = PeerReplyMessage {
                 reply: Some(PeerReply::Done(true)),
             };
@@ -373,28 +373,28 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_that_stops_after_an_answer_is_given_up() {
-        let mut wire = Wire::new();
-        let answered = wire.ask(PeerCall::CurrentVote(true));
-        let lost = wire.ask(PeerCall::CurrentVote(true));
-        let first = wire.take().await;
-        wire.take().await;
-        tokio::time::sleep(SILENCE / 2).await;
+    async fn a_connection_times_out_when_no_further_response_arrives() {
+        let mut link = TestConnection::new();
+        let answered = link.send_call(PeerCall::CurrentVote(true));
+        let lost = link.send_call(PeerCall::CurrentVote(true));
+        let first = link.receive_call().await;
+        link.receive_call().await;
+        tokio::time::sleep(RESPONSE_TIMEOUT / 2).await;
         let last = Instant::now();
-        wire.answer(first).await;
+        link.reply(first).await;
         assert!(matches!(answered.await, Ok(Ok(PeerReply::Done(true)))));
         // This response restarts the response timeout, and no other follows.
-        let Ok(lost) = timeout(LONG, lost).await else {
+        let Ok(lost) = timeout(LONG_TIMEOUT, lost).await else {
             panic!("the second call still waits");
         };
         assert!(lost.is_err());
-        assert!((SILENCE..SILENCE * 2).contains(&last.elapsed()));
-        let ended = wire.serving.await.unwrap();
+        assert!((RESPONSE_TIMEOUT..RESPONSE_TIMEOUT * 2).contains(&last.elapsed()));
+        let ended = link.serving.await.unwrap();
         assert_eq!(ended.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 
     #[tokio::test]
-    async fn a_leader_that_does_not_answer_is_dialed_only_as_long_as_it_leads() {
+    async fn dialing_an_unresponsive_leader_stops_when_it_loses_leadership() {
         let leads = |leader| RaftRole {
             leader,
             ..RaftRole::default()
@@ -402,64 +402,64 @@ mod tests {
         let (role, receiver) = watch::channel(leads(Some(2)));
         let dialing = std::future::pending::<Result<(), DialError>>();
         let mut dialing = std::pin::pin!(dial_leader(receiver, 2, dialing));
-        assert!(timeout(SILENCE / 10, &mut dialing).await.is_err());
+        assert!(timeout(RESPONSE_TIMEOUT / 10, &mut dialing).await.is_err());
         role.send_replace(leads(None));
-        let given_up = timeout(LONG, dialing).await.expect("in time");
+        let given_up = timeout(LONG_TIMEOUT, dialing).await.expect("in time");
         assert!(matches!(given_up, Err(DialError::LeadsNoMore(2))));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn answers_keep_a_slow_call_alive_and_silence_alone_ends_nothing() {
-        let mut wire = Wire::new();
-        let mut slow = wire.ask(PeerCall::Leave(true));
-        let slow_seq = wire.take().await;
+    async fn any_response_resets_the_timeout_and_an_idle_connection_has_none() {
+        let mut link = TestConnection::new();
+        let mut slow = link.send_call(PeerCall::Leave(true));
+        let slow_seq = link.receive_call().await;
         for _ in 0..4 {
-            let quick = wire.ask(PeerCall::CurrentVote(true));
-            let seq = wire.take().await;
-            tokio::time::sleep(SILENCE / 2).await;
-            wire.answer(seq).await;
+            let quick = link.send_call(PeerCall::CurrentVote(true));
+            let seq = link.receive_call().await;
+            tokio::time::sleep(RESPONSE_TIMEOUT / 2).await;
+            link.reply(seq).await;
             assert!(quick.await.unwrap().is_ok());
         }
         assert!(slow.try_recv().is_err());
-        wire.answer(slow_seq).await;
+        link.reply(slow_seq).await;
         assert!(slow.await.unwrap().is_ok());
         // No call is pending, so the response timeout does not apply.
-        tokio::time::sleep(SILENCE * 2).await;
-        let after = wire.ask(PeerCall::CurrentVote(true));
-        let seq = wire.take().await;
-        wire.answer(seq).await;
+        tokio::time::sleep(RESPONSE_TIMEOUT * 2).await;
+        let after = link.send_call(PeerCall::CurrentVote(true));
+        let seq = link.receive_call().await;
+        link.reply(seq).await;
         assert!(after.await.unwrap().is_ok());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_that_is_there_wins_over_the_silence_before_it() {
-        let mut wire = Wire::new();
-        let asked = wire.ask(PeerCall::CurrentVote(true));
-        let seq = wire.take().await;
-        wire.answer(seq).await;
+    async fn a_received_response_takes_precedence_over_an_expired_timeout() {
+        let mut link = TestConnection::new();
+        let pending = link.send_call(PeerCall::CurrentVote(true));
+        let seq = link.receive_call().await;
+        link.reply(seq).await;
         // As after a long write, the response and the timeout become ready together.
-        tokio::time::advance(SILENCE * 2).await;
-        assert!(asked.await.unwrap().is_ok());
+        tokio::time::advance(RESPONSE_TIMEOUT * 2).await;
+        assert!(pending.await.unwrap().is_ok());
     }
 
     #[tokio::test(start_paused = true)]
     async fn calls_that_are_large_do_not_all_go_out_in_one_write() {
-        let mut wire = Wire::new();
+        let mut link = TestConnection::new();
         let large = || {
             PeerCall::Propose(ProposeCall {
                 command: vec![0; MAX_WRITE_BYTES / 2].into(),
                 wait_ms: 0,
             })
         };
-        let answers: Vec<Answer> = (0..12).map(|_| wire.ask(large())).collect();
-        for _ in 0..answers.len() {
+        let replies: Vec<ReplyReceiver> = (0..12).map(|_| link.send_call(large())).collect();
+        for _ in 0..replies.len() {
             // A slow network: two calls are read in half the write timeout.
-            tokio::time::sleep(SILENCE / 4).await;
-            let seq = wire.take().await;
-            wire.answer(seq).await;
+            tokio::time::sleep(RESPONSE_TIMEOUT / 4).await;
+            let seq = link.receive_call().await;
+            link.reply(seq).await;
         }
-        for answer in answers {
-            assert!(answer.await.unwrap().is_ok());
+        for reply in replies {
+            assert!(reply.await.unwrap().is_ok());
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Keeps nodes of different [epochs](Epoch) apart, so that former members cannot disturb a cluster
 //! that was recovered from lost quorum with a `peers.json`.
 //!
-//! Raft IDs are not sufficient: former members that have a quorum among themselves assign the same
-//! IDs as the recovered cluster.
+//! Raft IDs are not sufficient: former members that have a quorum among themselves can give joining
+//! nodes the same IDs as the recovered cluster does.
 //!
 //! Invariants
 //! - A recovered node refuses a node of any other epoch at the handshake, before Raft exchanges a

@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_frame_is_refused_at_its_header() {
+    fn an_invalid_length_or_header_is_refused() {
         for (header, why) in [
             (&[0xff, 0xff, 0xff, 0xff][..], "too long"),
             (&[0, 0, 0, 11], "too short"),

@@ -96,7 +96,7 @@ impl Drop for HandshakePermit {
     }
 }
 
-/// The address under which a source is counted. With IPv6, one owner has a whole /64 network.
+/// The address under which a source is counted. With IPv6, one client may use a whole /64 network.
 fn source_prefix(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
@@ -111,32 +111,32 @@ mod tests {
     const NON_MEMBER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
     const MEMBER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 2));
 
-    fn lost(places: &[HandshakePermit]) -> Vec<usize> {
-        let places = places.iter().enumerate();
-        places
-            .filter(|(_, place)| place.evicted.is_cancelled())
+    fn evicted_positions(permits: &[HandshakePermit]) -> Vec<usize> {
+        let permits = permits.iter().enumerate();
+        permits
+            .filter(|(_, permit)| permit.evicted.is_cancelled())
             .map(|(at, _)| at)
             .collect()
     }
 
     #[test]
-    fn who_holds_most_places_loses_the_oldest() {
+    fn the_address_with_the_most_permits_loses_its_oldest() {
         let handshakes = Arc::<HandshakeLimiter>::default();
         let members: Vec<HandshakePermit> = (0..4).map(|_| handshakes.acquire(MEMBER)).collect();
         let others: Vec<HandshakePermit> = (0..MAX_IN_FLIGHT_HANDSHAKES + 10)
             .map(|_| handshakes.acquire(NON_MEMBER))
             .collect();
-        assert!(lost(&members).is_empty(), "older, and fewer");
-        assert_eq!(lost(&others), (0..14).collect::<Vec<_>>());
+        assert!(evicted_positions(&members).is_empty(), "older, and fewer");
+        assert_eq!(evicted_positions(&others), (0..14).collect::<Vec<_>>());
         let late = handshakes.acquire(MEMBER);
-        assert_eq!(lost(&others).len(), 15);
+        assert_eq!(evicted_positions(&others).len(), 15);
         assert!(!late.evicted.is_cancelled());
         drop((members, others, late));
         assert!(lock(&handshakes.0).permits.is_empty());
     }
 
     #[test]
-    fn a_network_of_many_addresses_is_one() {
+    fn an_ipv6_network_counts_as_one_address() {
         let handshakes = Arc::<HandshakeLimiter>::default();
         let member = handshakes.acquire(MEMBER);
         let network = (1..=MAX_IN_FLIGHT_HANDSHAKES * 2).map(|host| {
@@ -144,12 +144,15 @@ mod tests {
             handshakes.acquire(host.into())
         });
         let network: Vec<HandshakePermit> = network.collect();
-        assert_eq!(lost(&network).len(), MAX_IN_FLIGHT_HANDSHAKES + 1);
+        assert_eq!(
+            evicted_positions(&network).len(),
+            MAX_IN_FLIGHT_HANDSHAKES + 1
+        );
         assert!(!member.evicted.is_cancelled());
     }
 
     #[tokio::test]
-    async fn a_handshake_ends_with_its_place() {
+    async fn a_handshake_fails_when_its_permit_is_evicted() {
         let handshakes = Arc::<HandshakeLimiter>::default();
         let silent = handshakes.acquire(NON_MEMBER);
         let silent = tokio::spawn(silent.run(std::future::pending::<io::Result<()>>()));
@@ -157,7 +160,7 @@ mod tests {
             .map(|_| handshakes.acquire(NON_MEMBER))
             .collect();
         assert!(silent.await.unwrap().is_err());
-        assert!(lost(&others).is_empty());
+        assert!(evicted_positions(&others).is_empty());
         let quick = handshakes.acquire(MEMBER);
         assert!(quick.run(async { Ok(()) }).await.is_ok());
     }

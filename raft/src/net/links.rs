@@ -81,7 +81,7 @@ impl PeerLinks {
     }
 
     /// The highest commit index that this node has sent to another node, in an append, a heartbeat
-    /// or a snapshot. This node has not caused any other node to apply more than that.
+    /// or a snapshot. So no other node has learned of a later commit from this node.
     pub(crate) fn sent_commit_index(&self) -> u64 {
         self.sent_commit_index.load(Ordering::SeqCst)
     }

@@ -3,8 +3,9 @@
 //! Invariants
 //! - Node N's certificate names `n<N>.<cluster id in hex>.strongroom`. The dialing side requires
 //!   exactly that name, and the accepting side reads the ID from it. A Raft ID that a peer claims
-//!   in its hello is not trusted: `server.rs` compares it with the certificate, and a node in a
-//!   quorum recovery dials that ID before it acts on it.
+//!   in its first message, the [`Hello`], is not trusted: `server.rs` compares it with the
+//!   certificate, and a node in a quorum recovery first dials that ID, which verifies the
+//!   certificate.
 //! - Every step of establishing a connection has a timeout.
 
 use std::{

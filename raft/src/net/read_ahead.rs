@@ -167,7 +167,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn bytes_come_as_they_were_sent(
+        fn bytes_are_read_unchanged_and_in_order(
             lengths in vec(prop_oneof![Just(0), Just(READ_AHEAD_BYTES), 1..2 * READ_AHEAD_BYTES], 0..6),
             step in prop_oneof![Just(READ_AHEAD_BYTES), 100..2 * READ_AHEAD_BYTES],
         ) {

@@ -119,7 +119,7 @@ pub(crate) struct ClusterPortServer<H> {
     /// Timeout of each step of a handshake, and of sending a response.
     pub(crate) step_timeout: Duration,
     pub(crate) tasks: TaskSupervisor,
-    /// Cancels the current connection of each peer, by Raft ID and purpose.
+    /// The tokens that cancel each peer's current connections, by Raft ID and connection purpose.
     pub(crate) current_connections: Mutex<HashMap<(u64, u32), CancellationToken>>,
     pub(crate) snapshot_receiver: SnapshotReceiver,
     /// The last logged rejection of each node, by Raft ID.
@@ -185,7 +185,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
     ) -> io::Result<()> {
         tcp.set_nodelay(true)?;
         let handshake = async {
-            // A real peer sends its TLS hello at once, so a silent client gets a shorter timeout.
+            // A node sends its TLS ClientHello at once, so a silent client gets a shorter timeout.
             timeout(self.step_timeout / 3, tcp.peek(&mut [0])).await??;
             timeout(
                 self.step_timeout,
@@ -248,7 +248,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
     }
 
     /// Cancels the peer's previous connection for the same purpose. A peer uses one at a time, so
-    /// the previous one is dead, although this node may never notice if the network lost its close.
+    /// the previous one is dead, although this node may never notice if its FIN or RST was lost.
     fn replace_connection(&self, from: u64, purpose: ConnectionPurpose) -> CancellationToken {
         let token = CancellationToken::new();
         let previous =

@@ -36,13 +36,13 @@ pub(crate) const UNKNOWN_CALL_MESSAGE: &str = "a call of unknown kind";
 pub(crate) enum ConnectionPurpose {
     /// A pipelined stream of log entries.
     Append,
-    /// Heartbeats, votes, transfers, read indexes: small and urgent.
+    /// Heartbeats, votes, leadership transfers, read indexes: small and urgent.
     Control,
     /// One snapshot.
     Snapshot,
     /// Commands forwarded to the leader: numerous, and up to the maximum entry size.
     Propose,
-    /// One snapshot in the other direction, for a damaged node.
+    /// One snapshot from the accepting node to the dialing one, which is damaged.
     Repair,
 }
 
@@ -333,7 +333,7 @@ pub(crate) enum PeerReply {
     Transfer(TransferReply),
     #[prost(uint64, tag = "4")]
     ReadIndex(u64),
-    /// The record in a [`PeerCall::Announce`] is now in the membership.
+    /// The addresses and version in a [`PeerCall::Announce`] are now in the membership.
     #[prost(bool, tag = "5")]
     Announced(bool),
     /// The call needs the leader, and this node is not the leader or has no quorum.
@@ -506,7 +506,8 @@ pub(crate) enum ProposeOutcome {
     /// Nothing was written: the leader's disk is full.
     #[prost(bool, tag = "9")]
     DiskFull(bool),
-    /// Log index of the command, which came too late to tell whether an earlier copy was applied.
+    /// Log index of the command, which had no effect: its request is so old that the outcome of an
+    /// earlier copy, if there was one, may no longer be stored.
     #[prost(uint64, tag = "10")]
     Expired(u64),
 }

@@ -50,16 +50,16 @@ impl Raft {
         hash.map_err(|error| ChangesError::Failed(error.to_string()))
     }
 
-    /// Keeps the log entries after index `after` from being purged on this node, within the limit
-    /// for lagging members and while the disk has space; `None` releases this hold. There is only
-    /// one hold, and it does not survive a restart.
+    /// Keeps the log entries after index `after` from being purged on this node, up to the 1 GiB of
+    /// log that is also kept for lagging members, and while the disk has space; `None` releases
+    /// this hold. There is only one hold, and it does not survive a restart.
     pub fn hold_changes(&self, after: Option<u64>) {
         let after = after.unwrap_or(NO_LOG_HOLD);
         self.0.change_stream_hold.store(after, Ordering::Relaxed);
     }
 
     /// Like [`Raft::hold_changes`], for all entries that the log still has. For the time after a
-    /// start, when the consumers do not know their positions yet.
+    /// start, when backup and DR replication do not know yet which entries they need.
     pub fn hold_all_changes(&self) {
         self.hold_changes(Some(WHOLE_LOG_HOLD));
     }

@@ -1,7 +1,7 @@
 //! The node: openraft, its stores and its network behind one handle.
 //!
-//! In: commands, reads, membership changes and leadership transfers. Out: outcomes, distinguished
-//! by what the caller does next.
+//! In: commands, reads, membership changes and leadership transfers. Out: their results, with an
+//! error variant for each way in which the caller should react.
 //!
 //! Invariants
 //! - A proposal's outcome is one of: nothing written, committed, unknown, fatal.
@@ -324,7 +324,7 @@ impl Raft {
             read = read => read?,
             _ = deposed => return Ok(false),
         }
-        // Another leader begins with an entry of its own term, and the index covers it.
+        // Any other leader begins with an entry of its own term, which the read index would cover.
         Ok(self.0.state.applied_term() == term)
     }
 
@@ -592,8 +592,8 @@ impl Raft {
     }
 
     /// Sets the operator's autopilot configuration. Call it on every node, or at least whenever a
-    /// node becomes the leader: until then autopilot does nothing that the operator might have
-    /// forbidden.
+    /// node becomes the leader: until then autopilot skips the actions that depend on it, such as
+    /// upgrade migrations and the removal of dead nodes.
     pub fn set_autopilot(&self, settings: RaftAutopilotSettings) {
         self.0.members.tracker.set_settings(settings);
     }

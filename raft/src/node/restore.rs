@@ -63,7 +63,7 @@ mod tests {
         },
     };
 
-    fn soon() -> Instant {
+    fn distant_deadline() -> Instant {
         Instant::now() + Duration::from_secs(20)
     }
 
@@ -76,13 +76,13 @@ mod tests {
 
     /// The restore's commit is stuck in the log of a leader whose disk hangs.
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_commit_whose_outcome_was_lost_is_not_taken_for_one_that_failed() {
+    async fn a_restore_commit_with_an_unknown_outcome_is_not_reported_as_aborted() {
         let dir = tempfile::tempdir().unwrap();
         let disk = Arc::new(tokio::sync::Mutex::new(()));
-        let theirs = Arc::clone(&disk);
+        let flusher_disk = Arc::clone(&disk);
         let stores = Stores::open_with(dir.path(), &identity(1), |path, identity| {
             LogStore::open_with(path, identity, move || {
-                drop(theirs.blocking_lock());
+                drop(flusher_disk.blocking_lock());
                 Ok(())
             })
         });
@@ -98,34 +98,44 @@ mod tests {
 
         let id = [1; 16];
         let begin = step(RestoreStep::Begin { id });
-        assert!(raft.propose(begin, soon()).await.unwrap().is_applied());
-        let hangs = disk.lock().await;
+        assert!(
+            raft.propose(begin, distant_deadline())
+                .await
+                .unwrap()
+                .is_applied()
+        );
+        let disk_hang = disk.lock().await;
         let commit = step(RestoreStep::Commit {
             id,
             rows: 0,
             checksum: 0,
             puts: 0,
         });
-        let shortly = || Instant::now() + Duration::from_millis(200);
-        let lost = raft.propose(commit, shortly()).await;
+        let near_deadline = || Instant::now() + Duration::from_millis(200);
+        let lost = raft.propose(commit, near_deadline()).await;
         assert!(matches!(lost, Err(ProposeError::Unknown)), "{lost:?}");
         // Every acknowledged write is applied, which does not reveal the commit's outcome.
-        let index = raft.read_index(soon()).await.unwrap();
-        raft.wait_applied(index, soon()).await.unwrap();
+        let index = raft.read_index(distant_deadline()).await.unwrap();
+        raft.wait_applied(index, distant_deadline()).await.unwrap();
         assert_eq!(state.last_restore(), None);
-        let end = raft.end_restore(id, 0, shortly()).await;
+        let end = raft.end_restore(id, 0, near_deadline()).await;
         assert_eq!(end, RestoreEnd::Unknown);
-        drop(hangs);
-        let end = raft.end_restore(id, 0, soon()).await;
+        drop(disk_hang);
+        let end = raft.end_restore(id, 0, distant_deadline()).await;
         assert_eq!(end, RestoreEnd::Committed);
         assert_eq!(state.last_restore(), Some(id));
 
         // A restore that never reached its commit is aborted, also on a repeated call.
         let id = [2; 16];
         let begin = step(RestoreStep::Begin { id });
-        assert!(raft.propose(begin, soon()).await.unwrap().is_applied());
+        assert!(
+            raft.propose(begin, distant_deadline())
+                .await
+                .unwrap()
+                .is_applied()
+        );
         for _ in 0..2 {
-            let end = raft.end_restore(id, 1, soon()).await;
+            let end = raft.end_restore(id, 1, distant_deadline()).await;
             assert_eq!(end, RestoreEnd::Aborted);
         }
         assert_eq!((state.restores(), state.staged_restore()), (1, None));

@@ -65,7 +65,7 @@ impl RoleTracker {
                 // Cannot fail, since `self` holds the sender.
                 _ = newest_leader.changed() => {}
                 // A lost quorum raises no event, so it must be polled. Polling also corrects a view
-                // that was read while openraft was updating its watches one after the other.
+                // that was read while openraft was updating its channels one after the other.
                 () = tokio::time::sleep(self.cluster.timing.heartbeat * 2) => {}
             }
         }
@@ -82,8 +82,8 @@ impl RoleTracker {
         let has_leader = self.cluster.has_leader();
         let newest_leader = *self.cluster.newest_leader().borrow();
 
-        // Read the same watch that `run` waits on, because openraft updates its watches one after
-        // the other.
+        // Read the same watch channel that `run` waits on, because openraft updates its metrics
+        // channels one after the other.
         let receiver = self.cluster.openraft_handle.server_metrics();
         let (role, members) = {
             let metrics = receiver.borrow_watched();

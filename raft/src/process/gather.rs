@@ -54,7 +54,7 @@ mod tests {
 
     /// The final size of a batch of one item, if `arrivals` gives the number of items sent during
     /// each yield. Panics on an extra yield.
-    fn gathered(arrivals: &[usize], max_items: usize, longest: Duration) -> usize {
+    fn gathered(arrivals: &[usize], max_items: usize, max_time: Duration) -> usize {
         let (to, mut receiver) = channel(1024);
         let mut batch = vec![()];
         {
@@ -62,7 +62,7 @@ mod tests {
                 &mut receiver,
                 &mut batch,
                 max_items,
-                longest
+                max_time
             ));
             let mut arrivals = arrivals.iter();
             while gathering.as_mut().now_or_never().is_none() {
@@ -75,8 +75,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_batch_grows_while_more_come_and_within_bounds() {
-        for (arrivals, max_items, longest, size) in [
+    async fn a_batch_grows_while_items_arrive_up_to_its_size_and_time_limits() {
+        for (arrivals, max_items, max_time, size) in [
             (&[0][..], 1000, Duration::MAX, 1),
             (&[2, 3, 0], 1000, Duration::MAX, 6),
             (
@@ -88,7 +88,11 @@ mod tests {
             (&[2], 1000, Duration::ZERO, 3),
             (&[9, 9], 4, Duration::MAX, 4),
         ] {
-            assert_eq!(gathered(arrivals, max_items, longest), size, "{arrivals:?}");
+            assert_eq!(
+                gathered(arrivals, max_items, max_time),
+                size,
+                "{arrivals:?}"
+            );
         }
     }
 }

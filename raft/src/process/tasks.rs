@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_the_panic_of_a_critical_task_is_told() {
+    async fn only_the_panic_of_a_critical_task_is_reported() {
         let tasks = TaskSupervisor::default();
         let mut failure = tasks.failure();
         tasks.spawn_connection(async { panic!("ordered by the test") });
@@ -93,8 +93,8 @@ mod tests {
         assert_eq!(*failure.borrow_and_update(), None);
         tasks.spawn_critical("watchdog", async { panic!("ordered by the test") });
         failure.changed().await.unwrap();
-        let told = failure.borrow().clone();
-        assert_eq!(told.as_deref(), Some("the task `watchdog` panicked"));
+        let reason = failure.borrow().clone();
+        assert_eq!(reason.as_deref(), Some("the task `watchdog` panicked"));
         tasks.closing.cancel();
         tasks.tracker.close();
         tasks.tracker.wait().await;

@@ -31,7 +31,8 @@ use crate::{
     types::{LeaderId, LogId, Membership, RaftEntry},
 };
 
-/// Supported layouts of the state. It is 2 once idempotency records expire by time.
+/// Supported layout versions of the state. A state has version 2 once its records of applied
+/// request ids also expire by time (`replay.rs`).
 const STATE_LAYOUTS: [u32; 2] = [1, 2];
 
 /// An open, checked directory.

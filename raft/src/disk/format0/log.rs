@@ -2,9 +2,9 @@
 //! `version u8 | crc32c u32 BE over index and body | body`.
 //!
 //! Invariant: a log that is found to have lost a synced write is refused. RocksDB skips damaged
-//! parts of its write-ahead log, so what it recovers is compared with the *witness*, a separate
-//! file that counts the synced write batches, and with the counters that the last batch stored in
-//! `meta`.
+//! parts of its write-ahead log, so the log that it recovers is compared with the *witness*, a
+//! separate file that counts the synced write batches, and with the counters that the last batch
+//! stored in `meta`.
 
 use std::{fs, io, path::Path};
 
@@ -114,8 +114,8 @@ fn check_witness(path: &Path, batches: u64) -> io::Result<()> {
 }
 
 /// Compares the log with the value of its `trailer` key, a summary that begins with four `u64 BE`:
-/// batch number, index after the last entry, first index, number of truncations. The earliest
-/// builds wrote no trailer, and one that is older than the last batch is ignored.
+/// batch number, index after the last entry, first index, number of truncations. A missing trailer
+/// (the earliest builds wrote none), or one older than the last write batch, is ignored.
 fn check_trailer(db: &DB, batches: u64, LogIndex(first): LogIndex) -> io::Result<()> {
     let Some([trailer_batches, trailer_next, trailer_first, truncations]) =
         read_meta(db, b"trailer", parse_u64s)?

@@ -1,6 +1,6 @@
 //! Reads data directories of format 0, the earlier disk format whose log is a RocksDB database.
-//! Only the offline conversion reads them; a node refuses them. `disk/offline.rs` shares the replay
-//! and the search for snapshots.
+//! Only the offline conversion reads them; a node refuses them. `disk/offline.rs` reuses the
+//! in-memory log replay and the search for snapshots.
 //!
 //! In: the directories of stopped nodes of one cluster. Out: the opaque key-value pairs that the
 //! cluster would serve after its next election.

@@ -2,10 +2,10 @@
 //!
 //! Operations mean the same as in format 1, so the current apply code executes them. Only
 //! deduplication is decided here, because the idempotency window (how long a request id is
-//! remembered) differed. In format 0 it was a distance in the log. A special entry, the *window
-//! command*, enlarged that distance and added a time limit.
+//! remembered) differed. In format 0 it was a number of log entries. A special entry, the *window
+//! command*, raised that number and added a time limit.
 //!
-//! Memory grows with the entries that the state had not flushed, not with the state.
+//! Memory use grows with the log entries after the state's last flush, not with the state's size.
 //!
 //! Format 0 has neither a command's `answer`, the response stored for retries, nor `lost_puts`, the
 //! encryptions of writes that were never applied.

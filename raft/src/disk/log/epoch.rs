@@ -1,4 +1,4 @@
-//! The [`Epoch`] of a log and of its vote.
+//! Compares the [`Epoch`] of this node's vote with that of its log entries, for quorum recovery.
 
 use std::io;
 

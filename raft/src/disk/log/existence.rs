@@ -4,8 +4,9 @@
 //! Invariants
 //! - A joining node's log is created, with a vote in term 0, before its identity is saved. A
 //!   cluster's first node votes before it saves `seal.json`, which completes its initialization. So
-//!   a member's log always holds a vote, and one without was lost or replaced.
-//! - A refusal changes nothing in the log or the state.
+//!   a member's log always holds a vote, and a log without a vote means that the member's log was
+//!   lost or replaced.
+//! - Refusing to open such a log changes nothing in the log or the state.
 
 use std::{fs, io, path::Path};
 
@@ -86,8 +87,8 @@ pub fn remove_unused_log(dir: &Path) -> Result<bool, OpenError> {
 }
 
 /// Removes the log's files but keeps the directory, which may be a mount point. The witness
-/// (`witness.rs`), whose name has no extension, is removed first: without the segment it would
-/// report lost writes.
+/// (`witness.rs`), whose name has no extension, is removed first: if a crash left it without the
+/// segment file, the next start would report lost writes.
 fn remove_files(path: &Path) -> io::Result<()> {
     let mut files = Vec::new();
     for entry in fs::read_dir(path)? {

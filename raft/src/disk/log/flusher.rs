@@ -88,7 +88,7 @@ struct FlushQueue {
     /// Entries that are not written yet.
     entries: LogTail,
     waiters: Vec<FlushWaiter>,
-    /// The log after the last change.
+    /// The log's summary (vote, and last, purged and committed log ids) after the last change.
     summary: LogSummary,
     is_stopped: bool,
 }
@@ -364,14 +364,14 @@ mod tests {
         Flusher::start(persist, witness, LogSummary::default(), Arc::default()).unwrap()
     }
 
-    /// A flusher whose syncs wait for permission and then give this result.
+    /// Returns a flusher and a channel. Each sync blocks until its result is sent on the channel.
     fn flusher(dir: &std::path::Path) -> (Flusher, mpsc::Sender<Result<(), PersistError>>) {
         let (tx, rx) = mpsc::channel();
         let sync = Box::new(move |_: &[RaftEntry], _: &LogSummary| rx.recv().unwrap_or(Ok(())));
         (start(dir, sync), tx)
     }
 
-    fn numbered(number: u64) -> LogSummary {
+    fn summary_with_change_number(number: u64) -> LogSummary {
         LogSummary {
             change_number: number,
             ..LogSummary::default()
@@ -379,26 +379,28 @@ mod tests {
     }
 
     /// Queues change `number` and returns the receiver of its result.
-    fn change(flusher: &Flusher, number: u64) -> oneshot::Receiver<io::Result<()>> {
+    fn queue_change(flusher: &Flusher, number: u64) -> oneshot::Receiver<io::Result<()>> {
         let (tx, rx) = oneshot::channel();
         let waiter = Some(FlushWaiter::Sync(tx));
         // If the change is refused, the receiver sees that its sender was dropped.
-        drop(flusher.enqueue(numbered(number), waiter, &[]));
+        drop(flusher.enqueue(summary_with_change_number(number), waiter, &[]));
         rx
     }
 
     #[tokio::test]
-    async fn one_sync_serves_all_who_came_before_it_and_nobody_after() {
+    async fn a_sync_completes_only_the_waiters_queued_before_it() {
         let dir = tempfile::tempdir().unwrap();
         let (flusher, syncs) = flusher(dir.path());
-        let first = change(&flusher, 1);
+        let first = queue_change(&flusher, 1);
         // The thread has taken the first waiter when the queue is empty.
         while !lock(&flusher.shared.queue).waiters.is_empty() {
             tokio::task::yield_now().await;
         }
-        let mut later: Vec<_> = (2..10).map(|number| change(&flusher, number)).collect();
+        let mut later: Vec<_> = (2..10)
+            .map(|number| queue_change(&flusher, number))
+            .collect();
         // No change, only a waiter.
-        later.push(change(&flusher, 9));
+        later.push(queue_change(&flusher, 9));
         syncs.send(Ok(())).unwrap();
         first.await.unwrap().unwrap();
         assert_eq!(flusher.progress().borrow().durable_change, 1);
@@ -413,44 +415,48 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_nobody_waits_for_is_durable_soon() {
+    async fn a_change_without_a_waiter_is_synced_when_idle_and_at_stop() {
         let dir = tempfile::tempdir().unwrap();
         let flusher = start(dir.path(), Box::new(|_, _| Ok(())));
-        flusher.enqueue(numbered(1), None, &[]).unwrap();
+        flusher
+            .enqueue(summary_with_change_number(1), None, &[])
+            .unwrap();
         let mut progress = flusher.progress();
         progress.wait_for(|p| p.durable_change == 1).await.unwrap();
-        flusher.enqueue(numbered(2), None, &[]).unwrap();
+        flusher
+            .enqueue(summary_with_change_number(2), None, &[])
+            .unwrap();
         flusher.stop();
         assert_eq!(progress.borrow().durable_change, 2);
     }
 
     #[tokio::test]
-    async fn a_panic_while_syncing_is_told_and_nobody_waits_for_ever() {
+    async fn a_panic_while_syncing_fails_the_log_and_all_waiters() {
         let dir = tempfile::tempdir().unwrap();
         let sync = Box::new(|_: &[RaftEntry], _: &LogSummary| panic!("ordered by the test"));
         let flusher = start(dir.path(), sync);
         let mut progress = flusher.progress();
-        let waiting = change(&flusher, 1);
+        let waiting = queue_change(&flusher, 1);
         let failure = progress.wait_for(|p| p.failure.is_some()).await;
         let failure = failure.unwrap().failure.clone().unwrap();
         assert!(failure.contains("panicked"), "{failure}");
         // The waiter fails whether or not the thread has already taken it.
         assert!(!matches!(waiting.await, Ok(Ok(()))));
         assert!(flusher.wait_until(|_| false).await.is_err());
-        assert!(!matches!(change(&flusher, 2).await, Ok(Ok(()))));
+        assert!(!matches!(queue_change(&flusher, 2).await, Ok(Ok(()))));
         flusher.stop();
     }
 
     #[tokio::test]
     async fn after_a_failed_write_or_sync_nothing_succeeds_any_more() {
         let dir = tempfile::tempdir().unwrap();
-        // The next one would succeed; it must not even be tried.
+        // Only the first sync fails. A second would succeed, but must not be attempted.
         let mut outcome = Some(Err(PersistError::Sync(io::Error::other("no such luck"))));
         let flusher = start(
             dir.path(),
             Box::new(move |_, _| outcome.take().unwrap_or(Ok(()))),
         );
-        let failure = change(&flusher, 1);
+        let failure = queue_change(&flusher, 1);
         let mut progress = flusher.progress();
         assert!(failure.await.unwrap().is_err());
         let seen = progress
@@ -461,10 +467,10 @@ mod tests {
         assert_eq!(seen.durable_change, 0);
         assert!(seen.failure.unwrap().contains("no such luck"));
         assert!(flusher.check_not_failed().is_err() && flusher.wait_until(|_| true).await.is_err());
-        assert!(change(&flusher, 2).await.is_err());
+        assert!(queue_change(&flusher, 2).await.is_err());
         assert_eq!(flusher.progress().borrow().durable_change, 0);
         assert!(Witness::open(dir.path(), 0).is_ok());
         flusher.stop();
-        assert!(change(&flusher, 0).await.is_err());
+        assert!(queue_change(&flusher, 0).await.is_err());
     }
 }

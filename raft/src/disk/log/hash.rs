@@ -1,8 +1,8 @@
 //! A hash that identifies a log's history through one index.
 //!
-//! A term and an index do not identify it: storage that is reverted to an earlier copy uses both
-//! again. A command is unique, because it has its proposer's time and random bytes. So the hash
-//! covers the entries back to the last command.
+//! A term and an index do not identify it: a cluster whose disks are reverted to an earlier copy
+//! reuses both for different entries. A command is unique, because it contains its proposer's time
+//! and random bytes. So the hash covers the entries back to the last command.
 
 use std::io;
 
@@ -15,8 +15,8 @@ use super::LogStore;
 const MAX_ENTRIES: usize = 64;
 
 impl LogStore {
-    /// `None` if the log lacks one of the entries. DR secondaries store the result, so the
-    /// derivation must not change.
+    /// Hashes the entries from index `last` back to the nearest command; `None` if one is missing.
+    /// DR secondaries store the result, so the derivation must not change.
     pub(crate) async fn hash_through(&self, last: u64) -> io::Result<Option<[u8; 32]>> {
         let mut hash = Sha256::new_with_prefix(b"strongroom log");
         for index in (0..=last).rev().take(MAX_ENTRIES) {

@@ -144,8 +144,8 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Retires the appends up to `durable_change`, and evicts durable entries from the tail until
-    /// it fits in `tail_bytes`.
+    /// Removes the pending appends up to change number `durable_change`, and evicts durable entries
+    /// from the tail until it fits in `tail_bytes`.
     fn advance_durable(&mut self, durable_change: u64, tail_bytes: usize) {
         while let Some(append) = self.pending_appends.front()
             && append.change_number <= durable_change
@@ -229,10 +229,10 @@ impl LogStore {
         if is_new {
             appender.write(&[], &summary).map_err(io_error)?;
         }
-        // Sync the recovered records before relying on them: the last run may have died before its
-        // sync.
+        // Sync the recovered records before relying on them: the previous process may have died
+        // before it synced them.
         appender.sync().map_err(io_error)?;
-        // Delete the files that are kept for reuse: the state may need their disk space to open.
+        // Delete the purged segments that are kept for reuse: opening the state may need the space.
         segments.remove_spares(0).map_err(io_error)?;
         witness.record(summary.change_number).map_err(io_error)?;
 
@@ -262,7 +262,7 @@ impl LogStore {
 
     /// Records that the leader has shown entry `index` to be missing, although this node had
     /// acknowledged it. Nothing more is written, the node exits, and it refuses to start on this
-    /// data again: its vote would count for entries that it has lost.
+    /// data again: its vote could elect a leader that lacks committed entries.
     pub(crate) fn mark_entries_lost(&self, index: u64) {
         if self.0.flusher.check_not_failed().is_err() {
             return;
@@ -356,8 +356,8 @@ impl LogStore {
         lock(&self.0.writer).summary.vote
     }
 
-    /// Locks the writer. Fails if a write or a sync has failed, because anything written after that
-    /// would be misleading.
+    /// Locks the writer. Fails if a write or a sync has failed, because no later change could be
+    /// relied on to be durable.
     fn writer(&self) -> io::Result<MutexGuard<'_, LogWriter>> {
         self.0.flusher.check_not_failed()?;
         Ok(lock(&self.0.writer))
@@ -379,8 +379,8 @@ impl LogStore {
         entries: Vec<RaftEntry>,
         callback: IOFlushed<crate::types::TypeConfig>,
     ) -> io::Result<()> {
-        // Headers and padding are charged to the next entry, so that the size index reflects disk
-        // usage.
+        // The bytes of record headers and padding are added to the next entry's size, so that
+        // `LogWriter::sizes` reflects disk usage.
         let mut overhead = std::mem::take(&mut lock(&self.0.segments.files).overhead_bytes);
         let durable_change = self.0.flusher.progress().borrow().durable_change;
 

@@ -1,5 +1,5 @@
-//! Reads one segment. There is no index: records are page-aligned and identify themselves, so an
-//! entry is found by bisection.
+//! Reads one segment. There is no index: records are page-aligned, and each header has a checksum
+//! and the record's range of log indexes, so an entry is found by binary search.
 //!
 //! Invariants
 //! - Nothing after the given end is read, not even by the kernel's read-ahead: those pages may be

@@ -11,7 +11,8 @@
 //!   synced.
 //! - A header names its own segment and offset, so the old content of a recycled file is not
 //!   mistaken for a record.
-//! - A header holds the whole [`LogSummary`]: votes, truncations and purges need no replay.
+//! - A header holds the whole [`LogSummary`], so start-up learns the vote, truncations and purges
+//!   from the last header alone.
 
 use std::io;
 
@@ -260,7 +261,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_largest_head_fits_and_any_flipped_bit_is_noticed(entry in any_entry(), bit: usize) {
+        fn the_largest_header_fits_and_any_flipped_bit_is_detected(entry in any_entry(), bit: usize) {
             let id = Some(log_id(u64::MAX, u64::MAX, u64::MAX));
             let vote = Some(Vote::new_committed(u64::MAX, u64::MAX));
             let summary = LogSummary { change_number: u64::MAX, vote, purged: id, committed: id, last: id };

@@ -7,7 +7,7 @@
 //! Invariants
 //! - A record is written only after the previous one is synced. So only the last one can be torn,
 //!   whatever the order in which its pages reached the disk, and it was never acknowledged. A
-//!   broken record that is followed by another is damage.
+//!   broken record that is followed by another had been synced, so the log is refused as damaged.
 //! - No segment is missing from the first entry on.
 //!
 //! A *record* is one write to a segment. Its header names the node that owns the log, and has a

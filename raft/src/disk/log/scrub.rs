@@ -36,13 +36,13 @@ impl LogStore {
         Some(Damage::new(DamageKind::Log, &damaged.reason))
     }
 
-    /// Reads every record from the disk, and marks the log if one is damaged. Blocks.
+    /// Reads every record from the disk, and marks the log as damaged if a record is bad. Blocks.
     pub(crate) fn scrub(&self, throttle: ReadThrottle<'_>) -> io::Result<()> {
         let segments = &self.0.segments;
         let live = lock(&segments.files).live.clone();
         let first = lock(&self.0.writer).first_index;
 
-        // Newest first: the purge that removes the newest damage removes all of it.
+        // Newest first, stopping at the first damage: purging that segment purges all older ones.
         let mut next_segment_first = None;
         for segment in live.iter().rev() {
             let verified = verify_segment(segments, segment, throttle).and_then(|end| {

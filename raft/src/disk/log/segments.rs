@@ -2,11 +2,12 @@
 //! ones (*spares*) are reused.
 //!
 //! Invariants
-//! - Segments have consecutive numbers. The entries in one are contiguous: after a truncation or a
-//!   snapshot the next entry begins a new one. So an entry is in the newest segment that begins at
-//!   or before it, and no intact record of a segment in use is ever overwritten.
-//! - A segment's name is durable before anything is written to it: no other file holds a record
-//!   with its number.
+//! - Segments have consecutive numbers. The entries in one are contiguous: after a truncation or
+//!   the installation of a snapshot, the next entry begins a new segment. So an entry is in the
+//!   newest segment that begins at or before it, and no intact record of a segment in use is ever
+//!   overwritten.
+//! - A segment's file name is durable before anything is written to it, so after a crash no
+//!   recycled file holds new records under its old name.
 //! - A segment becomes a spare only when the purge that frees it is durable.
 
 use std::{
@@ -210,7 +211,7 @@ impl Segments {
     }
 }
 
-/// The writing end of the log. After an error it must not be used again.
+/// Appends records to the newest segment. After an error it must not be used again.
 pub(super) struct Appender {
     segments: Arc<Segments>,
     /// The newest segment; `None` in a log without records.
@@ -293,7 +294,7 @@ impl Appender {
         Ok(())
     }
 
-    /// Syncs the written records. Segments that they have fully purged become spares.
+    /// Syncs the written records. Segments whose entries are now all durably purged become spares.
     pub(super) fn sync(&mut self) -> io::Result<()> {
         self.file.as_ref().map_or(Ok(()), File::sync_data)?;
         let first = self.last_header.summary().indexes().start;

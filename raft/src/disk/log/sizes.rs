@@ -8,7 +8,7 @@ use std::{collections::VecDeque, ops::RangeInclusive};
 
 use crate::types::ids::LogIndex;
 
-/// Bytes of log between two marks.
+/// Bytes of log between two marks ([`LogSizeMark`]).
 const MARK_INTERVAL_BYTES: u64 = 1 << 20;
 
 /// A sample of the running total, at one entry.
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_there_is_spread_evenly() {
+    fn the_bytes_at_startup_are_spread_evenly_over_their_entries() {
         let sizes = LogSizeIndex::new(101..=200, 1000);
         assert_eq!(sizes.bytes_after(100), 1000);
         assert_eq!(sizes.bytes_after(150), 500);
@@ -175,7 +175,7 @@ mod tests {
     proptest! {
         /// Compares the estimates with the exact sum over every entry.
         #[test]
-        fn sums_are_right_to_a_step(
+        fn estimates_are_close_to_the_exact_sums(
             entries in proptest::collection::vec(0u64..3 << 20, 1..60),
             purged in 0u64..20,
             cut in 0u64..20,

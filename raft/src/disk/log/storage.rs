@@ -78,8 +78,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     /// Returns the log ids at which the leader changes; called at start-up. openraft's default
-    /// search would hand each of a hundred reads to another thread, and wait to be scheduled each
-    /// time.
+    /// search makes about a hundred reads, each of which would switch to a blocking thread and
+    /// back. This switches once.
     async fn get_key_log_ids(&mut self, range: RangeInclusive<LogId>) -> io::Result<Vec<LogId>> {
         let log = self.clone();
         let (first, last) = range.into_inner();

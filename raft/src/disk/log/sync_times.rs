@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_of_the_last_seconds() {
+    fn the_median_needs_enough_samples_within_the_window() {
         let times = SyncTimes::default();
         let mut window = SyncHistogramWindow::default();
         assert_eq!(
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_that_runs_has_an_age() {
+    fn the_age_of_a_sync_is_reported_while_it_is_in_flight() {
         let mut times = SyncTimes::default();
         let Some(start) = Instant::now().checked_sub(Duration::from_secs(3)) else {
             return;

@@ -1,5 +1,5 @@
-//! The *witness*: a small file with a second, independent lower bound of what the log had made
-//! durable.
+//! The *witness*: a small file with a lower bound, independent of the log, of the number of changes
+//! that the log has synced.
 //!
 //! In: the number of the last change, after every sync. Out: the same number at the next start, to
 //! compare with the recovered log: if that has fewer changes, acknowledged data is gone.
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_witness_remembers_the_last_record() {
+    fn a_log_with_fewer_changes_than_its_witness_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let witness = Witness::open(dir.path(), 0).unwrap();
         witness.record(5).unwrap();

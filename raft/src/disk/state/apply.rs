@@ -9,8 +9,8 @@
 //! - Within one batch a command sees what the commands before it changed.
 //! - No request id is applied twice; the all-zero id opts out of this. A duplicate changes no data
 //!   and gets the original outcome and response. If the record of an earlier copy may have expired,
-//!   the command is refused. Both depend on log indexes alone, so one node can delete expired
-//!   records (`idempotency.rs`) later than another without any difference.
+//!   the command is refused. Both depend on log indexes alone, so outcomes are the same even if one
+//!   node deletes expired records (`idempotency.rs`) later than another.
 //! - A command that was built for data which a restore has since replaced changes no data.
 //!
 //! A *family* is one of the two RocksDB column families for data. One is live; a restore uploads
@@ -115,8 +115,8 @@ struct FamilyOverlay {
 }
 
 impl BatchChanges {
-    /// Reserves space for the typical changes of `entries` entries in family `live`, because a
-    /// growing table rehashes its long keys.
+    /// Reserves space for the typical changes of `entries` entries in family `live`, because a hash
+    /// map that grows has to hash its long keys again.
     pub(crate) fn with_capacity(entries: usize, live: &'static str) -> Self {
         let mut changes = Self::default();
         changes.list.reserve(4 * entries);

@@ -7,8 +7,8 @@
 //!
 //! Invariants
 //! - The range is valid only if it ends at the applied index. Version 0.1.0 applies entries without
-//!   extending it, so it restarts after that version has run, here or on the node that sent a
-//!   snapshot.
+//!   extending it, so a new range begins after that version has run, here or on the node that sent
+//!   a snapshot.
 //! - Markers are removed in the batch that moves the range's start past them.
 //! - Entries are used only from a log that holds the applied entry, so all of them are committed.
 
@@ -43,7 +43,7 @@ use crate::{
     },
 };
 
-/// Bytes charged for each entry in addition to its command.
+/// Bytes that each entry counts towards a read's `max_bytes`, in addition to its command.
 const ENTRY_OVERHEAD_BYTES: usize = 32;
 
 /// Adds the markers and their range to `batch`, which moves the state from `old` to `new`. `purged`
@@ -85,13 +85,13 @@ pub(super) fn write_markers(
     Ok(())
 }
 
-/// The markers for the entries after an index, read from one RocksDB snapshot.
+/// The markers for a range of entries, read from one RocksDB snapshot.
 struct ChangeStreamMarkers {
     /// Commands without effect in the requested range.
     no_effect_indexes: BTreeMap<u64, Vec<u8>>,
-    /// ID of the last restore up to that index.
+    /// ID of the last restore before the range.
     last_restore_id: [u8; 16],
-    /// Index of the first restore after it.
+    /// Index of the first restore in or after the range.
     next_restore_index: Option<u64>,
     put_count: u64,
 }

@@ -39,7 +39,7 @@ pub struct Checkpoint {
     _dir: CheckpointDir,
     position: StatePosition,
     cluster_id: [u8; 16],
-    /// The damage record of the live database whose files it shares.
+    /// Records damage that a read finds, for the live database whose files the checkpoint shares.
     health: Arc<GenerationHealth>,
 }
 

@@ -61,9 +61,9 @@ impl RaftState {
         let is_staged = |change: &StateChange| matches!(change, StateChange::Put { family, .. } if *family == staging_family);
         let stages_restore_data = changes.list.iter().any(is_staged);
         // The family that is not live may hold data that a restore has replaced or abandoned.
-        // Clearing it is safe for readers: one that still took that family for the live one
-        // retries. It is skipped if this batch stages a restore's data there, because its files
-        // could be deleted with the others.
+        // Clearing it is safe for readers: a read that began while it was live is retried. It is
+        // skipped if this batch stages a restore's data there, because `reclaim_space` could delete
+        // the new data's table files along with the old ones.
         let clears_obsolete_data = old.staging.is_none()
             && !stages_restore_data
             && !changes.has_restore()
@@ -163,8 +163,8 @@ fn build_write_batch(
     family_to_clear: Option<&'static str>,
 ) -> io::Result<WriteBatch> {
     let meta = cf(db, CF_META)?;
-    // A growing batch is copied on each reallocation. Keys and bookkeeping usually take less than
-    // 256 bytes.
+    // A growing batch is copied on each reallocation. A change's key and overhead usually take less
+    // than 256 bytes.
     let estimated_size = |change: &StateChange| {
         256 + if let StateChange::Put { value, .. } = change {
             value.len()

@@ -90,12 +90,12 @@ impl RaftState {
             resume,
         };
         if sender.send(point).is_ok() {
-            // After a timeout the other side finds the channel closed, and computes no digest.
+            // After a timeout the digest thread finds the channel closed, and computes no digest.
             drop(timeout(SNAPSHOT_TIMEOUT, resumed).await);
         }
     }
 
-    /// Computes the digest, and marks the state if it is damaged. Blocks.
+    /// Computes the digest, and marks the state as damaged if the read finds damage. Blocks.
     pub(crate) fn digest(
         &self,
         point: DigestPoint,

@@ -1,7 +1,8 @@
 //! A generation of the state: one database with its in-memory caches and indexes.
 //!
 //! The *idempotency index* finds the stored outcome of a recent command by its request id. A
-//! *ticket* is issued at a cache miss, and is void after a write that may have changed the key.
+//! *ticket* from a cache miss permits caching the value that is then read, unless a write may have
+//! changed the key meanwhile.
 
 use std::{
     io,

@@ -12,8 +12,8 @@
 //! - The caller decides whether a record is still valid (`apply.rs`): expired records may still be
 //!   stored.
 //! - Runs differ between nodes; the record found for a request does not.
-//! - Only runs that have expired for all later entries are removed, in a batch that leaves the
-//!   state past them.
+//! - Only runs that have expired for all later entries are removed, in the same write batch that
+//!   advances the applied index past their expiry.
 //! - Opening a state does not wait for the index to load; the first command does. If loading fails,
 //!   so does every lookup: continuing without the index would apply a request twice.
 
@@ -419,20 +419,20 @@ mod tests {
 
         /// Entries without an idempotency record leave gaps.
         #[test]
-        fn a_request_gets_its_own_outcome_and_answer_whatever_the_batches(
+        fn a_request_gets_its_own_outcome_and_response_at_any_batch_size(
             entries in vec(proptest::option::weighted(0.98, (outcome(), vec(any::<u8>(), 0..3))), 0..200),
-            together in prop_oneof![1usize..4, 60usize..200],
+            batch_size in prop_oneof![1usize..4, 60usize..200],
             from in 0u64..200,
         ) {
             let dir = tempfile::tempdir().unwrap();
             let db = rocks::open(dir.path()).unwrap();
-            // This key sorts next to the request rows.
+            // This key sorts right after the keys of the runs, and must not be read as one.
             db.put_cf(cf(&db, CF_META).unwrap(), keys::META_INSTALLED, "an id").unwrap();
             let entry = |(index, entry): (u64, Option<(ApplyOutcome, Vec<u8>)>)| {
                 entry.map(|(outcome, response)| applied(index, outcome, &response))
             };
             let all: Vec<_> = (0..).zip(entries).filter_map(entry).collect();
-            all.chunks(together).for_each(|batch| write(&db, batch));
+            all.chunks(batch_size).for_each(|batch| write(&db, batch));
             for index in 0..=200 {
                 let want = all.iter().find(|applied| applied.index == index).cloned();
                 prop_assert_eq!(read_record(&db, &id(index), &[index + 1, index, 0]).unwrap(), want);
@@ -462,15 +462,15 @@ mod tests {
             db.put_cf(meta, keys::responses_key(1), responses).unwrap();
             assert!(read_record(&db, &id(1), &[1]).is_err(), "{responses:?}");
         }
-        let no_outcome = [&id(1)[..], &[4, 0, 0, 0, 0]].concat();
+        let unknown_outcome = [&id(1)[..], &[4, 0, 0, 0, 0]].concat();
         let too_long = [&record[..], &[0]].concat();
-        let before_the_log = record.repeat(3);
+        let begins_before_index_zero = record.repeat(3);
         for row in [
             &[][..],
             &record[1..],
             &too_long,
-            &no_outcome,
-            &before_the_log,
+            &unknown_outcome,
+            &begins_before_index_zero,
         ] {
             db.put_cf(meta, keys::request_key(1), row).unwrap();
             assert!(load_index(&db, 0..=1).is_err(), "{row:?}");
@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_command_that_the_next_entry_remembers_is_found_before_and_after_a_start() {
+    fn the_oldest_unexpired_record_is_found_before_and_after_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let db = Arc::new(rocks::open(dir.path()).unwrap());
         // The low 32 bits of the index wrap around.
@@ -511,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_forgotten_leaves_the_disk_and_nothing_else_does() {
+    fn only_expired_runs_are_deleted() {
         let dir = tempfile::tempdir().unwrap();
         let db = rocks::open(dir.path()).unwrap();
         let all = (1..=1000).map(|index| applied(index, ApplyOutcome::Applied, b"an answer"));

@@ -3,8 +3,8 @@
 //! Invariants
 //! - An entry is applied only once it is durable in the local log, although openraft may learn
 //!   earlier that other nodes have committed it. Otherwise a flushed state could be ahead of the
-//!   log after a crash, and the node would have to be refused or, worse, would serve older data
-//!   than it had served before.
+//!   log after a crash, and the node would have to refuse to start or, worse, would serve older
+//!   data than it had served before.
 //! - A command's outcome is sent only after its batch is visible to readers.
 //! - Nothing follows a restore's commit in its batch: the next entries may empty the column family
 //!   that was live, and readers learn of the restore only after the batch is written.
@@ -84,7 +84,8 @@ impl StateMachine {
         }
     }
 
-    /// Counts as one of `users` until openraft drops it.
+    /// Holds a token of `users` until openraft drops this value, so that shutdown can wait for
+    /// that.
     pub(crate) fn with_task_tracker(mut self, users: &TaskTracker) -> Self {
         self._in_use = Some(users.token());
         self
@@ -125,7 +126,7 @@ impl StateMachine {
                     entries
                 }
                 Ok(_) => return Err(io::Error::other(format!("log entry {next} is missing"))),
-                // Only another node's state can get this node past a damaged entry.
+                // A damaged entry cannot be applied, so a repair must copy another node's state.
                 Err(error) => return self.halt_on_damage(error),
             };
 
@@ -313,9 +314,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .unwrap_or_else(|_panic| Err(io::Error::other("applying log entries panicked")))
     }
 
-    /// openraft sets `force` when it starts without a snapshot. Otherwise the snapshot was built
-    /// before openraft was triggered, and is only returned here: a failure while building (a full
-    /// disk) must not reach openraft, which would stop the node.
+    /// openraft sets `force` when it starts without a snapshot. Otherwise this crate has built the
+    /// snapshot itself before asking openraft for one, and it is only returned here: a failure
+    /// while building (a full disk) must not reach openraft, which would stop the node.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<StateSnapshotBuilder> {
         if force {
             return Some(self.get_snapshot_builder().await);

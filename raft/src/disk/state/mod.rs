@@ -326,8 +326,8 @@ impl RaftState {
     }
 
     /// Calls `visit` with the keys that start with `prefix`, in byte order and from one consistent
-    /// view, for a reader that expects the restore count to be `restores`. The view's data stays on
-    /// disk until the walk ends.
+    /// view, for a reader that expects the restore count to be `restores`. RocksDB cannot free the
+    /// disk space of that view's data until the walk ends.
     ///
     /// `visit` returns `Continue(None)` for the next key, `Continue(Some(bytes))` to skip to the
     /// first key after `bytes`, or `Break` to stop.

@@ -8,8 +8,8 @@
 //! Invariants
 //! - The log is purged only up to a snapshot of the state, so it holds every entry that a detached
 //!   state lacks.
-//! - While Raft runs, the replacement is neither behind what readers have seen nor ahead of what is
-//!   committed and durable here.
+//! - While Raft runs, the replacement's last index is neither below one that readers have seen, nor
+//!   above the last entry that is committed and durable on this node.
 //! - The damaged database (*generation*) is removed only after its replacement is live: a verified
 //!   snapshot, or an empty state if the log was never purged.
 
@@ -122,8 +122,8 @@ impl RaftState {
     }
 
     /// Opens an empty state that refuses all reads, in place of one that did not open, whose files
-    /// are left unchanged. It reports the position of the local snapshot, after which the log is
-    /// complete.
+    /// are left unchanged. It reports the local snapshot's last entry as applied, because the log
+    /// has all later entries.
     pub(crate) fn open_placeholder(
         data_dir: &Path,
         identity: &RaftIdentity,

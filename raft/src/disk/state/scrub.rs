@@ -1,8 +1,8 @@
 //! The state's *scrub*: verifies every block checksum of the state or a snapshot, reading from the
 //! disk and not from a cache.
 //!
-//! In: a database directory that is not being written. Out: its last applied entry and bookkeeping,
-//! or the error of the first bad block.
+//! In: a database directory that is not being written. Out: its last applied entry, membership and
+//! counters, or the error of the first bad block.
 
 use std::{io, path::Path};
 
@@ -14,9 +14,10 @@ use super::{
 use crate::disk::{rocks, throttle::ReadThrottle};
 
 impl RaftState {
-    /// Verifies the live state through a checkpoint, and marks it if it is damaged. Blocks.
+    /// Verifies a checkpoint of the live state, and marks the state as damaged if a check fails.
+    /// Blocks.
     pub(crate) fn scrub(&self, throttle: ReadThrottle<'_>) -> io::Result<()> {
-        // Read the position before loading the generation: a newer generation is never behind it.
+        // Read the applied entry first: a generation that is loaded later is never behind it.
         let applied = self.position.borrow().applied;
         let generation = self.generation().map_err(io::Error::other)?;
         let health = std::sync::Arc::clone(&generation.health);

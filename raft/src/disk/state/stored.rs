@@ -1,7 +1,7 @@
-//! Reads values and bookkeeping from a state's database. Also writes the node's identity into the
-//! database, and flushes it.
+//! Reads values and metadata ([`StatePosition`]) from a state's database. Also writes the node's
+//! identity into the database, and flushes it.
 //!
-//! Invariant: bytes that do not parse are an error that names them, never a default.
+//! Invariant: a stored item that does not parse is an error that names the item, never a default.
 
 use std::io;
 
@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-/// The state's last applied entry, and its bookkeeping at that entry.
+/// The state's last applied entry, with the membership, counters and restores as of that entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StatePosition {
     pub(crate) applied: Option<LogId>,

@@ -35,8 +35,9 @@ pub(super) type ModIndexAndValue = Option<(u64, Bytes)>;
 /// Enough for 130,000 values of 256 bytes. If many small values are followed by large ones, usage
 /// can be 50 % higher, because the hash tables do not shrink.
 const DEFAULT_CAPACITY_BYTES: u64 = 64 << 20;
-/// For a larger value only its `mod_index` is cached: it would displace hundreds of others, and the
-/// switch to a blocking thread is the smallest part of the cost of reading it.
+/// For a larger value only its `mod_index` is cached: it would displace hundreds of others, and a
+/// cache hit would only save the switch to a blocking thread, a small part of the cost of reading
+/// it.
 const MAX_CACHED_VALUE_BYTES: usize = 64 << 10;
 /// A larger value is cached only when it is read, not when it is written or its `mod_index` is
 /// queried. Copies made during a burst of writes are scattered among the request buffers, whose
@@ -300,8 +301,8 @@ impl ValueCache {
             let mut shard = lock_for_write(shard);
             if shard.entries.peek(&key[..]) == Some(&ValueCacheEntry::BeingWritten) {
                 // Unlike `peek_mut`, `replace` evicts other entries if this one has grown, possibly
-                // entries of this batch. A write does not count as a use. An entry that is too
-                // large, including its key, is dropped.
+                // entries of this batch. A write does not count as a use for the eviction policy.
+                // An entry that is too large, including its key, is dropped.
                 drop(shard.entries.replace(key[..].into(), cached, true));
             }
         }

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_watch_is_lost_with_too_many_changes_and_with_its_generation() {
+    async fn a_watch_is_lost_after_too_many_changes_or_when_the_generation_is_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let stores = Stores::open(dir.path(), &identity(1)).unwrap();
         let state = stores.state();

@@ -18,7 +18,8 @@
 //! 5. A learner that may vote, has caught up and has been healthy for the stabilization time is
 //!    promoted. One that has the name of an older voter replaces it as soon as it has caught up,
 //!    even if it is a non-voter. Each redundancy zone has one voter ([`zones`]). While one of three
-//!    or more voters is silent, a learner takes over its vote instead of adding one.
+//!    or more voters is silent, a learner replaces that voter instead of becoming an additional
+//!    one.
 //! 6. Dead nodes are removed, if the operator has enabled that. If the number of voters is even and
 //!    above the minimum, a silent one is demoted.
 //! 7. Leadership is transferred to a preferred node, if there is one ([`transfer_target`]).
@@ -235,8 +236,9 @@ impl AutopilotView {
                 .is_some_and(|age| age >= duration)
     }
 
-    /// Whether `id` is healthy enough to be promoted. The stabilization time is waived if the
-    /// leader is too new to have observed it, or the cluster has fewer than three voters.
+    /// Whether `id` is healthy enough to be promoted. The stabilization time is waived if this node
+    /// has not led long enough to have observed `id` for that time, or the cluster has fewer than
+    /// three voters.
     fn is_stable(&self, id: u64) -> bool {
         let stabilization_time = self.settings().server_stabilization_time;
         self.has_caught_up(id)
@@ -329,8 +331,8 @@ impl AutopilotView {
             return Some(promotion);
         }
 
-        // A fourth voter beside a dead one would raise the quorum from two to three, and the next
-        // node to be replaced would take the cluster down.
+        // A fourth voter beside a dead one would raise the quorum from two to three, and stopping
+        // one more node, to replace it, would lose the quorum.
         let voters = self.voters();
         let has_silent_voter = voters.len() >= MIN_REDUNDANT_VOTERS
             && !voters.iter().all(|id| self.is_responsive(*id));
@@ -341,8 +343,9 @@ impl AutopilotView {
     }
 
     /// An even number of voters tolerates no more failures than one voter less, and a silent voter
-    /// uses up that tolerance. This state arises when a new node was promoted before the old one
-    /// stopped. An odd number is the operator's choice, so this rule leaves it alone.
+    /// already counts as one of those failures. This state arises when a new node was promoted
+    /// before the old one stopped. An odd number is the operator's choice, so this rule leaves it
+    /// alone.
     fn demote_extra_silent_voter(&self) -> Option<AutopilotAction> {
         let count = self.voters().len();
         let has_extra = count.is_multiple_of(2) && count > self.min_voters();

@@ -3,7 +3,7 @@
 //! Added nodes of a new version remain learners until there are as many of them as voters of older
 //! versions. Then one change promotes them and demotes the old ones, including the leader, which
 //! then transfers leadership. A cluster that is upgraded in place adds no nodes, so it has no
-//! migration. If old nodes fall silent earlier, a new node takes over the vote of each: quorum
+//! migration. If old voters stop responding before that, each is replaced by a new node: quorum
 //! takes precedence over a uniform version.
 //!
 //! Source: Vault Enterprise's automated upgrades; the order (leader last) and the minimum number of
@@ -120,7 +120,7 @@ pub(super) fn must_defer_promotion(view: &AutopilotView, id: u64) -> bool {
     (is_newer && (has_enough_voters || voters.len() == 1)) || (is_older && has_enough_voters)
 }
 
-/// Plans the change that moves the votes to a new version, once enough of its nodes are ready.
+/// Plans the change that replaces the old voters by nodes of a new version, once enough are ready.
 pub(super) fn plan_upgrade_migration(view: &AutopilotView) -> Option<AutopilotAction> {
     let settings = view.operator_settings.as_ref()?;
     if settings.disable_upgrade_migration {

@@ -27,9 +27,9 @@ fn voters_in_same_zone(view: &AutopilotView, id: u64) -> Vec<u64> {
         .collect()
 }
 
-/// Promotes a learner in place of the voters of its zone, if all of them have been silent for
-/// longer than `last_contact_threshold`. If one has not, the learner is promoted only while the
-/// cluster has fewer than three voters.
+/// Promotes a learner in place of the voters of its zone, if none of them has responded within
+/// `last_contact_threshold`. Otherwise the learner is promoted only while the cluster has fewer
+/// than three voters.
 pub(super) fn plan_promotion(view: &AutopilotView, id: u64) -> Option<AutopilotAction> {
     let plain_promotion = AutopilotAction::Promote {
         id,

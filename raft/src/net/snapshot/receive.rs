@@ -201,8 +201,8 @@ impl SnapshotReceiver {
         };
 
         stream.send(reply_frame(reply)).await?;
-        // Drain the connection first: closing it while data is still arriving would discard the
-        // response.
+        // Drain the connection before closing it: a close with unread data resets it, and the
+        // sender could lose the response.
         drop(
             timeout(KEEPALIVE_INTERVAL, async {
                 while let Ok(frame) = stream.next_frame().await {

@@ -48,7 +48,7 @@ fn repair_vote() -> Vote {
 
 impl SnapshotReceiver {
     /// Replaces this node's state with that of member `source`. Entries are not applied meanwhile,
-    /// and must be caught up afterwards.
+    /// so the caller must apply them afterwards (`StateMachine::catch_up`).
     pub(crate) async fn repair_from(&self, source: u64) -> io::Result<()> {
         let links = self.cluster.links.as_ref();
         let links = links.ok_or_else(|| io::Error::other("this node has no cluster network"))?;
@@ -78,8 +78,8 @@ impl SnapshotReceiver {
                     return Err(io::Error::other(error));
                 }
             };
-            // Any vote means success. The source only logs the outcome, so a failure to send it is
-            // ignored.
+            // A `Vote` reply means success, whatever its value. The source only logs the outcome,
+            // so a failure to send it is ignored.
             let reply = SnapshotReply::Vote((&offer.vote).into());
             drop(stream.send(reply_frame(reply)).await);
             Box::pin(self.replace_state(offer.meta, received)).await

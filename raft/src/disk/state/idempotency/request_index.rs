@@ -2,8 +2,8 @@
 //! bytes per entry.
 //!
 //! It uses hash chains, as zlib does over its window: a bucket points to its newest command, and
-//! every command stores the distance to the previous one. An entry's slot in the ring follows from
-//! its log index, so nothing is ever removed, moved or reallocated.
+//! every command stores the distance to the previous one. These links are kept in a ring buffer, at
+//! a position that follows from the log index, so nothing is ever removed, moved or reallocated.
 //!
 //! Invariants
 //! - Every command within the window that has the id is among the candidates. False positives occur
@@ -28,7 +28,7 @@ const MAX_LOAD_FACTOR: u64 = 4;
 /// Hash chains over the request ids of the most recent log entries.
 pub(super) struct RequestIndex {
     /// By bucket: the low 32 bits of the log index of its newest command. An empty bucket points to
-    /// an arbitrary entry, which costs a few steps.
+    /// an arbitrary entry, so a lookup there walks an unrelated short chain.
     heads: Vec<u32>,
     /// By log index, modulo the window: `fingerprint | distance`; at distance 0 a chain ends.
     links: Vec<[u8; LINK_BYTES]>,
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_window_holds_all_and_sends_few_to_the_disk_in_vain() {
+    fn the_largest_window_finds_every_command_with_few_false_positives() {
         let mut requests = RequestIndex::new(MAX_WINDOW);
         let end = MAX_WINDOW + MAX_WINDOW / 4;
         for index in 0..end {
@@ -191,7 +191,7 @@ mod tests {
             }
         }
         assert_eq!(found, MAX_WINDOW);
-        // Five are expected.
+        // About five false positives are expected.
         assert!(false_positives < 1000, "{false_positives}");
     }
 }

@@ -1,7 +1,7 @@
 //! The finished snapshots on this disk: the newest is kept.
 //!
-//! In: finished directories. Out: the newest, with a guard: a directory is removed when it is no
-//! longer the newest *and* no task streams or links it.
+//! In: finished directories. Out: a counted reference to the newest. A directory is removed when it
+//! is no longer the newest *and* no task is sending it or hard-linking its files.
 //!
 //! Invariants
 //! - A directory with a final name is complete: it was synced under another name before it was

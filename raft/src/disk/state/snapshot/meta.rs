@@ -99,14 +99,14 @@ mod tests {
     use crate::types::{StoredMembership, log_id};
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_noticed() {
+    fn every_flipped_bit_and_every_truncation_is_detected() {
         let meta = RaftSnapshotMeta {
             last_log_id: Some(log_id(3, 1, 77)),
             last_membership: StoredMembership::default(),
         };
         let good = encode(&meta, &[7; 16]);
         let hex: String = good.iter().map(|byte| format!("{byte:02x}")).collect();
-        // As version 1 wrote it.
+        // The bytes of layout version 1, which must not change.
         assert_eq!(
             hex,
             "5352534e41504d3146f9aee408011210070707070707070707070707070707071a0608031001184d22021200"

@@ -375,7 +375,7 @@ fn make_live(state: &RaftState, mut prepared: PreparedGeneration) -> io::Result<
     fail::point("install-current");
 
     let old = state.live.swap(Some(Arc::new(generation)));
-    // Publish after the swap, so that a reader that waits for this position finds its data.
+    // Publish after the swap, so that a reader that waits for this applied index finds its data.
     state.position.send_replace(prepared.position.clone());
 
     if let Some(old) = old {

@@ -19,7 +19,8 @@ impl LocalSnapshot {
     }
 }
 
-/// Verifies the snapshot in `path`, and that its position matches `meta`. Blocks.
+/// Verifies the snapshot in `path`, and that its last applied entry and membership match `meta`.
+/// Blocks.
 pub(super) fn verify_snapshot(
     path: &Path,
     meta: &RaftSnapshotMeta,
@@ -55,11 +56,12 @@ mod tests {
         let stores = Stores::open(dir.path(), &identity(1)).unwrap();
         append(&stores.log, vec![put(0, "a"), put(1, "b")]).await;
         apply(&stores, vec![put(0, "a"), put(1, "b")]).await;
-        let kept = snapshot::build(&stores.state).unwrap();
+        let local_snapshot = snapshot::build(&stores.state).unwrap();
         // Verify it the way the receiver of a snapshot does.
-        let verify = || snapshot::prepare(&stores.state, &kept.meta, &kept.path);
+        let verify =
+            || snapshot::prepare(&stores.state, &local_snapshot.meta, &local_snapshot.path);
         let mut flipped = 0;
-        for entry in fs::read_dir(&kept.path).unwrap() {
+        for entry in fs::read_dir(&local_snapshot.path).unwrap() {
             let path = entry.unwrap().path();
             if path.extension().is_none_or(|extension| extension != "sst") {
                 continue;
