@@ -157,8 +157,8 @@ pub(crate) fn decrypt_core_parameter(
     }
 }
 
-/// Rejects a blob as damaged if its key version or suite does not match `key`, so that no part of
-/// it reaches the key.
+/// Rejects a blob as damaged if its key version or suite does not match `key`, before any of its
+/// bytes are passed to the key for decryption.
 pub(crate) fn validate_header(key: &dyn SealCipher, header: BlobHeader) -> Result<(), HsmFault> {
     let has_expected_suite =
         header.suite == key.dek_suite() || Some(header.suite) == key.suite_without_dek();

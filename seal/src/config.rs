@@ -236,8 +236,8 @@ pub struct BreakGlass {
     /// Base64 of the *recipient*, wrapped by the active seal key: the public key and pre-shared key
     /// with which nodes encrypt for the break-glass key.
     pub recipient: String,
-    /// When the key was last used to give the cluster a new seal key, in milliseconds since the
-    /// Unix epoch.
+    /// When a node that was unsealed with this key last rotated the seal key, in milliseconds since
+    /// the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_ms: Option<u64>,
 }
@@ -336,8 +336,8 @@ impl SealKey {
         if names.len() > MAX_SEALS || names.len() != self.parts().count() {
             return invalid("a key has too many seals, or the same seal twice");
         }
-        // An attacker with write access to a disk could add such a part, and so add a seal that
-        // they control.
+        // Such a part can be forged without any seal's secret, so an attacker with write access to
+        // a disk could add a seal that they control.
         if self
             .parts()
             .any(|part| part.needs_unseal_keys() || part.is_forgeable())
@@ -745,8 +745,8 @@ impl SealConfig {
             {
                 return invalid("the record of the break-glass key is too long");
             }
-            // An attacker with write access to a disk could have everything encrypted for a key
-            // that they control.
+            // With a forgeable key, an attacker with write access to a disk could replace the
+            // recipient, and so have everything encrypted for a break-glass key that they control.
             if self.parts().any(SealKey::is_forgeable) {
                 return invalid(
                     "a break-glass key cannot be combined with an RSA key that has no HMAC key",
@@ -834,7 +834,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_right_is_refused() {
+    fn invalid_configurations_are_rejected_when_stored_and_parsed() {
         let good = sample();
         assert!(good.validate().is_ok());
         type Change = fn(&mut SealConfig);
@@ -863,7 +863,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_key_is_prepared_and_then_takes_over() {
+    fn a_new_key_is_prepared_and_then_activated() {
         let old = sample();
         let new = SealKey {
             version: old.next_version(),
@@ -897,9 +897,9 @@ mod tests {
     }
 
     proptest::proptest! {
-        /// Whatever is done to it, it is refused or it keeps its rules.
+        /// JSON with a changed byte, or truncated, is either rejected or a valid configuration.
         #[test]
-        fn no_json_panics(at in 0_usize..240, byte in proptest::prelude::any::<u8>(), cut in proptest::prelude::any::<bool>()) {
+        fn corrupted_json_is_rejected_or_valid(at in 0_usize..240, byte in proptest::prelude::any::<u8>(), cut in proptest::prelude::any::<bool>()) {
             let mut json = sample().to_json().unwrap();
             let at = at % json.len();
             json[at] = byte;

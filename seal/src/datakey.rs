@@ -1,10 +1,9 @@
 //! The software half of an envelope: data encrypted under a key derived from a data key.
 //!
-//! Each value has its own AES-256-GCM key,
-//! `HKDF-SHA256(ikm = data key, salt = nonce, info = purpose | 0 | path)`, so that one data key can
-//! serve a whole batch and no GCM key encrypts two different values. The bytes before the nonce,
-//! the path and the purpose are associated data, so a value cannot be moved to another path, data
-//! key or purpose.
+//! Each value has its own AES-256-GCM key, `HKDF-SHA256(ikm = data key, salt = nonce, info =
+//! purpose | 0 | path)`, so that one data key can serve many values and no GCM key encrypts two
+//! different values. The bytes before the nonce, the path and the purpose are associated data, so a
+//! value cannot be moved to another path, data key or purpose.
 
 use std::fmt;
 
@@ -120,17 +119,22 @@ mod tests {
     use crate::envelope::{self, BlobHeader, EnvelopeSuite, SealBlob, SealCiphertext};
 
     fn prefix(key: u32) -> Vec<u8> {
-        let mut bound = BlobHeader::new(EnvelopeSuite::DekGcm, key).encode();
-        bound.extend_from_slice(&[9; 16]);
-        let sealed = SealCiphertext {
+        let mut aad_prefix = BlobHeader::new(EnvelopeSuite::DekGcm, key).encode();
+        aad_prefix.extend_from_slice(&[9; 16]);
+        let wrapped_dek = SealCiphertext {
             iv: vec![1; 12],
             ciphertext: vec![2; 48],
             mac: None,
         };
-        envelope::encode_dek(&bound, &sealed).unwrap()
+        envelope::encode_dek(&aad_prefix, &wrapped_dek).unwrap()
     }
 
-    fn open(key: &DataKey, blob: &[u8], purpose: DataKeyPurpose, path: &str) -> Option<Vec<u8>> {
+    fn decrypt_blob(
+        key: &DataKey,
+        blob: &[u8],
+        purpose: DataKeyPurpose,
+        path: &str,
+    ) -> Option<Vec<u8>> {
         match envelope::parse(blob)? {
             SealBlob::Enveloped(e) => key.decrypt(&e.body, purpose, path).map(|p| p.to_vec()),
             SealBlob::WithoutDataKey(_) => None,
@@ -138,32 +142,38 @@ mod tests {
     }
 
     #[test]
-    fn opens_only_where_it_was_sealed() {
+    fn decrypts_only_unmodified_and_with_the_same_key_purpose_and_path() {
         let key = DataKey::generate().unwrap();
         let blob = key
             .encrypt(&prefix(1), DataKeyPurpose::SealWrap, "a/b", b"data")
             .unwrap();
         assert_eq!(
-            open(&key, &blob, DataKeyPurpose::SealWrap, "a/b").unwrap(),
+            decrypt_blob(&key, &blob, DataKeyPurpose::SealWrap, "a/b").unwrap(),
             b"data"
         );
-        assert_eq!(open(&key, &blob, DataKeyPurpose::SealWrap, "a/c"), None);
         assert_eq!(
-            open(&key, &blob, DataKeyPurpose::CoreParameter, "a/b"),
+            decrypt_blob(&key, &blob, DataKeyPurpose::SealWrap, "a/c"),
+            None
+        );
+        assert_eq!(
+            decrypt_blob(&key, &blob, DataKeyPurpose::CoreParameter, "a/b"),
             None
         );
         let other = DataKey::generate().unwrap();
-        assert_eq!(open(&other, &blob, DataKeyPurpose::SealWrap, "a/b"), None);
+        assert_eq!(
+            decrypt_blob(&other, &blob, DataKeyPurpose::SealWrap, "a/b"),
+            None
+        );
         for at in 0..blob.len() {
             let mut bad = blob.clone();
             bad[at] ^= 0x10;
             assert_eq!(
-                open(&key, &bad, DataKeyPurpose::SealWrap, "a/b"),
+                decrypt_blob(&key, &bad, DataKeyPurpose::SealWrap, "a/b"),
                 None,
                 "flip at {at}"
             );
             assert_eq!(
-                open(&key, &blob[..at], DataKeyPurpose::SealWrap, "a/b"),
+                decrypt_blob(&key, &blob[..at], DataKeyPurpose::SealWrap, "a/b"),
                 None,
                 "cut at {at}"
             );

@@ -1,13 +1,13 @@
 //! Entropy augmentation: an HSM's random numbers, mixed into the system's.
 //!
 //! In: seeds from HSMs. Out: a keystream that is XORed over the output of the system's generator.
-//! There is one pool per process, as there is one such generator. In this crate it covers
-//! [`fill_random`](crate::secret::fill_random), and so all keys, but not nonces or the coefficients
-//! of Shamir shares.
+//! The keystream comes from the *pool*, one secret key per process. In this crate it is applied in
+//! [`fill_random`](crate::secret::fill_random), and so to all keys, but not to nonces or the
+//! coefficients of Shamir shares.
 //!
 //! Invariants
-//! - The keystream does not depend on the bytes that it covers, so the result is unpredictable if
-//!   either source is. A bad HSM cannot reduce the entropy.
+//! - The keystream does not depend on the bytes that it is XORed with, so the result is
+//!   unpredictable if either source is. A bad HSM cannot reduce the entropy.
 //! - A seed is mixed into the existing state. The pool is ratcheted on each use, so its state does
 //!   not reveal earlier output.
 //! - No caller that needs random numbers waits for an HSM.
@@ -91,8 +91,9 @@ impl EntropyPool {
 mod tests {
     use super::*;
 
-    /// Two draws, where the system gives nothing but `system`.
-    fn drawn(seeds: &[&[u8]], system: u8) -> [[u8; 64]; 2] {
+    /// Two consecutive outputs of a pool with `seeds`, if the system's generator returns only the
+    /// byte `system`.
+    fn mixed_outputs(seeds: &[&[u8]], system: u8) -> [[u8; 64]; 2] {
         let pool = EntropyPool::new();
         seeds.iter().for_each(|seed| pool.add_seed(seed));
         [[system; 64]; 2].map(|mut bytes| {
@@ -102,13 +103,16 @@ mod tests {
     }
 
     #[test]
-    fn either_source_is_enough() {
-        assert_eq!(drawn(&[], 7), [[7; 64]; 2]);
-        let [first, second] = drawn(&[b"a", b"b"], 0);
+    fn the_output_depends_on_every_seed_and_on_the_system_generator() {
+        assert_eq!(mixed_outputs(&[], 7), [[7; 64]; 2]);
+        let [first, second] = mixed_outputs(&[b"a", b"b"], 0);
         assert_ne!(first, second);
         assert_ne!(first[..32], first[32..]);
-        assert_ne!(first, drawn(&[b"x", b"b"], 0)[0]);
-        assert_ne!(first, drawn(&[b"a", b"x"], 0)[0]);
-        assert_eq!(first.map(|byte| !byte), drawn(&[b"a", b"b"], 255)[0]);
+        assert_ne!(first, mixed_outputs(&[b"x", b"b"], 0)[0]);
+        assert_ne!(first, mixed_outputs(&[b"a", b"x"], 0)[0]);
+        assert_eq!(
+            first.map(|byte| !byte),
+            mixed_outputs(&[b"a", b"b"], 255)[0]
+        );
     }
 }

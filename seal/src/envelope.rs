@@ -453,14 +453,14 @@ mod tests {
     }
 
     #[test]
-    fn short_or_strange_blobs_are_refused() {
+    fn truncated_blobs_and_unknown_headers_are_rejected() {
         for suite in SUITES {
             let bytes = blob(suite);
-            let least = match parse(&bytes).unwrap() {
+            let min_len = match parse(&bytes).unwrap() {
                 SealBlob::WithoutDataKey(w) => bytes.len() - w.encrypted.ciphertext.len() + 16,
                 SealBlob::Enveloped(e) => e.body.prefix.len() + NONCE_LEN + TAG_LEN,
             };
-            for at in 0..least {
+            for at in 0..min_len {
                 assert!(parse(&bytes[..at]).is_none(), "{suite:?} cut at {at}");
             }
             for (at, byte) in [(0, b'X'), (3, 0), (3, 2), (4, 0), (4, 7)] {
@@ -473,7 +473,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nothing_panics_and_parts_add_up(
+        fn any_blob_that_parses_encodes_back_to_the_same_bytes(
             suite in 0_u8..8, tail in proptest::collection::vec(any::<u8>(), 0..400),
         ) {
             let mut bytes = MAGIC.to_vec();

@@ -198,8 +198,9 @@ impl fmt::Display for SealHealth {
 /// Classifies a PKCS#11 error by the recovery that it needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pkcs11ErrorClass {
-    /// The module reports invalid data. So does a module with another key or a broken secure
-    /// channel, so the data is blamed only if the key still decrypts its canary.
+    /// The module reports invalid data. It also does so if the key is a different one or its secure
+    /// channel to the HSM is broken, so the data counts as damaged only if the key still decrypts
+    /// its canary.
     Data,
     /// Either the data or the HSM is at fault: the data, if the key still decrypts its canary.
     Ambiguous,
@@ -451,7 +452,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn classes_of_the_codes_that_were_measured() {
+    fn return_codes_observed_on_real_modules_are_classified() {
         for (rv, want) in [
             (RvError::GeneralError, Pkcs11ErrorClass::Ambiguous),
             (RvError::EncryptedDataInvalid, Pkcs11ErrorClass::Data),
@@ -473,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_short_and_say_what_to_do() {
+    fn errors_are_described_briefly_and_unhealthy_states_fail_calls() {
         let error = Pkcs11Error::Pkcs11(RvError::DeviceError, Function::Encrypt);
         assert_eq!(describe_pkcs11_error(&error), "DeviceError@Encrypt");
         assert_eq!(SealHealth::Ok.call_error(), None);

@@ -181,7 +181,7 @@ mod tests {
     };
 
     #[test]
-    fn values_and_keys_are_told_apart() {
+    fn layers_of_values_and_kinds_of_keys_are_recognized() {
         let barrier = Barrier::new(Keyring::generate(0, b"", b"").unwrap());
         let value = barrier.encrypt("a/bc", b"12345", 0).unwrap();
         assert_eq!(

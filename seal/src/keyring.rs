@@ -626,7 +626,7 @@ mod tests {
     }
 
     #[test]
-    fn another_ca_leaves_the_keys_alone() {
+    fn taking_the_ca_of_another_keyring_keeps_the_encryption_keys() {
         let (_, keyring, _) = sample();
         let name_key = keyring.name_key.clone();
         let other = Keyring::generate(1, b"other cert", b"other key").unwrap();
@@ -637,10 +637,10 @@ mod tests {
     }
 
     #[test]
-    fn a_new_ca_is_trusted_before_it_takes_over_and_the_old_one_after() {
+    fn a_ca_is_trusted_before_its_activation_and_after_its_replacement() {
         let (root, mut keyring, _) = sample();
         let mut states = Vec::new();
-        let mut look = |keyring: &Keyring| {
+        let mut record_state = |keyring: &Keyring| {
             let stored = keyring.encrypt(&root).unwrap();
             let back = Keyring::decrypt(&root, &stored).unwrap();
             let other = Keyring::generate(1, b"x", b"y").unwrap().with_ca_of(&back);
@@ -649,21 +649,21 @@ mod tests {
             let shown = [&trusted[..], b" ", back.ca_key()].concat();
             states.push(String::from_utf8(shown).unwrap());
         };
-        look(&keyring);
+        record_state(&keyring);
         assert!(!keyring.advance_ca());
         keyring.prepare_ca(b"new", b"k2");
         keyring.prepare_ca(b"newer", b"k3");
-        look(&keyring);
+        record_state(&keyring);
         assert!(keyring.advance_ca());
-        look(&keyring);
+        record_state(&keyring);
         assert!(keyring.advance_ca());
-        look(&keyring);
+        record_state(&keyring);
         assert!(!keyring.advance_ca());
         assert_eq!(states, ["cert key", "certnew key", "newcert k2", "new k2"]);
     }
 
     #[test]
-    fn every_flip_and_every_cut_is_refused() {
+    fn a_flipped_bit_in_any_byte_and_every_truncation_are_rejected() {
         let (root, _, stored) = sample();
         for at in 0..stored.len() {
             let mut bad = stored.clone();
@@ -726,7 +726,7 @@ mod tests {
     }
 
     #[test]
-    fn terms_end_before_they_look_like_an_envelope() {
+    fn rotation_fails_at_the_term_limit() {
         let mut keyring = Keyring::generate(0, b"", b"").unwrap();
         keyring.keys[0].term = TERM_LIMIT - 1;
         assert_eq!(keyring.rotate(0, 0), Err(KeyringError::Full));

@@ -69,9 +69,9 @@ impl Wrapping {
             .filter_map(|(part, is_filled)| is_filled.then_some(part))
     }
 
-    /// Returns the parts that an HSM or a protector must open, any one of which decrypts such a
-    /// value. A part that another seal key wraps is replaced by that key's parts. Empty if no
-    /// recorded key decrypts the value.
+    /// Returns the parts, each in an HSM or encrypted by a protector, of which any one is enough to
+    /// decrypt a value with this wrapping. A part that another seal key wraps is replaced by that
+    /// key's parts. Empty if no recorded key decrypts the value.
     #[must_use]
     pub fn keys(self, config: &SealConfig) -> Vec<&SealKey> {
         let mut keys = Vec::new();
@@ -135,7 +135,7 @@ impl NeededKey {
 }
 
 /// Returns the name of the key that currently protects `part`. The record's `label` is not updated
-/// when another static or cloud key takes over.
+/// when the part is rewrapped by another static or cloud key.
 pub(crate) fn physical_key_label(part: &SealKey) -> &str {
     let protected = part
         .protected_key()

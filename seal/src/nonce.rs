@@ -10,7 +10,7 @@
 //!
 //! With a working generator this is as good as a random nonce, and the same limits apply. In the
 //! `fips` build only envelopes and the IVs passed to an HSM use these nonces; the FIPS module
-//! generates the others.
+//! generates all other nonces.
 //!
 //! Source: the synthetic IV of Rogaway and Shrimpton, "Deterministic Authenticated-Encryption"
 //! (2006), here with randomness.
@@ -36,7 +36,7 @@ impl NonceGenerator {
     /// Generates a nonce for one encryption. `inputs` are its plaintext and associated data.
     pub(crate) fn generate<const N: usize>(&self, inputs: &[&[u8]]) -> [u8; N] {
         // Use the user-space generator: a system call for each value would cost as much as the
-        // rest.
+        // encryption.
         let mut random = Zeroizing::new([0; 32]);
         primitives::rng().fill_bytes(&mut *random);
         self.derive(&random, inputs)

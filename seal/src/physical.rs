@@ -7,7 +7,7 @@
 //! Invariants
 //! - Two names that may refer to the same key count as the same key, because a seal's name does not
 //!   identify the device behind it.
-//! - A seal key that a node plans from its `seal` stanzas
+//! - The next seal key that a node selects (*plans*) from its `seal` stanzas
 //!   [matches](SealConfig::is_acceptable_next_key) those stanzas.
 
 mod cloud;
@@ -68,7 +68,7 @@ impl PhysicalKeyName {
         )
     }
 
-    /// Whether destroying one may destroy the other.
+    /// Whether both names may refer to the same key, so that destroying one would destroy both.
     #[must_use]
     pub fn is_same_key(&self, other: &Self) -> bool {
         if self.has_label_of(other) && self.id == other.id {

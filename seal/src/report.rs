@@ -152,7 +152,7 @@ mod tests {
         keyring::Keyring,
     };
 
-    fn sealed(iv: usize, ciphertext: usize) -> SealCiphertext {
+    fn dummy_ciphertext(iv: usize, ciphertext: usize) -> SealCiphertext {
         SealCiphertext {
             iv: vec![0; iv],
             ciphertext: vec![0; ciphertext],
@@ -163,19 +163,19 @@ mod tests {
     fn whole() -> Vec<u8> {
         envelope::encode_whole(
             &BlobHeader::new(EnvelopeSuite::WholeGcm, 4).encode(),
-            &sealed(12, 48),
+            &dummy_ciphertext(12, 48),
         )
         .unwrap()
     }
 
     fn enveloped(suite: EnvelopeSuite, key: &SealCiphertext, len: usize) -> Vec<u8> {
-        let bound = [
+        let aad_prefix = [
             BlobHeader::new(suite, 4).encode(),
             vec![0; envelope::DEK_ID_LEN],
         ]
         .concat();
         [
-            envelope::encode_dek(&bound, key).unwrap(),
+            envelope::encode_dek(&aad_prefix, key).unwrap(),
             vec![0; 28 + len],
         ]
         .concat()
@@ -184,8 +184,8 @@ mod tests {
     #[test]
     fn headers_name_the_layer_and_the_seals() {
         let barrier = Barrier::new(Keyring::generate(0, b"", b"").unwrap());
-        let gcm = |len| enveloped(EnvelopeSuite::DekGcm, &sealed(12, 48), len);
-        let oaep = enveloped(EnvelopeSuite::DekOaep, &sealed(0, 256), 32);
+        let gcm = |len| enveloped(EnvelopeSuite::DekGcm, &dummy_ciphertext(12, 48), len);
+        let oaep = enveloped(EnvelopeSuite::DekOaep, &dummy_ciphertext(0, 256), 32);
         let slotted = |suite, seals: &[Vec<u8>]| slots::encode(suite, 4, seals, &[]).unwrap();
         let data_key = [
             slotted(slots::SUITE_DATA_KEY, &[vec![], whole()]),
@@ -217,7 +217,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_header_agrees_with_the_readers(rest in proptest::collection::vec(0..9u8, 0..100)) {
+        fn a_recognized_header_has_the_key_version_that_wrapped_by_returns(rest in proptest::collection::vec(0..9u8, 0..100)) {
             let stored = [envelope::MAGIC.as_slice(), &rest].concat();
             let found = header(&stored);
             prop_assert!(found.outer == OutermostLayer::Unrecognized || slots::wrapped_by(&stored) == Some(found.version));

@@ -8,7 +8,8 @@
 //! generator of `blahaj`'s field) to 3 (a generator of Vault's).
 //!
 //! Invariants
-//! - Every share of several has its own random x, never 0 (a share at 0 would be the secret).
+//! - If there are several shares, each has its own random x, never 0 (a share at 0 would be the
+//!   secret).
 //! - A wrong set of shares is not detected here. The caller must verify the recovered key, by its
 //!   stored record or by decrypting the seal key with it.
 
@@ -69,7 +70,7 @@ pub fn split(
             .collect::<Vec<_>>(),
     );
 
-    // All 255 points are computed and a random choice is kept, so that x is random as in Vault.
+    // All 255 points are computed and a random subset is kept, so that x is random as in Vault.
     let mut rng = crate::primitives::rng();
     let mut points: Vec<Share> = Sharks(threshold).dealer_rng(&mapped, &mut rng).collect();
     let (chosen, _) = points.partial_shuffle(&mut rng, usize::from(shares));
@@ -248,7 +249,7 @@ mod tests {
         assert_ne!(&*combine(&mixed, 3).unwrap(), &secret);
     }
 
-    /// Multiplication modulo 0x100 + `reduce`, the slow way.
+    /// Multiplication modulo 0x100 + `reduce`, by shift and add.
     fn multiply(mut a: u8, mut b: u8, reduce: u8) -> u8 {
         let mut product = 0;
         while b > 0 {
@@ -313,29 +314,32 @@ mod tests {
         let short = &c[1..].to_vec();
         let empty = &Vec::new();
         let (one, two) = (&vec![1], &vec![2]);
-        fn no(given: &[&Vec<u8>], threshold: u8) -> ShareError {
+        fn combine_error(given: &[&Vec<u8>], threshold: u8) -> ShareError {
             combine(given, threshold).map(|_| ()).unwrap_err()
         }
         assert_eq!(
-            no(&[a, b], 3),
+            combine_error(&[a, b], 3),
             ShareError::Count {
                 needed: 3,
                 given: 2
             }
         );
         assert_eq!(
-            no(&[a, b, c], 2),
+            combine_error(&[a, b, c], 2),
             ShareError::Count {
                 needed: 2,
                 given: 3
             }
         );
-        assert_eq!(no(&[a, b, a], 3), ShareError::Duplicate);
-        assert_eq!(no(&[a, b, &zero], 3), ShareError::Malformed);
-        assert_eq!(no(&[a, b, short], 3), ShareError::Malformed);
-        assert_eq!(no(&[empty, empty, empty], 3), ShareError::Malformed);
-        assert_eq!(no(&[one, two], 2), ShareError::Malformed);
-        assert_eq!(no(&[], 0), ShareError::Threshold);
+        assert_eq!(combine_error(&[a, b, a], 3), ShareError::Duplicate);
+        assert_eq!(combine_error(&[a, b, &zero], 3), ShareError::Malformed);
+        assert_eq!(combine_error(&[a, b, short], 3), ShareError::Malformed);
+        assert_eq!(
+            combine_error(&[empty, empty, empty], 3),
+            ShareError::Malformed
+        );
+        assert_eq!(combine_error(&[one, two], 2), ShareError::Malformed);
+        assert_eq!(combine_error(&[], 0), ShareError::Threshold);
     }
 
     #[test]
@@ -355,7 +359,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn no_shares_panic(
+        fn arbitrary_shares_never_panic(
             shares in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..6), 0..6),
             threshold in 0_u8..7,
         ) {

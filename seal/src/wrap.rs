@@ -13,12 +13,12 @@
 //! Invariants
 //! - A value wrapped by one of these methods cannot be unwrapped as the output of another.
 //! - One data key is used for at most `MAX_VALUES_PER_DEK` values and for at most `DEK_LIFETIME`,
-//!   so the HSM's speed limits batches, not writes. Each value has its own key, derived from the
-//!   data key.
-//! - Except for direct seal wrap, the HSM's decryptions are cached under a digest of everything
-//!   that it authenticated: at most `CACHE_CAPACITY` entries in each cache, each for at most
-//!   `CACHE_TTL`. Data keys are wiped on eviction, but the last one for writing stays in memory
-//!   until it is replaced or cleared. Concurrent readers of one entry share one HSM call.
+//!   so writes need one HSM call per data key, not one per value. Each value has its own key,
+//!   derived from the data key.
+//! - Except for direct seal wrap, the HSM's decryptions are cached under a digest of their whole
+//!   input: at most `CACHE_CAPACITY` entries in each cache, each for at most `CACHE_TTL`. Data keys
+//!   are wiped on eviction, but the current data key for writes stays in memory until it is
+//!   replaced or cleared. Concurrent readers of one entry share one HSM call.
 //! - When the HSM becomes unavailable, [`SealWrapper::wrap`] works until the current data key
 //!   reaches one of its limits, and then fails. The other methods of wrapping need the HSM for
 //!   every value. Nothing is written unwrapped.

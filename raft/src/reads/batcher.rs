@@ -83,7 +83,7 @@ async fn run<F>(
 {
     let mut batch = Vec::new();
     while readers.recv_many(&mut batch, MAX_WAITING_READERS).await > 0 {
-        // Requests that have arrived but are not yet scheduled join this probe.
+        // Let the other runnable tasks run first, so that their reads join this probe.
         gather(&mut readers, &mut batch, MAX_WAITING_READERS).await;
         // Some readers may have given up.
         batch.retain(|reader| !reader.is_closed());
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_reader_that_comes_during_a_probe_gets_the_next_one() {
+    async fn a_reader_that_arrives_during_a_probe_is_served_by_the_next_probe() {
         let probes = Arc::new(AtomicU64::new(0));
         let go = Arc::new(Notify::new());
         let probe_count = Arc::clone(&probes);
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_probe_that_hangs_is_given_up() {
+    async fn a_hanging_probe_times_out() {
         let batcher = ReadBatcher::spawn(
             std::future::pending::<ReadIndexResult>,
             Duration::from_millis(50),

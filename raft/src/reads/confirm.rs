@@ -17,7 +17,7 @@
 //!
 //! Invariants
 //! - A vote is read from the log store, which records it before any other node learns of it; never
-//!   from the metrics, which lag behind.
+//!   from openraft's metrics, which lag behind.
 //! - Only a leader elected in this process counts: one that has restarted may have forgotten what
 //!   it had committed.
 //! - The index covers everything that any client can have seen: on this node, every entry from the
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_leader_of_this_life_that_has_applied_its_own_entry_claims_an_index() {
+    fn only_a_leader_elected_since_startup_that_applied_its_own_entry_claims_an_index() {
         let own = leader(3, 1);
         for (vote, leading_as, applied, visible_index, index) in [
             (own, Some(own), Some(log_id(3, 1, 7)), 0, Some(7)),
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quorum_of_every_set_of_voters_has_to_stand_by() {
+    fn a_majority_of_every_voter_set_must_confirm_the_vote() {
         let sets = |sets: &[&[u64]]| {
             let sets = sets.iter().map(|set| set.iter().copied().collect());
             sets.collect::<Vec<BTreeSet<u64>>>()
@@ -338,8 +338,8 @@ mod tests {
                 index: 0,
                 voters,
             };
-            let said = claim.is_proven_by(&confirmed.iter().copied().collect());
-            assert_eq!(said, proven, "{:?} {confirmed:?}", claim.voters);
+            let is_proven = claim.is_proven_by(&confirmed.iter().copied().collect());
+            assert_eq!(is_proven, proven, "{:?} {confirmed:?}", claim.voters);
         }
     }
 }

@@ -155,23 +155,23 @@ mod tests {
 
     /// A walk does not see writes that are applied while it runs.
     #[tokio::test]
-    async fn a_walk_sees_one_moment() {
+    async fn a_walk_reads_a_point_in_time_view() {
         let dir = tempfile::tempdir().unwrap();
         let stores = Stores::open(dir.path(), &identity(1)).unwrap();
         apply(&stores, vec![put(0, "b"), put(1, "c"), put(2, "d")]).await;
         let reads = LocalStateReader::new(stores.state());
         let (seen, mut at) = tokio::sync::mpsc::unbounded_channel();
-        let (go_on, gone_on) = std::sync::mpsc::channel::<()>();
+        let (resume, resumed) = std::sync::mpsc::channel::<()>();
         let visit = move |key: &[u8]| {
             seen.send(key.to_vec()).unwrap();
             // Blocks at the first key.
-            let _ = gone_on.recv();
+            let _ = resumed.recv();
             ControlFlow::Continue(None)
         };
         let meanwhile = async {
             assert_eq!(at.recv().await.unwrap(), b"b");
             apply(&stores, vec![put(3, "a"), put(4, "cc"), put(5, "e")]).await;
-            drop(go_on);
+            drop(resume);
         };
         let (walked, ()) = tokio::join!(reads.walk_at(0, b"", visit), meanwhile);
         walked.unwrap();
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_walk_leaves_out_what_it_is_told_to() {
+    async fn a_walk_skips_past_the_key_that_the_visitor_returns() {
         let dir = tempfile::tempdir().unwrap();
         let stores = Stores::open(dir.path(), &identity(1)).unwrap();
         let names = |from, to| (from..to).map(|n| format!("{n:03}").leak() as &'static str);
@@ -232,13 +232,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_what_is_on_the_disk_waits_for_a_reader() {
+    async fn only_uncached_reads_wait_for_a_pool_worker() {
         let dir = tempfile::tempdir().unwrap();
         let stores = Stores::open(dir.path(), &identity(1)).unwrap();
         append(&stores.log, vec![put(0, "a"), put(1, "b")]).await;
         apply(&stores, vec![put(0, "a"), put(1, "b")]).await;
         let reads = LocalStateReader::new(stores.state());
-        // Every reader is blocked, as by a hung disk.
+        // Every worker of the pool is blocked, as by a hung disk.
         let held = block_all_workers(&reads.pool).await;
         assert!(reads.get_at(0, b"a").now_or_never().is_none());
         assert!(reads.mod_index(b"b").now_or_never().is_none());

@@ -234,8 +234,8 @@ impl DiskReadWorker {
         let mut last_duration = None;
         while let Some(work) = self.next_job(last_duration) {
             let started_at = Instant::now();
-            // A panic drops the job's sender, which notifies the caller. Its message has gone to
-            // standard error.
+            // A panic drops the job's sender, which notifies the caller. The panic hook has already
+            // printed the panic's message.
             let _ = std::panic::catch_unwind(AssertUnwindSafe(work));
             last_duration = Some(started_at.elapsed());
         }
@@ -307,7 +307,7 @@ pub(crate) mod tests {
         assert!((&mut scan).now_or_never().is_none());
         // No caller scales up for this job, so it runs only if it gets a worker at once.
         let (sender, done) = oneshot::channel();
-        let _place = pool.enqueue(Box::new(move || sender.send(()).unwrap()));
+        let _queued = pool.enqueue(Box::new(move || sender.send(()).unwrap()));
         done.await.unwrap();
         drop(release);
         assert!(scan.await.unwrap());
@@ -341,7 +341,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn one_reader_does_what_has_come_together() {
+    async fn one_worker_runs_all_fast_jobs_that_are_queued_together() {
         let pool = DiskReadPool::new();
         prevent_stall_detection(&pool);
         let (release, released) = mpsc::channel::<()>();
@@ -363,7 +363,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn a_read_that_hangs_holds_up_no_other() {
+    async fn a_hanging_read_does_not_block_other_reads() {
         let pool = DiskReadPool::new();
         let (release, released) = mpsc::channel::<()>();
         let mut hangs = Box::pin(pool.run(move || released.recv().unwrap_err()));
@@ -374,13 +374,13 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn readers_double_while_work_waits() {
+    async fn workers_double_while_a_job_stays_queued() {
         let pool = DiskReadPool::new();
         let (hanging, release) = hanging_jobs();
-        let places: Vec<_> = (0..2 * MAX_WORKERS)
+        let queued_reads: Vec<_> = (0..2 * MAX_WORKERS)
             .map(|_| pool.enqueue(hanging()))
             .collect();
-        let last = places.last().unwrap();
+        let last = queued_reads.last().unwrap();
         let running = || lock(&pool.0).running_workers;
         while running() < MAX_WORKERS {
             let before = running();
@@ -395,25 +395,25 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn slow_reads_have_a_reader_each() {
+    async fn slow_reads_get_a_worker_each() {
         let pool = DiskReadPool::new();
-        for (typical, each) in [
+        for (typical, expects_worker_per_job) in [
             (SLOW_READ_THRESHOLD, false),
             (2 * SLOW_READ_THRESHOLD, true),
         ] {
             lock(&pool.0).average_duration = typical;
             prevent_stall_detection(&pool);
             let (hanging, release) = hanging_jobs();
-            let places: Vec<_> = (0..8).map(|_| pool.enqueue(hanging())).collect();
-            assert_eq!(lock(&pool.0).running_workers == 8, each);
+            let queued_reads: Vec<_> = (0..8).map(|_| pool.enqueue(hanging())).collect();
+            assert_eq!(lock(&pool.0).running_workers == 8, expects_worker_per_job);
             drop(release);
             wait_until_idle(&pool).await;
-            drop(places);
+            drop(queued_reads);
         }
     }
 
     #[test]
-    fn what_is_slow_now_and_then_is_quick() {
+    fn one_slow_read_does_not_raise_the_average_above_the_threshold() {
         let pool = DiskReadPool::new();
         let mut queue = lock(&pool.0);
         queue.record_duration(Duration::from_secs(30));
@@ -429,7 +429,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn a_reader_that_is_held_up_is_not_counted_on() {
+    async fn a_new_job_gets_its_own_worker_if_the_running_worker_is_stalled() {
         let pool = DiskReadPool::new();
         let (hanging, release) = hanging_jobs();
         let held = pool.enqueue(hanging());
@@ -446,7 +446,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn readers_are_no_more_than_the_limit_and_nothing_unwanted_waits() {
+    async fn workers_are_limited_and_cancelled_jobs_leave_the_queue() {
         let pool = DiskReadPool::new();
         let held = block_all_workers(&pool).await;
         let waits = timeout(Duration::from_millis(20), pool.run(|| 1));
@@ -454,20 +454,20 @@ pub(crate) mod tests {
         assert_eq!(lock(&pool.0).running_workers, MAX_WORKERS);
         assert_eq!(lock(&pool.0).queued_jobs.len(), 0);
 
-        let mut still = Box::pin(pool.run(|| 2));
-        let mut unwanted = Box::pin(pool.run(|| 3));
-        assert!((&mut still).now_or_never().is_none());
-        assert!((&mut unwanted).now_or_never().is_none());
+        let mut awaited = Box::pin(pool.run(|| 2));
+        let mut cancelled = Box::pin(pool.run(|| 3));
+        assert!((&mut awaited).now_or_never().is_none());
+        assert!((&mut cancelled).now_or_never().is_none());
         assert_eq!(lock(&pool.0).queued_jobs.len(), 2);
-        drop(unwanted);
+        drop(cancelled);
         assert_eq!(lock(&pool.0).queued_jobs.len(), 1);
         drop(held);
-        assert_eq!(still.await.unwrap(), 2);
+        assert_eq!(awaited.await.unwrap(), 2);
         wait_until_idle(&pool).await;
     }
 
     #[tokio::test]
-    async fn a_panic_is_told_to_its_caller_alone() {
+    async fn a_panic_fails_only_its_own_job() {
         let pool = DiskReadPool::new();
         let panics = pool.run(|| panic!("ordered by the test"));
         let other = pool.run(|| 7);
@@ -478,7 +478,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_runtime_that_ends_counts_its_readers_out() {
+    fn runtime_shutdown_resets_the_count_of_running_workers() {
         let pool = DiskReadPool::new();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()

@@ -11,8 +11,8 @@
 //!   matching holds throughout.
 //! - Logs are compared only among nodes that do not run Raft, so their reports stay true.
 //! - Neither a vote nor an entry is written before the decision; only a damaged state may be
-//!   rebuilt from this node's own data. The file is renamed or removed last, so after a crash the
-//!   recovery is repeated.
+//!   rebuilt from this node's own data. `peers.json` is renamed or removed last, so after a crash
+//!   the recovery is repeated.
 
 mod peers;
 mod plan;
@@ -217,8 +217,9 @@ impl QuorumRecovery<'_> {
                     ),
                 };
 
-                // A node that has not seen this one may be beginning an epoch right now. It reports
-                // that by the next round, so begin one only if two rounds in a row say so.
+                // A node that has not received this node's report may be beginning an epoch right
+                // now. Its report would show that by the next round, so begin an epoch only if two
+                // consecutive rounds yield the same plan.
                 let is_repeated = previous.replace(step.clone()).as_ref() == Some(&step);
                 let reason = match step {
                     QuorumRecoveryStep::Wait(reason) => Some(reason),
@@ -367,8 +368,9 @@ impl QuorumRecovery<'_> {
         result
     }
 
-    /// The first node whose last committed entry is not in this node's log. Without a quorum, the
-    /// most up-to-date log may lack it (Ongaro's dissertation, figure 3.7).
+    /// The first node whose last committed entry is not in this node's log. Unless the compared
+    /// logs are a quorum, the most up-to-date of them may lack that entry (Ongaro's dissertation,
+    /// figure 3.7).
     async fn first_peer_whose_commit_is_missing_here<'n>(
         &self,
         committed: &'n [(String, LogId)],
@@ -400,7 +402,8 @@ impl QuorumRecovery<'_> {
     }
 
     async fn follow_epoch(&self, epoch: Epoch) -> io::Result<()> {
-        // No node has ID 0, so the vote for any candidate of the epoch is higher.
+        // No node has ID 0, so this vote is lower than a vote for any real candidate of the epoch,
+        // and does not prevent one.
         let term = self.vote_in_epoch(epoch, 0).await?;
         tracing::warn!(
             term,

@@ -2,7 +2,7 @@
 //! `[{"id": "a", "address": "10.0.0.1:8201", "non_voter": false}]`.
 //!
 //! As in Vault, field names are case-insensitive and unknown fields are ignored. A byte order mark,
-//! UTF-16, and a scheme before the address are accepted as well, since they have only one meaning.
+//! UTF-16, and a scheme before the address are accepted as well, since they are unambiguous.
 
 use std::{
     fs::File,

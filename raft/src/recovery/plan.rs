@@ -5,8 +5,9 @@
 //! - Only the node with the most up-to-date log among those that have reported writes the new
 //!   membership. Without a quorum of the old membership that log may still lack a committed entry,
 //!   so the caller first checks it against what the others have committed.
-//! - It does so once every listed node has reported, or earlier if the nodes that have reported are
-//!   a quorum of both the old membership (and so hold every acknowledged write) and the new one.
+//! - That node writes the membership once every listed node has reported, or earlier if the nodes
+//!   that have reported are a quorum of both the old membership (and so hold every acknowledged
+//!   write) and the new one.
 //!
 //! Source: Ongaro's dissertation §3.6.1 (election restriction).
 
@@ -170,8 +171,8 @@ fn reason_not_to_begin(
     if reports.all(|(peer, report)| report.is_damaged && !peer.allow_damaged) {
         return Some(ALL_DAMAGED_MESSAGE.to_owned());
     }
-    // A Raft ID is the index of the entry that was written when the node joined, so a shorter log
-    // has never caught up.
+    // A Raft ID is the index of the entry that was written when the node joined, so a node whose
+    // log ends before that index has never caught up.
     if own_report.last.is_none_or(|last| last.index < own_id) {
         let reason = "this node has not received the cluster's data since it joined; recover from \
                       another node, or restore a snapshot";
@@ -271,7 +272,7 @@ mod tests {
     use super::*;
     use crate::types::{error::DialError, log_id};
 
-    fn at(term: u64, index: u64) -> Option<PeerRecoveryReport> {
+    fn report_at(term: u64, index: u64) -> Option<PeerRecoveryReport> {
         Some(PeerRecoveryReport {
             last: Some((&log_id(term, 1, index)).into()),
             epoch: Epoch::from_term(term).0,
@@ -318,40 +319,60 @@ mod tests {
     }
 
     #[test]
-    fn only_a_log_with_every_acknowledged_write_begins() {
+    fn only_a_node_with_every_acknowledged_write_begins_an_epoch() {
         let down = || None;
         let recovered = |tag| Epoch::default().next(tag).first_term().unwrap();
-        let running = |term| changed(at(term, 0), |it| it.is_running = true);
-        let led = changed(running(2), |it| it.has_leader = true);
-        let other_file = changed(at(2, 8), |it| it.members = vec![1]);
-        let damaged = changed(at(2, 9), |it| it.is_damaged = true);
+        let running = |term| changed(report_at(term, 0), |it| it.is_running = true);
+        let with_leader = changed(running(2), |it| it.has_leader = true);
+        let other_file = changed(report_at(2, 8), |it| it.members = vec![1]);
+        let damaged = changed(report_at(2, 9), |it| it.is_damaged = true);
         for (members, reports, want) in [
-            (3, vec![at(2, 9)], "begin 1"),
-            (3, vec![at(recovered(1), 9)], "begin 2"),
-            (3, vec![at(2, 9), at(2, 8), at(1, 20)], "begin 1"),
-            (3, vec![at(1, 20), at(2, 8), at(1, 9)], "`n2`, whose log"),
-            (3, vec![at(2, 9), at(2, 8), down()], "begin 1"),
+            (3, vec![report_at(2, 9)], "begin 1"),
+            (3, vec![report_at(recovered(1), 9)], "begin 2"),
             (
                 3,
-                vec![at(2, 9), down()],
+                vec![report_at(2, 9), report_at(2, 8), report_at(1, 20)],
+                "begin 1",
+            ),
+            (
+                3,
+                vec![report_at(1, 20), report_at(2, 8), report_at(1, 9)],
+                "`n2`, whose log",
+            ),
+            (3, vec![report_at(2, 9), report_at(2, 8), down()], "begin 1"),
+            (
+                3,
+                vec![report_at(2, 9), down()],
                 "`n2` (connecting to node 2 timed out)",
             ),
-            // The third may be the only survivor with an acknowledged write.
-            (5, vec![at(2, 9), at(2, 8), down()], "waiting for `n3`"),
-            // The third is not a member.
-            (2, vec![at(2, 9), at(2, 8), down()], "waiting for `n3`"),
-            (3, vec![at(2, 9), at(2, 8), other_file], "different"),
-            (3, vec![at(2, 9), running(2)], "restart it"),
-            (3, vec![at(2, 9), led], "unneeded"),
+            // Node 3 may be the only survivor with an acknowledged write.
+            (
+                5,
+                vec![report_at(2, 9), report_at(2, 8), down()],
+                "waiting for `n3`",
+            ),
+            // Node 3 is not a member.
+            (
+                2,
+                vec![report_at(2, 9), report_at(2, 8), down()],
+                "waiting for `n3`",
+            ),
             (
                 3,
-                vec![at(2, 9), at(2, 8), running(recovered(1))],
+                vec![report_at(2, 9), report_at(2, 8), other_file],
+                "different",
+            ),
+            (3, vec![report_at(2, 9), running(2)], "restart it"),
+            (3, vec![report_at(2, 9), with_leader], "unneeded"),
+            (
+                3,
+                vec![report_at(2, 9), report_at(2, 8), running(recovered(1))],
                 "to connect",
             ),
             (
                 3,
                 vec![
-                    at(2, 9),
+                    report_at(2, 9),
                     changed(running(recovered(1)), |it| it.members = vec![1]),
                 ],
                 "already",
@@ -359,7 +380,7 @@ mod tests {
             (
                 3,
                 vec![
-                    at(2, 9),
+                    report_at(2, 9),
                     changed(running(recovered(1)), |it| it.last = None),
                 ],
                 "start that node",
@@ -367,18 +388,18 @@ mod tests {
             (
                 3,
                 vec![
-                    at(2, 9),
+                    report_at(2, 9),
                     changed(running(recovered(1)), |it| it.lacks_committed = true),
                 ],
                 "separately",
             ),
-            (3, vec![damaged.clone(), at(2, 8)], "begin 1"),
+            (3, vec![damaged.clone(), report_at(2, 8)], "begin 1"),
             (
                 3,
-                vec![at(recovered(2), 9), at(recovered(1), 9)],
+                vec![report_at(recovered(2), 9), report_at(recovered(1), 9)],
                 "separately",
             ),
-            (3, vec![at(2, 9), damaged.clone()], "begin 1"),
+            (3, vec![report_at(2, 9), damaged.clone()], "begin 1"),
             (3, vec![damaged], "damaged"),
             (3, vec![Some(PeerRecoveryReport::default())], "not received"),
         ] {

@@ -57,7 +57,7 @@ pub struct ChangeStreamBatch {
     /// Term of the entry at `through`.
     pub term: u64,
     /// The [timeline](crate::RaftState::timeline) at `after` and at `through`. A consumer must
-    /// compare it with its own.
+    /// compare it with the timeline of the data that it already has.
     pub timeline: [u8; 16],
     /// An upper bound on the value that [`crate::RaftState::put_count`] had at `through`.
     pub put_count: u64,

@@ -349,7 +349,7 @@ impl Command {
             return Err(CommandError::UnknownFormat(proto.format));
         }
         // prost drops the fields that it does not know. Applying the rest would make this node's
-        // state differ.
+        // state differ from that of newer nodes.
         if proto.encoded_len() < encoded.0.len() {
             return Err(CommandError::Malformed(
                 "unknown operation or field; this node runs an older version than the leader",
@@ -557,7 +557,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_newer_format_is_refused_by_name() {
+    fn a_newer_format_is_rejected_as_unknown_format() {
         let proto = CommandProto {
             format: FORMAT + 1,
             request_id: Bytes::from_static(&[0; 16]),
@@ -582,7 +582,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_step_of_a_restore_comes_first_or_not_at_all() {
+    fn a_restore_step_is_rejected_unless_it_is_the_first_operation() {
         let abort = || Op::Restore(RestoreStep::Abort { id: [1; 16] });
         let command = Command {
             ops: vec![abort(), abort()],

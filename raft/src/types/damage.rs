@@ -15,7 +15,7 @@ pub enum DamageKind {
     State,
     /// The state has valid checksums and differs from that of a majority of voters.
     Diverged,
-    /// The Raft snapshot that the node keeps for other members.
+    /// The Raft snapshot that the node keeps to send to lagging members.
     Snapshot,
     /// A segment of the log.
     Log,

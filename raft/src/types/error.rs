@@ -1,4 +1,5 @@
-//! This crate's errors: one enum per operation, one variant per thing the caller does next.
+//! This crate's errors: one enum per operation, one variant per case that the caller handles
+//! differently.
 //!
 //! Invariants
 //! - No message contains a key, a value or the name of a secret.
@@ -42,7 +43,7 @@ pub enum OpenError {
         /// The database.
         path: PathBuf,
     },
-    /// Written by a version with another layout.
+    /// Written by a version with another on-disk layout.
     #[error(
         "`{}` has layout {format}, which this version of strongroom does not support: start the \
          newer version that wrote it. Nothing was changed",
@@ -78,8 +79,8 @@ pub enum OpenError {
         /// The reason: RocksDB's error message.
         why: String,
     },
-    /// Stored data is missing or damaged. Running on it would break guarantees that this node gave
-    /// to the cluster.
+    /// Stored data is missing or damaged. Running on it could lose votes that this node has cast,
+    /// or entries that it has acknowledged.
     #[error(
         "`{}` is damaged ({why}); this node must not run on it. {REJOIN_ADVICE}",
         path.display()

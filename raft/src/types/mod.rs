@@ -1,4 +1,4 @@
-//! The types that all other folders use, and their encodings. This file fixes openraft's type
+//! The types that all other folders use, and their encodings. This file defines openraft's type
 //! parameters.
 //!
 //! Invariants

@@ -13,9 +13,10 @@
 //! - A commit that does not match the staged data (a chunk is missing, duplicated or different)
 //!   changes nothing.
 //! - A restored value's `mod_index` is the log index of its chunk, since its original index could
-//!   identify another value here.
-//! - A commit whose outcome was lost may still be applied until a later entry is ordered after it.
-//!   So only the outcome of an abort reveals the result; reading the state does not.
+//!   be that of a different write in this cluster's log.
+//! - A commit whose outcome is unknown may still be in flight, so reading the state does not reveal
+//!   its result. The outcome of a subsequent abort does: after that, the commit has either taken
+//!   effect or never will.
 
 use std::fmt;
 
@@ -152,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_staged_survives_encoding_and_nothing_else_is_taken_for_it() {
+    fn a_staged_restore_round_trips_and_other_lengths_are_rejected() {
         let mut staging = StagedRestore::new([7; 16]);
         staging.next_seq = 3;
         staging.sum.add(b"k", b"v");
@@ -165,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sum_tells_where_a_key_ends() {
+    fn the_checksum_depends_on_the_boundary_between_key_and_value() {
         let sum = |key: &[u8], value: &[u8]| {
             let mut sum = RowSum::default();
             sum.add(key, value);

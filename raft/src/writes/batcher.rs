@@ -4,11 +4,11 @@
 //! In: encoded commands. Out: their outcomes from openraft.
 //!
 //! A proposal that arrives while the log syncs must wait for the next sync anyway. Submitted one by
-//! one, each such proposal costs an append here, a message to every follower and an append there;
+//! one, each such proposal costs an append here, a message to every follower and an append on each;
 //! submitted together they cost that once. A batch is submitted when this node's log has synced
 //! since the previous batch and at least half as many proposals wait as are in flight, or when none
-//! is in flight any more. So a few clients never wait longer than for the log, and many clients
-//! share messages and syncs.
+//! is in flight any more. So under light load a proposal waits only for the current sync, and under
+//! heavy load proposals share messages and syncs.
 //!
 //! Invariants
 //! - A proposal whose caller stops waiting before it is submitted is never submitted, so nothing
@@ -210,7 +210,7 @@ async fn run<F>(
     let mut in_flight = InFlightBatches::default();
     // Proposals received while waiting for the previous batch are submitted even if no more arrive.
     while !pending.is_empty() || proposals.recv_many(&mut pending, MAX_BATCH_SIZE).await > 0 {
-        // Requests that have arrived but are not yet scheduled join this batch.
+        // Let the other runnable tasks run first, so that their proposals join this batch.
         gather(&mut proposals, &mut pending, MAX_BATCH_SIZE).await;
 
         let batch = in_flight.newest_batch + 1;
@@ -320,44 +320,44 @@ mod tests {
     use super::*;
     use crate::process::lock;
 
-    const QUEUE: usize = 8;
-    const ROOM: usize = 16;
+    const QUEUE_CAPACITY: usize = 8;
+    const PERMITS: usize = 16;
     const NEVER: Duration = Duration::from_secs(3600);
 
     /// A batcher whose proposals end up in a list, and the log's progress.
-    struct Bench {
+    struct Fixture {
         batcher: WriteBatcher,
-        handed: Arc<Mutex<Vec<(EncodedCommand, ProposalResponder)>>>,
+        submitted: Arc<Mutex<Vec<(EncodedCommand, ProposalResponder)>>>,
         durable: watch::Sender<FlushProgress>,
         tasks: TaskSupervisor,
         admission: Arc<Semaphore>,
     }
 
-    impl Bench {
-        fn new(takes: bool, max_delay: Duration) -> Self {
-            let handed = Arc::<Mutex<Vec<(EncodedCommand, ProposalResponder)>>>::default();
-            let submitted = Arc::clone(&handed);
+    impl Fixture {
+        fn new(raft_accepts: bool, max_delay: Duration) -> Self {
+            let submitted = Arc::<Mutex<Vec<(EncodedCommand, ProposalResponder)>>>::default();
+            let recorded = Arc::clone(&submitted);
             let tasks = TaskSupervisor::default();
             let (flush_progress, progress) = watch::channel(FlushProgress::default());
             let batcher = WriteBatcher::spawn(
                 move |command, responder| {
-                    if !takes {
+                    if !raft_accepts {
                         return std::future::ready(Submission::RaftStopped);
                     }
-                    lock(&submitted).push((command, responder));
+                    lock(&recorded).push((command, responder));
                     std::future::ready(Submission::Accepted)
                 },
                 progress,
-                QUEUE,
+                QUEUE_CAPACITY,
                 max_delay,
                 &tasks,
             );
             Self {
                 batcher,
-                handed,
+                submitted,
                 durable: flush_progress,
                 tasks,
-                admission: Arc::new(Semaphore::new(ROOM)),
+                admission: Arc::new(Semaphore::new(PERMITS)),
             }
         }
 
@@ -372,19 +372,19 @@ mod tests {
         }
 
         /// The submitted commands, in order.
-        async fn handed(&self) -> Vec<Bytes> {
+        async fn submitted(&self) -> Vec<Bytes> {
             // The runtime has one thread, so every ready task has run after these yields.
             for _ in 0..20 {
                 tokio::task::yield_now().await;
             }
-            lock(&self.handed)
+            lock(&self.submitted)
                 .iter()
                 .map(|(c, _)| c.0.clone())
                 .collect()
         }
 
-        fn answer(&self, at: usize) {
-            let (_, responder) = lock(&self.handed).remove(at);
+        fn reject_as_not_leader(&self, at: usize) {
+            let (_, responder) = lock(&self.submitted).remove(at);
             responder.on_complete(Err(ForwardToLeader::empty().into()));
         }
 
@@ -395,115 +395,129 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_comes_during_a_sync_is_handed_over_when_it_ends() {
-        let bench = Bench::new(true, NEVER);
-        let _first = bench.propose("a");
-        assert_eq!(bench.handed().await, ["a"], "an idle log is not waited for");
-        let _more = [bench.propose("b"), bench.propose("c")];
-        assert_eq!(bench.handed().await, ["a"]);
-        bench.sync();
-        assert_eq!(bench.handed().await, ["a", "b", "c"]);
+    async fn proposals_that_arrive_during_a_sync_are_submitted_when_it_ends() {
+        let fixture = Fixture::new(true, NEVER);
+        let _first = fixture.propose("a");
+        assert_eq!(
+            fixture.submitted().await,
+            ["a"],
+            "an idle log is not waited for"
+        );
+        let _more = [fixture.propose("b"), fixture.propose("c")];
+        assert_eq!(fixture.submitted().await, ["a"]);
+        fixture.sync();
+        assert_eq!(fixture.submitted().await, ["a", "b", "c"]);
     }
 
     #[tokio::test]
-    async fn many_wait_for_each_other_when_the_log_is_idle() {
-        let bench = Bench::new(true, NEVER);
-        let mut tickets: Vec<_> = ["a", "b", "c", "d"].map(|name| bench.propose(name)).into();
-        assert_eq!(bench.handed().await.len(), 4);
-        bench.sync();
-        tickets.push(bench.propose("e"));
-        assert_eq!(bench.handed().await.len(), 4, "one beside four in flight");
-        tickets.push(bench.propose("f"));
-        assert_eq!(bench.handed().await, ["a", "b", "c", "d", "e", "f"]);
-        bench.sync();
-        tickets.push(bench.propose("g"));
-        assert_eq!(bench.handed().await.len(), 6, "one beside six in flight");
-        bench.answer(0);
+    async fn after_a_sync_a_batch_needs_half_as_many_proposals_as_are_in_flight() {
+        let fixture = Fixture::new(true, NEVER);
+        let mut tickets: Vec<_> = ["a", "b", "c", "d"]
+            .map(|name| fixture.propose(name))
+            .into();
+        assert_eq!(fixture.submitted().await.len(), 4);
+        fixture.sync();
+        tickets.push(fixture.propose("e"));
+        assert_eq!(
+            fixture.submitted().await.len(),
+            4,
+            "one beside four in flight"
+        );
+        tickets.push(fixture.propose("f"));
+        assert_eq!(fixture.submitted().await, ["a", "b", "c", "d", "e", "f"]);
+        fixture.sync();
+        tickets.push(fixture.propose("g"));
+        assert_eq!(
+            fixture.submitted().await.len(),
+            6,
+            "one beside six in flight"
+        );
+        fixture.reject_as_not_leader(0);
         assert!(tickets.remove(0).await.unwrap().is_err());
-        assert_eq!(bench.handed().await, ["b", "c", "d", "e", "f", "g"]);
+        assert_eq!(fixture.submitted().await, ["b", "c", "d", "e", "f", "g"]);
     }
 
     #[tokio::test]
-    async fn no_proposal_waits_for_ever() {
-        let bench = Bench::new(true, Duration::from_millis(1));
-        let _first = bench.propose("a");
-        assert_eq!(bench.handed().await, ["a"]);
-        let _second = bench.propose("b");
-        while bench.handed().await.len() < 2 {
+    async fn a_proposal_is_submitted_after_the_maximum_delay() {
+        let fixture = Fixture::new(true, Duration::from_millis(1));
+        let _first = fixture.propose("a");
+        assert_eq!(fixture.submitted().await, ["a"]);
+        let _second = fixture.propose("b");
+        while fixture.submitted().await.len() < 2 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
 
     #[tokio::test]
     async fn an_outcome_ends_the_wait_for_its_batch_only() {
-        let bench = Bench::new(true, NEVER);
-        let first = bench.propose("a");
-        assert_eq!(bench.handed().await, ["a"]);
-        bench.sync();
-        let second = bench.propose("b");
-        let _third = bench.propose("c");
-        assert_eq!(bench.handed().await, ["a", "b", "c"]);
-        let _fourth = bench.propose("d");
-        bench.answer(0);
+        let fixture = Fixture::new(true, NEVER);
+        let first = fixture.propose("a");
+        assert_eq!(fixture.submitted().await, ["a"]);
+        fixture.sync();
+        let second = fixture.propose("b");
+        let _third = fixture.propose("c");
+        assert_eq!(fixture.submitted().await, ["a", "b", "c"]);
+        let _fourth = fixture.propose("d");
+        fixture.reject_as_not_leader(0);
         assert!(first.await.unwrap().is_err());
         assert_eq!(
-            bench.handed().await,
+            fixture.submitted().await,
             ["b", "c"],
             "the first batch ended long ago"
         );
-        bench.answer(0);
+        fixture.reject_as_not_leader(0);
         assert!(second.await.unwrap().is_err());
-        assert_eq!(bench.handed().await, ["c", "d"]);
+        assert_eq!(fixture.submitted().await, ["c", "d"]);
     }
 
     #[tokio::test]
-    async fn what_was_given_up_is_never_handed_over() {
-        let bench = Bench::new(true, NEVER);
-        let first = bench.propose("a");
-        assert_eq!(bench.handed().await, ["a"]);
+    async fn a_cancelled_proposal_is_never_submitted() {
+        let fixture = Fixture::new(true, NEVER);
+        let first = fixture.propose("a");
+        assert_eq!(fixture.submitted().await, ["a"]);
         assert!(!first.try_cancel(), "it is handed over");
-        let second = bench.propose("b");
-        let _third = bench.propose("c");
+        let second = fixture.propose("b");
+        let _third = fixture.propose("c");
         assert!(second.try_cancel());
         drop(second);
         assert_eq!(
-            bench.admission.available_permits(),
-            ROOM - 2,
+            fixture.admission.available_permits(),
+            PERMITS - 2,
             "it still takes up room, not \"a\""
         );
-        bench.sync();
-        assert_eq!(bench.handed().await, ["a", "c"]);
-        assert_eq!(bench.admission.available_permits(), ROOM);
+        fixture.sync();
+        assert_eq!(fixture.submitted().await, ["a", "c"]);
+        assert_eq!(fixture.admission.available_permits(), PERMITS);
     }
 
     #[tokio::test]
-    async fn a_full_queue_is_not_a_stop() {
-        let bench = Bench::new(true, NEVER);
-        let _first = bench.propose("a");
-        assert_eq!(bench.handed().await, ["a"]);
-        let _waiting: Vec<_> = (0..QUEUE).map(|_| bench.propose("b")).collect();
+    async fn a_full_queue_is_reported_as_full_rather_than_stopped() {
+        let fixture = Fixture::new(true, NEVER);
+        let _first = fixture.propose("a");
+        assert_eq!(fixture.submitted().await, ["a"]);
+        let _waiting: Vec<_> = (0..QUEUE_CAPACITY).map(|_| fixture.propose("b")).collect();
         assert!(matches!(
-            bench.try_propose("c"),
+            fixture.try_propose("c"),
             Err(ProposalQueueError::Full)
         ));
     }
 
     #[tokio::test]
-    async fn a_stop_says_what_may_be_written() {
-        let bench = Bench::new(true, NEVER);
-        let handed = bench.propose("a");
-        assert_eq!(bench.handed().await, ["a"]);
-        let waiting = bench.propose("b");
-        bench.tasks.closing.cancel();
+    async fn a_stop_error_says_whether_the_proposal_was_submitted() {
+        let fixture = Fixture::new(true, NEVER);
+        let submitted = fixture.propose("a");
+        assert_eq!(fixture.submitted().await, ["a"]);
+        let waiting = fixture.propose("b");
+        fixture.tasks.closing.cancel();
         assert_eq!(waiting.await.unwrap_err(), RaftStoppedError::BeforeSubmit);
-        lock(&bench.handed).clear();
-        assert_eq!(handed.await.unwrap_err(), RaftStoppedError::AfterSubmit);
-        let late = bench.try_propose("c");
+        lock(&fixture.submitted).clear();
+        assert_eq!(submitted.await.unwrap_err(), RaftStoppedError::AfterSubmit);
+        let late = fixture.try_propose("c");
         assert!(matches!(late, Err(ProposalQueueError::Stopped)));
 
-        let stopped = Bench::new(false, NEVER);
+        let stopped = Fixture::new(false, NEVER);
         let ticket = stopped.propose("a");
-        assert!(stopped.handed().await.is_empty());
+        assert!(stopped.submitted().await.is_empty());
         // The proposal that found Raft stopped may be reported as submitted; later ones never are.
         assert!(ticket.await.is_err());
         let late = stopped.try_propose("b");

@@ -117,7 +117,7 @@ impl CommandProposer {
         deadline: Instant,
     ) -> Result<Applied, ProposeError> {
         command.check_response_size()?;
-        // A restored value may be as large as the source cluster's entries were.
+        // A restored value may be as large as the cluster that took the snapshot allowed.
         let max_bytes = match command.restore_step() {
             Some(_) => MAX_ENTRY_SIZE,
             None => self.max_entry_size,

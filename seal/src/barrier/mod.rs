@@ -70,8 +70,9 @@ pub struct ActiveBarrierKey {
     pub term: u32,
     /// When the key was installed, in milliseconds since the Unix epoch.
     pub install_time_ms: u64,
-    /// The cluster's put count when the key was installed. It counts the values ever put, stored
-    /// responses, and values encrypted for commands that were never applied (`lost_puts`).
+    /// The cluster's put count when the key was installed. The put count is the sum of all values
+    /// ever written, all stored responses, and all values encrypted for commands that were never
+    /// applied (`lost_puts`).
     pub puts_at_install: u64,
 }
 
@@ -377,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flip_and_every_cut_is_refused() {
+    fn every_bit_flip_and_truncation_is_rejected() {
         let barrier = Barrier::new(keyring());
         let stored = barrier.encrypt("a/b", b"secret", 0).unwrap();
         for at in 0..stored.len() {
@@ -397,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn old_terms_are_read_and_unknown_ones_named() {
+    fn old_key_terms_decrypt_and_an_unknown_term_is_reported_with_its_number() {
         let first = keyring();
         let barrier = Barrier::new(keyring());
         let root = crate::keyring::RootKey::generate().unwrap();
@@ -427,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stored_key_tells_its_path_to_who_has_the_name_key() {
+    fn a_stored_key_decrypts_to_its_path_only_with_the_name_key() {
         let barrier = Barrier::new(keyring());
         for path in ["a", "logical/1234/app/db", "é/ /x"] {
             let key = barrier.key(path).unwrap();
@@ -445,7 +446,7 @@ mod tests {
         );
     }
 
-    /// A process that has just started has encrypted nothing; the cluster has.
+    /// The limit applies to the cluster's put count, not to the encryptions of this process.
     #[test]
     fn a_key_is_exhausted_at_two_to_the_32_in_the_whole_cluster() {
         let mut keyring = keyring();
@@ -463,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn hmac_purposes_do_not_meet() {
+    fn hmacs_differ_by_purpose_data_and_keyring() {
         let barrier = Barrier::new(keyring());
         assert_eq!(barrier.hmac("a", b"x"), barrier.hmac("a", b"x"));
         assert_ne!(barrier.hmac("a", b"x"), barrier.hmac("b", b"x"));
@@ -476,13 +477,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_input_panics(bytes in proptest::collection::vec(any::<u8>(), 0..80), path in ".{0,20}") {
+        fn arbitrary_input_is_rejected_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80), path in ".{0,20}") {
             let barrier = Barrier::new(keyring());
             prop_assert!(barrier.decrypt(&path, &bytes).is_err());
         }
 
         #[test]
-        fn what_is_sealed_opens(path in "[a-z]{1,5}(/[a-z0-9 é]{1,9}){0,4}", data in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn any_value_round_trips(path in "[a-z]{1,5}(/[a-z0-9 é]{1,9}){0,4}", data in proptest::collection::vec(any::<u8>(), 0..200)) {
             let barrier = Barrier::new(keyring());
             let stored = barrier.encrypt(&path, &data, 0).unwrap();
             prop_assert_eq!(&**barrier.decrypt(&path, &stored).unwrap(), &data[..]);

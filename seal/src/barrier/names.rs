@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_and_a_folder_of_one_name_do_not_meet() {
+    fn a_value_and_a_folder_with_the_same_name_do_not_collide() {
         let names = names();
         let (value, below) = (names.key("a").unwrap(), names.key("a/b").unwrap());
         let folder = names.prefix("a").unwrap();
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn remembered_folders_are_bounded_and_give_the_same_keys() {
+    fn the_prefix_cache_is_bounded_and_does_not_change_stored_keys() {
         let warm = names();
         for n in 0..MAX_CACHED_FOLDERS + 10 {
             warm.key(&format!("kv/{n}/a")).unwrap();
@@ -298,13 +298,14 @@ mod tests {
     }
 
     #[test]
-    fn every_flip_and_every_cut_of_a_stored_key_is_refused() {
+    fn every_bit_flip_and_truncation_of_a_stored_key_is_rejected() {
         let names = names();
         let key = names.key("ab/cd").unwrap();
         let first = names.prefix("ab").unwrap().len();
         for at in 0..key.len() {
             let cut = names.child("", &key[..at]);
-            // A cut behind the first segment still tells the folder; the store never cuts keys.
+            // A key truncated after its first segment still yields the top folder. Real stored keys
+            // are never truncated.
             assert_eq!(cut.is_ok(), at > first, "cut at {at}");
             assert!(names.child("ab", &key[..at]).is_err(), "cut at {at}");
             for bit in 0..8 {
@@ -317,7 +318,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_stored_key_panics(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
+        fn arbitrary_stored_keys_are_rejected_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
             let names = names();
             let mut key = vec![ENCRYPTED_KEY_TAG];
             key.extend_from_slice(&bytes);

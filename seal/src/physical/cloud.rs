@@ -9,8 +9,8 @@
 
 use crate::config::{KeyProtectorKind, SealKey};
 
-/// Returns the cloud service that `part` was created with, even if it is only planned or has since
-/// been wrapped by another seal key.
+/// Returns the cloud service that `part` was created with, even if `part` is only an intent or has
+/// since been wrapped by another seal key.
 pub(super) fn service_of_part(part: &SealKey) -> Option<KeyProtectorKind> {
     if let Some(kind) = part
         .protector_kind()

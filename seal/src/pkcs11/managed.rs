@@ -7,12 +7,13 @@
 //! Invariants
 //! - Every login has its own [helper process](super::helper). PKCS#11 state is per process, so the
 //!   seal's context, login and queue are never shared, even if the module and the token are.
-//! - A new PIN is tried only in [`ManagedKeyPool::register`]. After one wrong PIN, this node tries
-//!   no new PIN with that library until an operator calls [`reset_guards`]. Accepted PINs have
-//!   their own PIN guard for each token, and keep working.
+//! - A new PIN, one that the token has not accepted yet, is tried only in
+//!   [`ManagedKeyPool::register`]. After one wrong PIN, this node tries no new PIN with that
+//!   library until an operator calls [`reset_guards`]. Accepted PINs have their own PIN guard for
+//!   each token, and keep working.
 //! - A seal's token never receives a PIN other than the seal's, because a counted wrong PIN would
-//!   keep nodes from unsealing. If the token's PIN was changed, the seal's guard counts the one
-//!   attempt with the old PIN as its own.
+//!   keep nodes from unsealing. If the token rejects that PIN because it was changed, the rejection
+//!   is also recorded in the seal's guard.
 //! - No key is registered or generated under a label that a seal uses, or would derive from it in a
 //!   rotation.
 //! - A signature is returned only if the registered public key verifies it.
@@ -159,8 +160,8 @@ impl ManagedKeyPool {
         self.check_label(&name.label, seal_config)?;
         let _guard = self.registration_lock.lock().await;
 
-        // Log in again even if a connection already has this PIN; otherwise it could be guessed
-        // without limit.
+        // Log in again even if a connection already has this PIN: comparing with cached PINs would
+        // bypass the PIN guard, and allow unlimited guesses.
         let module = self.start_helper(token, pin, PinStatus::New)?;
         let public_key_json = module
             .run_managed(

@@ -87,8 +87,8 @@ impl Pkcs11Module {
         })
     }
 
-    /// Returns a handle to the same connection that has no keys open, and uses those that it opens
-    /// without pinning them.
+    /// Returns a second handle on the same connection. It starts without keys, and opening a seal
+    /// configuration on it does not change the connection's pinned keys.
     pub(crate) fn unpinned_view(&self) -> Self {
         Self {
             unpinned_view: Some(Arc::default()),
@@ -178,8 +178,9 @@ impl Pkcs11Module {
         };
 
         let mut intent = self.plan(spec).await?;
-        // An earlier rotation that a restore has undone may have generated the key. It still counts
-        // as a successor of the configured label.
+        // An earlier rotation that a restore has undone may have generated the key. Record it as
+        // generated, not adopted, so that it counts as a successor of the key with the configured
+        // label.
         if is_requested && is_label_in_use && !intent.cka_id.is_empty() {
             intent.origin = KeyOrigin::Generated;
         }

@@ -4,7 +4,7 @@
 //! Invariants
 //! - Both backends have the same interface and formats. Tests compile both, in either build.
 //! - An encrypted value is `header | nonce 12 | ciphertext | tag 16`. The header is authenticated
-//!   only as far as it is in the associated data.
+//!   only if the caller includes it in the associated data.
 //! - No plaintext is left in a buffer that is not wiped.
 
 #[cfg(any(test, feature = "fips"))]

@@ -208,7 +208,8 @@ impl SealBackend {
         seal_keys: &SealConfig,
         search: KeySearchOptions,
     ) -> Result<(), HsmError> {
-        // Only the active key must exist, so demoting it allows it to be missing.
+        // Only the active key must exist, so marking it decrypt-only in this copy allows it to be
+        // missing.
         let demoted_active = match seal_keys.active() {
             Some(key) if search.allow_missing_active => Some(SealKey {
                 state: SealKeyState::DecryptOnly,

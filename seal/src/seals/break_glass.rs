@@ -19,8 +19,8 @@ use crate::{
 pub(super) const RECIPIENT_PATH: &str = "core/break-glass";
 
 impl Hsm {
-    /// Returns `config`, which must be open, with `key` as its break-glass key. Open the result
-    /// before wrapping anything.
+    /// Returns `config` with `key` as its break-glass key. `config` must have been passed to
+    /// [`Hsm::open`], and so must the result before anything is wrapped.
     ///
     /// # Errors
     /// As [`Hsm::wrap_core`].

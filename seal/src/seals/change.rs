@@ -32,7 +32,7 @@ use crate::{
     software::{protector::PROTECTED_KEY_PATH, soft},
 };
 
-/// What may call for a new seal key.
+/// The reason for which a new seal key is planned.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RotationTrigger {
     /// An operator has requested one.
@@ -142,8 +142,8 @@ impl Hsm {
         trigger: RotationTrigger,
     ) -> Result<Option<SealKey>, HsmError> {
         let is_requested = trigger == RotationTrigger::Request;
-        // The lock keeps a reload from replacing the seals between reading them and reading the
-        // operators' consent to them.
+        // The lock keeps a reload from replacing the seals between the reads of the seals and of
+        // the operators' consent to a migration.
         let guard = self.0.pinning_lock.lock().await;
         let enabled = self.enabled_backends();
         let version = config.next_version();

@@ -7,13 +7,15 @@
 //! Invariants
 //! - Only the configured seals count, never a seal key that is open in memory. For unseal keys and
 //!   the break-glass key, operators act as the seal, so a key that they submitted to this node
-//!   counts while the configuration calls for it. Unseal keys that a rekey has replaced count only
-//!   if they were submitted again for the snapshot.
+//!   counts as long as the node's configuration uses unseal keys, or enables break-glass mode.
+//!   Unseal keys that a rekey has replaced count only if they were submitted again for the
+//!   snapshot.
 //! - An HSM is queried over its existing login. Only if it does not show the key does a helper
 //!   process log in, under the PIN guard, because some modules hide a key that was imported after
 //!   C_Initialize.
 //!
-//! A `Wrapping` is the set of keys that can decrypt a value, according to its header.
+//! To *open* a key is to find it in its HSM or decrypt it, and check its canary. A `Wrapping` is
+//! the set of keys that can decrypt a value, according to its header.
 
 use std::{
     mem::discriminant,
@@ -92,8 +94,8 @@ impl Hsm {
     /// as in `wrappings`. Returns a handle that uses `config`, and shares only connections with
     /// this one.
     ///
-    /// `reconnect` returns the configuration of the HSM with the given seal name, with a helper
-    /// process.
+    /// `reconnect` maps a seal's name to the configuration for a second connection to its HSM,
+    /// which must use a helper process.
     ///
     /// # Errors
     /// Each required key that cannot be opened.
@@ -138,8 +140,8 @@ impl Hsm {
         Ok(cold)
     }
 
-    /// Returns a handle that uses `config`, which may be opened with seal keys that are in memory.
-    /// Proves nothing about a restart.
+    /// Returns a handle that uses `config`. Unlike [`Hsm::open_cold`], it may rely on software keys
+    /// that are already in memory, and so proves nothing about a restart.
     ///
     /// # Errors
     /// As [`Hsm::open`].
@@ -276,8 +278,9 @@ impl Hsm {
         let detached = Self::from_backends(backends.collect(), self.0.is_break_glass_mode);
         *write_lock(&detached.0.break_glass_key) = self.break_glass_key(config);
 
-        // After a rekey the node may lack the new unseal keys, but its next start requires them
-        // with or without the restore.
+        // If the snapshot needs the cluster's current unseal keys, use the seal key in memory. The
+        // node may lack them after a rekey, but its next start requires them with or without the
+        // restore.
         if let Some(key) = config.active()
             && key.needs_unseal_keys()
             && active_key
@@ -431,7 +434,8 @@ fn failures_to_report(
     if retry.iter().all(is_repeated) {
         return retry;
     }
-    // The first failures are more informative, because a module may reject a second process.
+    // The first attempt's failures are more informative, because the retry may have failed only
+    // because the module allows one process at a time.
     retry.retain(|failure| matches!(failure.error, HsmError::PinRefused { .. }));
     [first, retry].concat()
 }

@@ -1,7 +1,8 @@
 //! The handle to a node's seals, and the state that its methods share.
 //!
 //! An *operator key* is an unseal key or the break-glass key. The break-glass *recipient* is the
-//! keys with which nodes encrypt for the break-glass key.
+//! keys with which nodes encrypt for the break-glass key. Seal keys are *open* once they are found
+//! or decrypted, and proved by their canaries.
 
 use std::{
     fmt,
@@ -51,8 +52,8 @@ pub(super) struct SealHandleState {
     pub(super) keys_or_seals_changed: watch::Sender<()>,
     /// See [`Hsm::allow_migration`].
     pub(super) is_migration_allowed: AtomicBool,
-    /// Seals whose HSM has shown a snapshot's key only to a new process. Their modules are
-    /// reinitialized when the restore opens its keys.
+    /// Seals in whose HSM only a new helper process, after its own C_Initialize, found a snapshot's
+    /// key. Their modules are reinitialized when the restore opens its keys.
     pub(super) seals_to_reinitialize: std::sync::Mutex<Vec<String>>,
     /// See [`Hsm::set_failed_unseal_trial`].
     pub(super) failed_unseal_trial: std::sync::Mutex<Option<FailedUnsealTrial>>,

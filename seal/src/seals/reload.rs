@@ -7,7 +7,8 @@
 //!   part of the active key, decrypted that part's canary. The old one serves until then.
 //! - A new or changed HSM runs in a helper process. In this process its library may already be
 //!   logged in, and would accept any PIN.
-//! - A node whose keys are open never switches to a set of seals that could not unseal it.
+//! - A node whose keys are open never switches to a set of seals that could not unseal it. Keys are
+//!   *open* once they are found or decrypted, and proved by their canaries.
 
 use std::{
     sync::{Arc, atomic::Ordering},

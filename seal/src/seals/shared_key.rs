@@ -6,8 +6,9 @@
 //! 1 u8 | digest 32     an unseal key that has replaced another
 //! ```
 //!
-//! Invariant: an unseal key from a rekey is never stored. Old unseal keys decrypt the seal key, and
-//! would thus reveal the new unseal key and everything that it protects.
+//! Invariant: an unseal key from a rekey is never stored. Old unseal keys still decrypt the seal
+//! key from an old copy of the data, and would thus reveal the new unseal key and everything that
+//! it protects.
 
 use super::{backend::SealBackend, handle::Hsm};
 use crate::{

@@ -1,4 +1,4 @@
-//! The handle on seals without an HSM.
+//! Tests of the `Hsm` handle with static and Shamir seals, which use no HSM.
 
 use std::sync::Arc;
 
@@ -16,8 +16,8 @@ fn key(id: &str, byte: u8) -> Arc<StaticKey> {
     Arc::new(StaticKey::new(id.to_owned(), Zeroizing::new([byte; 32])))
 }
 
-/// A cluster's seal configuration, made with the first of `keys`.
-async fn founded(keys: Vec<Arc<StaticKey>>) -> (Hsm, SealConfig) {
+/// Initializes a seal key under the first of `keys`. Returns the handle and the seal configuration.
+async fn initialized(keys: Vec<Arc<StaticKey>>) -> (Hsm, SealConfig) {
     let hsm = Hsm::with_static_keys(keys);
     let intent = hsm.plan_key().await.unwrap();
     let config = config(hsm.establish_key(&intent).await.unwrap());
@@ -25,7 +25,7 @@ async fn founded(keys: Vec<Arc<StaticKey>>) -> (Hsm, SealConfig) {
     (hsm, config)
 }
 
-/// As a node gets it from its disk or from a peer.
+/// Returns a seal configuration with the key `active`, after a round trip through its stored form.
 fn config(active: SealKey) -> SealConfig {
     let recovery = ShareConfig {
         shares: 1,
@@ -36,8 +36,8 @@ fn config(active: SealKey) -> SealConfig {
 }
 
 #[tokio::test]
-async fn opens_what_it_has_sealed_and_nothing_else() {
-    let (hsm, config) = founded(vec![key("a", 1)]).await;
+async fn a_static_seal_unwraps_only_unmodified_values_at_their_own_path() {
+    let (hsm, config) = initialized(vec![key("a", 1)]).await;
     hsm.connected().await;
     let wrapper = SealWrapper::new(hsm.clone());
     let long = vec![7; 20_000];
@@ -50,11 +50,12 @@ async fn opens_what_it_has_sealed_and_nothing_else() {
         let damaged = hsm.unwrap_core("core/x", &blob).await;
         assert_eq!(damaged.unwrap_err(), HsmError::Rejected);
         let wrapped = wrapper.wrap("p", value).await.unwrap();
-        // Not from the cache.
+        // A new wrapper, so that the data key does not come from the cache.
         let again = SealWrapper::new(hsm.clone());
         assert_eq!(again.unwrap("p", &wrapped).await.unwrap(), value);
     }
-    // Another node, and the same after a restart; the second key is the previous one by then.
+    // Another node, or this one after a restart, that has `b` as its current static key and `a` as
+    // its previous one.
     let blob = hsm.wrap_core("core/x", b"value").await.unwrap();
     let other = Hsm::with_static_keys(vec![key("b", 2), key("a", 1)]);
     let early = other.unwrap_core("core/x", &blob).await;
@@ -67,8 +68,8 @@ async fn opens_what_it_has_sealed_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn a_key_is_known_by_its_canary() {
-    let (_, config) = founded(vec![key("a", 1)]).await;
+async fn a_static_key_must_have_the_recorded_name_and_decrypt_the_canary() {
+    let (_, config) = initialized(vec![key("a", 1)]).await;
     for (keys, why) in [
         (vec![key("a", 2)], "is not the cluster's key of that name"),
         (vec![key("b", 1)], "has no key of that name"),
@@ -89,7 +90,7 @@ fn shamir() -> Hsm {
 }
 
 #[tokio::test]
-async fn operators_open_and_lock() {
+async fn a_shamir_seal_opens_only_with_the_unseal_key_and_locks_again() {
     let hsm = shamir();
     assert_eq!(hsm.health(), SealHealth::Locked);
     let intent = hsm.plan_key().await.unwrap();
@@ -121,12 +122,12 @@ async fn operators_open_and_lock() {
     }
     let other = Hsm::with_static_keys(vec![key("a", 1)]);
     assert_eq!(other.open(&config).await, Err(HsmError::Locked));
-    assert!(!other.lock(&founded(vec![key("a", 1)]).await.1));
+    assert!(!other.lock(&initialized(vec![key("a", 1)]).await.1));
 }
 
-/// A node that was given the old keys in order to join.
+/// A joining node has received the old unseal key, and then the cluster is rekeyed.
 #[tokio::test]
-async fn a_key_that_was_replaced_is_asked_for_again() {
+async fn a_node_with_a_replaced_unseal_key_needs_the_new_one() {
     let (leader, joiner) = (shamir(), shamir());
     leader.set_unseal_key(b"old");
     let intent = leader.plan_key().await.unwrap();
@@ -141,7 +142,7 @@ async fn a_key_that_was_replaced_is_asked_for_again() {
 }
 
 #[tokio::test]
-async fn old_unseal_keys_do_not_lead_to_new_ones() {
+async fn neither_the_old_unseal_key_nor_the_stored_digest_passes_as_the_new_key() {
     let (hsm, new) = (shamir(), [1; 32]);
     hsm.set_unseal_key(b"old");
     let config = config(
@@ -159,11 +160,11 @@ async fn old_unseal_keys_do_not_lead_to_new_ones() {
     assert!(hsm.restore_unseal_key(&record));
 }
 
-/// Whoever has the key already needs nothing of what keeps it now, and who has not gets it from
-/// there.
+/// A node that has the seal key in memory works without the new static key, but could not restart.
+/// Any other node decrypts the seal key with the new static key.
 #[tokio::test]
-async fn a_key_that_is_kept_in_another_way_is_the_same_key() {
-    let (old, config_before) = founded(vec![key("a", 1)]).await;
+async fn a_seal_key_rewrapped_by_another_static_key_decrypts_old_values() {
+    let (old, config_before) = initialized(vec![key("a", 1)]).await;
     let blob = old.wrap_core("core/x", b"value").await.unwrap();
     let changing = Hsm::with_static_keys(vec![key("b", 2), key("a", 1)]);
     changing.open(&config_before).await.unwrap();

@@ -1,8 +1,8 @@
 //! Wraps values with every seal that has a part in the seal key, and unwraps them with the first
 //! seal that responds.
 //!
-//! In: plaintext or a data key. Out: a blob in the format of `envelope` if one key can decrypt it,
-//! or of `slots` if several can. Unwrapping reverses this.
+//! In: plaintext or a data key. Out: a blob in the format of `envelope`, or of `slots` if there are
+//! several seals or a break-glass key. Unwrapping reverses this.
 //!
 //! Invariants
 //! - [`Hsm::wrap_core`] and [`Hsm::wrap_core_with_key_version`] wrap with all seals or not at all.
@@ -181,8 +181,8 @@ impl Hsm {
         self.unwrap_with_part(key, path, blob).await
     }
 
-    /// Returns the open keys, for decrypting `blob`. Fails if it is not a wrapped value, or no keys
-    /// are open.
+    /// Returns the keys that [`Hsm::open`] has loaded, for decrypting `blob`. Fails if it is not a
+    /// wrapped value, or no keys are open.
     fn opened_keys_for(&self, blob: &[u8]) -> Result<Arc<OpenedSealKeys>, HsmError> {
         let version = crate::slots::wrapped_by(blob).ok_or(HsmError::Rejected)?;
         self.opened().ok_or(HsmError::KeyUnknown { version })

@@ -118,8 +118,9 @@ pub trait RemoteKey: Send + Sync + 'static {
         })
     }
 
-    /// Decrypts the output of [`RemoteKey::encrypt_keyed`]. A cloud service also decrypts output
-    /// from an earlier configuration. `encrypted` is not authenticated.
+    /// Decrypts the output of [`RemoteKey::encrypt_keyed`]. A cloud service decrypts with the key
+    /// that `encrypted` names, even if another is configured now. `encrypted` comes from the
+    /// plaintext seal configuration, and so is untrusted.
     ///
     /// # Errors
     /// As [`RemoteKey::decrypt`].
@@ -131,8 +132,8 @@ pub trait RemoteKey: Send + Sync + 'static {
 /// The output of a [`RemoteKey`] encryption.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RemoteCiphertext {
-    /// The key that was used. In a cloud this is never an alias, and includes the version if an
-    /// operator can disable one.
+    /// The key that was used. In a cloud this is never an alias, and includes the key's version if
+    /// the service lets operators disable single versions.
     pub key: String,
     /// The ciphertext, as the service returned it.
     pub ciphertext: String,

@@ -105,8 +105,8 @@ impl SoftwareKeys {
             kept: Some(protector.encrypt_key(&key).await?),
             ..record.clone()
         };
-        // The new record replaces the only copy, and a protector may be permitted to encrypt but
-        // not to decrypt.
+        // Test the decryption: the new record replaces the key's only stored copy, and a protector
+        // may be permitted to encrypt but not to decrypt.
         decrypt_and_prove(protector, &rewrapped).await?;
         Ok(Some(rewrapped))
     }
@@ -164,8 +164,8 @@ pub(crate) async fn establish(protector: &KeyProtector, version: u32) -> Result<
     let key = SoftwareKey::new(version, Arc::new(random_array()?));
     let protected = protector.encrypt_key(&key).await?;
     let mut record = plan(protector, version)?;
-    // The record's `kept` changes with the protector, and then only the label names the original
-    // key. So it must name the key itself and not an alias.
+    // A later rewrap replaces `kept`, and then only the label names the key that first protected
+    // this one. So the label must be that key's ID and not an alias.
     if !protected.id.is_empty() {
         record.label.clone_from(&protected.id);
     }

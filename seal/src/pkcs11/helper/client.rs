@@ -64,7 +64,8 @@ impl IsolatedModule {
         pin: SecretString,
         helper: HsmHelperConfig,
     ) -> Result<Self, HsmError> {
-        // One more than the number of workers, because opening keys does not occupy a worker.
+        // One more than the number of workers, because an `Open` request (finding and proving the
+        // keys) runs on the helper's connector thread.
         let call_permits = Arc::new(Semaphore::new(config.worker_count() + 1));
         let link = Arc::new(HelperLink::new(config));
         let (supervisor_alive, alive_receiver) = watch::channel(());

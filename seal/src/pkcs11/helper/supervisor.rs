@@ -42,7 +42,8 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// The backoff is reset after a helper has run for this long.
 const STABLE_UPTIME: Duration = Duration::from_secs(60);
-/// Applies even with a short call deadline, because a busy machine may keep a helper from running.
+/// A helper counts as unresponsive only after at least this much silence, even with a short call
+/// deadline, because a busy machine may not schedule it.
 const MIN_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) type HelperCallResult = Result<(HelperResponse, SecretBytes), HsmError>;
@@ -234,8 +235,9 @@ impl HelperLink {
                     if let Some(keys) = keys {
                         lock(&self.state).keys = keys;
                     }
-                    // Callers wait only for the first connection. After a loss, their calls are
-                    // rejected immediately.
+                    // `Connecting` makes callers wait, which they should do only for the first
+                    // helper. While a replacement connects, the health stays `Down` and calls fail
+                    // at once.
                     if health != SealHealth::Connecting {
                         self.set_health(health);
                     }

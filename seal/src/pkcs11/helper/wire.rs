@@ -27,8 +27,8 @@ const MAX_FRAME_PART_BYTES: usize = 4 << 20;
 #[derive(Serialize, Deserialize)]
 pub(super) struct HelperStartup<Config> {
     pub(super) config: Config,
-    /// The keys that the previous helper had open. This one must find them and check their canaries
-    /// before it serves requests.
+    /// The keys that the previous helper had pinned. The new helper must find them and check their
+    /// canaries before it serves requests.
     pub(super) pinned: Option<ModuleKeyRecords>,
     /// See [`HsmHelperConfig::max_memory`](super::HsmHelperConfig::max_memory).
     pub(super) max_memory: u64,

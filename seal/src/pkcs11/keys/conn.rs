@@ -27,8 +27,8 @@ pub(crate) struct HsmConnection {
     /// Whether sessions must be closed after each call.
     pub(crate) has_low_session_limit: bool,
     pub(crate) keys: Vec<ResolvedSealKey>,
-    /// Held while a key's [encryption method is detected](super::trial), which uses the one session
-    /// that no worker has.
+    /// Held while a key's [encryption method is detected](super::trial), because the token's
+    /// session limit may allow only one session beyond those of the login and the workers.
     pub(crate) method_detection_lock: Mutex<()>,
 }
 
@@ -53,8 +53,8 @@ impl HsmConnection {
         }
     }
 
-    /// Opens a session that must be closed explicitly, so that it can be discarded after its
-    /// context is finalized.
+    /// Opens a session that does not close itself when dropped, so that it can be dropped without a
+    /// PKCS#11 call after its context is finalized.
     pub(crate) fn open_worker_session(&self) -> Result<Session, Pkcs11Error> {
         if self.force_rw_session {
             self.pkcs11.open_rw_session_no_drop(self.slot)

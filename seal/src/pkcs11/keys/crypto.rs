@@ -41,7 +41,7 @@ const TAG_BITS: u64 = 128;
 /// secret: the random input makes an IV unpredictable.
 const IV_GENERATOR_KEY: &[u8] = b"strongroom-hsm-iv/1";
 
-/// Handles of one seal key, and how it is used. They are valid until C_Finalize.
+/// The object handles of one seal key, and its mechanism. The handles are valid until C_Finalize.
 #[derive(Clone, Debug)]
 pub(crate) struct KeyHandles {
     pub(crate) version: u32,

@@ -5,8 +5,8 @@
 //! proved when connecting can refer to a different key in the next call.
 //!
 //! Invariant: a proof that fails during an encryption or decryption is a [`HsmFault::Module`], not
-//! a final error. So the worker checks the canary in a new session, and retries the operation if it
-//! decrypts.
+//! a final error. So the worker thread checks the canary in a new session, and retries the
+//! operation if the canary decrypts.
 
 use cryptoki::{context::Function, error::Error as Pkcs11Error, session::Session};
 
@@ -28,9 +28,10 @@ use crate::{
 /// A session cipher that returns a ciphertext only after it has decrypted first the canary and then
 /// that ciphertext.
 ///
-/// In this order the proof fails whenever the key changes once: the canary does not decrypt after a
-/// change to another key, and the ciphertext does not after a change back. The second step also
-/// covers the public half of an RSA key, which the canary does not use.
+/// In this order, a single switch of the key behind the handle is always detected: after a switch
+/// to a foreign key the canary does not decrypt, and after a switch back the ciphertext does not.
+/// Decrypting the ciphertext also tests the public half of an RSA key, which the canary does not
+/// use.
 pub(crate) struct ProvingCipher<'a> {
     key: SessionCipher<'a>,
     record: &'a SealKey,

@@ -13,7 +13,8 @@
 //!   healthy HSM. A fallback is skipped if the token does not offer it, or its HMAC key is missing.
 //! - Keys are never deleted.
 //!
-//! A key is *adopted* if it already existed in the HSM.
+//! To *plan* a key is to select it without changing the HSM. A key is *adopted* if it already
+//! existed in the HSM. A *first key* is the one that initialization creates, with version 1.
 
 use cryptoki::{
     error::{Error as Pkcs11Error, RvError},
@@ -69,7 +70,7 @@ impl SealKeySpec {
     }
 
     /// Returns a key that is yet to be generated. It gets its own label, because a node that starts
-    /// during the generation does not know about it, and must find exactly one key with the old
+    /// during the rotation has no record of the new key, and must find exactly one key with the old
     /// label.
     pub(crate) fn successor(config: &HsmConfig, version: u32) -> Self {
         Self::with_label(format!("{}-{version}", config.key_label), version)
@@ -241,7 +242,7 @@ fn choose_mechanism(
 }
 
 /// Queries each mechanism separately, because the full list may contain types that cryptoki does
-/// not know and complains about.
+/// not know, for which it logs an error.
 fn supports_mechanisms(
     conn: &HsmConnection,
     mechanisms: &[MechanismType],
@@ -749,6 +750,6 @@ fn check_hmac_attributes(
     Ok(())
 }
 
-/// The deadline for key generation, as a multiple of the call deadline. Some HSMs are slow to find
-/// primes.
+/// The deadline for key generation, as a multiple of the call deadline. Some HSMs are slow to
+/// generate RSA keys.
 pub(crate) const KEYGEN_DEADLINE_FACTOR: u32 = 6;

@@ -8,7 +8,7 @@
 //! - Only random values are encrypted here, and no result is stored, so an attempt with an all-zero
 //!   IV leaks nothing.
 //! - Each attempt has its own session, one at a time: an error may leave a session unusable, and
-//!   some tokens have few.
+//!   some tokens allow only a few sessions.
 //! - Decrypting a stored value needs none of these tests, so a key that may no longer encrypt can
 //!   still unseal.
 

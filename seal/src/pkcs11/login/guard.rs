@@ -19,8 +19,8 @@
 //! - Logins that fail for any other reason are retried with increasing backoff, because some
 //!   modules report a wrong PIN like an outage. A missing token or session adds no delay.
 //! - The file may have become unwritable, so this process also keeps the outcomes in memory. Other
-//!   processes can add rejections through the file, but only a reset makes this one discard what it
-//!   failed to write.
+//!   processes can add rejections through the file, but only a reset makes this process discard the
+//!   outcomes that it failed to write.
 //!
 //! The file identifies a rejected PIN by its *tag*, a truncated hash of token and PIN.
 
@@ -63,7 +63,7 @@ const BACKOFF_SECONDS: [u64; 6] = [0, 5, 60, 120, 300, 900];
 /// The minimum index into [`BACKOFF_SECONDS`] after an [`HsmLoginOutcome::WrongPinOrOutage`].
 const WRONG_PIN_OR_OUTAGE_BACKOFF_INDEX: usize = 2;
 /// How long a reset, or a write to another process's guard, waits for the lock. A node takes that
-/// lock at its connection attempts, even if they are then blocked.
+/// lock at its connection attempts, even if the guard then allows no login.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state of the user PIN, as the token's flags report it.
@@ -165,7 +165,7 @@ pub(super) enum HsmLoginOutcome {
 pub(super) fn classify_login(result: &Result<(), Pkcs11Error>) -> HsmLoginOutcome {
     use Pkcs11Error::Pkcs11;
     match result {
-        // The login belongs to the whole process.
+        // A login applies to all sessions of the process, so an existing one counts as success.
         Ok(()) | Err(Pkcs11(RvError::UserAlreadyLoggedIn, _)) => HsmLoginOutcome::Accepted,
         Err(Pkcs11(RvError::PinLocked, _)) => HsmLoginOutcome::Locked,
         Err(Pkcs11(RvError::UserTypeInvalid, _)) => HsmLoginOutcome::WrongPinOrOutage,
@@ -213,8 +213,8 @@ pub fn reset(path: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Checks that a seal's guard at `path`, which belongs to another process, would allow a login. For
-/// a managed key that has the seal's token and PIN.
+/// Checks that a seal's guard at `path`, which belongs to another process, would allow a login.
+/// Used before logging in for a managed key that has the seal's token and PIN.
 pub(crate) fn check_seal_pin_guard(
     path: &Path,
     token: &str,
@@ -364,7 +364,8 @@ impl PinGuard {
             // Otherwise a client could try one PIN after another.
             (PinHistory::OtherPinsRejected, Some(true)) => PinHistory::Rejected,
             (PinHistory::OneUnknownOutcome, Some(true)) => PinHistory::TwoUnknownOutcomes,
-            // A client's wrong PIN, which the token has counted, must not block the keys that work.
+            // The token may have counted a client's wrong PIN under another guard. That must not
+            // block the PINs of registered keys.
             (PinHistory::Clean, Some(false)) => PinHistory::OtherPinsRejected,
             (history, _) => history,
         };
@@ -672,19 +673,19 @@ mod tests {
         (dir, PinGuard::new(path))
     }
 
-    /// As after a restart.
-    fn again(guard: &PinGuard) -> PinGuard {
+    /// Returns a new guard on the same file, as after a restart.
+    fn restarted(guard: &PinGuard) -> PinGuard {
         PinGuard::new(guard.path.clone())
     }
 
-    fn answer(code: RvError) -> Result<(), Pkcs11Error> {
+    fn login_error(code: RvError) -> Result<(), Pkcs11Error> {
         Err(Pkcs11Error::Pkcs11(code, Function::Login))
     }
 
     const OK: Result<(), Pkcs11Error> = Ok(());
-    const VENDORS: RvError = RvError::VendorDefined(1);
+    const VENDOR_CODE: RvError = RvError::VendorDefined(1);
 
-    /// `None`: there was no login.
+    /// Attempts a login in which C_Login returns `result`. Returns `None` if the guard blocks it.
     fn log_in(
         guard: &mut PinGuard,
         pin: &str,
@@ -715,7 +716,7 @@ mod tests {
         assert!(!first.has_waited);
         assert!(other.acquire_lock(Duration::from_millis(30)).is_err());
         drop(first);
-        // Repeated if the thread starts too late to find the turn taken.
+        // Repeated if the thread starts too late to find the lock held.
         let has_waited = (0..100).any(|_| {
             let first = one.acquire_lock(Duration::from_secs(60)).unwrap();
             std::thread::scope(|scope| {
@@ -733,7 +734,7 @@ mod tests {
         assert!(has_waited);
     }
 
-    fn refusal(guard: &mut PinGuard, pin: &str, flags: PinFlags) -> String {
+    fn blocked_message(guard: &mut PinGuard, pin: &str, flags: PinFlags) -> String {
         let pin = SecretString::from(pin);
         let Err(error) = guard.begin_now("token", &pin, flags).map(|_| ()) else {
             panic!("a login was allowed");
@@ -742,7 +743,7 @@ mod tests {
     }
 
     #[test]
-    fn verdicts() {
+    fn history_and_flags_decide_whether_a_login_is_allowed() {
         use LoginBlockReason as O;
         let flags = [
             PinFlags::Good,
@@ -750,17 +751,18 @@ mod tests {
             PinFlags::FinalTry,
             PinFlags::Locked,
         ];
-        let (last, locked, unclear) = (Err(O::FinalTry), Err(O::Locked), Err(O::UnknownOutcome));
+        let (final_try, locked, unknown) =
+            (Err(O::FinalTry), Err(O::Locked), Err(O::UnknownOutcome));
         let ok = Ok(());
         #[rustfmt::skip]
         let table = [
-            // by flags:               good     count low                final try  locked
-            (PinHistory::Clean,          [ok,      Err(O::UnexplainedWrongPin), last,      locked]),
-            (PinHistory::OtherPinsRejected,  [ok,      ok,                     last,      locked]),
-            (PinHistory::Reset,          [ok,      ok,                     last,      locked]),
-            (PinHistory::OneUnknownOutcome,      [ok,      unclear,                last,      locked]),
-            (PinHistory::TwoUnknownOutcomes, [unclear, unclear,                unclear,   locked]),
-            (PinHistory::Rejected,        [Err(O::PinRejected); 4]),
+            // by flags:                      good     count low                    final try  locked
+            (PinHistory::Clean,              [ok,      Err(O::UnexplainedWrongPin), final_try, locked]),
+            (PinHistory::OtherPinsRejected,  [ok,      ok,                          final_try, locked]),
+            (PinHistory::Reset,              [ok,      ok,                          final_try, locked]),
+            (PinHistory::OneUnknownOutcome,  [ok,      unknown,                     final_try, locked]),
+            (PinHistory::TwoUnknownOutcomes, [unknown, unknown,                     unknown,   locked]),
+            (PinHistory::Rejected,           [Err(O::PinRejected); 4]),
         ];
         for (history, row) in table {
             for (flags, want) in flags.into_iter().zip(row) {
@@ -773,20 +775,22 @@ mod tests {
         }
     }
 
-    /// The history that this process and a later one see after each login result, whether or not
-    /// the file could be written.
+    /// The history in the guard file's new contents after each result of C_Login.
     #[test]
-    fn what_follows_an_answer() {
+    fn each_login_result_leads_to_the_expected_history() {
         let refused = [PinHistory::Rejected; 3];
         for (result, want) in [
-            // From a clean record, an unsettled one, and a reset one.
+            // The three histories before the login: clean, one unknown outcome, and reset.
             (OK, [PinHistory::Clean; 3]),
-            (answer(RvError::UserAlreadyLoggedIn), [PinHistory::Clean; 3]),
-            (answer(RvError::PinIncorrect), refused),
-            (answer(RvError::PinLenRange), refused),
-            (answer(RvError::PinExpired), refused),
             (
-                answer(RvError::PinLocked),
+                login_error(RvError::UserAlreadyLoggedIn),
+                [PinHistory::Clean; 3],
+            ),
+            (login_error(RvError::PinIncorrect), refused),
+            (login_error(RvError::PinLenRange), refused),
+            (login_error(RvError::PinExpired), refused),
+            (
+                login_error(RvError::PinLocked),
                 [
                     PinHistory::Clean,
                     PinHistory::OneUnknownOutcome,
@@ -794,7 +798,7 @@ mod tests {
                 ],
             ),
             (
-                answer(RvError::DeviceError),
+                login_error(RvError::DeviceError),
                 [
                     PinHistory::Clean,
                     PinHistory::OneUnknownOutcome,
@@ -802,7 +806,7 @@ mod tests {
                 ],
             ),
             (
-                answer(RvError::GeneralError),
+                login_error(RvError::GeneralError),
                 [
                     PinHistory::Clean,
                     PinHistory::OneUnknownOutcome,
@@ -810,7 +814,7 @@ mod tests {
                 ],
             ),
             (
-                answer(VENDORS),
+                login_error(VENDOR_CODE),
                 [
                     PinHistory::OneUnknownOutcome,
                     PinHistory::TwoUnknownOutcomes,
@@ -818,7 +822,7 @@ mod tests {
                 ],
             ),
             (
-                answer(RvError::UnknownErrorCode(7)),
+                login_error(RvError::UnknownErrorCode(7)),
                 [
                     PinHistory::OneUnknownOutcome,
                     PinHistory::TwoUnknownOutcomes,
@@ -852,18 +856,18 @@ mod tests {
             &mut guard,
             "1111",
             PinFlags::Good,
-            answer(RvError::PinIncorrect),
+            login_error(RvError::PinIncorrect),
         );
         let text = refused.unwrap().unwrap_err().to_string();
         assert!(text.contains("PinIncorrect@Login"), "{text}");
-        for mut guard in [again(&guard), guard] {
-            let text = refusal(&mut guard, "1111", PinFlags::Good);
+        for mut guard in [restarted(&guard), guard] {
+            let text = blocked_message(&mut guard, "1111", PinFlags::Good);
             assert!(text.contains("seal-reset-pin-guard"), "{text}");
             let pin = SecretString::from("1111");
             let login = guard.begin_now("other", &pin, PinFlags::CountLow).unwrap();
             assert!(
                 login
-                    .record_outcome(answer(RvError::DeviceRemoved))
+                    .record_outcome(login_error(RvError::DeviceRemoved))
                     .is_err()
             );
         }
@@ -876,87 +880,106 @@ mod tests {
             &mut guard,
             "1111",
             PinFlags::Good,
-            answer(RvError::PinIncorrect),
+            login_error(RvError::PinIncorrect),
         );
-        let accepted = log_in(&mut again(&guard), "2222", PinFlags::CountLow, OK);
+        let accepted = log_in(&mut restarted(&guard), "2222", PinFlags::CountLow, OK);
         assert_eq!(accepted, Some(Ok(())));
         let stored = PinGuardFile::load(&guard.path).unwrap().unwrap();
         assert_eq!((stored.refused.len(), stored.unknown_outcomes), (0, 0));
     }
 
-    /// Also when it dies again: two logins at most.
+    /// If the process dies during the second login too, no third is tried until a reset.
     #[test]
     fn a_process_that_died_during_a_login_allows_one_more() {
         let (_dir, guard) = guard();
         let pin = SecretString::from("1");
         for _ in 0..2 {
-            let mut dying = again(&guard);
+            let mut dying = restarted(&guard);
             drop(dying.begin_now("token", &pin, PinFlags::Good).unwrap());
         }
-        let text = refusal(&mut again(&guard), "1", PinFlags::Good);
+        let text = blocked_message(&mut restarted(&guard), "1", PinFlags::Good);
         assert!(text.contains("seal-reset-pin-guard"), "{text}");
         assert!(reset(&guard.path).unwrap());
         assert_eq!(
-            log_in(&mut again(&guard), "1", PinFlags::Good, OK),
+            log_in(&mut restarted(&guard), "1", PinFlags::Good, OK),
             Some(Ok(()))
         );
     }
 
     #[test]
-    fn a_running_process_counts_the_logins_of_others() {
+    fn a_running_process_counts_the_logins_of_other_processes() {
         let (_dir, mut running) = guard();
         assert_eq!(log_in(&mut running, "1", PinFlags::Good, OK), Some(Ok(())));
         let pin = SecretString::from("1");
         for _ in 0..2 {
-            let mut dying = again(&running);
+            let mut dying = restarted(&running);
             drop(dying.begin_now("token", &pin, PinFlags::Good).unwrap());
         }
-        assert!(refusal(&mut running, "1", PinFlags::Good).contains("unknown"));
+        assert!(blocked_message(&mut running, "1", PinFlags::Good).contains("unknown"));
 
         // A reset allows one attempt, not one for each process.
         assert!(reset(&running.path).unwrap());
-        let wrong = answer(RvError::PinIncorrect);
-        assert!(log_in(&mut again(&running), "1", PinFlags::Good, wrong).is_some());
-        assert!(refusal(&mut running, "1", PinFlags::Good).contains("rejected"));
+        let wrong = login_error(RvError::PinIncorrect);
+        assert!(log_in(&mut restarted(&running), "1", PinFlags::Good, wrong).is_some());
+        assert!(blocked_message(&mut running, "1", PinFlags::Good).contains("rejected"));
     }
 
     #[test]
-    fn a_code_that_only_its_vendor_knows_is_followed_by_one_login_after_a_while() {
+    fn a_vendor_specific_code_allows_one_delayed_retry() {
         let (_dir, mut guard) = guard();
-        let first = log_in(&mut guard, "1", PinFlags::Good, answer(VENDORS));
+        let first = log_in(&mut guard, "1", PinFlags::Good, login_error(VENDOR_CODE));
         let first = first.unwrap().unwrap_err();
         assert!(matches!(first, HsmError::Unavailable { .. }), "{first}");
-        assert_eq!(refusal(&mut guard, "1", PinFlags::Good), first.to_string());
+        assert_eq!(
+            blocked_message(&mut guard, "1", PinFlags::Good),
+            first.to_string()
+        );
         guard.blocked_until.as_mut().unwrap().0 = Instant::now();
-        let second = log_in(&mut guard, "1", PinFlags::Good, answer(VENDORS));
+        let second = log_in(&mut guard, "1", PinFlags::Good, login_error(VENDOR_CODE));
         let second = second.unwrap().unwrap_err();
         assert!(matches!(second, HsmError::PinRefused { .. }), "{second}");
-        assert_eq!(refusal(&mut guard, "1", PinFlags::Good), second.to_string());
+        assert_eq!(
+            blocked_message(&mut guard, "1", PinFlags::Good),
+            second.to_string()
+        );
     }
 
     #[test]
-    fn a_locked_token_is_waited_for() {
+    fn logins_are_delayed_until_a_locked_token_is_unlocked() {
         let (_dir, mut guard) = guard();
-        // One whose flags say nothing: asked now and then.
+        // A token whose flags do not show the lock: logins are retried with growing delays.
         for minutes in [5, 10, 20, 40, 60, 60] {
-            let locked = log_in(&mut guard, "1", PinFlags::Good, answer(RvError::PinLocked));
+            let locked = log_in(
+                &mut guard,
+                "1",
+                PinFlags::Good,
+                login_error(RvError::PinLocked),
+            );
             let locked = locked.unwrap().unwrap_err();
             assert!(matches!(locked, HsmError::Unavailable { .. }), "{locked}");
-            assert_eq!(refusal(&mut guard, "1", PinFlags::Good), locked.to_string());
+            assert_eq!(
+                blocked_message(&mut guard, "1", PinFlags::Good),
+                locked.to_string()
+            );
             let (until, _) = guard.blocked_until.as_mut().unwrap();
             let left = until.duration_since(Instant::now()).as_secs().div_ceil(60);
             assert_eq!(left, minutes);
             *until = Instant::now();
         }
-        // One whose flags tell.
-        let _ = log_in(&mut guard, "1", PinFlags::Good, answer(RvError::PinLocked));
-        let text = refusal(&mut guard, "1", PinFlags::Locked);
+        // A token whose flags show the lock: a login is allowed as soon as they clear.
+        let _ = log_in(
+            &mut guard,
+            "1",
+            PinFlags::Good,
+            login_error(RvError::PinLocked),
+        );
+        let text = blocked_message(&mut guard, "1", PinFlags::Locked);
         assert!(text.contains("locked"), "{text}");
         assert_eq!(log_in(&mut guard, "1", PinFlags::Good, OK), Some(Ok(())));
     }
 
     #[test]
-    fn logins_that_keep_failing_are_held_back() {
+    fn repeatedly_failing_logins_back_off() {
         let slow = [60, 120, 300, 900, 900];
         let usual = [0, 5, 60, 120, 300, 900, 900];
         for (code, pauses) in [
@@ -968,13 +991,13 @@ mod tests {
         ] {
             let (_dir, mut guard) = guard();
             for pause in pauses {
-                let failed = log_in(&mut guard, "1", PinFlags::Good, answer(code));
+                let failed = log_in(&mut guard, "1", PinFlags::Good, login_error(code));
                 let failed = failed.unwrap().unwrap_err().to_string();
                 assert_eq!(guard.blocked_until.is_some(), *pause > 0, "{code:?}");
                 if let Some((until, why)) = guard.blocked_until.take() {
                     assert!(failed.contains(&format!("in {pause} seconds")), "{failed}");
                     guard.blocked_until = Some((until + LOGIN_RETRY_DELAY, why));
-                    assert_eq!(refusal(&mut guard, "1", PinFlags::Good), failed);
+                    assert_eq!(blocked_message(&mut guard, "1", PinFlags::Good), failed);
                     guard.blocked_until = None;
                 }
             }
@@ -984,52 +1007,56 @@ mod tests {
     }
 
     #[test]
-    fn a_reset_ends_the_pause() {
+    fn a_reset_ends_the_backoff() {
         let (_dir, mut guard) = guard();
-        let suspect = answer(RvError::UserTypeInvalid);
-        assert!(log_in(&mut guard, "1", PinFlags::Good, suspect).is_some());
+        let wrong_pin_or_outage = login_error(RvError::UserTypeInvalid);
+        assert!(log_in(&mut guard, "1", PinFlags::Good, wrong_pin_or_outage).is_some());
         assert!(guard.blocked_until.is_some());
         assert!(reset(&guard.path).unwrap());
         assert_eq!(log_in(&mut guard, "1", PinFlags::Good, OK), Some(Ok(())));
     }
 
     #[test]
-    fn a_client_cannot_try_pins_at_a_module_that_hides_refusals() {
+    fn a_client_cannot_guess_pins_if_the_module_reports_them_like_an_outage() {
         let (_dir, first) = guard();
         let for_client = || PinGuard {
             managed_key_pin_is_new: Some(true),
-            ..again(&first)
+            ..restarted(&first)
         };
-        let suspect = answer(RvError::UserTypeInvalid);
-        assert!(log_in(&mut for_client(), "1", PinFlags::Good, suspect).is_some());
-        let text = refusal(&mut for_client(), "2", PinFlags::Good);
+        let wrong_pin_or_outage = login_error(RvError::UserTypeInvalid);
+        assert!(log_in(&mut for_client(), "1", PinFlags::Good, wrong_pin_or_outage).is_some());
+        let text = blocked_message(&mut for_client(), "2", PinFlags::Good);
         assert!(text.contains("-kms-library"), "{text}");
     }
 
     #[test]
-    fn what_cannot_be_written_is_remembered_and_allows_nothing() {
+    fn an_unwritable_guard_keeps_rejections_in_memory_and_blocks_logins() {
         let (dir, mut guard) = guard();
         let pin = SecretString::from("1");
         let login = guard.begin_now("token", &pin, PinFlags::Good).unwrap();
         // As on a full disk.
         let temporary = dir.path().join("pin-guard.tmp");
         std::os::unix::fs::symlink("/dev/full", temporary).unwrap();
-        assert!(login.record_outcome(answer(RvError::PinIncorrect)).is_err());
-        assert!(refusal(&mut guard, "1", PinFlags::Good).contains("rejected"));
-        for mut guard in [again(&guard), guard] {
-            let text = refusal(&mut guard, "2", PinFlags::Good);
+        assert!(
+            login
+                .record_outcome(login_error(RvError::PinIncorrect))
+                .is_err()
+        );
+        assert!(blocked_message(&mut guard, "1", PinFlags::Good).contains("rejected"));
+        for mut guard in [restarted(&guard), guard] {
+            let text = blocked_message(&mut guard, "2", PinFlags::Good);
             assert!(text.contains("No space left on device"), "{text}");
         }
     }
 
     #[test]
-    fn the_file_is_private_and_tells_little() {
+    fn the_file_has_mode_0600_and_holds_only_a_short_tag_of_the_pin() {
         let (_dir, mut guard) = guard();
         let _ = log_in(
             &mut guard,
             "31415926",
             PinFlags::Good,
-            answer(RvError::PinIncorrect),
+            login_error(RvError::PinIncorrect),
         );
         let mode = fs::metadata(&guard.path).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
@@ -1039,7 +1066,8 @@ mod tests {
         assert_eq!(file["refused"][0].as_str().unwrap().len(), 2 * TAG_LEN);
     }
 
-    /// Also in the process that remembers the refusal, and also if the token counts a wrong PIN.
+    /// The reset also applies to the process that has the rejection in memory, and even if the
+    /// token's flags report a wrong PIN.
     #[test]
     fn reset_allows_one_more_try() {
         let (dir, mut guard) = guard();
@@ -1048,21 +1076,21 @@ mod tests {
             &mut guard,
             "1",
             PinFlags::Good,
-            answer(RvError::PinIncorrect),
+            login_error(RvError::PinIncorrect),
         );
         assert!(reset(&guard.path).unwrap());
         let wrong = log_in(
             &mut guard,
             "1",
             PinFlags::CountLow,
-            answer(RvError::PinIncorrect),
+            login_error(RvError::PinIncorrect),
         );
         assert!(wrong.unwrap().is_err());
-        refusal(&mut guard, "1", PinFlags::Good);
+        blocked_message(&mut guard, "1", PinFlags::Good);
     }
 
     #[test]
-    fn a_guard_that_cannot_be_read_or_is_in_use_allows_nothing() {
+    fn an_unreadable_or_locked_guard_blocks_logins() {
         let (dir, mut guard) = guard();
         for content in [
             "",
@@ -1071,7 +1099,7 @@ mod tests {
             r#"{"format":1,"salt":"zz","refused":["a"],"unsettled":0,"retry":false}"#,
         ] {
             fs::write(&guard.path, content).unwrap();
-            let text = refusal(&mut guard, "1", PinFlags::Good);
+            let text = blocked_message(&mut guard, "1", PinFlags::Good);
             assert!(text.contains("pin-guard.json"), "{text}");
         }
         assert!(
@@ -1079,12 +1107,12 @@ mod tests {
             "the way out works on a damaged file"
         );
         let pin = SecretString::from("1");
-        let mut other = again(&guard);
+        let mut other = restarted(&guard);
         let login = other.begin_now("token", &pin, PinFlags::CountLow).unwrap();
-        assert!(refusal(&mut guard, "1", PinFlags::Good).contains("another process"));
+        assert!(blocked_message(&mut guard, "1", PinFlags::Good).contains("another process"));
         assert!(reset(&guard.path).is_err());
         drop(login);
         let mut missing = PinGuard::new(dir.path().join("no/such/dir/guard"));
-        refusal(&mut missing, "1", PinFlags::Good);
+        blocked_message(&mut missing, "1", PinFlags::Good);
     }
 }

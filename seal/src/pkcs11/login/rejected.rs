@@ -63,7 +63,8 @@ impl<'a> RejectedPins<'a> {
     }
 
     /// Whether the token has rejected `pin`. A rejection found in another seal's file is made
-    /// permanent, because this caller still uses the PIN.
+    /// permanent, because that seal's next successful login deletes its file, while this caller
+    /// would still try the PIN.
     pub(super) fn contains(&self, pin: &SecretString) -> io::Result<bool> {
         if self.file_contains(&self.permanent_file, pin)? {
             return Ok(true);

@@ -59,7 +59,8 @@ pub(crate) fn log_in(
     let was_rejected = rejected.contains(pin);
     let was_rejected = was_rejected.map_err(|error| guard.map_lock_error(&error))?;
     // A new PIN of a managed key is not rejected here but counted as an attempt below, so that a
-    // client cannot test for free whether it is a former PIN.
+    // client cannot learn, without using up an attempt, whether the token has rejected that PIN
+    // before.
     if was_rejected && client_pin.is_none_or(|client_pin| !client_pin.is_new) {
         return Err(guard.already_rejected_error(client_pin.is_some()));
     }
@@ -76,8 +77,8 @@ pub(crate) fn log_in(
     let auth_pin = AuthPin::from(pin.expose().to_owned());
 
     let seal = client_pin.and_then(|client_pin| client_pin.seal_for_token(slot, info));
-    // Skip this for a new PIN: an error would reveal that it is the seal's PIN, without counting as
-    // an attempt.
+    // Do not check the seal's guard for a new PIN: an error would reveal that it is the seal's PIN,
+    // without counting as an attempt.
     if let Some(seal) = seal
         && client_pin.is_some_and(|client_pin| !client_pin.is_new)
     {

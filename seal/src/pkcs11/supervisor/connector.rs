@@ -2,9 +2,9 @@
 //!
 //! Recovery has three levels: a worker opens a new session (A); the connector logs in again in the
 //! same *context*, the library's state since C_Initialize (B); the connector calls C_Finalize and
-//! C_Initialize and starts over (C), with backoff, until it succeeds. Once keys are open, recovery
-//! succeeds only when the active key is *proved*, that is, decrypts its canary, because on a dead
-//! device some modules fail only the cryptographic operations.
+//! C_Initialize and starts over (C), with backoff, until it succeeds. Once keys are pinned,
+//! recovery succeeds only when the active key is *proved*, that is, decrypts its canary, because on
+//! a dead device some modules fail only the cryptographic operations.
 //!
 //! Invariants
 //! - C_Finalize runs only when no thread is inside the module.
@@ -64,7 +64,7 @@ const KEY_SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 const RESEED_INTERVAL: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After more lost logins than this within [`LOST_LOGIN_WINDOW`], the next login is delayed,
-/// because an HSM that drops logins may count them.
+/// because an HSM that keeps dropping logins may count them toward its lockout limit.
 const MAX_LOST_LOGINS: usize = 3;
 const LOST_LOGIN_WINDOW: Duration = Duration::from_secs(60);
 /// How many times to search for a missing key. Each retry uses a new context.
@@ -510,7 +510,7 @@ impl HsmConnector {
         let mut searches = 0;
         loop {
             let error = match self.connection_with_keys(config) {
-                // As below, a new key may never become visible in this context.
+                // A key that another process created may never become visible in this context.
                 Ok(conn) if searches == 0 && lacks_prepared_key(&conn, config) => {
                     searches = MAX_KEY_SEARCHES;
                     self.restart_context()?;
@@ -555,7 +555,7 @@ impl HsmConnector {
         }
     }
 
-    /// Returns a successor of the current connection that has the keys of `config`.
+    /// Returns a copy of the current connection, with the next generation and the keys of `config`.
     fn connection_with_keys(&self, config: &SealConfig) -> Result<HsmConnection, HsmError> {
         let current = self
             .shared

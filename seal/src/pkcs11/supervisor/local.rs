@@ -52,8 +52,9 @@ pub(crate) struct InProcessModule {
 }
 
 impl InProcessModule {
-    /// Starts the worker, watcher and connector threads. `pinned` holds keys that are already open:
-    /// the active one must decrypt its canary before any call is admitted.
+    /// Starts the worker, watcher and connector threads. `pinned` holds the keys that a previous
+    /// helper process had pinned: the active one must decrypt its canary before any call is
+    /// admitted.
     pub(crate) fn start(
         config: Arc<HsmConfig>,
         pin: SecretString,
@@ -296,8 +297,8 @@ impl InProcessModule {
             }
 
             match work(&ProvingCipher::new(&key, session)) {
-                // Check this key's own canary. The connection may have none, and would then be
-                // dropped because of a damaged blob.
+                // Check this key's own canary. The worker's fault handling checks only a pinned
+                // key; without one, it could drop the connection because of a damaged blob.
                 Err(HsmFault::Module(error))
                     if is_decrypt
                         && matches!(

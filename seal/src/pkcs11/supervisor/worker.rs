@@ -246,8 +246,8 @@ impl HsmWorker {
         job: &HsmJob,
         error: &Pkcs11Error,
     ) -> Result<(), HsmFault> {
-        // Use the job's own key only for errors that could mark a blob as damaged. An old key's
-        // other errors say nothing about the connection.
+        // Use the job's own key only for errors that could mark a blob as damaged. For other errors
+        // use the active key, because an old key's failure says nothing about the connection.
         let may_be_damaged_blob = matches!(
             classify(error),
             Pkcs11ErrorClass::Data | Pkcs11ErrorClass::Ambiguous
@@ -308,7 +308,8 @@ impl HsmWorker {
                 };
                 self.report_failure(failure, describe_pkcs11_error(error))
             }
-            // Without a key there is no canary, and a session alone proves little.
+            // Without a key there is no canary, and a working session does not show that the device
+            // is healthy.
             Pkcs11ErrorClass::Ambiguous | Pkcs11ErrorClass::Device if conn.keys.is_empty() => self
                 .report_failure(
                     ConnectionFailure::for_connection(conn),

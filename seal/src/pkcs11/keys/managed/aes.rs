@@ -5,10 +5,11 @@
 //!
 //! Invariants
 //! - A key is used only if it has the registered fingerprint, the SHA-256 of [`CHECK_BLOCK`]
-//!   encrypted by it. No other node could decrypt what a different key with the same label
-//!   encrypts.
+//!   encrypted by it. Otherwise a node whose HSM has a different key with that label would create
+//!   ciphertexts that no other node can decrypt.
 //! - The HSM's associated data begins with [`AAD_PREFIX`], and clients cannot choose an IV. So even
-//!   a seal key, under any label, could neither decrypt nor forge a seal's values here.
+//!   if a seal key were registered as a managed key, clients could neither decrypt nor forge
+//!   seal-wrapped values with it.
 
 use std::sync::OnceLock;
 
@@ -220,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn associated_data_are_the_domain_and_a_sha_256() {
+    fn associated_data_is_the_prefix_followed_by_a_sha256_digest() {
         let hash = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
         let mut expected = b"strongroom-managed-key/1".to_vec();
         expected.extend(hex::decode(hash).unwrap());
