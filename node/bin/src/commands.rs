@@ -48,8 +48,7 @@ pub(crate) fn clap_command() -> clap::Command {
     without_help_command(Cli::command())
 }
 
-// The variants are in the order of the help text: the most common commands, then the rest by name.
-/// In the order of the help: what people need first, then by name.
+/// The top-level commands, in help order: the most common ones first, then the rest by name.
 #[derive(Subcommand)]
 enum TopLevelCommand {
     /// Read data and retrieve secrets.
@@ -221,7 +220,7 @@ impl RunCommand for Cli {
     }
 }
 
-/// `agent …` and `proxy …`, which are programs of Vault and OpenBao.
+/// `agent …` and `proxy …`, which only print an error that refers the user to Vault or OpenBao.
 #[derive(Args)]
 struct ExternalCommand {
     #[arg(
@@ -241,8 +240,7 @@ impl ExternalCommand {
     }
 }
 
-// Vault has this command. It is parsed here only to report that it is not supported.
-/// `events …`, which other servers have.
+/// `events …`. Vault has this command; it is parsed here only to report that it is not supported.
 #[derive(Args)]
 struct EventsCommand {
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]

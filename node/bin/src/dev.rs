@@ -31,7 +31,7 @@ const CA_FILE: &str = "vault-ca.pem";
 const CERT_FILE: &str = "vault-cert.pem";
 const KEY_FILE: &str = "vault-key.pem";
 
-/// Flags of development servers.
+/// The flags of `server` for dev mode.
 #[derive(Args)]
 pub(crate) struct DevFlags {
     /// Run in dev mode: initialized and unsealed, with temporary storage and a software seal. Never

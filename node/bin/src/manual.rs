@@ -8,7 +8,7 @@ use strongroom_cli::{CliError, CommandContext, flag_syntax::to_single_dash};
 
 use crate::version::VERSION_LINE;
 
-/// Shells that can complete commands.
+/// The shells for which a completion script can be generated.
 #[derive(Clone, Copy, ValueEnum)]
 enum Shell {
     Bash,

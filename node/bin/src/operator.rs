@@ -62,7 +62,8 @@ pub(crate) enum OperatorCommand {
     /// Requires a root token. The command prompts for the source's unseal key shares, or reads one
     /// from each line of standard input. The cluster serves no clients until the import is loaded.
     /// It then serves them without revoking leases or rotating credentials in other systems, until
-    /// you activate the import. The exit code is 3 if something was not imported or is disabled.
+    /// you activate the import. The exit code is 3 if any item was not imported or was imported as
+    /// disabled.
     #[command(after_help = "Examples:
   $ strongroom operator import -dry-run vault.snap
   $ strongroom operator import vault.snap
@@ -118,9 +119,9 @@ pub(crate) enum OperatorCommand {
     Seal(WithServer<OperatorSealCommand>),
     /// Allow one more attempt with the HSM's PIN.
     ///
-    /// A few wrong PINs lock the token, so the PIN guard blocks a PIN that the HSM rejected, or
-    /// whose result is unknown, even after a restart. If the configured PIN is correct, run this
-    /// command on the node's host.
+    /// A few wrong PINs lock the HSM token, so the PIN guard blocks a PIN that the HSM rejected, or
+    /// whose login had an unknown outcome, even after a restart. If the configured PIN is correct,
+    /// run this command on the node's host.
     SealResetPinGuard(serve::ResetPinGuardCommand),
     /// Transfer leadership to another node.
     ///

@@ -23,7 +23,7 @@ use tracing_subscriber::{
 
 use super::dev::{self, DevServerSettings};
 
-/// Which configuration to read.
+/// The `-config` flag, which names the configuration files.
 #[derive(Args)]
 pub(super) struct ConfigFlags {
     /// Configuration file, or directory of .hcl and .json files; can be repeated.
@@ -48,8 +48,7 @@ pub(super) fn config_failure(error: &ServerConfigError) -> CliError {
     CliError::Local(format!("{error}\n{count} {noun} in the configuration"))
 }
 
-// Runs a node, and returns when the node has shut down.
-/// `server`: starts a node; comes back when it has ended.
+/// `server`: runs a node, and returns when the node has shut down.
 #[derive(Args)]
 pub(crate) struct ServerCommand {
     #[command(flatten)]
@@ -66,8 +65,7 @@ pub(crate) struct ServerCommand {
     dev: dev::DevFlags,
 }
 
-// The flags for the log file. Each overrides the configuration's setting of the same name.
-/// They override the settings of the same names.
+/// The flags for the log file. Each overrides the configuration setting of the same name.
 #[derive(Args)]
 struct LogFileFlags {
     /// Also write the log to this file, or to vault.log in this directory.
@@ -299,10 +297,10 @@ impl RunCommand for ValidateConfigCommand {
 /// `operator seal-reset-pin-guard`.
 #[derive(Args)]
 pub(crate) struct ResetPinGuardCommand {
-    /// Name of the seal, if there are several [default: the one with the first priority].
+    /// Name of the seal, if there are several [default: the first in priority order].
     #[arg(long, value_name = "NAME")]
     seal: Option<String>,
-    /// Name of a kms_library: reset the guards of its managed keys instead.
+    /// Name of a kms_library: reset the PIN guards of its managed keys instead.
     #[arg(long, value_name = "NAME", conflicts_with = "seal")]
     kms_library: Option<String>,
     #[command(flatten)]

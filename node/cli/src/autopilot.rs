@@ -94,7 +94,7 @@ impl RunCommand for AutopilotGetConfigCommand {
     }
 }
 
-/// `operator raft autopilot set-config`. Serialised it is the request's body.
+/// `operator raft autopilot set-config`. The flags are serialized as the request body.
 #[derive(Args, Serialize)]
 pub struct AutopilotSetConfigCommand {
     /// Remove dead nodes from the cluster automatically.

@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-/// How to reach a server.
+/// The flags that configure the connection to a server and the requests sent to it.
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "HTTP Options")]
 pub struct ServerOptions {

@@ -53,7 +53,7 @@ impl MountCommandKind {
     }
 }
 
-/// What can be set when a mount is enabled, and later. Serialised it is the mount's `config`.
+/// The flags for enabling or tuning a mount that are serialized as the mount's `config`.
 #[derive(Args, Serialize)]
 pub(crate) struct MountConfigArgs {
     /// Default TTL of the mount's leases and tokens [default: the server's default_lease_ttl].
@@ -98,7 +98,7 @@ pub(crate) struct MountConfigArgs {
     identity_token_key: Option<String>,
 }
 
-/// Options that belong to the type of a mount.
+/// The flags that set a mount's `options`, which are specific to its type.
 #[derive(Args)]
 pub(crate) struct MountOptionsArgs {
     /// Version of the engine or method, such as 2 for KV version 2.
@@ -127,8 +127,7 @@ impl MountOptionsArgs {
     }
 }
 
-// The arguments of `secrets enable` and `auth enable`.
-/// A mount to be.
+/// The arguments of `secrets enable` and `auth enable`.
 #[derive(Args)]
 pub(crate) struct EnableMountArgs {
     /// Type of the secrets engine or auth method, such as kv-v2 or approle.
@@ -216,8 +215,7 @@ fn merge_objects(mut base: Value, extra: Value) -> Value {
     base
 }
 
-// The arguments of `secrets tune` and `auth tune`.
-/// A mount to be changed.
+/// The arguments of `secrets tune` and `auth tune`.
 #[derive(Args)]
 pub(crate) struct TuneMountArgs {
     /// Mount path.
@@ -273,8 +271,7 @@ pub(crate) fn send_tune(
     cx.print(&format!("Success! Tuned the {name} at: {path}/\n"))
 }
 
-// The arguments of `secrets disable` and `auth disable`.
-/// A mount that is to go.
+/// The arguments of `secrets disable` and `auth disable`.
 #[derive(Args)]
 pub(crate) struct DisableMountArgs {
     /// Mount path.
@@ -300,8 +297,7 @@ pub(crate) fn disable(
     ))
 }
 
-// The arguments of `secrets move` and `auth move`.
-/// A mount that is to be elsewhere.
+/// The arguments of `secrets move` and `auth move`.
 #[derive(Args)]
 pub(crate) struct MoveMountArgs {
     /// Current mount path.
@@ -398,7 +394,7 @@ const CONFIG_FIELDS: &[&str] = &[
     "token_type",
 ];
 
-/// Which mounts to show.
+/// The flags of `secrets list` and `auth list`.
 #[derive(Args)]
 pub(crate) struct ListMountsArgs {
     /// Print the configuration of each mount.

@@ -20,7 +20,7 @@ pub struct OperatorSealCommand {
     subcommand: Option<SealKeyCommand>,
 }
 
-/// `operator seal …`: about the key, and seals nothing.
+/// `operator seal …`: the subcommands that manage the seal keys. They do not seal the node.
 #[derive(Subcommand)]
 pub(crate) enum SealKeyCommand {
     /// Rotate the seal key in the HSM.
@@ -43,7 +43,7 @@ pub(crate) enum SealKeyCommand {
     ///
     /// The exit code is 0 if it may, 2 if it must be kept, and 1 for an error or an unknown label.
     /// If several keys have the label, all must be destroyable. Snapshots that were saved manually
-    /// are not checked: "operator raft snapshot inspect" lists the keys that one needs.
+    /// are not checked: "operator raft snapshot inspect" lists the keys that a snapshot needs.
     #[command(after_help = "Example:\n  $ strongroom operator seal may-destroy strongroom-2025")]
     MayDestroy(WithServer<seal_keys::SealMayDestroyCommand>),
     /// Report which layer, mechanism and key protect the stored data.

@@ -60,7 +60,7 @@ impl DrTokenArgs {
     }
 }
 
-/// A command that talks to a server.
+/// Adds the HTTP options, such as `-address`, to a command that calls a server.
 #[derive(Args)]
 pub struct WithServer<C: Args> {
     #[command(flatten)]
@@ -100,7 +100,7 @@ struct FormatOption {
     format: Option<OutputFormatArg>,
 }
 
-/// A command that prints in the format one wants.
+/// Adds the `-format` flag to a command.
 #[derive(Args)]
 pub struct WithFormat<C: Args> {
     #[command(flatten)]
@@ -140,7 +140,7 @@ struct FieldOption {
     field: Option<String>,
 }
 
-/// A command that prints one field or everything.
+/// Adds the `-field` and `-format` flags to a command.
 #[derive(Args)]
 pub struct WithField<C: Args> {
     #[command(flatten)]

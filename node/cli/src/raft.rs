@@ -92,7 +92,7 @@ impl RunCommand for OperatorStepDownCommand {
     }
 }
 
-/// A node of the cluster.
+/// The arguments of `remove-peer`, `promote` and `demote`: the target node and `-dr-token`.
 #[derive(Args)]
 struct RaftPeerArgs {
     /// The node_id of the node.

@@ -85,8 +85,8 @@ struct RekeyArgs {
     /// Print the progress of the operation.
     #[arg(long)]
     status: bool,
-    /// With -init: keep the old shares valid until a threshold of new shares is verified.
-    /// Otherwise: act on the verification step.
+    /// With -init: keep the old shares valid until a threshold of new shares is verified. Without
+    /// -init: apply the share, -status or -cancel to the verification of the new shares.
     #[arg(long)]
     verify: bool,
     /// Key to replace: "recovery" for the recovery key, or "barrier" for the unseal key.

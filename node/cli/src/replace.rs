@@ -46,7 +46,7 @@ pub struct OperatorReplaceCommand {
     /// How long to wait for the cluster at each step.
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = crate::flag_values::parse_duration)]
     wait: Duration,
-    /// The node_id of a member, and that of its successor.
+    /// The node_id of a node to replace, and the node_id of its replacement.
     #[arg(value_name = "OLD=NEW", required = true, value_parser = parse_key_value)]
     pairs: Vec<(String, String)>,
 }

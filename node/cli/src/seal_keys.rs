@@ -52,7 +52,7 @@ impl RunCommand for SealKeysListCommand {
 /// `operator seal may-destroy`.
 #[derive(Args)]
 pub(crate) struct SealMayDestroyCommand {
-    /// Only the key with this ID, if several have the label.
+    /// Check only the key with this ID, if several keys have the label.
     #[arg(long, value_name = "ID")]
     id: Option<String>,
     /// The label in the HSM, the ID of a static key, or the name of a transit or cloud key, as

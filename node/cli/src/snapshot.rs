@@ -191,19 +191,20 @@ impl SnapshotOutputFile {
 /// `operator raft snapshot restore`.
 #[derive(Args)]
 pub struct SnapshotRestoreCommand {
-    /// Restore even if the snapshot's checksums were not sealed with this cluster's key, a member
-    /// cannot provide its proof, or the continuous backup lacks the latest changes.
+    /// Restore even if the snapshot's checksums were not sealed with this cluster's key, a node
+    /// cannot be checked for the required seal keys (it is sealed, unreachable or too old), or the
+    /// continuous backup lacks the latest changes.
     ///
     /// The restore is still rejected if a node reports that it cannot use a required key.
     #[arg(long)]
     force: bool,
-    /// Run all checks of a restore, show the needed keys, each node's result and what the restore
-    /// would undo, and change nothing.
+    /// Run all checks of a restore without changing anything. Prints the required seal keys, each
+    /// node's result, and what the restore would undo.
     #[arg(long)]
     verify_only: bool,
-    /// Leave the cluster paused: it revokes and rotates nothing, and writes and deletes no backup,
-    /// until `operator import -activate`. Use it for drills, on an empty node. A cluster that is in
-    /// service requires -force.
+    /// Leave the cluster paused: it does not revoke leases, rotate credentials or keys, or write or
+    /// delete backups until `operator import -activate`. Use it for drills, on an empty node. A
+    /// cluster that is in service requires -force.
     #[arg(long)]
     paused: bool,
     /// Do not ask for confirmation on a terminal.

@@ -94,7 +94,7 @@ impl RunCommand for TokenCapabilitiesCommand {
     }
 }
 
-/// `token create`. Serialised it is the request's body.
+/// `token create`. The flags are serialized as the request body.
 #[derive(Args, Serialize)]
 pub struct TokenCreateCommand {
     /// Value of the token [default: random]; requires sudo.
@@ -257,8 +257,7 @@ impl RunCommand for TokenRenewCommand {
     }
 }
 
-// Values of `token revoke -mode`.
-/// What goes with a token that is revoked.
+/// Values of `token revoke -mode`.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum TokenRevokeMode {
     /// Revoke only the token, and orphan its children.

@@ -36,8 +36,8 @@ pub(crate) struct ImportCommand {
     #[arg(long, requires = "snapshot")]
     seal_wrap: bool,
     /// Start lease revocation and credential rotation, and permanently disable importing. Stop the
-    /// source first. With a snapshot, it is skipped if something is not imported or is disabled.
-    /// Also activates a cluster after `snapshot restore -paused`.
+    /// source first. With a snapshot, activation is skipped if any item is not imported or is
+    /// imported as disabled. Also activates a cluster after `snapshot restore -paused`.
     #[arg(long)]
     activate: bool,
     /// A configuration file with the source's seal stanza, for a source that has no unseal keys.

@@ -16,8 +16,8 @@ pub struct Switchover {
     /// Its certificate is always verified. http:// is accepted only for a loopback address.
     #[arg(long, value_name = "URL", value_parser = secondary_address)]
     pub(super) secondary_address: String,
-    /// File with the CA certificates (PEM) to verify the secondary's certificate with [default: as
-    /// for the primary].
+    /// File with the CA certificates (PEM) to verify the secondary's certificate with [default:
+    /// those used for the primary].
     #[arg(long, value_name = "FILE")]
     pub(super) secondary_ca_cert: Option<String>,
     /// Name to verify the secondary's certificate against, instead of the host in its address.
@@ -32,8 +32,8 @@ pub struct Switchover {
     pub(super) dr_token: Option<String>,
     /// Accept an -address that is not the api_addr of one node, such as a tunnel.
     ///
-    /// It must still reach the cluster after the demotion, which a load balancer with a health
-    /// check does not.
+    /// The address must still reach the cluster after the demotion, which a load balancer with a
+    /// health check does not.
     #[arg(long)]
     pub(super) direct_address: bool,
     /// Only run the checks.
@@ -49,7 +49,7 @@ pub struct Switchover {
     /// each of its nodes].
     #[arg(long, value_name = "ADDRESS", value_parser = cluster_address)]
     pub(super) primary_cluster_addr: Option<String>,
-    /// Let a new primary with an HSM send its data to a former primary without one, or with a
+    /// Let a new primary with an HSM send its data to a former primary that has no HSM or has a
     /// break-glass key.
     #[arg(long)]
     pub(super) allow_without_hsm: bool,

@@ -31,8 +31,9 @@ pub enum Dr {
     ///
     /// Run it against a node of the primary, with a token that has sudo. It checks both clusters,
     /// demotes the primary, waits until the secondary has every write, promotes the secondary, and
-    /// makes the former primary follow it. Clients are not served between the demotion and the
-    /// promotion. To continue an interrupted switchover, run it again with the same addresses.
+    /// makes the former primary a secondary of the new one. Clients are not served between the
+    /// demotion and the promotion. To continue an interrupted switchover, run it again with the
+    /// same addresses.
     #[command(after_help = "Examples:
   $ strongroom operator dr switchover -secondary-address=https://dr.example.com:8200 -check
   $ strongroom operator dr switchover -secondary-address=https://dr.example.com:8200")]

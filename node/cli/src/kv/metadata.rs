@@ -119,7 +119,7 @@ impl RunCommand for KvMetadataGetCommand {
     }
 }
 
-/// Settings of a secret. Serialised they are the request's body.
+/// The flags of `kv metadata put` and `kv metadata patch`, serialized as the request body.
 #[derive(Args, Serialize)]
 struct KvMetadataArgs {
     /// Require check-and-set (-cas) for every write to the secret.

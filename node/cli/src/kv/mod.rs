@@ -97,8 +97,7 @@ impl RunCommand for KvCommand {
     }
 }
 
-// The arguments that select a secret: `-mount` and the path.
-/// Which secret, as one types it.
+/// The arguments that select a secret: `-mount` and the path.
 #[derive(Args)]
 struct KvPathArgs {
     /// Mount path of the KV engine; PATH is then relative to it.
@@ -376,7 +375,7 @@ fn write_body(data: &Map<String, Value>, cas: Option<i64>) -> Value {
     json!({"data": data, "options": options})
 }
 
-/// How a secret is patched.
+/// Values of `kv patch -method`.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum KvPatchMethod {
     /// Send an HTTP PATCH request.

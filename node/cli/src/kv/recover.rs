@@ -51,7 +51,7 @@ pub struct KvRecoverCommand {
     /// KV version 2 only.
     #[arg(long, value_name = "NUMBER")]
     cas: Option<u64>,
-    /// Replace an existing secret in a mount without versions, which loses its current value.
+    /// Replace an existing secret in an unversioned mount. Its current value is lost.
     #[arg(long)]
     overwrite: bool,
     #[command(flatten)]

@@ -49,7 +49,7 @@ fn versions_body(versions: &[u64]) -> Value {
     json!({ "versions": versions })
 }
 
-/// Versions of a secret.
+/// The arguments of `kv undelete` and `kv destroy`: a secret and its version numbers.
 #[derive(Args)]
 struct KvVersionsArgs {
     /// Comma-separated version numbers, such as 1,2.

@@ -68,7 +68,7 @@ pub(super) struct PointInTime {
     /// The cluster whose backup is used, if the destination has several.
     #[arg(long, value_name = "ID", conflicts_with = "file")]
     cluster_id: Option<String>,
-    /// The timeline to use, if several contain the point.
+    /// The timeline to use, if several contain the point to restore.
     #[arg(long, value_name = "ID", conflicts_with = "file")]
     timeline: Option<String>,
     /// List the backup's chains and their ranges, and restore nothing. No server is required.
