@@ -71,17 +71,16 @@ pub(crate) async fn write_role(
     cx.store.put(&change.name, &role)
 }
 
-/// What a lease keeps of a user.
+/// The internal data of a lease: the database user that it renews and revokes.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct LeasedDatabaseUser {
     username: String,
     role: String,
     db_name: String,
-    // The role's revocation statements at the time of creation, used if the role is deleted or now
-    // uses another connection; or statements that the driver generated, which are also used while
-    // the role has none.
-    /// The role's when the user was created, for when the role is gone; or those of
-    /// [`DatabaseDriver::exact_revocation_statements`].
+    /// The role's revocation statements when the user was created, used if the role is deleted or
+    /// now uses another connection. Or the result of
+    /// [`DatabaseDriver::exact_revocation_statements`], which is also used while the role has no
+    /// revocation statements.
     #[serde(default)]
     revocation_statements: Vec<String>,
 }

@@ -302,8 +302,7 @@ fn parse_json_field<T: DeserializeOwned + Default>(field: &str, json: &str) -> R
         .map_err(|error| Failure::BadRequest(format!("failed to unmarshal {field}: {error}")))
 }
 
-// The internal data of a lease: the user that its revocation deletes.
-/// What a lease keeps.
+/// The internal data of a lease: the user that its revocation deletes.
 #[derive(Serialize, Deserialize, JsonSchema)]
 struct RabbitMqLeaseData {
     username: String,

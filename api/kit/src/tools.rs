@@ -34,8 +34,8 @@ pub struct GenerateRandomRequest {
     /// HSM's if entropy augmentation is enabled.
     #[schemars(extend("enum" = ["platform", "seal", "all"], "default" = "platform"))]
     source: String,
-    /// If set, the source seeds an HMAC-DRBG, which generates the bytes. Both values have this
-    /// effect.
+    /// If set, the source seeds an HMAC-DRBG, which generates the bytes. `auto` and `hmacdrbg` are
+    /// equivalent.
     #[schemars(extend("enum" = ["auto", "hmacdrbg"]))]
     drbg: String,
     /// Encoding of the returned bytes.

@@ -163,7 +163,7 @@ async fn count_revocations(cx: Cx<'_>, crl_id: &str, added: usize) -> Result<usi
     Ok(size)
 }
 
-/// What the lease of a certificate keeps.
+/// The internal data of a lease: the certificate that is revoked with it.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct PkiLeaseData {
     /// Serial number of the certificate, in colon-separated hexadecimal.

@@ -82,8 +82,7 @@ pub(crate) fn is_url(text: &str) -> bool {
         && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-// Vault's `config/cluster`. Despite the name, it has nothing to do with the Raft cluster.
-/// External URLs of this mount.
+/// External URLs of this mount. Vault calls them `config/cluster`; they do not concern Raft.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct PkiClusterConfig {

@@ -64,7 +64,8 @@ pub(crate) struct PkiTidyStatus {
     time_finished: Option<String>,
     /// Always null. Returned for compatibility with Vault.
     error: Option<String>,
-    /// Set if the operation reached the limit of one request and has not finished.
+    /// Set if the operation has not finished, because it reached the limit on the number of records
+    /// or the duration of one request.
     message: Option<String>,
     /// Number of certificates deleted, including revoked ones.
     cert_store_deleted_count: Option<u64>,

@@ -25,7 +25,7 @@ pub struct RewrapStatusResponse {
     /// Whether a rewrap is running or about to start.
     pub is_running: bool,
     /// Whether all values are protected by the active keys, and every node has confirmed that it is
-    /// configured for them.
+    /// configured for those keys.
     pub fully_wrapped: bool,
     /// When the last rewrap started, in RFC 3339 format.
     pub started: Option<String>,
@@ -136,7 +136,7 @@ pub enum KeyPurpose {
     Encryption,
     /// The key authenticates what another HSM key encrypts.
     Hmac,
-    /// Missing, or a name that only another version has.
+    /// The field is missing, or has a value that only another Strongroom version knows.
     #[default]
     #[serde(other)]
     #[schemars(skip)]
@@ -158,7 +158,7 @@ pub enum PhysicalKeyState {
     Prepared,
     /// The key protects new values.
     Active,
-    /// Missing, or a name that only another version has.
+    /// The field is missing, or has a value that only another Strongroom version knows.
     #[default]
     #[serde(other)]
     #[schemars(skip)]
@@ -176,7 +176,7 @@ pub struct KeyRetentionReason {
     pub message: String,
 }
 
-/// The kind of a reason.
+/// A machine-readable reason why a key must be kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -200,19 +200,19 @@ pub enum ReasonCode {
     NodeBehind,
     /// A node could not unseal with the current keys.
     NodeCannotUnseal,
-    /// A node did not report.
+    /// A node did not report which keys it needs.
     NodeUnreachable,
-    /// A node runs a version that cannot report.
+    /// A node runs a version that cannot report which keys it needs.
     NodeUnsupported,
     /// A scheduled snapshot needs the key.
     Snapshot,
-    /// What a scheduled snapshot needs is unknown.
+    /// It is unknown whether a scheduled snapshot or a continuous backup needs the key.
     SnapshotUnknown,
     /// A snapshot is being restored.
     RestoreInProgress,
     /// Keys or members changed during the check.
     ClusterChanged,
-    /// Missing, or a name that only another version has.
+    /// The field is missing, or has a value that only another Strongroom version knows.
     #[default]
     #[serde(other)]
     #[schemars(skip)]

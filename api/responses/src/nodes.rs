@@ -21,7 +21,7 @@ pub struct NodesHealthResponse {
 #[serde(untagged)]
 #[schemars(description = "")]
 pub enum NodeHealthResponse {
-    /// The report of the responding node, or any report after decoding.
+    /// The responding node's own report. Decoding yields this variant for every node's report.
     #[schemars(description = "")]
     Report(Box<NodeReport>),
     /// The report of another node, passed on with the fields that only its version has. Decoding
@@ -61,7 +61,7 @@ pub struct NodeReport {
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[schemars(description = "")]
 pub struct UnreachableNode {
-    /// Why nothing is known.
+    /// Why the node's health report could not be fetched.
     pub error: String,
 }
 

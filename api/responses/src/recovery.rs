@@ -8,24 +8,25 @@ use serde::{Deserialize, Serialize};
 #[serde(default)]
 #[schemars(!default)]
 pub struct BackupStatus {
-    /// Whether the status describes the current configuration. False until the leader has tried it,
-    /// also after a restore.
+    /// Whether the status describes the current configuration. False after a configuration change
+    /// or a restore, until the leader has attempted a backup with it.
     pub config_applied: bool,
     /// The age of the oldest change that is not in the backup yet, rounded up to seconds; 0 if
     /// there is none. Null if it is unknown, as in a stale read on a follower.
     pub age_seconds: Option<u64>,
-    /// Whether the last attempt failed, the current chain is damaged, the backup's time is ahead of
-    /// the clock, or the leader cannot read the configuration.
+    /// Whether the last attempt failed, the current chain is damaged, the backup's latest timestamp
+    /// is ahead of the leader's clock, or the leader cannot read the configuration.
     pub failing: bool,
     /// Whether the cluster is paused after a restore. It writes no backup until it is activated.
     pub paused: bool,
-    /// The start of the newest range of the current timeline that has no gap, in RFC 3339 format.
-    /// Null if there is none.
+    /// The start of the newest gap-free restorable range of the current timeline, in RFC 3339
+    /// format. Null if there is none.
     pub restorable_from: Option<String>,
-    /// The end of that range, in RFC 3339 format. Null if there is none.
+    /// The end of the range that starts at `restorable_from`, in RFC 3339 format. Null if there is
+    /// none.
     pub restorable_until: Option<String>,
-    /// All ranges that can be restored, oldest first. What lies between two of them cannot. Null
-    /// until the leader has listed the destination.
+    /// All ranges that can be restored, oldest first. A point between two ranges cannot be
+    /// restored. Null until the leader has listed the destination.
     pub restorable_ranges: Option<Vec<RestorableRangeResponse>>,
     /// The current chain has been read back and is intact through this log index; 0 if not at all.
     pub verified_index: u64,
@@ -38,8 +39,8 @@ pub struct BackupStatus {
     pub chains: u32,
     /// The ID of the cluster's history. It changes with each restore and quorum recovery.
     pub timeline: String,
-    /// Whether chains from before a restore or quorum recovery are exempt from `retain`.
-    /// `delete_earlier_timelines` ends that.
+    /// Whether chains from before a restore or quorum recovery are exempt from `retain`. Setting
+    /// `delete_earlier_timelines` removes the exemption.
     pub keeps_earlier_timelines: bool,
     /// The log index of the current chain's base snapshot.
     pub base_index: u64,
@@ -64,16 +65,17 @@ pub struct BackupStatus {
 pub struct RestorableRangeResponse {
     /// The ID of the timeline.
     pub timeline: String,
-    /// The log index of the first state.
+    /// The earliest log index that can be restored.
     pub from_index: u64,
-    /// The time of the first state, in RFC 3339 format.
+    /// The time of the state at `from_index`, in RFC 3339 format.
     pub from_time: Option<String>,
-    /// The log index of the last state.
+    /// The latest log index that can be restored.
     pub until_index: u64,
-    /// The time of the last state, in RFC 3339 format.
+    /// The time of the state at `until_index`, in RFC 3339 format.
     pub until_time: Option<String>,
     /// Whether the leader has read the range's files back, except those of the current chain after
-    /// `verified_index`. If false, the range relies on file names, and may still shrink.
+    /// `verified_index`. If false, the bounds come from file names alone, and the range may shrink
+    /// when its files are read.
     pub verified: bool,
 }
 

@@ -14,7 +14,7 @@ pub struct SealReportPage {
     /// The `cursor` of the next page. Null on the last page.
     pub next_cursor: Option<String>,
     /// Protection that is missing. Only a report without a finding on any page shows that every
-    /// value has its layers.
+    /// value has its required encryption layers.
     pub findings: Vec<SealReportFinding>,
     /// The cluster's own critical security parameters.
     pub parameters: Vec<SecurityParameterReport>,
@@ -27,8 +27,8 @@ pub struct SealReportPage {
     /// The algorithms that run outside the HSM and the FIPS module, for the mounts and seals that
     /// exist. Only on the last page.
     pub algorithms: Vec<AlgorithmReport>,
-    /// Limits of the protection that are no findings, such as a seal without an HSM. Only on the
-    /// last page.
+    /// Limits of the protection that do not count as findings, such as a seal without an HSM. Only
+    /// on the last page.
     pub notes: Vec<String>,
 }
 
@@ -48,7 +48,7 @@ pub struct SealReportFinding {
     pub message: String,
 }
 
-/// A class of critical security parameter, or the part of it that has the same protection.
+/// The values of one class of critical security parameter that have the same protection.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(!default)]
@@ -78,8 +78,8 @@ pub struct MountReport {
     /// `converting`, `disabled` (by `disable_sealwrap`) or `removing`. Omitted otherwise.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
-    /// The mount's values, by kind and protection. Tokens are in `parameters`, and the other data
-    /// of the token store in `sys/`.
+    /// The mount's values, by kind and protection. Tokens are reported in `parameters`, and the
+    /// token store's other data under the mount `sys/`.
     pub groups: Vec<ProtectionGroup>,
 }
 
@@ -88,7 +88,7 @@ pub struct MountReport {
 #[serde(default)]
 #[schemars(!default)]
 pub struct ProtectionGroup {
-    /// What the values are.
+    /// A description of the values, such as `root tokens`.
     pub contents: String,
     /// The number of values.
     pub values: u64,
@@ -179,6 +179,7 @@ pub struct AlgorithmReport {
     pub name: String,
     /// What it is used for.
     pub purpose: String,
-    /// The types of this cluster's mounts and seals that can use it. Empty if every cluster does.
+    /// The types of this cluster's mounts and seals that can use it. Empty if every cluster uses
+    /// it.
     pub used_by: Vec<String>,
 }

@@ -16,7 +16,7 @@ use super::ClusterError;
 /// Vault's error message for a path that a DR secondary does not serve.
 pub const DISABLED_ON_SECONDARY: &str = "path disabled in replication DR secondary mode";
 
-/// The cluster's part in DR replication.
+/// The cluster's role in DR replication.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum DrMode {
@@ -77,7 +77,7 @@ pub enum DrConnection {
     Pending,
 }
 
-/// What can open a cluster's data.
+/// Which kinds of seal key can decrypt a cluster's data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum DrSealProtection {
@@ -118,11 +118,11 @@ pub struct DrPeer {
     pub last_remote_wal: u64,
     /// The age of the oldest change that the secondary has not confirmed, in milliseconds.
     pub lag_ms: u64,
-    /// What can open the secondary's data, as it last reported to this cluster's leader. Omitted if
-    /// unknown, and for a primary.
+    /// Which kinds of seal key can decrypt the secondary's data, as it last reported to this
+    /// cluster's leader. Omitted if unknown, and for a primary.
     #[serde(skip_serializing_if = "DrSealProtection::is_unknown")]
     pub seal_protection: DrSealProtection,
-    /// Whether the secondary's data can be opened without an HSM in a way that this cluster's
+    /// Whether the secondary's data can be decrypted without an HSM in a way that this cluster's
     /// cannot. Omitted if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_weaker_seal: bool,
@@ -140,7 +140,7 @@ pub struct DrPeer {
 #[serde(default)]
 #[non_exhaustive]
 pub struct DrStatus {
-    /// The cluster's part in DR replication.
+    /// The cluster's role in DR replication.
     pub mode: DrMode,
     /// What replication is doing.
     pub state: DrState,
@@ -185,10 +185,10 @@ pub struct DrStatus {
     /// Whether this cluster was promoted and its former primary has not confirmed that it has
     /// stopped serving.
     pub former_primary_unconfirmed: bool,
-    /// Why replication is not making progress, or that the data of the clusters has differed. Empty
-    /// if neither is the case.
+    /// Why replication is not making progress, or a notice that a comparison found a secondary's
+    /// data to differ from the primary's. Empty if neither is the case.
     pub last_error: String,
-    /// What can open this cluster's data.
+    /// Which kinds of seal key can decrypt this cluster's data.
     #[serde(skip_serializing_if = "DrSealProtection::is_unknown")]
     pub seal_protection: DrSealProtection,
     /// When the secondary's data was last found equal to the primary's, in RFC 3339 format. On a
@@ -212,8 +212,8 @@ pub struct DrStatus {
     pub problems: Option<Vec<String>>,
     /// The command that resolves the most urgent problem. Empty if none is needed or known.
     pub recommended_action: String,
-    /// The number of snapshots in `replaced/` on the leader. Each has data that a full copy has
-    /// replaced, and that the primary may lack.
+    /// The number of snapshots in `replaced/` in the leader's data directory. Each has data that a
+    /// full copy has replaced, and that the primary may lack.
     pub replaced_snapshots: u64,
 }
 
@@ -262,8 +262,8 @@ pub struct SecondaryTokenRequest {
     /// The result of [`DrReplication::generate_public_key`] on the secondary. If empty, the token
     /// contains a private key.
     pub public_key: String,
-    /// Whether a primary with an HSM may send its data to a secondary without one, or with a
-    /// break-glass key.
+    /// Whether a primary with an HSM may send its data to a secondary that has no HSM, or that has
+    /// a break-glass key.
     pub allow_without_hsm: bool,
 }
 

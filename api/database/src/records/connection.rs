@@ -92,8 +92,8 @@ pub(crate) struct DatabaseConnection {
     /// automatically.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) disable_automated_rotation: bool,
-    /// The JSON of each connection detail that the client wrote in another form than it would be
-    /// returned in, such as `"1h"`.
+    /// The JSON that the client sent for each connection setting, if it differs from the canonical
+    /// form, as `"1h"` does. Reads return this JSON instead of the canonical form.
     #[serde(default, skip_serializing_if = "StringMap::is_empty")]
     #[schemars(skip)]
     pub(crate) spellings: StringMap,

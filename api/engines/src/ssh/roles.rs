@@ -26,7 +26,7 @@ pub(super) struct SshRole {
     /// CA roles: allows host certificates for the domains in `allowed_domains` themselves.
     pub(super) allow_bare_domains: bool,
     /// CA roles: allows an identity template to expand to a comma-separated list. If omitted, only
-    /// metadata that operators write can expand to a list.
+    /// a template for entity metadata, group metadata or an alias's custom metadata can.
     pub(super) allow_commas_in_identity_templates: bool,
     /// CA roles: allows certificates without principals, which can be valid for any user or host.
     pub(super) allow_empty_principals: bool,
@@ -89,7 +89,7 @@ pub(super) struct SshRole {
     /// OTP roles: SSH port of the hosts. It is only returned to the client with each OTP.
     pub(super) port: u16,
     /// Lets metadata templates (see [`is_metadata_template`]) expand to lists. Set if the role has
-    /// one and was written without `allow_commas_in_identity_templates`.
+    /// such a template and was written without `allow_commas_in_identity_templates`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schemars(skip)]
     splits_metadata: bool,

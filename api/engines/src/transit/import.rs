@@ -451,7 +451,7 @@ pub(super) struct ImportTransitKeyVersionRequest {
     #[schemars(extend("enum" = ["SHA1", "SHA256", "SHA384", "SHA512"], "default" = "SHA256"))]
     hash_function: String,
     /// Existing version that has only a public key, to which the private key is added. If omitted,
-    /// a new version is created, unless the private key completes the latest version.
+    /// a new version is created, unless the latest version has only the matching public key.
     version: Option<u32>,
 }
 

@@ -23,7 +23,7 @@ pub(super) const ML_DSA: &str = "ml-dsa";
 /// managed key.
 const VAULT_HMAC_TYPE_NUMBER: u8 = 11;
 
-/// A type of key, under Vault's name.
+/// A key type, named as in Vault's API.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "String", into = "String")]
 #[schemars(with = "String")]

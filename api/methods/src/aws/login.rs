@@ -140,7 +140,7 @@ pub(super) struct AwsRenewalData {
     /// The `IamPrincipal` as JSON. Empty after an `ec2` login.
     #[serde(default)]
     client: String,
-    /// Empty, as are the next two, unless the login has verified an instance.
+    /// Empty, like `account_id` and `region`, unless the login has verified an EC2 instance.
     #[serde(default)]
     instance_id: String,
     #[serde(default)]

@@ -82,7 +82,8 @@ with_token_settings! {
         #[serde(skip_serializing_if = "String::is_empty")]
         pub(super) inferred_aws_region: String,
         /// `ec2_instance` takes the session name of an `iam` login as an instance ID, and requires
-        /// that instance to be running and within the role's bounds. Empty infers nothing.
+        /// that instance to be running and to match the role's `bound_*` fields. Empty infers
+        /// nothing.
         #[serde(skip_serializing_if = "String::is_empty")]
         pub(super) inferred_entity_type: String,
         /// Binds the role to the unique IDs of the principals, so that a principal recreated under

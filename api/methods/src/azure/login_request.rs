@@ -5,8 +5,8 @@ use serde::Deserialize;
 use strongroom_kit::Secret;
 
 /// Credentials for an Azure login. The role's constraints are checked against the access token, and
-/// against Azure Resource Manager if the mount has credentials. A field that neither confirms is
-/// ignored with a warning.
+/// against Azure Resource Manager if the mount has credentials. A request field that neither source
+/// confirms is ignored with a warning.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct AzureLoginRequest {
@@ -18,7 +18,7 @@ pub(super) struct AzureLoginRequest {
     /// access token nor `resource_id` names a resource.
     pub(super) resource_group_name: String,
     /// Resource ID of the client. If the access token names no resource, the token's principal must
-    /// be a managed identity of this one.
+    /// be a managed identity of this resource.
     pub(super) resource_id: String,
     /// Subscription ID of the client. Required if the role has resource constraints and neither the
     /// access token nor `resource_id` names a resource.

@@ -222,7 +222,8 @@ pub(super) struct CertRenewalData {
     name: String,
     common_name: String,
     policies: String,
-    /// `None`: the token was issued at feature level 1.
+    /// The subject and authority key IDs of the client certificate, which a renewal must match.
+    /// `None` if the token was issued at feature level 1.
     #[serde(default)]
     key_ids: Option<String>,
 }

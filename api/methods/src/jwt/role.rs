@@ -92,7 +92,7 @@ with_token_settings! {
         #[schemars(with = "i64")]
         clock_skew_leeway: LeewaySeconds,
         /// How long a JWT without an `exp` claim is valid after its `iat` or `nbf` time. 0 uses the
-        /// default, and -1 means no time.
+        /// default, and -1 means 0 seconds.
         #[schemars(extend("format" = "duration", "default" = 150))]
         #[schemars(with = "i64")]
         expiration_leeway: LeewaySeconds,
@@ -105,7 +105,7 @@ with_token_settings! {
         #[serde(skip_serializing_if = "Option::is_none")]
         max_ttl: Option<Seconds>,
         /// How long a JWT without `nbf` and `iat` claims is valid before its `exp` time. 0 uses the
-        /// default, and -1 means no time.
+        /// default, and -1 means 0 seconds.
         #[schemars(extend("format" = "duration", "default" = 150))]
         #[schemars(with = "i64")]
         not_before_leeway: LeewaySeconds,

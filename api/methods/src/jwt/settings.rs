@@ -67,8 +67,8 @@ pub(crate) struct JwtAuthConfig {
     /// and JWKS endpoints, such as `2.5.29.54`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unsupported_critical_cert_extensions: Vec<String>,
-    /// Set by a write at feature level 2. Version 0.1.0 ignored `id_token`, and its configurations
-    /// keep the authorization code flow.
+    /// Set if `oidc_response_types` had `id_token` in a write at feature level 2 or higher. Version
+    /// 0.1.0 ignored `id_token`, so its configurations keep the authorization code flow.
     #[schemars(skip)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) uses_implicit_flow: bool,

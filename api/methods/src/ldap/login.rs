@@ -186,7 +186,7 @@ fn check_password_syntax(password: &str) -> Result<(), Failure> {
 /// The data that a login stores with its token for renewals.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct LdapRenewalData {
-    /// The spelling of the username that found the user in the directory.
+    /// The username, spelled as in the directory search that found the user. Renewals repeat it.
     name: String,
     /// A fingerprint that must be unchanged at renewal: the hash of the user's DN, groups and
     /// policies. For an imported token, whose DN is not known, it is `policies:` followed by the

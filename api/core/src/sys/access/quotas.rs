@@ -279,7 +279,8 @@ pub(crate) struct WriteLeaseCountQuotaRequest {
     name: String,
     /// The namespace or mount that the quota applies to. Empty means a global quota.
     path: String,
-    /// The maximum number of leases. Must be positive. A cluster can exceed it for about a second.
+    /// The maximum number of leases. Must be positive. Leases are counted once a second, so a
+    /// cluster can briefly exceed it.
     max_leases: usize,
     /// Must be empty: lease count quotas for a role are not supported.
     role: String,

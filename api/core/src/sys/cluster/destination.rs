@@ -126,8 +126,9 @@ pub struct DestinationFields {
     azure_endpoint: String,
 }
 
-/// A request with the fields of `T` and those of a destination. Serde's `flatten` would bypass the
-/// lenient decoder, so it only shapes the schema.
+/// A request with the fields of `T` and those of a destination. `flatten` is used only for the
+/// schema: `Params::take` decodes each part, because serde's flattening would bypass the lenient
+/// decoder.
 #[derive(JsonSchema)]
 #[schemars(description = "")]
 pub(crate) struct WithDestination<T> {

@@ -55,12 +55,13 @@ pub(crate) fn endpoints() -> Vec<Endpoint<Sys>> {
 #[derive(Serialize, JsonSchema)]
 struct ImportStatusResponse {
     /// `none`: there is no import. `loading`: the data is incomplete, and the cluster serves no
-    /// clients. `loaded`: it serves them, and changes no other system. `active`: it works normally.
-    /// `paused`: a snapshot was restored into the paused state, which is like `loaded`, but without
-    /// backups.
+    /// clients. `loaded`: it serves clients, but changes no external system, such as a database.
+    /// `active`: it works normally. `paused`: a snapshot was restored into the paused state, which
+    /// is like `loaded`, but without backups.
     #[schemars(extend("enum" = ["none", "loading", "loaded", "active", "paused"]))]
     state: &'static str,
-    /// Whether a discard has started and is not complete. Repeat the request to continue it.
+    /// Whether a request to discard the import has not deleted all of its data yet. Repeat the
+    /// request to continue it.
     discarding: bool,
     /// The ID of the import or, in the state `paused`, of the restored snapshot.
     id: String,
@@ -85,7 +86,7 @@ struct ImportStatusResponse {
     /// Whether the source's audit devices could not be enabled and the cluster has no other, so
     /// that requests are not audited.
     unaudited: bool,
-    /// In the state `none`, what must be deleted before an import can start.
+    /// In the state `none`, the existing data that must be deleted before an import can start.
     contents: Vec<String>,
     /// The server's version, which the importing command must have too.
     version: &'static str,

@@ -46,7 +46,7 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     endpoints.map(|endpoint| endpoint.runs_on(Placement::Leader)).into()
 }
 
-/// The query parameters of a load.
+/// The query parameters for loading a snapshot.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct LoadSnapshotRequest {

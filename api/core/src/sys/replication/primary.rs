@@ -110,8 +110,8 @@ struct TokenRequest {
     /// only that cluster can use the activation token, which is returned in `data.token` instead of
     /// `wrap_info.token`.
     secondary_public_key: String,
-    /// Whether a primary with an HSM may send its data to a secondary without one, or with a
-    /// break-glass key.
+    /// Whether a primary with an HSM may send its data to a secondary that has no HSM, or that has
+    /// a break-glass key.
     allow_without_hsm: bool,
 }
 

@@ -109,8 +109,8 @@ struct UpdatePrimaryRequest {
     token: Secret,
     /// The cluster addresses to connect to, as `https://host:port` or `host:port`.
     update_primary_addrs: Vec<String>,
-    /// Whether to follow a primary at an earlier epoch, which undoes a promotion and replaces the
-    /// writes since, and to store addresses at which the primary does not respond.
+    /// Whether to follow a primary at an earlier epoch, which undoes a promotion and discards the
+    /// writes made after it. Also allows addresses at which the primary does not respond.
     force: bool,
 }
 

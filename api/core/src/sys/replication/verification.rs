@@ -22,7 +22,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
     all.into_iter().map(|endpoint| endpoint.runs_on(Placement::Leader).not_idempotent()).collect()
 }
 
-/// Ordered from the best to the worst.
+/// The result of comparing a secondary's data with the primary's, ordered from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 enum MerkleCheckResult {

@@ -444,8 +444,8 @@ struct HealthRequest {
     /// one enables it.
     standbyok: Option<String>,
     /// The status code for an unsealed node that could not auto-unseal after a restart. If empty, a
-    /// node whose seal key failed its proof returns `sealedcode`, and an unreachable seal does not
-    /// affect the status.
+    /// node whose seal responds, but with a missing, wrong or unusable key, returns `sealedcode`,
+    /// and an unreachable seal does not affect the status.
     sealunhealthycode: String,
     /// The status code for a node that is not initialized.
     #[schemars(extend("default" = "501"))]

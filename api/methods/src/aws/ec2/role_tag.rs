@@ -164,7 +164,8 @@ impl RoleTag {
 pub(in crate::aws) struct CreateRoleTagRequest {
     /// Name of the role.
     name: String,
-    /// Recorded in the tag. Only the role's `allow_instance_migration` allows migration.
+    /// Recorded in the tag. Only the role's `allow_instance_migration` lets a restarted instance
+    /// log in with a new nonce.
     allow_instance_migration: bool,
     /// Allows each instance with this tag only one login, until its entry in the identity access
     /// list is deleted.

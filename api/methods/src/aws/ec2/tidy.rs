@@ -16,7 +16,7 @@ const BATCH_SIZE: usize = 256;
 /// The default `safety_buffer` of a tidy request, for both lists.
 const DEFAULT_REQUEST_SAFETY_BUFFER: Seconds = Seconds(72 * 3600);
 
-/// Settings of the hourly removal of a list's expired entries.
+/// Settings of the hourly removal of expired entries from the access list or the deny list.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(in crate::aws) struct Ec2TidyConfig {
