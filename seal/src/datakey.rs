@@ -175,7 +175,7 @@ mod tests {
             assert_eq!(
                 decrypt_blob(&key, &blob[..at], DataKeyPurpose::SealWrap, "a/b"),
                 None,
-                "cut at {at}"
+                "truncated at {at}"
             );
         }
     }

@@ -461,7 +461,7 @@ mod tests {
                 SealBlob::Enveloped(e) => e.body.prefix.len() + NONCE_LEN + TAG_LEN,
             };
             for at in 0..min_len {
-                assert!(parse(&bytes[..at]).is_none(), "{suite:?} cut at {at}");
+                assert!(parse(&bytes[..at]).is_none(), "{suite:?} truncated at {at}");
             }
             for (at, byte) in [(0, b'X'), (3, 0), (3, 2), (4, 0), (4, 7)] {
                 let mut bad = bytes.clone();

@@ -607,12 +607,18 @@ mod tests {
         let mut secondary = Keyring::decrypt(&root, &stored).unwrap();
         let mut promoted = copy(&secondary);
         promoted.rotate(10, 0).unwrap();
-        assert!(!promoted.adopt_terms(copy(&primary)), "it is ahead");
+        assert!(
+            !promoted.adopt_terms(copy(&primary)),
+            "the promoted keyring has a newer key term"
+        );
         primary.rotate(11, 0).unwrap();
         primary.retire(&[1]);
         primary.set_replication(b"primary".to_vec().into());
         assert!(!promoted.adopt_terms(copy(&primary)), "term 3 differs");
-        assert!(!sample().1.adopt_terms(copy(&primary)), "another cluster");
+        assert!(
+            !sample().1.adopt_terms(copy(&primary)),
+            "the keyring belongs to another cluster"
+        );
 
         let sent = copy(&copy(&primary).for_secondary());
         assert!(sent.ca_key().is_empty() && sent.replication().is_empty());
@@ -671,7 +677,7 @@ mod tests {
             assert!(Keyring::decrypt(&root, &bad).is_err(), "flip at {at}");
             assert!(
                 Keyring::decrypt(&root, &stored[..at]).is_err(),
-                "cut at {at}"
+                "truncated at {at}"
             );
         }
         let other = RootKey::generate().unwrap();

@@ -43,7 +43,7 @@ impl NonceGenerator {
     }
 
     fn derive<const N: usize>(&self, random: &[u8; 32], inputs: &[&[u8]]) -> [u8; N] {
-        const { assert!(N <= 32, "longer than the HMAC") };
+        const { assert!(N <= 32, "a nonce cannot be longer than the HMAC output") };
         let mut mac = self.0.clone();
         mac.update(random);
         let digest = hmac_length_prefixed(mac, inputs);
@@ -78,7 +78,7 @@ mod tests {
         let (a, b): ([u8; 12], [u8; 12]) = (nonces.generate(&[b"v"]), nonces.generate(&[b"v"]));
         assert_ne!(
             a, b,
-            "with a generator that works, nothing shows that two values are equal"
+            "with a working random generator, equal values must get different nonces"
         );
     }
 }

@@ -353,7 +353,11 @@ mod tests {
                 seen.insert(x);
             }
         }
-        assert!(seen.len() > 80, "only {} different x", seen.len());
+        assert!(
+            seen.len() > 80,
+            "only {} distinct x coordinates",
+            seen.len()
+        );
     }
 
     proptest! {

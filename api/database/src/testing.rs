@@ -51,7 +51,7 @@ impl TestDatabaseKind {
 }
 
 fn is_root() -> bool {
-    fs::metadata("/proc/self").expect("/proc").uid() == 0
+    fs::metadata("/proc/self").expect("stat /proc/self").uid() == 0
 }
 
 /// Finds a program of a Debian package, which need not be on the `PATH`.
@@ -74,7 +74,7 @@ impl Database {
     pub fn postgresql() -> Self {
         let database = Self::prepare(TestDatabaseKind::Postgresql);
         let password = database.dir.join("password");
-        fs::write(&password, PASSWORD).expect("a file");
+        fs::write(&password, PASSWORD).expect("write the password file");
         let mut init = database.command("initdb");
         init.args([
             "-U",
@@ -134,14 +134,15 @@ impl Database {
         // Keep the name short: the length of a socket's path is limited.
         let random = RandomState::new().hash_one(&name) % 1_000_000;
         let dir = std::env::temp_dir().join(format!("{name}-{random}"));
-        fs::create_dir(&dir).expect("a folder");
+        fs::create_dir(&dir).expect("create the database's directory");
         if is_root() {
             let id = |flag| {
                 let output = Command::new("id").args([flag, kind.system_user()]).output();
-                let text = String::from_utf8(output.expect("id").stdout).expect("a number");
+                let text =
+                    String::from_utf8(output.expect("run `id`").stdout).expect("`id` prints UTF-8");
                 text.trim().parse().ok()
             };
-            chown(&dir, id("-u"), id("-g")).expect("another owner");
+            chown(&dir, id("-u"), id("-g")).expect("chown the database's directory");
         }
         Self {
             kind,
@@ -168,8 +169,11 @@ impl Database {
     /// Chooses the port as late as possible, because another process can take it until the database
     /// listens.
     fn start_on_free_port(mut self) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        self.port = listener.local_addr().expect("an address").port();
+        let listener = TcpListener::bind("127.0.0.1:0").expect("bind a free port");
+        self.port = listener
+            .local_addr()
+            .expect("read the bound address")
+            .port();
         drop(listener);
         self.start();
         self
@@ -217,9 +221,9 @@ impl Database {
             }
         };
 
-        let log = fs::File::create(self.dir.join("log")).expect("a log");
+        let log = fs::File::create(self.dir.join("log")).expect("create the log file");
         command.stdout(Stdio::null()).stderr(log);
-        self.process = Some(command.spawn().expect("setpriv"));
+        self.process = Some(command.spawn().expect("spawn the database"));
 
         let started_at = Instant::now();
         let probe = match self.kind {
@@ -233,11 +237,11 @@ impl Database {
                 "the database does not start: {log}"
             );
             // PostgreSQL exits at startup while children of a killed server are still running.
-            let process = self.process.as_mut().expect("a process");
+            let process = self.process.as_mut().expect("the database was spawned");
             if log.contains("pre-existing shared memory block")
                 && matches!(process.try_wait(), Ok(Some(_)))
             {
-                self.process = Some(command.spawn().expect("setpriv"));
+                self.process = Some(command.spawn().expect("respawn the database"));
             }
             std::thread::sleep(Duration::from_millis(50));
         }
@@ -256,7 +260,7 @@ impl Database {
     /// Runs statements as the superuser, and returns a line for each row.
     pub fn sql(&self, statements: &str) -> String {
         let output = self.try_sql(statements);
-        output.unwrap_or_else(|| panic!("the database refuses {statements}"))
+        output.unwrap_or_else(|| panic!("the database rejected {statements}"))
     }
 
     fn try_sql(&self, statements: &str) -> Option<String> {
@@ -326,7 +330,7 @@ impl Database {
             }
         };
 
-        let output = command.output().expect("a client");
+        let output = command.output().expect("run the database's client");
         let text = String::from_utf8_lossy(&output.stdout);
         // After a failed login, redis-cli continues as the default user.
         let is_refused = output.stderr.starts_with(b"AUTH failed");
@@ -369,7 +373,7 @@ impl Drop for Database {
 }
 
 fn run_to_success(mut command: Command) {
-    let output = command.output().expect("setpriv");
+    let output = command.output().expect("run the command");
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command:?}: {stderr}");
 }

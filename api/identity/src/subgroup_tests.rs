@@ -206,7 +206,10 @@ fn single_operations_cost_the_same_with_ten_times_the_subgroups() {
             assert_subgroups(&mount, &ids(count));
             (one_more.bytes_read, one_more.bytes_written, costs)
         });
-        assert_eq!(few, many, "written at level {level}");
+        assert_eq!(
+            few, many,
+            "cost depends on the number of subgroups at feature level {level}"
+        );
     }
 }
 
@@ -225,7 +228,10 @@ fn setting_subgroups_and_deleting_their_parent_are_linear() {
         [set, delete].map(|it| [it.entries_read, it.bytes_read, it.bytes_written])
     });
     for (few, many) in few.as_flattened().iter().zip(many.as_flattened()) {
-        assert!(*many <= 11 * few, "{few} and {many}");
+        assert!(
+            *many <= 11 * few,
+            "cost grows faster than linearly: {few} to {many}"
+        );
     }
 }
 

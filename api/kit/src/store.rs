@@ -480,7 +480,7 @@ impl<'a> Transaction<'a> {
     /// Like [`Transaction::get`], for a record that is read far more often than written and holds
     /// no secret. The parsed record is cached until it is written again.
     pub async fn get_cached<T: Storable>(&self, name: &str) -> Result<Option<Arc<T>>, Failure> {
-        const { assert!(!T::WRAPPED, "a secret must not stay in memory") };
+        const { assert!(!T::WRAPPED, "a seal-wrapped record must not be cached") };
         let path = RecordFolder::for_type::<T>().record_path(name);
         let parse: ParseFn = |stored| {
             let value = T::decode(stored).ok_or(T::FOLDER)?;
@@ -570,7 +570,7 @@ impl<'a> Transaction<'a> {
 
     /// A page of the sorted [labels](Labeled) of all `T`s.
     pub async fn labels_page<T: Labeled>(&self, page: &Page) -> Result<Vec<String>, Failure> {
-        const { assert!(!T::WRAPPED, "a secret must not stay in memory") };
+        const { assert!(!T::WRAPPED, "a seal-wrapped record must not be cached") };
         let label: LabelFn = |stored| T::decode(stored).map(T::label).ok_or(T::FOLDER);
         self.storage.labels_page(T::FOLDER, page, label).await
     }

@@ -310,7 +310,11 @@ mod tests {
             let started = resumed.after_restart();
             assert_eq!(started.max(ahead.after_restart()).fence(), Fence::Starting);
             assert_eq!(started.after_restart(), started);
-            assert_eq!(started.max(resumed), resumed, "a rolling restart");
+            assert_eq!(
+                started.max(resumed),
+                resumed,
+                "in a rolling restart, a running member's fence state wins"
+            );
             for event in [FenceEvent::SecondaryAhead, FenceEvent::MemberWithoutFence] {
                 assert!(started.apply(event, 0) > started, "{event:?}");
             }

@@ -470,7 +470,11 @@ mod tests {
         let mut names: Vec<_> = types.collect();
         let header_count = names.len();
         names.dedup();
-        assert_eq!(names.len(), header_count, "each family has one heading");
+        assert_eq!(
+            names.len(),
+            header_count,
+            "each metric family has one `# TYPE` line"
+        );
     }
 
     #[test]

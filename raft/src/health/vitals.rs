@@ -350,7 +350,7 @@ mod tests {
                 }
             ),
             Sufficient,
-            "a reserve of nothing"
+            "a reserve of zero is always met"
         );
     }
 
@@ -444,16 +444,16 @@ mod tests {
         let quick = Some(health(Sufficient, 1 << 10));
         let full = health(Low, 1 << 10);
         for (case, reason, own, candidates, want) in [
-            ("nobody", UnfitToLead::SlowSyncs, slow, vec![], None),
+            ("no candidates", UnfitToLead::SlowSyncs, slow, vec![], None),
             (
-                "the quick one",
+                "the candidate with fast syncs is chosen",
                 UnfitToLead::SlowSyncs,
                 slow,
                 vec![candidate(2, 0, Some(slow)), candidate(3, 5, quick)],
                 Some(3),
             ),
             (
-                "all are slow: it stays",
+                "all candidates are slow: no transfer",
                 UnfitToLead::SlowSyncs,
                 slow,
                 vec![
@@ -463,14 +463,14 @@ mod tests {
                 None,
             ),
             (
-                "four times better is better",
+                "syncs that are four times as fast suffice",
                 UnfitToLead::SlowSyncs,
                 slow,
                 vec![candidate(2, 0, Some(health(Sufficient, 1 << 16)))],
                 Some(2),
             ),
             (
-                "unknown is not better",
+                "an unknown sync time does not count as faster",
                 UnfitToLead::SlowSyncs,
                 slow,
                 vec![
@@ -480,21 +480,21 @@ mod tests {
                 None,
             ),
             (
-                "quick, but far behind",
+                "fast syncs, but the log is far behind",
                 UnfitToLead::SlowSyncs,
                 slow,
                 vec![candidate(2, 5000, quick)],
                 None,
             ),
             (
-                "quick, but full",
+                "fast syncs, but low disk space",
                 UnfitToLead::SlowSyncs,
                 slow,
                 vec![candidate(2, 0, Some(health(Low, 1 << 10)))],
                 None,
             ),
             (
-                "it hangs: one that has had nothing to sync will do",
+                "hung sync: a candidate without sync samples qualifies",
                 UnfitToLead::SyncHung,
                 syncing(10, 1_000_000),
                 vec![
@@ -504,42 +504,42 @@ mod tests {
                 Some(3),
             ),
             (
-                "all hang, one of them a little later: it stays",
+                "the candidate's sync also hangs, since a little later: no transfer",
                 UnfitToLead::SyncHung,
                 syncing(10, 1_000_000),
                 vec![candidate(2, 0, Some(syncing(10, 800_000)))],
                 None,
             ),
             (
-                "room first",
+                "free disk space outranks sync time and lag",
                 UnfitToLead::DiskFull,
                 full,
                 vec![candidate(2, 0, Some(full)), candidate(3, 9, Some(slow))],
                 Some(3),
             ),
             (
-                "known before unknown",
+                "known vitals outrank unknown ones",
                 UnfitToLead::DiskFull,
                 full,
                 vec![candidate(2, 0, None), candidate(3, 0, quick)],
                 Some(3),
             ),
             (
-                "an older version will do",
+                "an older version that reports no vitals qualifies",
                 UnfitToLead::DiskFull,
                 full,
                 vec![candidate(2, 0, None)],
                 Some(2),
             ),
             (
-                "the nearest of equals",
+                "with equal vitals, the smallest lag wins",
                 UnfitToLead::DiskFull,
                 full,
                 vec![candidate(2, 9, quick), candidate(3, 1, quick)],
                 Some(3),
             ),
             (
-                "all are full: it stays",
+                "all disks are full: no transfer",
                 UnfitToLead::DiskFull,
                 full,
                 vec![candidate(2, 0, Some(health(Critical, 1)))],

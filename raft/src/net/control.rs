@@ -385,7 +385,7 @@ mod tests {
         assert!(matches!(answered.await, Ok(Ok(PeerReply::Done(true)))));
         // This response restarts the response timeout, and no other follows.
         let Ok(lost) = timeout(LONG_TIMEOUT, lost).await else {
-            panic!("the second call still waits");
+            panic!("the second call did not time out");
         };
         assert!(lost.is_err());
         assert!((RESPONSE_TIMEOUT..RESPONSE_TIMEOUT * 2).contains(&last.elapsed()));
@@ -404,7 +404,9 @@ mod tests {
         let mut dialing = std::pin::pin!(dial_leader(receiver, 2, dialing));
         assert!(timeout(RESPONSE_TIMEOUT / 10, &mut dialing).await.is_err());
         role.send_replace(leads(None));
-        let given_up = timeout(LONG_TIMEOUT, dialing).await.expect("in time");
+        let given_up = timeout(LONG_TIMEOUT, dialing)
+            .await
+            .expect("dialing stops before the timeout");
         assert!(matches!(given_up, Err(DialError::LeadsNoMore(2))));
     }
 

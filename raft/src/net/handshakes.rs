@@ -126,7 +126,10 @@ mod tests {
         let others: Vec<HandshakePermit> = (0..MAX_IN_FLIGHT_HANDSHAKES + 10)
             .map(|_| handshakes.acquire(NON_MEMBER))
             .collect();
-        assert!(evicted_positions(&members).is_empty(), "older, and fewer");
+        assert!(
+            evicted_positions(&members).is_empty(),
+            "the member's permits are older, but it holds fewer"
+        );
         assert_eq!(evicted_positions(&others), (0..14).collect::<Vec<_>>());
         let late = handshakes.acquire(MEMBER);
         assert_eq!(evicted_positions(&others).len(), 15);

@@ -92,7 +92,7 @@ mod tests {
         let ready = role.wait_for(|role| role.is_ready_leader);
         tokio::time::timeout(Duration::from_secs(20), ready)
             .await
-            .expect("in time")
+            .expect("the node becomes a ready leader before the timeout")
             .unwrap();
         let state = raft.state();
 

@@ -84,14 +84,14 @@ mod tests {
     async fn only_the_panic_of_a_critical_task_is_reported() {
         let tasks = TaskSupervisor::default();
         let mut failure = tasks.failure();
-        tasks.spawn_connection(async { panic!("ordered by the test") });
+        tasks.spawn_connection(async { panic!("deliberate test panic") });
         tasks.spawn_critical("ends", async {});
         tasks.spawn_critical("goes on", std::future::pending());
         while tasks.tracker.len() > 1 {
             tokio::task::yield_now().await;
         }
         assert_eq!(*failure.borrow_and_update(), None);
-        tasks.spawn_critical("watchdog", async { panic!("ordered by the test") });
+        tasks.spawn_critical("watchdog", async { panic!("deliberate test panic") });
         failure.changed().await.unwrap();
         let reason = failure.borrow().clone();
         assert_eq!(reason.as_deref(), Some("the task `watchdog` panicked"));

@@ -469,7 +469,7 @@ pub(crate) mod tests {
     #[tokio::test]
     async fn a_panic_fails_only_its_own_job() {
         let pool = DiskReadPool::new();
-        let panics = pool.run(|| panic!("ordered by the test"));
+        let panics = pool.run(|| panic!("deliberate test panic"));
         let other = pool.run(|| 7);
         let (panics, other) = futures_util::join!(panics, other);
         panics.unwrap_err();

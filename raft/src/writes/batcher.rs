@@ -401,7 +401,7 @@ mod tests {
         assert_eq!(
             fixture.submitted().await,
             ["a"],
-            "an idle log is not waited for"
+            "a proposal is submitted at once if the log is idle"
         );
         let _more = [fixture.propose("b"), fixture.propose("c")];
         assert_eq!(fixture.submitted().await, ["a"]);
@@ -421,7 +421,7 @@ mod tests {
         assert_eq!(
             fixture.submitted().await.len(),
             4,
-            "one beside four in flight"
+            "one proposal stays queued while four are in flight"
         );
         tickets.push(fixture.propose("f"));
         assert_eq!(fixture.submitted().await, ["a", "b", "c", "d", "e", "f"]);
@@ -430,7 +430,7 @@ mod tests {
         assert_eq!(
             fixture.submitted().await.len(),
             6,
-            "one beside six in flight"
+            "one proposal stays queued while six are in flight"
         );
         fixture.reject_as_not_leader(0);
         assert!(tickets.remove(0).await.unwrap().is_err());
@@ -463,7 +463,7 @@ mod tests {
         assert_eq!(
             fixture.submitted().await,
             ["b", "c"],
-            "the first batch ended long ago"
+            "rejecting a batch that is already synced must not submit `d`"
         );
         fixture.reject_as_not_leader(0);
         assert!(second.await.unwrap().is_err());
@@ -475,7 +475,10 @@ mod tests {
         let fixture = Fixture::new(true, NEVER);
         let first = fixture.propose("a");
         assert_eq!(fixture.submitted().await, ["a"]);
-        assert!(!first.try_cancel(), "it is handed over");
+        assert!(
+            !first.try_cancel(),
+            "a submitted proposal cannot be cancelled"
+        );
         let second = fixture.propose("b");
         let _third = fixture.propose("c");
         assert!(second.try_cancel());
@@ -483,7 +486,7 @@ mod tests {
         assert_eq!(
             fixture.admission.available_permits(),
             PERMITS - 2,
-            "it still takes up room, not \"a\""
+            "the cancelled `b` and `c` still hold permits; the submitted `a` does not"
         );
         fixture.sync();
         assert_eq!(fixture.submitted().await, ["a", "c"]);

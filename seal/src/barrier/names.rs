@@ -306,8 +306,8 @@ mod tests {
             let cut = names.child("", &key[..at]);
             // A key truncated after its first segment still yields the top folder. Real stored keys
             // are never truncated.
-            assert_eq!(cut.is_ok(), at > first, "cut at {at}");
-            assert!(names.child("ab", &key[..at]).is_err(), "cut at {at}");
+            assert_eq!(cut.is_ok(), at > first, "truncated at {at}");
+            assert!(names.child("ab", &key[..at]).is_err(), "truncated at {at}");
             for bit in 0..8 {
                 let mut bad = key.clone();
                 bad[at] ^= 1 << bit;

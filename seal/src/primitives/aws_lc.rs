@@ -17,7 +17,7 @@ pub(crate) struct Aes256Gcm(RandomizedNonceKey);
 impl Aes256Gcm {
     #[expect(clippy::expect_used, reason = "the key has the algorithm's length")]
     pub(crate) fn new(key: &[u8; 32]) -> Self {
-        Self(RandomizedNonceKey::new(&AES_256_GCM, key).expect("32 bytes"))
+        Self(RandomizedNonceKey::new(&AES_256_GCM, key).expect("an AES-256 key has 32 bytes"))
     }
 
     /// Ignores `_nonce`: encryption is an approved service only if the FIPS module generates the
@@ -132,7 +132,7 @@ impl TryRng for Drbg {
 
     #[expect(clippy::expect_used, reason = "AWS-LC aborts if its generator fails")]
     fn try_fill_bytes(&mut self, out: &mut [u8]) -> Result<(), Infallible> {
-        fill_random(out).expect("random numbers");
+        fill_random(out).expect("AWS-LC's random generator does not fail");
         Ok(())
     }
 }

@@ -76,7 +76,7 @@ pub(crate) struct HmacSha256(Hmac<Sha256>);
 impl HmacSha256 {
     #[expect(clippy::expect_used, reason = "HMAC takes a key of any length")]
     pub(crate) fn new(key: &[u8]) -> Self {
-        Self(Hmac::new_from_slice(key).expect("any length"))
+        Self(Hmac::new_from_slice(key).expect("HMAC takes a key of any length"))
     }
 
     pub(crate) fn update(&mut self, data: &[u8]) {

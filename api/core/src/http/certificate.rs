@@ -142,7 +142,7 @@ mod tests {
         let header = HeaderName::from_static("x-client-cert");
         for (authorized, name, value, want) in [
             ("10.0.0.0/8", None, "AAEC/+8=", "own"),
-            ("10.0.0.0/8", Some(&header), "AAEC/+8=", "handed on"),
+            ("10.0.0.0/8", Some(&header), "AAEC/+8=", "forwarded"),
             ("10.0.0.0/8", Some(&header), "", "none"),
             ("10.0.0.8/32", Some(&header), "AAEC/+8=", "own"),
         ] {
@@ -158,7 +158,7 @@ mod tests {
             let chain = client_certificates(false, &connection, &forwarded, &mut headers).unwrap();
             let got = match chain.first() {
                 None => "none",
-                Some(certificate) if *certificate == DER => "handed on",
+                Some(certificate) if *certificate == DER => "forwarded",
                 Some(_) => std::str::from_utf8(&chain[0]).unwrap(),
             };
             assert_eq!(got, want, "{authorized} {value}");

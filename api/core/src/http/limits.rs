@@ -310,7 +310,7 @@ mod tests {
         assert!(pool.try_acquire().is_err());
         assert!(
             limits.pool(true).try_acquire().is_ok(),
-            "nodes have their own"
+            "forwarded requests have a separate pool"
         );
         // The refused request is no longer counted.
         drop(first);

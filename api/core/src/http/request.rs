@@ -552,10 +552,13 @@ mod tests {
             });
             let parsed = parsed.unwrap();
             let takes = size(&Value::Object(parsed)) / 1024;
-            assert!(asked >= takes, "{what}: {takes} KiB, asked for {asked}");
+            assert!(
+                asked >= takes,
+                "{what}: uses {takes} KiB, reserved {asked} KiB"
+            );
             assert!(
                 asked <= 10 * takes,
-                "{what}: {takes} KiB, asked for {asked}"
+                "{what}: uses {takes} KiB, reserved {asked} KiB"
             );
         }
         let body = Bytes::from(format!("{{\"a\":[{}0]}}", "0,".repeat(10_000)));
@@ -854,7 +857,7 @@ mod tests {
             let uri: Uri = format!("/v1/{encoded}").parse().unwrap();
             match (parse_path(&uri), String::from_utf8(bytes)) {
                 (Ok(path), Ok(text)) => prop_assert_eq!(path, text),
-                (Ok(_), Err(_)) => prop_assert!(false, "invalid UTF-8 passed"),
+                (Ok(_), Err(_)) => prop_assert!(false, "invalid UTF-8 was accepted"),
                 (Err(_), _) => {}
             }
         }

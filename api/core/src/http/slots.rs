@@ -282,7 +282,10 @@ mod tests {
         let third = pool.acquire(address(3)).unwrap();
         assert_eq!(second.protect(), Err(EvictedError));
         assert_eq!(third.protect(), Ok(()));
-        assert!(pool.acquire(address(4)).is_none(), "all are kept");
+        assert!(
+            pool.acquire(address(4)).is_none(),
+            "all slots are protected"
+        );
         drop((first, second));
         assert!(pool.acquire(address(4)).is_some());
     }

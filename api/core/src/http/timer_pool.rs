@@ -130,7 +130,7 @@ mod tests {
         let timers = TimerPool::default();
         let now = clock();
         assert_eq!(timers.timeout_at(now, async { 1 }).await, Ok(1));
-        assert!(timers.lock().is_empty(), "nothing was set");
+        assert!(timers.lock().is_empty(), "a ready future needs no timer");
         let waits = tokio::task::yield_now();
         assert_eq!(timers.timeout_at(now + LATE, waits).await, Ok(()));
         assert_eq!(timers.lock().len(), 1);

@@ -64,7 +64,7 @@ mod tests {
     async fn only_an_hsm_failure_without_effects_is_retryable() {
         assert!(
             !take_retryable_failure(&record_failure(String::new())),
-            "no request"
+            "a failure outside a request is not retryable"
         );
         scope(async {
             assert!(!take_retryable_failure(

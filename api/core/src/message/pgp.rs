@@ -243,7 +243,7 @@ mod tests {
         assert_ne!(
             message,
             key.encrypt(b"a share").unwrap(),
-            "a new session key"
+            "each message must use a new session key"
         );
     }
 

@@ -120,15 +120,15 @@ mod tests {
         }
 
         fn kv_internal_folder(&self) -> &'static str {
-            panic!("only api/tests count secrets")
+            panic!("counting secrets needs the real catalog: test it in api/tests")
         }
 
         fn kv_metadata_folder(&self) -> &'static str {
-            panic!("only api/tests count secrets")
+            panic!("counting secrets needs the real catalog: test it in api/tests")
         }
 
         fn kv_upgrade(&self, _: u64) -> StorageWrite {
-            panic!("only api/tests upgrade a mount")
+            panic!("upgrading a mount needs the real catalog: test it in api/tests")
         }
     }
 }

@@ -206,7 +206,7 @@ fn key_agreement() {
     for bits in [256_usize, 384, 521] {
         let kind = key_type(format!("ecdsa-p{bits}"));
         let TransitKeyFamily::Ec(curve) = kind.family() else {
-            panic!("no curve");
+            panic!("not an elliptic-curve key type");
         };
         check_vectors(vectors!(ecdh, "ecdh_secp{bits}r1"), |_, test| {
             let padded = [vec![0; 66], decode_hex(&test["private"])].concat();
@@ -310,7 +310,7 @@ fn ml_kem() {
     for size in [512, 768, 1024] {
         let kind = key_type(format!("mlkem-{size}"));
         let TransitKeyFamily::MlKem(ml_kem) = kind.family() else {
-            panic!("no ML-KEM");
+            panic!("not an ML-KEM key type");
         };
 
         check_vectors(vectors!(mlkem, "mlkem_{size}_keygen_seed"), |_, test| {

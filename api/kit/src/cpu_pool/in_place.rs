@@ -40,7 +40,7 @@ pub fn offload_if_heavy<T: Send>(is_heavy: bool, work: impl FnOnce() -> T + Send
     });
     match result {
         Some(result) => result,
-        None => unreachable!("`run_once` calls its work"),
+        None => unreachable!("`run_once` always calls the closure"),
     }
 }
 

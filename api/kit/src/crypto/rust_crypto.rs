@@ -30,7 +30,7 @@ pub(super) struct HmacSha256(Hmac<sha2::Sha256>);
 impl HmacSha256 {
     #[expect(clippy::expect_used, reason = "HMAC takes a key of any length")]
     pub(super) fn new(key: &[u8]) -> Self {
-        Self(Hmac::new_from_slice(key).expect("any length"))
+        Self(Hmac::new_from_slice(key).expect("HMAC takes a key of any length"))
     }
 
     pub(super) fn sign(&self, parts: &[&[u8]]) -> [u8; 32] {

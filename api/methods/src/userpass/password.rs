@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn passwords_verify_against_argon2id_and_bcrypt_hashes_within_the_cost_limits() {
         let costs = (Params::DEFAULT_M_COST, Params::DEFAULT_T_COST);
-        assert_eq!(costs, (19 << 10, 2), "what OWASP asks for at least");
+        assert_eq!(costs, (19 << 10, 2), "OWASP's minimum Argon2 costs");
         let argon2_hash = hash_password("päss").unwrap();
         assert!(argon2_hash.starts_with("$argon2id$v=19$"), "{argon2_hash}");
         // From bcrypt's test vectors.

@@ -492,7 +492,7 @@ mod tests {
     fn every_truncation_is_refused() {
         let bytes = snapshot(20);
         for at in 0..bytes.len() {
-            assert!(read_all(&bytes[..at]).is_err(), "cut at {at}");
+            assert!(read_all(&bytes[..at]).is_err(), "truncated at {at}");
         }
     }
 
@@ -516,7 +516,11 @@ mod tests {
                 }
             }
         }
-        assert!(refused > bytes.len() - 50, "{refused} of {}", bytes.len());
+        assert!(
+            refused > bytes.len() - 50,
+            "only {refused} of {} bit flips were detected",
+            bytes.len()
+        );
     }
 
     #[test]

@@ -213,7 +213,10 @@ mod tests {
         for row in rows {
             let (method, path) = row.split_once(' ').unwrap();
             let printed = required_policy(&method.parse().unwrap(), path);
-            assert!(printed.contains("\"sudo\""), "add {row} to SUDO");
+            assert!(
+                printed.contains("\"sudo\""),
+                "add the path of {row} to SUDO_PATHS"
+            );
         }
         for path in ["sys/auth", "sys/seal-status", "sys/managed-keys/pkcs11/a"] {
             assert!(

@@ -980,6 +980,6 @@ impl World {
             };
             let _ = self.continue_promotion(id, TimeLimit::Passed);
         }
-        panic!("the protocol does not come to rest: {self:#?}");
+        panic!("the protocol does not reach a stable state: {self:#?}");
     }
 }

@@ -405,7 +405,11 @@ mod tests {
             .unwrap_err();
         assert!(matches!(refused, SnapshotError::NoRoom(_)), "{refused}");
         assert!(refused.to_string().contains("disk_reserve"), "{refused}");
-        assert_eq!(checks.load(Ordering::SeqCst), 4, "three times 4 MiB fit");
+        assert_eq!(
+            checks.load(Ordering::SeqCst),
+            4,
+            "three checks of 4 MiB pass, and the fourth fails"
+        );
         // An upload whose declared length does not fit is rejected before it is read.
         let mut whole = BodyStream::new(Full::from(vec![7; 13 << 20]));
         let (checks, room) = disk(12 << 20);

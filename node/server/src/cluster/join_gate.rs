@@ -403,9 +403,15 @@ mod tests {
         ] {
             assert!(leader.verify(TERM, void).is_err(), "{what}");
         }
-        assert!(leader.verify(TERM, &other).is_ok(), "another node's");
+        assert!(
+            leader.verify(TERM, &other).is_ok(),
+            "another node's challenge stays valid"
+        );
         let wiped = answer(&mut leader, "n2");
-        assert!(leader.verify(TERM, &wiped).is_ok(), "it comes back");
+        assert!(
+            leader.verify(TERM, &wiped).is_ok(),
+            "a wiped node can rejoin with a new challenge"
+        );
     }
 
     #[test]
@@ -428,7 +434,7 @@ mod tests {
         assert!(leader.issue(&config(), TERM, "n2").is_none());
         assert!(
             leader.verify(TERM, &early).is_ok(),
-            "it had its challenge before"
+            "a challenge that was already issued stays valid"
         );
         let other = ShareConfig {
             shares: 5,

@@ -521,7 +521,10 @@ mod tests {
         assert_eq!(attempts.load(Ordering::Relaxed), 1);
         assert!(connection().await.is_err());
         let attempts = attempts.load(Ordering::Relaxed);
-        assert_eq!(attempts, 2, "who comes afterwards tries again");
+        assert_eq!(
+            attempts, 2,
+            "a caller that arrives after the failure dials again"
+        );
     }
 
     #[tokio::test]

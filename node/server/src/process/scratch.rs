@@ -108,7 +108,10 @@ mod tests {
             fs::create_dir_all(parent.path().join(name).join("inside")).unwrap();
         }
         let next = ScratchDir::create_in(parent.path()).unwrap();
-        assert!(used.path().join("file").exists(), "in use");
+        assert!(
+            used.path().join("file").exists(),
+            "a directory that is in use must not be removed"
+        );
         assert!(!parent.path().join("strongroom-left").exists());
         assert!(parent.path().join("another").exists());
         drop((used, next));

@@ -433,7 +433,7 @@ mod tests {
     #[tokio::test]
     async fn a_panic_while_syncing_fails_the_log_and_all_waiters() {
         let dir = tempfile::tempdir().unwrap();
-        let sync = Box::new(|_: &[RaftEntry], _: &LogSummary| panic!("ordered by the test"));
+        let sync = Box::new(|_: &[RaftEntry], _: &LogSummary| panic!("deliberate test panic"));
         let flusher = start(dir.path(), sync);
         let mut progress = flusher.progress();
         let waiting = queue_change(&flusher, 1);

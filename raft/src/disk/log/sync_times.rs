@@ -128,7 +128,11 @@ mod tests {
             "nothing was synced"
         );
         (0..4).for_each(|_| times.end(Duration::from_micros(100)));
-        assert_eq!(window.advance_and_median_us(&times), None, "too few");
+        assert_eq!(
+            window.advance_and_median_us(&times),
+            None,
+            "too few samples"
+        );
         (0..4).for_each(|_| times.end(Duration::from_millis(200)));
         assert_eq!(window.advance_and_median_us(&times), Some(128));
         (0..4).for_each(|_| times.end(Duration::from_millis(200)));
@@ -139,7 +143,7 @@ mod tests {
         assert_eq!(
             window.advance_and_median_us(&times),
             None,
-            "all of it is long ago"
+            "all samples have left the window"
         );
     }
 

@@ -86,7 +86,7 @@ impl RaftState {
         let clears_live_family = |change: &StateChange| matches!(change, StateChange::Clear { family } if *family == live_family);
         debug_assert!(
             !changes.list.iter().any(clears_live_family),
-            "emptied under its readers"
+            "the live column family must not be cleared while readers use it"
         );
         let in_flight_batch =
             generation

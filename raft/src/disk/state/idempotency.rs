@@ -483,7 +483,7 @@ mod tests {
         assert!(outcomes.candidates(&id(1)).is_err());
         assert!(
             outcomes.candidates(&id(1)).is_err(),
-            "only the first is told"
+            "the load error must be returned to every caller, not only the first"
         );
     }
 

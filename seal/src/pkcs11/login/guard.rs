@@ -1104,7 +1104,7 @@ mod tests {
         }
         assert!(
             reset(&guard.path).unwrap(),
-            "the way out works on a damaged file"
+            "a reset must work on a damaged file"
         );
         let pin = SecretString::from("1");
         let mut other = restarted(&guard);

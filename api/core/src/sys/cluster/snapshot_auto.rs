@@ -643,7 +643,7 @@ mod tests {
 
     fn check(params: Value) -> Result<SnapshotSchedule, String> {
         let Value::Object(fields) = params.clone() else {
-            panic!("an object");
+            panic!("the parameters must be a JSON object");
         };
         let params = WithDestination {
             own: serde_json::from_value(params.clone()).unwrap(),
