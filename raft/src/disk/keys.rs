@@ -118,7 +118,7 @@ pub(crate) fn responses_key(index: u64) -> [u8; 9] {
     indexed_key(RESPONSES_PREFIX, index)
 }
 
-/// State meta CF: response of the command at `index`, in the form that earlier builds wrote.
+/// State meta CF: response of the command at `index`, in the form that builds before 0.1.0 wrote.
 pub(crate) fn legacy_response_key(index: u64) -> [u8; 9] {
     indexed_key(LEGACY_RESPONSE_PREFIX, index)
 }

@@ -8,7 +8,8 @@
 //! - Nothing in the directory is created, changed or removed.
 //! - Memory use grows with the log entries after the state's last flush, not with the state's size.
 //!
-//! A state's *position* is its last applied entry, with the membership and counters at that entry.
+//! A state's *position* is its last applied entry, with the membership, the put count and the
+//! restore count at that entry.
 
 use std::{
     io,

@@ -25,8 +25,8 @@ use crate::{
 const TRANSFER_COOLDOWN: Duration = Duration::from_secs(60);
 /// Pause after a failed transfer.
 const FAILED_TRANSFER_COOLDOWN: Duration = Duration::from_secs(10);
-/// How long a leader that an operator chose stays in office although a node with a newer version is
-/// available.
+/// How long a node that an operator made the leader remains it, although a node with a newer
+/// version is available.
 pub(crate) const OPERATOR_CHOICE_TTL: Duration = Duration::from_secs(3600);
 
 /// The health of one member, as the leader sees it.

@@ -31,10 +31,7 @@ impl fmt::Display for LogIndex {
 }
 
 /// A node's number in the Raft log; not the operator's `node_id`.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-#[serde(transparent)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RaftId(pub u64);
 
 impl fmt::Display for RaftId {

@@ -247,7 +247,7 @@ pub(super) fn responses_after(db: &DB, index: u64, limit: usize) -> io::Result<V
     {
         let (indexes, records) = parse_run(key, records)?;
         let responses = read_value(keys::responses_key(*indexes.end()))?;
-        // Earlier builds wrote runs of one command.
+        // Builds before 0.1.0 wrote runs of one command.
         let legacy_response = match (&responses, records) {
             (None, [_]) => read_value(keys::legacy_response_key(*indexes.end()))?,
             _ => None,

@@ -15,7 +15,7 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use strongroom_kit::Operation::Write;
     vec![
         read ("sealwrap/config", read_config,   "Reads the cluster's default seal wrap mode"),
-        write("sealwrap/config", update_config, "Sets the cluster's default seal wrap mode; the mounts that follow it are converted in the background").runs_on(Placement::Leader).sudo()
+        write("sealwrap/config", update_config, "Sets the cluster's default seal wrap mode; seal-wrapped mounts without their own mode are converted in the background").runs_on(Placement::Leader).sudo()
             .vault_equivalents("sealwrap/", &[(Write, "sealwrap/rewrap")]),
     ]
 }
