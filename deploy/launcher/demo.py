@@ -251,6 +251,8 @@ def main() -> None:
         case "status":
             print(status())
         case "stop":
+            if sys.argv[4:] not in ([], ["--keep"]):
+                raise Error(f"stop accepts only --keep, not: {' '.join(sys.argv[4:])}; nothing was stopped or deleted")
             stop(ARGUMENT == "--keep")
         case "start-site" | "kill-site":
             site_command(COMMAND, ARGUMENT)

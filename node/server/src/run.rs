@@ -131,6 +131,9 @@ async fn serve(
     strongroom_core::augment_entropy(strongroom_seal::entropy::mix);
     let (request_sender, request_receiver) = mpsc::channel(1);
     let stop = CancellationToken::new();
+    // The HSM's login needs this directory for the PIN guard.
+    let dir = &config.storage.path;
+    std::fs::create_dir_all(dir).map_err(|error| FatalError::data_directory(dir, error))?;
     let shared = build_shared_state(&config, request_sender, &stop)?;
     port::held_requests_counter();
     let telemetry_task = tokio::spawn(strongroom_telemetry::run_interval_timer());

@@ -121,8 +121,6 @@ async fn load_initial_stage(
     shared: &SharedNodeState,
 ) -> Result<LifecycleStage, DataDirectoryError> {
     let dir = &shared.config.storage.path;
-    std::fs::create_dir_all(dir)?;
-
     if leave::has_left(dir)? {
         if shared.config.storage.leave_on_shutdown {
             leave::archive_old_data(dir)?;

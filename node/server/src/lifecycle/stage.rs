@@ -37,7 +37,7 @@ pub(crate) enum FatalError {
 }
 
 impl FatalError {
-    pub(super) fn data_directory(dir: &Path, source: impl Into<DataDirectoryError>) -> Self {
+    pub(crate) fn data_directory(dir: &Path, source: impl Into<DataDirectoryError>) -> Self {
         Self::DataDirectory {
             dir: dir.to_owned(),
             source: source.into(),

@@ -39,6 +39,7 @@ mapfile -t PRINTED < <(sed -n '/^    source /,$s/^    //p' <<<"$OUT")
 
 for COMMAND in "${PRINTED[@]}"; do
   if [ "$COMMAND" = 'deploy/try-it stop' ]; then
+    fails 'deploy/try-it stop -keep' 'nothing was stopped or deleted'
     succeeds 'deploy/try-it stop --keep'
     succeeds deploy/try-it; prints 'Site B'
     wait_for shows 'DR primary'

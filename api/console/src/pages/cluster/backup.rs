@@ -38,6 +38,11 @@ pub(super) fn render_section(status: &ApiResponse, now_ms: u64) -> Markup {
     }
 }
 
+/// Renders the state of a backup or a snapshot schedule in a paused cluster.
+pub(super) fn render_paused() -> Markup {
+    html! { b.warning { "Paused." } " Nothing is written until the cluster is activated." }
+}
+
 /// Renders the state, the age and the times of a configured backup.
 fn render_details(status: &BackupStatus, now_ms: u64) -> Markup {
     let errors = status.consecutive_errors as usize;
@@ -52,7 +57,9 @@ fn render_details(status: &BackupStatus, now_ms: u64) -> Markup {
         dl.properties {
             dt { "Backup" }
             dd {
-                @if errors > 0 {
+                @if status.paused {
+                    (render_paused())
+                } @else if errors > 0 {
                     b.error {
                         "Failing: " (text::pluralize(errors, "failure", "failures")) " in a row."
                     }
@@ -135,6 +142,19 @@ mod tests {
         let shown = render_section(&status, 86_400_000).into_string();
         assert_eq!(shown.matches("<li>").count(), 2, "{shown}");
         assert!(shown.contains("a is damaged"), "{shown}");
+    }
+
+    #[test]
+    fn a_paused_backup_is_not_shown_as_starting() {
+        let status = ApiResponse {
+            status: 200,
+            body: json!({"data": {"paused": true}}),
+        };
+        let shown = render_section(&status, 86_400_000).into_string();
+        assert!(
+            shown.contains("Paused.") && !shown.contains("Starting"),
+            "{shown}"
+        );
     }
 
     #[test]

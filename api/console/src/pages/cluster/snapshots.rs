@@ -6,6 +6,7 @@ use http::header::CONTENT_DISPOSITION;
 use maud::{Markup, html};
 use strongroom_responses::recovery::{SnapshotScheduleResponse, SnapshotScheduleStatusResponse};
 
+use super::backup;
 use crate::{
     client::api::{ApiCall, ApiMethod, ApiResponse},
     layout::{
@@ -108,7 +109,9 @@ fn render_schedule_row(
             td { (interval.unwrap_or_default()) }
             td { (text::render_time(last_end)) }
             td {
-                @if errors > 0 {
+                @if status.paused {
+                    (backup::render_paused())
+                } @else if errors > 0 {
                     b.error { (text::pluralize(errors, "failure", "failures")) " in a row" }
                     " " (status.last_snapshot_error)
                 } @else if status.last_snapshot_url.is_empty() {
@@ -144,4 +147,22 @@ pub(crate) async fn download_snapshot(user: ConsoleUser) -> PageResult {
         user.api.now_ms() / 1000
     );
     Ok(([(CONTENT_DISPOSITION, disposition)], file).into_response())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_paused_schedule_is_not_shown_as_healthy() {
+        for (paused, want) in [(false, "Healthy"), (true, "Paused.")] {
+            let status = SnapshotScheduleStatusResponse {
+                paused,
+                last_snapshot_url: "file:///backups/a.snap".to_owned(),
+                ..SnapshotScheduleStatusResponse::default()
+            };
+            let row = render_schedule_row("daily", &SnapshotScheduleResponse::default(), &status);
+            assert!(row.0.contains(want), "{}", row.0);
+        }
+    }
 }
