@@ -30,6 +30,7 @@
 
 pub mod barrier;
 mod blob;
+pub mod capabilities;
 mod compat;
 pub mod config;
 mod datakey;

@@ -9,7 +9,7 @@ use cryptoki::{
 };
 
 use super::crypto::KeyHandles;
-use crate::report::KeyObjectAttributes;
+use crate::{capabilities::KeyStrength, report::KeyObjectAttributes};
 
 /// The attributes of the decryption key, and of its HMAC key if it has one.
 pub(crate) type SealKeyAttributes = (KeyObjectAttributes, Option<KeyObjectAttributes>);
@@ -19,26 +19,69 @@ pub(crate) fn read(session: &Session, key: &KeyHandles) -> SealKeyAttributes {
     (read_object(key.decrypt), key.hmac.map(read_object))
 }
 
-fn read_object_attributes(session: &Session, object: ObjectHandle) -> KeyObjectAttributes {
-    // Read one attribute at a time: some modules fail a whole template if they do not know one of
-    // its attributes.
-    let read_flag = |attribute_type| {
-        let attributes = session.get_attributes(object, &[attribute_type]).ok()?;
-        let (Attribute::Sensitive(value)
-        | Attribute::AlwaysSensitive(value)
-        | Attribute::Extractable(value)
-        | Attribute::NeverExtractable(value)
-        | Attribute::Local(value)) = attributes.first()?
-        else {
-            return None;
-        };
-        Some(*value)
-    };
+pub(crate) fn read_object_attributes(
+    session: &Session,
+    object: ObjectHandle,
+) -> KeyObjectAttributes {
+    let flag = |attribute_type| read_flag(session, object, attribute_type);
     KeyObjectAttributes {
-        sensitive: read_flag(AttributeType::Sensitive),
-        always_sensitive: read_flag(AttributeType::AlwaysSensitive),
-        extractable: read_flag(AttributeType::Extractable),
-        never_extractable: read_flag(AttributeType::NeverExtractable),
-        local: read_flag(AttributeType::Local),
+        sensitive: flag(AttributeType::Sensitive),
+        always_sensitive: flag(AttributeType::AlwaysSensitive),
+        extractable: flag(AttributeType::Extractable),
+        never_extractable: flag(AttributeType::NeverExtractable),
+        local: flag(AttributeType::Local),
     }
+}
+
+/// Reads the strength of a secret key, or of the private half of an RSA key.
+pub(crate) fn read_strength(session: &Session, object: ObjectHandle) -> KeyStrength {
+    let bits = |attribute_type| match read_one(session, object, attribute_type)? {
+        Attribute::ValueLen(bytes) => u64::from(bytes).checked_mul(8),
+        Attribute::Modulus(modulus) => {
+            let significant = modulus.iter().skip_while(|byte| **byte == 0).count();
+            u64::try_from(significant).ok()?.checked_mul(8)
+        }
+        _ => None,
+    };
+    let size_attributes = [AttributeType::ValueLen, AttributeType::Modulus];
+
+    KeyStrength {
+        // Some modules report a length of 0 for a sensitive key.
+        bits: size_attributes
+            .into_iter()
+            .filter_map(bits)
+            .find(|bits| *bits > 0),
+        private: read_flag(session, object, AttributeType::Private),
+        sensitive: read_flag(session, object, AttributeType::Sensitive),
+    }
+}
+
+fn read_flag(
+    session: &Session,
+    object: ObjectHandle,
+    attribute_type: AttributeType,
+) -> Option<bool> {
+    let (Attribute::Sensitive(value)
+    | Attribute::AlwaysSensitive(value)
+    | Attribute::Extractable(value)
+    | Attribute::NeverExtractable(value)
+    | Attribute::Private(value)
+    | Attribute::Local(value)) = read_one(session, object, attribute_type)?
+    else {
+        return None;
+    };
+    Some(value)
+}
+
+/// Reads one attribute at a time, because some modules fail a whole template if they do not know
+/// one of its attributes.
+fn read_one(
+    session: &Session,
+    object: ObjectHandle,
+    attribute_type: AttributeType,
+) -> Option<Attribute> {
+    session
+        .get_attributes(object, &[attribute_type])
+        .ok()?
+        .pop()
 }

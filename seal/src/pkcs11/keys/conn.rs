@@ -7,6 +7,7 @@ use cryptoki::{context::Pkcs11, error::Error as Pkcs11Error, session::Session, s
 
 use super::crypto::KeyHandles;
 use crate::{
+    capabilities::TokenIdentity,
     config::{SealKey, SealKeyState},
     sync::lock,
 };
@@ -19,6 +20,7 @@ pub(crate) struct HsmConnection {
     pub(crate) context_id: u64,
     pub(crate) pkcs11: Pkcs11,
     pub(crate) slot: Slot,
+    pub(crate) token: TokenIdentity,
     pub(crate) force_rw_session: bool,
     /// See [`crate::pkcs11::config::HsmConfig::rsa_encrypt_local`].
     pub(crate) rsa_encrypt_local: Option<bool>,

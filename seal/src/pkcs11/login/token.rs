@@ -15,6 +15,7 @@ use cryptoki::{
 };
 
 use crate::{
+    capabilities::TokenIdentity,
     error::{HsmError, into_hsm_error, misconfigured, unavailable},
     pkcs11::config::{HsmConfig, trim_padding},
 };
@@ -70,6 +71,17 @@ pub(super) fn token_info(
             strongroom_seal_ffi::token_info_without_clock(lib, slot)
         }
         result => result,
+    }
+}
+
+pub(crate) fn identity(info: &TokenInfo) -> TokenIdentity {
+    TokenIdentity {
+        label: trim_padding(info.label()).to_owned(),
+        serial: trim_padding(info.serial_number()).to_owned(),
+        manufacturer: trim_padding(info.manufacturer_id()).to_owned(),
+        model: trim_padding(info.model()).to_owned(),
+        firmware: info.firmware_version().to_string(),
+        hardware: info.hardware_version().to_string(),
     }
 }
 

@@ -31,6 +31,7 @@ use super::{
     shared::{ConnectionFailure, ConnectorCommand, ConnectorInbox, SeedSink, SupervisorState},
 };
 use crate::{
+    capabilities::TokenIdentity,
     config::SealConfig,
     entropy::SEED_LEN,
     error::{
@@ -100,9 +101,9 @@ pub(crate) struct HsmConnector {
     last_searched: Instant,
 }
 
-#[derive(Clone, Copy)]
 struct LoggedInToken {
     slot: Slot,
+    identity: TokenIdentity,
     /// See [`HsmConnection::has_low_session_limit`].
     has_low_session_limit: bool,
 }
@@ -342,6 +343,7 @@ impl HsmConnector {
         self.login_session = Some(session);
         Ok(LoggedInToken {
             slot,
+            identity: token::identity(&info),
             has_low_session_limit: self.has_low_session_limit(&info),
         })
     }
@@ -361,6 +363,7 @@ impl HsmConnector {
             context_id: self.context_id,
             pkcs11: module.clone(),
             slot: token.slot,
+            token: token.identity,
             force_rw_session: self.shared.config.force_rw_session,
             rsa_encrypt_local: self.shared.config.rsa_encrypt_local,
             call_lock: needs_call_lock.then(|| Arc::clone(&self.call_lock)),
@@ -569,6 +572,7 @@ impl HsmConnector {
             context_id: current.context_id,
             pkcs11: current.pkcs11.clone(),
             slot: current.slot,
+            token: current.token.clone(),
             force_rw_session: current.force_rw_session,
             rsa_encrypt_local: current.rsa_encrypt_local,
             call_lock: current.call_lock.clone(),
