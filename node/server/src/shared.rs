@@ -339,6 +339,9 @@ impl SharedNodeState {
                      cannot be rotated"
                 )
             }));
+            let failures = self.hsm.encryption_failures(&bundle.config).into_iter();
+            warnings.extend(failures.map(|(name, error)| format!("seal `{name}`: {error}")));
+            warnings.extend(self.hsm.ignored_settings(&bundle.config));
         }
 
         if self

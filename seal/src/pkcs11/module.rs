@@ -131,6 +131,15 @@ impl Pkcs11Module {
         }
     }
 
+    /// Returns why `key` did not encrypt in the last probe, which tests only the active key.
+    pub(crate) fn encryption_failure(&self, key: &SealKey) -> Option<String> {
+        let failure = match &self.host {
+            ModuleHost::InProcess(local) => local.shared().encryption_probe.failure(),
+            ModuleHost::Helper(helper) => helper.encryption_failure(),
+        }?;
+        (failure.fingerprint == key.fingerprint).then_some(failure.reason)
+    }
+
     pub(crate) async fn plan_key(&self) -> Result<SealKey, HsmError> {
         self.plan(SealKeySpec::from_config(
             &self.config,

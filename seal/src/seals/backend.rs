@@ -271,6 +271,23 @@ impl SealBackend {
         }
     }
 
+    /// Fails if this seal is connected, and `part` did not encrypt in its last probe.
+    pub(super) fn require_encryption(&self, part: &SealKey) -> Result<(), HsmError> {
+        match self
+            .module()
+            .and_then(|module| module.encryption_failure(part))
+        {
+            Some(reason) if self.health() == SealHealth::Ok => Err(HsmError::Unavailable {
+                why: format!(
+                    "the key labeled `{}` decrypts, but does not encrypt ({reason}); correct that in \
+                     the HSM, or run `strongroom operator seal rotate`",
+                    part.label
+                ),
+            }),
+            Some(_) | None => Ok(()),
+        }
+    }
+
     /// Returns the outcome of a proof of `part` that starts after this call. One proof runs at a
     /// time, and all waiting callers share the next one.
     pub(super) async fn prove_coalesced(&self, part: &SealKey) -> Result<(), HsmError> {

@@ -5,7 +5,7 @@ use super::{
     handle::Hsm,
 };
 use crate::{
-    config::SealKey,
+    config::{SealConfig, SealKey},
     error::{HsmError, SealHealth},
     needs::Wrapping,
     physical::{ConfiguredKey, UNSEAL_KEY_LABEL},
@@ -24,8 +24,35 @@ impl Hsm {
             .collect()
     }
 
-    /// Proves that the seal can use `part`, as it must at startup, by decrypting the canary. Unseal
-    /// keys are not checked, because operators enter them.
+    /// Describes the settings of this node's seals that differ from the active key's record, which
+    /// overrides them. Never calls the HSM.
+    #[must_use]
+    pub fn ignored_settings(&self, config: &SealConfig) -> Vec<String> {
+        let describe = |part: &SealKey| {
+            let backend = self.backend_for(part).ok()?;
+            let stanza = backend.module()?.config();
+            let is_other_mechanism = stanza
+                .mechanism
+                .is_some_and(|configured| configured != part.mechanism);
+            let (setting, in_use) = match part.oaep_hash {
+                _ if is_other_mechanism => ("mechanism", part.mechanism.name().to_owned()),
+                Some(hash) if hash != stanza.rsa_oaep_hash => {
+                    ("rsa_oaep_hash", format!("{hash:?}").to_lowercase())
+                }
+                Some(_) | None => return None,
+            };
+            Some(format!(
+                "the setting {setting} of the seal `{}` applies only to the next seal key: the \
+                 active key uses {in_use} until it is rotated",
+                part.seal_name()
+            ))
+        };
+        config.active_parts().filter_map(describe).collect()
+    }
+
+    /// Proves that the seal can use `part`, as it must at startup, by decrypting the canary. The
+    /// active key must also have encrypted in its last probe. Unseal keys are not checked, because
+    /// operators enter them.
     ///
     /// # Errors
     /// `Misconfigured` if no seal has the key, or the seal has a different key with that name;
@@ -35,7 +62,9 @@ impl Hsm {
         if part.needs_unseal_keys() {
             return Ok(());
         }
-        self.backend_for(part)?.prove(part).await
+        let backend = self.backend_for(part)?;
+        backend.prove(part).await?;
+        backend.require_encryption(part)
     }
 
     /// Whether this node has none of the keys that decrypt `stored`, as opposed to having an

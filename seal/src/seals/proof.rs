@@ -7,7 +7,7 @@
 
 use super::handle::{FailedUnsealTrial, Hsm};
 use crate::{
-    config::SealConfig,
+    config::{SealConfig, SealKey},
     error::{HsmError, SealHealth, unavailable},
     pkcs11::{keys::find::KeySearch, module::Pkcs11Module},
     sync::lock,
@@ -35,6 +35,30 @@ impl Hsm {
         } else {
             None
         }
+    }
+
+    /// Returns the seals that are connected, but whose part of the active key did not encrypt in its
+    /// last probe, by name and with the error. Never calls the HSM.
+    #[must_use]
+    pub fn encryption_failures<'a>(&self, config: &'a SealConfig) -> Vec<(&'a str, HsmError)> {
+        let failure = |part: &'a SealKey| {
+            let error = self
+                .backend_for(part)
+                .ok()?
+                .require_encryption(part)
+                .err()?;
+            Some((part.seal_name(), error))
+        };
+        config.active_parts().filter_map(failure).collect()
+    }
+
+    /// Whether no seal encrypts with its part of the active key, although one is connected. Never
+    /// calls the HSM.
+    #[must_use]
+    pub fn cannot_encrypt(&self, config: &SealConfig) -> bool {
+        let failing = self.encryption_failures(config).len();
+        let unavailable = self.unavailable_seals(config).len();
+        failing > 0 && failing + unavailable >= config.active_parts().count()
     }
 
     /// Records the `reason` why the seals of `config` respond but do not decrypt the cluster's

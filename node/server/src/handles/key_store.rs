@@ -32,6 +32,11 @@ impl KeyStore {
         self.hsm.health_for(Some(&self.bundle.load().config))
     }
 
+    /// Whether the seal key decrypts, but encrypts in none of its seals.
+    pub(crate) fn seal_cannot_encrypt(&self) -> bool {
+        self.hsm.cannot_encrypt(&self.bundle.load().config)
+    }
+
     /// Returns the reason if the seal key has failed its proof: the seal responds, but does not
     /// decrypt with the cluster's key.
     pub(crate) fn seal_proof_failure(&self) -> Option<String> {

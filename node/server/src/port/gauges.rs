@@ -195,11 +195,14 @@ fn add_seal_gauges(
         "1 while the seal responds, but does not decrypt with the cluster's key",
     );
     let health = shared.seal_health(&shared.phase.load());
+    let cannot_encrypt = unsealed.is_some_and(|unsealed| unsealed.key_store.seal_cannot_encrypt());
     gauges.add(
         "strongroom.hsm_available",
         &[],
-        as_gauge(health == strongroom_seal::hsm::SealHealth::Ok && !has_failed_proof),
-        "1 while the HSM is available",
+        as_gauge(
+            health == strongroom_seal::hsm::SealHealth::Ok && !has_failed_proof && !cannot_encrypt,
+        ),
+        "1 while the HSM encrypts and decrypts with the seal key",
     );
 
     if let Some(trial) = unsealed.and_then(|unsealed| unsealed.unseal_trial.load_full()) {

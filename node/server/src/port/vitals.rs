@@ -42,6 +42,14 @@ pub(crate) fn collect_vitals(shared: &SharedNodeState) -> NodeVitals {
         unseal_problem = Some("unsealed; needs unseal keys after a restart".to_owned());
     }
 
+    if unseal_problem.is_none()
+        && unsealed
+            .as_ref()
+            .is_some_and(|unsealed| unsealed.key_store.seal_cannot_encrypt())
+    {
+        unseal_problem = Some("the seal key decrypts, but does not encrypt".to_owned());
+    }
+
     let (call_ms, slow_call_ms) = latencies("strongroom.hsm_call_seconds");
     let (sync_ms, slow_sync_ms) = latencies("strongroom.log_sync_seconds");
     let disk = rustix::fs::statvfs(&shared.config.storage.path).ok();

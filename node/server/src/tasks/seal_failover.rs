@@ -102,8 +102,8 @@ pub(crate) async fn run(
             .await
             .is_ok();
         let health = key_store.seal_health();
-        let is_lost = !matches!(health, SealHealth::Ok | SealHealth::Locked)
-            || has_stale_keys_or_failed_proof(&key_store);
+        let is_lost =
+            !matches!(health, SealHealth::Ok | SealHealth::Locked) || has_unusable_keys(&key_store);
         state.is_lost.store(is_lost, Ordering::Relaxed);
         if !is_lost || !cluster.raft.role().is_ready_leader {
             state.has_no_successor.store(false, Ordering::Relaxed);
@@ -122,9 +122,11 @@ pub(crate) async fn run(
     }
 }
 
-/// Whether the seal does not decrypt the newest keys, or has failed a proof.
-fn has_stale_keys_or_failed_proof(key_store: &KeyStore) -> bool {
-    key_store.keys_are_stale.load(Ordering::Relaxed) || key_store.seal_proof_failure().is_some()
+/// Whether the seal does not decrypt the newest keys, has failed a proof, or does not encrypt.
+fn has_unusable_keys(key_store: &KeyStore) -> bool {
+    key_store.keys_are_stale.load(Ordering::Relaxed)
+        || key_store.seal_proof_failure().is_some()
+        || key_store.seal_cannot_encrypt()
 }
 
 async fn try_failover(cluster: &NodeClusterHandle, key_store: &KeyStore) -> SealFailover {
@@ -177,7 +179,7 @@ async fn try_failover(cluster: &NodeClusterHandle, key_store: &KeyStore) -> Seal
 
 /// Whether one of this node's seals proves the active key now.
 async fn can_prove_active_key(key_store: &KeyStore) -> bool {
-    if has_stale_keys_or_failed_proof(key_store) {
+    if has_unusable_keys(key_store) {
         return false;
     }
     let bundle = key_store.bundle.load_full();

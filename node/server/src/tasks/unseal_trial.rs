@@ -79,6 +79,8 @@ pub(crate) async fn run(
         let keys_changed =
             || serving.active_core().is_none() || key_store.bundle.load().index != bundle.index;
         let is_suspect = !host.hsm.unavailable_seals(&bundle.config).is_empty()
+            || !host.hsm.encryption_failures(&bundle.config).is_empty()
+            || key_store.seal_health() != SealHealth::Ok
             || key_store.seal_proof_failure().is_some();
         if keys_changed() || (is_recently_healthy && !is_suspect) {
             continue;
@@ -121,18 +123,24 @@ pub(crate) async fn run(
 }
 
 /// Builds the result of a trial that failed for `reason`, or passed. With several seals, also tests
-/// each one.
+/// each one. A seal that does not encrypt is listed even if it is the only one.
 async fn try_each_seal(
     hsm: &Hsm,
     bundle: &SealBundle,
     reason: Option<String>,
     previous: Option<&UnsealCheck>,
 ) -> UnsealCheck {
-    let results = if bundle.config.active_parts().count() > 1 {
+    let mut results = if bundle.config.active_parts().count() > 1 {
         hsm.prove_each_seal(&bundle.config).await
     } else {
         Vec::new()
     };
+    for (name, error) in hsm.encryption_failures(&bundle.config) {
+        match results.iter_mut().find(|(other, _)| *other == name) {
+            Some((_, outcome)) => *outcome = Err(error),
+            None => results.push((name, Err(error))),
+        }
+    }
 
     let now_ms = clock::now_ms();
     let seals = results.into_iter().map(|(name, outcome)| {

@@ -32,7 +32,10 @@ use crate::{
             managed::operation::ManagedKeyOperation,
             provision::{KEYGEN_DEADLINE_FACTOR, SealKeySpec},
         },
-        supervisor::{local::QUEUE_CAPACITY, shared::wait_until_connected},
+        supervisor::{
+            encryption_probe::EncryptionFailure, local::QUEUE_CAPACITY,
+            shared::wait_until_connected,
+        },
     },
     secret::{SecretBytes, SecretString},
 };
@@ -99,6 +102,10 @@ impl IsolatedModule {
 
     pub(crate) fn has_failed_proof(&self) -> bool {
         self.link.has_failed_proof()
+    }
+
+    pub(crate) fn encryption_failure(&self) -> Option<EncryptionFailure> {
+        self.link.encryption_failure()
     }
 
     pub(crate) async fn plan(&self, spec: SealKeySpec) -> Result<SealKey, HsmError> {

@@ -13,7 +13,10 @@ use std::{
     io::{self, Write as _},
     net::Shutdown,
     os::{fd::AsFd as _, unix::net::UnixStream},
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -43,7 +46,10 @@ pub fn serve() -> io::Result<()> {
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let (startup, pin) = wire::receive::<HelperStartup<HsmConfig>>(&socket)?;
     let pin = std::str::from_utf8(&pin).map_err(io::Error::other)?.into();
-    let node = Arc::new(NodeSocket(Mutex::new(socket.try_clone()?)));
+    let node = Arc::new(NodeSocket {
+        socket: Mutex::new(socket.try_clone()?),
+        reported_interruptions: AtomicU64::new(0),
+    });
     let pinned = startup.pinned.map(ModuleKeyRecords::into_config);
     let seed_target = Arc::clone(&node);
     let seed_sink = Arc::new(move |seed: &[u8]| seed_target.send(|| HelperMessage::Seed, seed));
@@ -73,7 +79,9 @@ pub fn serve() -> io::Result<()> {
                 Ok((response, secret)) => (Ok(response), secret),
                 Err(error) => (Err(error), None),
             };
-            if matches!(response, Err(_) | Ok(HelperResponse::Opened(_))) {
+            if matches!(response, Err(_) | Ok(HelperResponse::Opened(_)))
+                || node.has_unreported_interruption(&module)
+            {
                 node.send_status(&module);
             }
             node.send(
@@ -96,13 +104,17 @@ pub fn serve() -> io::Result<()> {
 }
 
 /// The helper's end of the socket to the node.
-struct NodeSocket(Mutex<UnixStream>);
+struct NodeSocket {
+    socket: Mutex<UnixStream>,
+    /// The module's number of interruptions in the last status.
+    reported_interruptions: AtomicU64,
+}
 
 impl NodeSocket {
     /// Builds the message while it holds the lock, so that an older status cannot overtake a newer
     /// one.
     fn send(&self, build_message: impl FnOnce() -> HelperMessage, secret: &[u8]) {
-        let mut socket = lock(&self.0);
+        let mut socket = lock(&self.socket);
         let frame = wire::encode(&build_message(), secret);
         if let Err(error) = frame.and_then(|frame| socket.write_all(&frame)) {
             tracing::debug!(%error, "the node closed the connection to the helper process");
@@ -112,12 +124,25 @@ impl NodeSocket {
     }
 
     fn send_status(&self, module: &InProcessModule) {
-        let status = || HelperMessage::Status {
-            health: module.shared().health(),
-            keys: module.keys(),
-            failed_proof: module.shared().has_failed_proof(),
+        let shared = module.shared();
+        let status = || {
+            let interruptions = shared.interruptions();
+            let reported = self
+                .reported_interruptions
+                .swap(interruptions, Ordering::SeqCst);
+            HelperMessage::Status {
+                health: shared.health(),
+                keys: module.keys(),
+                failed_proof: shared.has_failed_proof(),
+                encryption_failure: shared.encryption_probe.failure(),
+                was_interrupted: reported != interruptions,
+            }
         };
         self.send(status, &[]);
+    }
+
+    fn has_unreported_interruption(&self, module: &InProcessModule) -> bool {
+        self.reported_interruptions.load(Ordering::SeqCst) != module.shared().interruptions()
     }
 }
 

@@ -29,6 +29,7 @@ use super::wire::{
 use crate::{
     entropy,
     error::{HsmError, SealHealth, shutting_down, unavailable},
+    pkcs11::supervisor::encryption_probe::EncryptionFailure,
     pkcs11::{
         config::{HsmConfig, HsmHelperConfig},
         keys::crypto::SealKeyDescriptor,
@@ -70,6 +71,7 @@ struct HelperLinkState {
     /// Whether the HSM responded with a key that is missing or not the cluster's, and has not been
     /// healthy since.
     has_failed_proof: bool,
+    encryption_failure: Option<EncryptionFailure>,
     is_stopping: bool,
 }
 
@@ -89,6 +91,10 @@ impl HelperLink {
 
     pub(super) fn has_failed_proof(&self) -> bool {
         lock(&self.state).has_failed_proof
+    }
+
+    pub(super) fn encryption_failure(&self) -> Option<EncryptionFailure> {
+        lock(&self.state).encryption_failure.clone()
     }
 
     /// Sends `request` and blocks until the helper responds or `deadline` passes.
@@ -225,9 +231,15 @@ impl HelperLink {
                         health,
                         keys,
                         failed_proof,
+                        encryption_failure,
+                        was_interrupted,
                     },
                     _,
                 )) => {
+                    lock(&self.state).encryption_failure = encryption_failure;
+                    if was_interrupted {
+                        self.health.send_modify(|_| {});
+                    }
                     // A new helper does not know about its predecessor's failed proof.
                     if failed_proof || health == SealHealth::Ok {
                         lock(&self.state).has_failed_proof = failed_proof;

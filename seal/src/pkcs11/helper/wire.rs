@@ -17,6 +17,7 @@ use crate::{
         attributes::SealKeyAttributes, crypto::SealKeyDescriptor,
         managed::operation::ManagedKeyOperation, provision::SealKeySpec,
     },
+    pkcs11::supervisor::encryption_probe::EncryptionFailure,
     secret::SecretBytes,
 };
 
@@ -115,6 +116,9 @@ pub(super) enum HelperMessage {
         /// Whether the HSM responded with a key that is missing or not the cluster's, and has not
         /// been connected since.
         failed_proof: bool,
+        encryption_failure: Option<EncryptionFailure>,
+        /// Whether the connection was replaced since the last status, without a change of health.
+        was_interrupted: bool,
     },
     /// The response to the request with this ID.
     Response(u64, Result<HelperResponse, HsmError>),

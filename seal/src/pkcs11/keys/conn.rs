@@ -48,21 +48,32 @@ impl HsmConnection {
     /// meanwhile, so only the connector thread and workers with a permit from the `ModuleCallGate`
     /// may call this.
     pub(crate) fn open_session(&self, access: SessionAccess) -> Result<Session, Pkcs11Error> {
-        if access == SessionAccess::ReadWrite || self.force_rw_session {
-            self.pkcs11.open_rw_session(self.slot)
-        } else {
-            self.pkcs11.open_ro_session(self.slot)
-        }
+        self.open_with(access, Pkcs11::open_ro_session, Pkcs11::open_rw_session)
     }
 
     /// Opens a session that does not close itself when dropped, so that it can be dropped without a
     /// PKCS#11 call after its context is finalized.
     pub(crate) fn open_worker_session(&self) -> Result<Session, Pkcs11Error> {
-        if self.force_rw_session {
-            self.pkcs11.open_rw_session_no_drop(self.slot)
-        } else {
-            self.pkcs11.open_ro_session_no_drop(self.slot)
+        self.open_with(
+            SessionAccess::ReadOnly,
+            Pkcs11::open_ro_session_no_drop,
+            Pkcs11::open_rw_session_no_drop,
+        )
+    }
+
+    /// Falls back to a read/write session, because some tokens have no read-only ones, and say so
+    /// with arbitrary codes.
+    fn open_with(
+        &self,
+        access: SessionAccess,
+        open_read_only: fn(&Pkcs11, Slot) -> Result<Session, Pkcs11Error>,
+        open_read_write: fn(&Pkcs11, Slot) -> Result<Session, Pkcs11Error>,
+    ) -> Result<Session, Pkcs11Error> {
+        let read_write = || open_read_write(&self.pkcs11, self.slot);
+        if access == SessionAccess::ReadWrite || self.force_rw_session {
+            return read_write();
         }
+        open_read_only(&self.pkcs11, self.slot).or_else(|error| read_write().or(Err(error)))
     }
 
     /// Takes [`HsmConnection::call_lock`], if there is one.

@@ -38,7 +38,7 @@ use cryptoki::{
 
 use super::{
     guard_file::{LoginLock, PinGuardFile, acquire_login_lock, parent_dir},
-    rejected,
+    rejected, slot_record,
 };
 use crate::{
     error::{
@@ -200,6 +200,7 @@ pub fn reset(path: &Path) -> io::Result<bool> {
 
     let _lock = acquire_login_lock(path, LOCK_TIMEOUT)?;
     rejected::clear(parent_dir(path))?;
+    slot_record::clear(path)?;
     // Overwrite the file without reading it, so that an operator can also recover from an
     // unparsable one.
     let mut file = PinGuardFile::new()?;

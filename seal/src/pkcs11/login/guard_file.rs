@@ -77,17 +77,7 @@ impl PinGuardFile {
 
     /// Replaces the file atomically. The write is durable when this returns.
     pub(super) fn save(&self, path: &Path) -> io::Result<()> {
-        let temporary = path.with_extension("tmp");
-        let mut file = fs::OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&temporary)?;
-        file.write_all(&serde_json::to_vec(self)?)?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        fs::File::open(parent_dir(path))?.sync_all()
+        write_durably(path, &serde_json::to_vec(self)?)
     }
 
     pub(super) fn pin_tag(&self, token: &str, pin: &SecretString) -> io::Result<String> {
@@ -122,6 +112,30 @@ impl PinGuardFile {
         }
         let excess = self.refused.len().saturating_sub(MAX_TAGS);
         self.refused.drain(..excess);
+    }
+}
+
+/// Replaces the file at `path` atomically, with mode 0600.
+pub(super) fn write_durably(path: &Path, content: &[u8]) -> io::Result<()> {
+    let temporary = path.with_extension("tmp");
+    let mut file = fs::OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(&temporary)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    fs::rename(&temporary, path)?;
+    fs::File::open(parent_dir(path))?.sync_all()
+}
+
+/// Removes the file at `path`, if there is one.
+pub(super) fn remove_durably(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Ok(()) => fs::File::open(parent_dir(path))?.sync_all(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
     }
 }
 

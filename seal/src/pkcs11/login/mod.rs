@@ -5,4 +5,5 @@ mod guard_file;
 pub(crate) mod library;
 pub(crate) mod rejected;
 pub(crate) mod session;
+mod slot_record;
 pub(crate) mod token;

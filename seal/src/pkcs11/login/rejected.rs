@@ -23,7 +23,7 @@ use std::{
 
 use sha2::{Digest as _, Sha256};
 
-use super::guard_file::{LoginLock, PinGuardFile, acquire_login_lock, parent_dir};
+use super::guard_file::{LoginLock, PinGuardFile, acquire_login_lock, parent_dir, remove_durably};
 use crate::secret::SecretString;
 
 const REJECTED_PINS_DIR: &str = "hsm-rejected-pins";
@@ -129,14 +129,6 @@ fn create_folder(path: &Path) -> io::Result<()> {
     match fs::DirBuilder::new().mode(0o700).create(path) {
         Ok(()) => fs::File::open(parent_dir(path))?.sync_all(),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        Err(error) => Err(error),
-    }
-}
-
-fn remove_durably(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Ok(()) => fs::File::open(parent_dir(path))?.sync_all(),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     }
 }

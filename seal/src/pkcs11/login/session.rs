@@ -23,6 +23,7 @@ use super::{
     guard::{self, HsmLoginOutcome, PinFlags, PinGuard},
     guard_file,
     rejected::RejectedPins,
+    slot_record,
     token::token_info,
 };
 use crate::{
@@ -50,6 +51,9 @@ pub(crate) fn log_in(
     guard: &mut PinGuard,
     before_login: impl FnOnce(),
 ) -> Result<Session, HsmError> {
+    let label = trim_padding(info.label());
+    slot_record::check(config, label)?;
+
     let session = open_session(pkcs11, slot)?;
 
     let token = token_name(info);
@@ -118,6 +122,12 @@ pub(crate) fn log_in(
             %error,
             "the seal's PIN was rejected, and recording that in its PIN guard failed"
         );
+    }
+    // Save while `login` holds the guard's lock.
+    if guard::classify_login(&result) == HsmLoginOutcome::Accepted
+        && let Err(error) = slot_record::save(config, label)
+    {
+        tracing::error!(%error, "failed to record which token is in the configured slot");
     }
     login.record_outcome(result)?;
     Ok(session)

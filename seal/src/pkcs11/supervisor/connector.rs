@@ -197,7 +197,7 @@ impl HsmConnector {
         }
         loop {
             if let Some(wait) = self.login_delay() {
-                self.shared.set_health(SealHealth::Down {
+                self.shared.reject_calls(SealHealth::Down {
                     since: started,
                     why: "the HSM drops the login repeatedly; waiting a minute".to_owned(),
                 });
@@ -206,7 +206,8 @@ impl HsmConnector {
                 }
             }
 
-            let outcome = if std::mem::take(&mut can_keep_context) {
+            let keeps_context = std::mem::take(&mut can_keep_context);
+            let outcome = if keeps_context {
                 self.log_in_again()
             } else {
                 self.reinitialize()
@@ -214,7 +215,10 @@ impl HsmConnector {
             self.shared.set_connector_in_module(false);
             match outcome {
                 Ok(()) => return WaitOutcome::Continue,
-                Err(error) => self.shared.set_health(health_for_error(error, started)),
+                // Calls keep waiting for one attempt in a new context, which a restarted HSM needs.
+                Err(HsmError::Unavailable { .. } | HsmError::KeyMissing { .. })
+                    if keeps_context => {}
+                Err(error) => self.shared.reject_calls(health_for_error(error, started)),
             }
 
             let backoff = self.next_backoff(started);
@@ -293,7 +297,7 @@ impl HsmConnector {
 
     /// Recovery level C.
     fn reinitialize(&mut self) -> Result<(), HsmError> {
-        self.finalize(WhileClosed::RejectCalls)?;
+        self.finalize()?;
         let module = match &self.module {
             Some(module) => module.clone(),
             None => {
@@ -430,9 +434,8 @@ impl HsmConnector {
         self.shared.set_health(SealHealth::Ok);
     }
 
-    /// Finalizes the context once no call is in flight.
-    fn finalize(&mut self, while_closed: WhileClosed) -> Result<(), HsmError> {
-        self.shared.gate.close(while_closed);
+    /// Finalizes the context once no call is in flight. The gate must be closed.
+    fn finalize(&mut self) -> Result<(), HsmError> {
         let timeout = self.shared.config.call_deadline.saturating_mul(2);
         if !self.shared.gate.wait_until_drained(timeout) {
             self.shared.set_health(SealHealth::Stuck);
@@ -585,25 +588,26 @@ impl HsmConnector {
 
     /// Runs recovery level C deliberately, on a healthy connection.
     fn restart_context(&mut self) -> Result<(), HsmError> {
-        let restarted = self
-            .finalize(WhileClosed::HoldCalls)
-            .and_then(|()| self.reinitialize());
-        restarted.inspect_err(|error| self.mark_connection_lost(error.clone()))
+        self.shared.hold_calls();
+        self.reinitialize()
+            .inspect_err(|error| self.mark_connection_lost(error.clone()))
     }
 
     fn mark_connection_lost(&self, error: HsmError) {
-        self.shared.gate.close(WhileClosed::RejectCalls);
         self.shared
-            .set_health(health_for_error(error, Instant::now()));
+            .reject_calls(health_for_error(error, Instant::now()));
     }
 
-    /// Queues a probe (a decryption of the canary) for an idle or stuck HSM. Busy workers run due
+    /// Queues the probes for an idle or stuck HSM. Busy workers run due
     /// probes themselves.
     fn queue_probe_if_idle(&self) {
         let is_idle =
             self.shared.gate.current_connection().is_some() && self.shared.jobs.is_empty();
         if is_idle && (self.shared.claim_probe() || self.shared.health() == SealHealth::Stuck) {
             self.submit(ProbeTask);
+        }
+        if is_idle && let Some(probe) = self.shared.claim_encryption_probe() {
+            self.submit_job(probe);
         }
     }
 
@@ -653,10 +657,13 @@ impl HsmConnector {
 
     /// Queues a background job that no caller waits for.
     fn submit(&self, task: impl job::HsmTask + 'static) {
+        self.submit_job(HsmJob::background(task, self.shared.config.call_deadline));
+    }
+
+    fn submit_job(&self, job: HsmJob) {
         let Some(sender) = self.job_sender.upgrade() else {
             return;
         };
-        let job = HsmJob::background(task, self.shared.config.call_deadline);
         // A full queue holds more urgent work, and this job is submitted again later.
         let _ = sender.try_send(job);
     }
@@ -675,7 +682,7 @@ impl HsmConnector {
         self.shared.gate.close(WhileClosed::RejectCalls);
         let timeout = self.shared.config.call_deadline.min(Duration::from_secs(1));
         if self.shared.gate.wait_until_drained(timeout) {
-            if let Err(error) = self.finalize(WhileClosed::RejectCalls) {
+            if let Err(error) = self.finalize() {
                 tracing::debug!(%error, "failed to finalize the PKCS#11 module");
             }
         } else {

@@ -15,9 +15,8 @@ use crate::{pkcs11::keys::conn::HsmConnection, sync::lock};
 struct CallGateState {
     conn: Option<Arc<HsmConnection>>,
     in_flight: usize,
-    /// Whether workers should wait for the next connection, because it is being reestablished
-    /// deliberately and will be ready soon.
-    is_reconnecting: bool,
+    /// The previous connection, while workers wait for the next one, which should be ready soon.
+    replaced: Option<Arc<HsmConnection>>,
 }
 
 /// What happens to calls that arrive while the gate is closed.
@@ -55,7 +54,7 @@ impl ModuleCallGate {
         lock(&self.state)
     }
 
-    /// Enters the gate, or returns `None` if there is no connection. During a deliberate reconnect,
+    /// Enters the gate, or returns `None` if there is no connection. While calls are held,
     /// waits until `deadline` for the new one.
     pub(crate) fn enter(&self, deadline: Instant) -> Option<ModuleCallPermit<'_>> {
         let mut state = self.lock();
@@ -65,7 +64,7 @@ impl ModuleCallGate {
                 return Some(ModuleCallPermit { gate: self, conn });
             }
             let remaining = deadline.saturating_duration_since(Instant::now());
-            if !state.is_reconnecting || remaining.is_zero() {
+            if state.replaced.is_none() || remaining.is_zero() {
                 return None;
             }
             state = self
@@ -80,15 +79,18 @@ impl ModuleCallGate {
     pub(crate) fn open(&self, conn: Arc<HsmConnection>) {
         let mut state = self.lock();
         state.conn = Some(conn);
-        state.is_reconnecting = false;
+        state.replaced = None;
         self.changed.notify_all();
     }
 
-    /// Stops admitting calls.
+    /// Stops admitting calls. A gate that already rejects calls keeps rejecting them.
     pub(crate) fn close(&self, while_closed: WhileClosed) {
         let mut state = self.lock();
-        state.conn = None;
-        state.is_reconnecting = while_closed == WhileClosed::HoldCalls;
+        let previous = state.conn.take().or(state.replaced.take());
+        state.replaced = match while_closed {
+            WhileClosed::HoldCalls => previous,
+            WhileClosed::RejectCalls => None,
+        };
         self.changed.notify_all();
     }
 
@@ -96,6 +98,13 @@ impl ModuleCallGate {
     /// context from being finalized.
     pub(crate) fn current_connection(&self) -> Option<Arc<HsmConnection>> {
         self.lock().conn.clone()
+    }
+
+    /// Like [`ModuleCallGate::current_connection`], but while calls are held, returns the previous
+    /// connection.
+    pub(crate) fn latest_connection(&self) -> Option<Arc<HsmConnection>> {
+        let state = self.lock();
+        state.conn.clone().or_else(|| state.replaced.clone())
     }
 
     /// Waits until no call is in flight. Returns `false` if one still is after `timeout`.

@@ -11,6 +11,10 @@ use crate::{
     pkcs11::keys::{conn::HsmConnection, proof::ProvingCipher},
 };
 
+/// How often the active key must decrypt its canary, and encrypt a random value (the *probes*),
+/// however busy the HSM is. The manual states this interval.
+pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+
 /// An operation to run inside the module.
 pub(crate) trait HsmTask: Send {
     /// Executes the operation. May be called again after a fault.

@@ -102,7 +102,7 @@ impl InProcessModule {
 
     /// Returns the keys that were found, or `None` while there is no connection.
     pub(crate) fn keys(&self) -> Option<Vec<SealKeyDescriptor>> {
-        let conn = self.shared.gate.current_connection()?;
+        let conn = self.shared.gate.latest_connection()?;
         Some(
             conn.keys
                 .iter()

@@ -2,6 +2,7 @@
 //! reconnects, and the watcher, which replaces hung workers.
 
 mod connector;
+pub(crate) mod encryption_probe;
 mod gate;
 mod job;
 pub(crate) mod local;

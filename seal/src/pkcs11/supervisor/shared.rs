@@ -6,6 +6,7 @@
 //!   immediately in any other state but `Ok`. Only the connector sets it to `Ok` (after its own
 //!   check, never because of a user's request), except that a stuck module counts as healthy once
 //!   it responds again.
+//! - A lost session or login is not an outage until it cannot be renewed: calls wait at the gate.
 //! - A report about an older connection than the current one changes nothing.
 //!
 //! The *connector* thread logs in and reconnects, and numbers its connections by *generation*. The
@@ -23,8 +24,9 @@ use std::{
 use tokio::sync::{oneshot, watch};
 
 use super::{
+    encryption_probe::EncryptionProbe,
     gate::{ModuleCallGate, WhileClosed},
-    job::HsmJob,
+    job::{HsmJob, PROBE_INTERVAL},
 };
 use crate::{
     config::SealConfig,
@@ -41,9 +43,6 @@ use crate::{
 /// If more calls than this hang, the HSM counts as stuck. Each abandoned call holds a thread until
 /// it returns.
 const MAX_ABANDONED_WORKERS: usize = 4;
-/// How often the active key must decrypt its canary (a *probe*), however busy the HSM is. The
-/// manual states this interval.
-const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A request to the connector.
 pub(crate) enum ConnectorCommand {
@@ -70,7 +69,8 @@ pub(crate) struct ConnectorInbox {
 pub(crate) struct ConnectionFailure {
     /// The generation of the connection that failed.
     pub(crate) generation: u64,
-    /// Whether logging in again, without C_Finalize and C_Initialize, may be enough.
+    /// Whether only sessions, handles or the login were lost. Then logging in again, without
+    /// C_Finalize and C_Initialize, may be enough, and calls wait for that.
     pub(crate) can_keep_context: bool,
     /// Whether the HSM has dropped the login.
     pub(crate) is_login_lost: bool,
@@ -135,6 +135,9 @@ pub(crate) struct SupervisorState {
     pub(crate) failed_proof: AtomicBool,
     /// When the last probe started, or the last connection was installed.
     pub(crate) last_probe: Mutex<Instant>,
+    pub(crate) encryption_probe: Arc<EncryptionProbe>,
+    /// How often the connection was replaced without a change of health.
+    interruptions: AtomicU64,
     started: Instant,
     /// When a call last succeeded, in milliseconds after `started`.
     last_success_ms: AtomicU64,
@@ -151,6 +154,8 @@ impl SupervisorState {
         jobs: async_channel::Receiver<HsmJob>,
     ) -> Self {
         Self {
+            encryption_probe: Arc::new(EncryptionProbe::new(config.call_deadline)),
+            interruptions: AtomicU64::new(0),
             config,
             pin: Mutex::new(Some(pin)),
             gate: ModuleCallGate::default(),
@@ -211,23 +216,54 @@ impl SupervisorState {
             .unwrap_or(unavailable("the connection is being reestablished"))
     }
 
-    /// Handles a worker's report of a broken connection: rejects further calls and makes the
-    /// connector reconnect.
+    /// Handles a worker's report of a broken connection: holds or rejects further calls, and makes
+    /// the connector reconnect.
     pub(crate) fn report_failure(&self, failure: ConnectionFailure, reason: &str) {
         let mut inbox = lock(&self.inbox);
         let current = self.gate.current_connection().map(|conn| conn.generation);
         if current != Some(failure.generation) {
             return;
         }
-        self.gate.close(WhileClosed::RejectCalls);
-        self.failed_proof
-            .fetch_or(failure.failed_proof, Ordering::Relaxed);
-        self.set_health(SealHealth::Down {
-            since: Instant::now(),
-            why: reason.to_owned(),
-        });
+        if failure.can_keep_context {
+            tracing::warn!(
+                reason,
+                "the HSM has dropped the sessions or the login; logging in again"
+            );
+            self.hold_calls();
+        } else {
+            self.failed_proof
+                .fetch_or(failure.failed_proof, Ordering::Relaxed);
+            self.reject_calls(SealHealth::Down {
+                since: Instant::now(),
+                why: reason.to_owned(),
+            });
+        }
         inbox.connection_failure = Some(failure);
         self.inbox_changed.notify_all();
+    }
+
+    /// Makes calls wait for the next connection. The health stays, but its subscribers are notified,
+    /// because a proof on the next connection says nothing about calls on this one.
+    pub(crate) fn hold_calls(&self) {
+        self.interruptions.fetch_add(1, Ordering::SeqCst);
+        self.health.send_modify(|_| {});
+        self.gate.close(WhileClosed::HoldCalls);
+    }
+
+    /// Makes calls fail with the error of `health`, including those that are held.
+    pub(crate) fn reject_calls(&self, health: SealHealth) {
+        self.set_health(health);
+        self.gate.close(WhileClosed::RejectCalls);
+    }
+
+    pub(crate) fn interruptions(&self) -> u64 {
+        self.interruptions.load(Ordering::SeqCst)
+    }
+
+    /// Returns the encryption probe if it is due, to one caller only.
+    pub(crate) fn claim_encryption_probe(&self) -> Option<HsmJob> {
+        let conn = self.gate.current_connection()?;
+        self.encryption_probe.claim(&conn)
     }
 
     /// Records that the HSM has responded to a call.

@@ -8,6 +8,7 @@
 //! - If the module fails to decrypt a blob with one of the connection's keys, the blob is reported
 //!   as damaged only after a retry, and only if the canary of its key still decrypts. Whatever the
 //!   return code, the cause could also be a different key or a broken HSM.
+//! - A job that finds the sessions or the login lost runs once more, after the next login.
 //! - A probe (the periodic decryption of the canary) that is due runs before queued jobs, so that
 //!   load cannot delay it.
 //!
@@ -79,6 +80,8 @@ struct CachedSession {
 /// The result of executing one job.
 struct JobResult {
     outcome: Result<(), HsmError>,
+    /// Whether the job should run once more, after the next login.
+    is_session_lost: bool,
     /// Whether the watcher abandoned the worker during the job, so that it must exit.
     is_worker_abandoned: bool,
 }
@@ -94,7 +97,23 @@ struct SessionProof {
 /// How a worker proceeds after a failed call.
 enum HsmRetryDecision {
     Retry,
-    Fail(HsmError),
+    Fail(HsmJobFailure),
+}
+
+/// Why a job failed on one connection.
+struct HsmJobFailure {
+    error: HsmError,
+    /// See [`JobResult::is_session_lost`].
+    is_session_lost: bool,
+}
+
+impl From<HsmError> for HsmJobFailure {
+    fn from(error: HsmError) -> Self {
+        Self {
+            error,
+            is_session_lost: false,
+        }
+    }
 }
 
 impl Drop for HsmWorker {
@@ -105,19 +124,15 @@ impl Drop for HsmWorker {
 
 impl HsmWorker {
     fn serve(mut self) {
-        let shared = Arc::clone(&self.shared);
         while let Some(mut job) = self.next_job() {
             if job.task.is_abandoned() || job.deadline <= Instant::now() {
                 job.task.finish(Err(HsmError::Timeout));
                 continue;
             }
-            let Some(permit) = shared.gate.enter(job.deadline) else {
-                job.task.finish(Err(shared.call_error()));
-                continue;
-            };
-            shared.record_call_start(self.id, job.hang_timeout);
-            let result = self.run_with_permit(&permit.conn, &mut job);
-            drop(permit);
+            let mut result = self.run_in_gate(&mut job);
+            if result.is_session_lost && !result.is_worker_abandoned {
+                result = self.run_in_gate(&mut job);
+            }
             job.task.finish(result.outcome);
             if result.is_worker_abandoned {
                 return;
@@ -133,18 +148,38 @@ impl HsmWorker {
                 self.shared.config.call_deadline,
             ));
         }
-        self.shared.jobs.recv_blocking().ok()
+        let probe = self.shared.claim_encryption_probe();
+        probe.or_else(|| self.shared.jobs.recv_blocking().ok())
+    }
+
+    /// Executes `job` on the current connection, or on the next one if calls are held.
+    fn run_in_gate(&mut self, job: &mut HsmJob) -> JobResult {
+        let shared = Arc::clone(&self.shared);
+        let Some(permit) = shared.gate.enter(job.deadline) else {
+            return JobResult {
+                outcome: Err(shared.call_error()),
+                is_session_lost: false,
+                is_worker_abandoned: false,
+            };
+        };
+
+        shared.record_call_start(self.id, job.hang_timeout);
+        self.run_with_permit(&permit.conn, job)
     }
 
     /// Executes `job`. The caller must hold a permit from the gate.
     fn run_with_permit(&mut self, conn: &HsmConnection, job: &mut HsmJob) -> JobResult {
         let call_guard = conn.acquire_call_lock();
+        let mut is_session_lost = false;
         let outcome = if job.deadline <= Instant::now() {
             // The deadline passed while the job waited for the call lock.
             Err(HsmError::Timeout)
         } else {
             let started = Instant::now();
-            let outcome = self.run_with_retry(conn, job);
+            let outcome = self.run_with_retry(conn, job).map_err(|failure| {
+                is_session_lost = failure.is_session_lost;
+                failure.error
+            });
             metrics::record_call(started.elapsed(), &outcome);
             outcome
         };
@@ -155,11 +190,16 @@ impl HsmWorker {
         drop(call_guard);
         JobResult {
             outcome,
+            is_session_lost,
             is_worker_abandoned: is_abandoned,
         }
     }
 
-    fn run_with_retry(&mut self, conn: &HsmConnection, job: &mut HsmJob) -> Result<(), HsmError> {
+    fn run_with_retry(
+        &mut self,
+        conn: &HsmConnection,
+        job: &mut HsmJob,
+    ) -> Result<(), HsmJobFailure> {
         let mut is_first_attempt = true;
         loop {
             let Err(fault) = self.run_once(conn, job) else {
@@ -170,7 +210,7 @@ impl HsmWorker {
             self.last_proof = None;
             match self.handle_fault(conn, job, fault, is_first_attempt) {
                 HsmRetryDecision::Retry => is_first_attempt = false,
-                HsmRetryDecision::Fail(error) => return Err(error),
+                HsmRetryDecision::Fail(failure) => return Err(failure),
             }
         }
     }
@@ -213,7 +253,7 @@ impl HsmWorker {
         is_first_attempt: bool,
     ) -> HsmRetryDecision {
         let error = match fault {
-            HsmFault::Classified(error) => return HsmRetryDecision::Fail(error),
+            HsmFault::Classified(error) => return HsmRetryDecision::Fail(error.into()),
             HsmFault::Module(error) => error,
         };
 
@@ -265,6 +305,8 @@ impl HsmWorker {
         let reason = match fault {
             HsmFault::Module(error) => {
                 failure.is_login_lost = classify(&error) == Pkcs11ErrorClass::Login;
+                failure.can_keep_context =
+                    failure.is_login_lost || classify(&error) == Pkcs11ErrorClass::Session;
                 // Other codes may mean an outage, which the connector determines.
                 failure.failed_proof = classify(&error) == Pkcs11ErrorClass::Data;
                 describe_pkcs11_error(&error)
@@ -287,7 +329,7 @@ impl HsmWorker {
     ) -> HsmRetryDecision {
         match classify(error) {
             Pkcs11ErrorClass::Config => {
-                HsmRetryDecision::Fail(misconfigured(describe_pkcs11_error(error)))
+                HsmRetryDecision::Fail(misconfigured(describe_pkcs11_error(error)).into())
             }
             Pkcs11ErrorClass::Ambiguous | Pkcs11ErrorClass::Device | Pkcs11ErrorClass::Data
                 if is_first_attempt =>
@@ -298,7 +340,7 @@ impl HsmWorker {
                 if job.key_use.is_some_and(SealKeyUse::is_decrypt) =>
             {
                 self.shared.record_success();
-                HsmRetryDecision::Fail(HsmError::Rejected)
+                HsmRetryDecision::Fail(HsmError::Rejected.into())
             }
             // No stored blob is involved: the key does not decrypt what it has just encrypted.
             Pkcs11ErrorClass::Ambiguous | Pkcs11ErrorClass::Data if is_failed_decryption(error) => {
@@ -321,14 +363,17 @@ impl HsmWorker {
             | Pkcs11ErrorClass::Session
             | Pkcs11ErrorClass::Login
             | Pkcs11ErrorClass::Pin => {
-                HsmRetryDecision::Fail(unavailable(describe_pkcs11_error(error)))
+                HsmRetryDecision::Fail(unavailable(describe_pkcs11_error(error)).into())
             }
         }
     }
 
     fn report_failure(&self, failure: ConnectionFailure, reason: String) -> HsmRetryDecision {
         self.shared.report_failure(failure, &reason);
-        HsmRetryDecision::Fail(unavailable(reason))
+        HsmRetryDecision::Fail(HsmJobFailure {
+            error: unavailable(reason),
+            is_session_lost: failure.can_keep_context,
+        })
     }
 
     /// Returns the worker's session in the context of `conn`, opening one if necessary.
