@@ -28,6 +28,8 @@ const CANARY_PATH: &str = "core/seal-canary";
 /// The HSM encrypts values up to this length in one call. Some modules accept at most 16 KiB at
 /// once.
 pub(crate) const MAX_WHOLE_VALUE_BYTES: usize = 8 * 1024;
+/// The length of the associated data with which a key's largest input is measured.
+pub(crate) const MEASURED_AAD_BYTES: usize = 64;
 /// A sanity limit, far above the size of any core parameter.
 const MAX_CORE_PARAMETER_BYTES: usize = 1024 * 1024;
 

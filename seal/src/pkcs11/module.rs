@@ -25,6 +25,7 @@ use super::{
 };
 use crate::{
     blob::{SealCipher, SealKeyUse},
+    capabilities::KeyCapabilities,
     config::{KeyOrigin, SealConfig, SealKey, SealKeyState},
     entropy,
     error::{HsmError, HsmFault, SealHealth, misconfigured},
@@ -216,6 +217,13 @@ impl Pkcs11Module {
             ModuleHost::Helper(helper) => helper.keys(),
         };
         keys.iter().flatten().map(|key| key.version).collect()
+    }
+
+    pub(crate) async fn capabilities(&self, version: u32) -> Result<KeyCapabilities, HsmError> {
+        match &self.host {
+            ModuleHost::InProcess(local) => local.capabilities(version).await,
+            ModuleHost::Helper(helper) => helper.capabilities(version).await,
+        }
     }
 
     pub(crate) async fn establish_key(&self, intent: &SealKey) -> Result<SealKey, HsmError> {

@@ -10,6 +10,7 @@
 mod attributes;
 mod backend;
 mod break_glass;
+mod capabilities;
 mod change;
 mod cold;
 mod configured;

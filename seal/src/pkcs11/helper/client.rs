@@ -20,6 +20,7 @@ use super::{
 };
 use crate::{
     blob::{SealCipher, SealKeyUse},
+    capabilities::KeyCapabilities,
     config::{SealConfig, SealKey},
     envelope::{EnvelopeSuite, SealCiphertext, SealCiphertextRef},
     error::{HsmError, HsmFault, SealHealth, into_hsm_error, shutting_down, unavailable},
@@ -31,6 +32,7 @@ use crate::{
             find::KeySearch,
             managed::operation::ManagedKeyOperation,
             provision::{KEYGEN_DEADLINE_FACTOR, SealKeySpec},
+            trial,
         },
         supervisor::{local::QUEUE_CAPACITY, shared::wait_until_connected},
     },
@@ -103,6 +105,15 @@ impl IsolatedModule {
 
     pub(crate) async fn plan(&self, spec: SealKeySpec) -> Result<SealKey, HsmError> {
         expect_key(self.send_request(1, HelperRequest::Plan(spec)).await?)
+    }
+
+    pub(crate) async fn capabilities(&self, version: u32) -> Result<KeyCapabilities, HsmError> {
+        let request = HelperRequest::Capabilities(version);
+        let response = self.send_request(trial::DEADLINE_FACTOR, request).await?;
+        let HelperResponse::Capabilities(capabilities) = response else {
+            return Err(unexpected_response());
+        };
+        Ok(capabilities)
     }
 
     pub(crate) async fn establish_key(&self, intent: &SealKey) -> Result<SealKey, HsmError> {

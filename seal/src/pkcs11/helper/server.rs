@@ -131,6 +131,9 @@ async fn handle_request(
         HelperRequest::Establish(intent) => {
             HelperResponse::Key(Box::new(module.establish_key(&intent).await?))
         }
+        HelperRequest::Capabilities(version) => {
+            HelperResponse::Capabilities(module.capabilities(version).await?)
+        }
         HelperRequest::Managed(operation) => {
             let output = module.run_managed(operation, secret).await?;
             return Ok((HelperResponse::Managed, Some(output)));

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use zeroize::Zeroizing;
 
 use crate::{
+    capabilities::KeyCapabilities,
     config::{SealConfig, SealKey, ShareConfig},
     envelope::SealCiphertext,
     error::{HsmError, SealHealth},
@@ -53,6 +54,8 @@ impl ModuleKeyRecords {
 pub(super) enum HelperRequest {
     /// Selects a key without changing the HSM; see [`Hsm::plan_key`](crate::hsm::Hsm::plan_key).
     Plan(SealKeySpec),
+    /// Measures the pinned key with this version.
+    Capabilities(u32),
     /// Uses a managed key. The frame's secret is the input.
     Managed(ManagedKeyOperation),
     /// Generates or adopts a planned key; see
@@ -93,6 +96,7 @@ pub(super) enum HelperRequest {
 #[derive(Serialize, Deserialize)]
 pub(super) enum HelperResponse {
     Key(Box<SealKey>),
+    Capabilities(KeyCapabilities),
     /// The keys that are now pinned, which a replacement helper must also prove.
     Opened(ModuleKeyRecords),
     Done,

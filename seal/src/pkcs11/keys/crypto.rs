@@ -258,7 +258,18 @@ fn encrypt_gcm(
     if *method == EncryptMethod::SingleCall {
         iv_buffer = NonceGenerator::for_key(IV_GENERATOR_KEY).generate(&[aad, plaintext]);
     }
+    encrypt_gcm_with_iv(session, key, iv_buffer, aad, plaintext)
+}
 
+/// Like [`encrypt_gcm`], but offers the module the start of `iv_buffer` as the IV.
+pub(super) fn encrypt_gcm_with_iv(
+    session: &Session,
+    key: &KeyHandles,
+    mut iv_buffer: [u8; LONG_GCM_IV_LEN],
+    aad: &[u8],
+    plaintext: &[u8],
+) -> Result<SealCiphertext, HsmFault> {
+    let method = key.method.get().unwrap_or(&EncryptMethod::SingleCall);
     // Even an empty IV points into a full-size buffer, in case the module writes there.
     let (iv, _) = iv_buffer.split_at_mut(if *method == EncryptMethod::NoIv {
         0

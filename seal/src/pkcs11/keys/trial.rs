@@ -20,21 +20,28 @@ use cryptoki::{
 
 use super::{
     conn::{HsmConnection, SessionAccess},
-    crypto::{EncryptMethod, KeyHandles},
+    crypto::{self, EncryptMethod, KeyHandles},
 };
 use crate::{
-    blob::{MAX_WHOLE_VALUE_BYTES, SealCipher as _},
+    blob::{MAX_WHOLE_VALUE_BYTES, MEASURED_AAD_BYTES, SealCipher as _},
+    capabilities::{IvSource, KeyCapabilities},
     constant_time_eq,
     envelope::SealCiphertext,
     error::{
         HsmError, HsmFault, Pkcs11ErrorClass, classify, describe_pkcs11_error, misconfigured_fault,
+        unavailable,
     },
     mechanism::Mechanism,
-    secret::SecretBytes,
+    secret::{SecretBytes, random_array},
     sync::lock,
 };
 
-const AAD: &[u8] = b"strongroom-trial/1";
+const AAD: &[u8; MEASURED_AAD_BYTES] =
+    b"strongroom-trial/2..............................................";
+/// How often the search for the largest input is repeated if its result cannot be confirmed.
+const MAX_SEARCHES: usize = 3;
+/// The deadline for [`measure`], as a multiple of the call deadline.
+pub(crate) const DEADLINE_FACTOR: u32 = 3;
 /// The length of a data key.
 const SHORT_VALUE_BYTES: usize = 32;
 
@@ -58,6 +65,111 @@ pub(crate) fn unsupported_reason(fault: &HsmFault) -> Option<String> {
             | Pkcs11ErrorClass::Pin => None,
         },
     }
+}
+
+/// Measures what `key` can do on this connection, with inputs of up to `up_to_bytes` and
+/// [`MEASURED_AAD_BYTES`] of associated data. An RSA key is tried only with a data key.
+pub(crate) fn measure(
+    conn: &HsmConnection,
+    key: &KeyHandles,
+    up_to_bytes: usize,
+) -> Result<KeyCapabilities, HsmFault> {
+    detect_encrypt_method(conn, key)?;
+    let up_to_bytes = match key.mechanism {
+        Mechanism::RsaOaep => up_to_bytes.min(SHORT_VALUE_BYTES),
+        Mechanism::AesGcm | Mechanism::AesCbcPadHmac => up_to_bytes,
+    };
+
+    let _guard = lock(&conn.method_detection_lock);
+    Ok(KeyCapabilities {
+        mechanism: key.mechanism,
+        max_input_bytes: largest_input(up_to_bytes, |len| round_trip(conn, key, len).map(drop))?,
+        iv_source: iv_source(conn, key)?,
+        encrypts_in_software: matches!(
+            key.method.get(),
+            Some(EncryptMethod::LocalPublicKey { .. })
+        ),
+    })
+}
+
+/// Returns the largest length up to `up_to_bytes` for which `attempt` succeeds.
+///
+/// Modules report a long input with almost any code. So a limit counts only if one more byte fails
+/// again, twice, each time between two attempts that succeed.
+fn largest_input(
+    up_to_bytes: usize,
+    mut attempt: impl FnMut(usize) -> Result<(), HsmFault>,
+) -> Result<usize, HsmFault> {
+    let mut works = SHORT_VALUE_BYTES.min(up_to_bytes);
+    'search: for _ in 0..MAX_SEARCHES {
+        if succeeds(attempt(up_to_bytes))? {
+            return Ok(up_to_bytes);
+        }
+        attempt(works)?;
+        if works == up_to_bytes {
+            return Ok(works);
+        }
+
+        let mut fails = up_to_bytes;
+        while fails - works > 1 {
+            let middle = works + (fails - works) / 2;
+            if succeeds(attempt(middle))? {
+                works = middle;
+            } else {
+                fails = middle;
+            }
+        }
+
+        attempt(works)?;
+        for _ in 0..2 {
+            if succeeds(attempt(fails))? {
+                works = fails;
+                continue 'search;
+            }
+            attempt(works)?;
+        }
+        return Ok(works);
+    }
+    Err(unavailable("it fails intermittently, so its largest input cannot be measured").into())
+}
+
+/// Whether an attempt succeeded. Returns a fault that the input cannot have caused.
+fn succeeds(outcome: Result<(), HsmFault>) -> Result<bool, HsmFault> {
+    match outcome {
+        Ok(()) => Ok(true),
+        Err(HsmFault::Module(error))
+            if !matches!(
+                classify(&error),
+                Pkcs11ErrorClass::Session | Pkcs11ErrorClass::Login | Pkcs11ErrorClass::Pin
+            ) =>
+        {
+            Ok(false)
+        }
+        // The module truncated the input.
+        Err(HsmFault::Classified(HsmError::Misconfigured { .. })) => Ok(false),
+        Err(fault) => Err(fault),
+    }
+}
+
+fn iv_source(conn: &HsmConnection, key: &KeyHandles) -> Result<IvSource, HsmFault> {
+    Ok(match (key.mechanism, key.method.get()) {
+        (Mechanism::RsaOaep, _) => IvSource::None,
+        (Mechanism::AesCbcPadHmac, _) => IvSource::Server,
+        (Mechanism::AesGcm, Some(EncryptMethod::MessageApi)) => IvSource::HsmMessageApi,
+        (Mechanism::AesGcm, Some(EncryptMethod::ZeroedIv)) => IvSource::HsmOverwritesZeros,
+        (Mechanism::AesGcm, Some(EncryptMethod::NoIv)) => IvSource::HsmAppends,
+        (Mechanism::AesGcm, _) => {
+            let session = conn.open_session(SessionAccess::ReadOnly)?;
+            let offered = *random_array()?;
+            let value = SecretBytes::random(SHORT_VALUE_BYTES)?;
+            let used = crypto::encrypt_gcm_with_iv(&session, key, offered, AAD, &value)?.iv;
+            if offered.starts_with(&used) {
+                IvSource::Server
+            } else {
+                IvSource::HsmReplaces
+            }
+        }
+    })
 }
 
 /// Detects how `key` encrypts on this connection, unless that is already cached.

@@ -20,7 +20,8 @@ use super::{
     worker,
 };
 use crate::{
-    blob::{SealCipher, SealKeyUse},
+    blob::{MAX_WHOLE_VALUE_BYTES, SealCipher, SealKeyUse},
+    capabilities::KeyCapabilities,
     config::{KeyOrigin, SealConfig, SealKey},
     error::{
         HsmError, HsmFault, Pkcs11ErrorClass, SealHealth, classify, shutting_down, unavailable,
@@ -109,6 +110,14 @@ impl InProcessModule {
                 .map(|key| key.handles.descriptor())
                 .collect(),
         )
+    }
+
+    pub(crate) async fn capabilities(&self, version: u32) -> Result<KeyCapabilities, HsmError> {
+        self.call(trial::DEADLINE_FACTOR, None, move |conn, _| {
+            let key = conn.key(version).ok_or(HsmError::KeyUnknown { version })?;
+            trial::measure(conn, &key.handles, MAX_WHOLE_VALUE_BYTES)
+        })
+        .await
     }
 
     pub(crate) async fn establish_key(&self, intent: &SealKey) -> Result<SealKey, HsmError> {
