@@ -1,6 +1,7 @@
-/* A PKCS#11 module in front of a real one, for tests: it can fail, hang, delay or cut off any function.
+/* A PKCS#11 module in front of a real one, for tests: it can fail, hang, delay or cut off any function, and imitate a device.
  *
  * CHAOS_MODULE  path of the real module
+ * CHAOS_PROFILE file with the device to imitate, read at each C_Initialize; see profiles/README.md. Orders apply on top of it.
  * CHAOS_CTL     file with the order in force, read at each call:
  *                 ""                      pass everything on
  *                 "rv 0x30 C_Encrypt 2"   the next 2 calls of C_Encrypt answer 0x30 (no count: all calls)
@@ -13,6 +14,7 @@
  *                 "flags 0x40 bad clock"  it has a clock, which tells the time as opencryptoki 3.8 does
  *                 "cut"                   every call answers CKR_DEVICE_ERROR; afterwards old sessions stay dead
  *                 "gcm written"           AES-GCM takes an IV of zeros only, and writes its own over it
+ *                 "gcm replaced"          AES-GCM takes any IV, and writes its own over it
  *                 "gcm appended 16"       AES-GCM takes no IV, and appends its own of 16 bytes
  *                 "gcm constant"          AES-GCM writes back the same IV each time
  *                 "gcm unbound"           AES-GCM leaves associated data out
@@ -74,6 +76,10 @@ struct list {
   function entries[COUNT];
 };
 
+struct gcm { unsigned char *iv; word iv_len, iv_bits; void *aad; word aad_len, tag_bits; };
+/* CK_MECHANISM and CK_ATTRIBUTE. */
+struct typed { word type; void *value; word len; };
+
 static struct list *real;
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static char last_order[256];
@@ -81,6 +87,8 @@ static long calls_left;
 static int dead;
 static int initialized_since_order;
 static long open_sessions;
+
+#include "chaos_profile.h"
 
 static void read_order(char *order, size_t size) {
   const char *path = getenv("CHAOS_CTL");
@@ -151,7 +159,7 @@ static long session_limit(void) {
   char order[256];
   long limit = 0;
   read_order(order, sizeof order);
-  return sscanf(order, "sessions %ld", &limit) == 1 ? limit : 0;
+  return sscanf(order, "sessions %ld", &limit) == 1 ? limit : (long)json_number(fact("max_sessions"), 0);
 }
 
 /* After a call that succeeded; `b` is its second parameter. */
@@ -173,10 +181,6 @@ static void account(int at, word b) {
   if (at == AT_C_GetTokenInfo && strstr(order, "bad clock")) memcpy((char *)b + 96 + 11 * sizeof(word) + 4, "12:00:00        ", 16);
 }
 
-struct gcm { unsigned char *iv; word iv_len, iv_bits; void *aad; word aad_len, tag_bits; };
-/* CK_MECHANISM and CK_ATTRIBUTE. */
-struct typed { word type; void *value; word len; };
-
 /* The key that `key` leads to in `session`, by a "swap" order. */
 static word swapped(const char *order, int at, word session, word key) {
   char from[64], to[64], only[64] = "", thread[17] = "", label[64] = "";
@@ -194,24 +198,30 @@ static word swapped(const char *order, int at, word session, word key) {
   return found ? other : key;
 }
 
-/* Calls the real function, in the manner of the HSM that the order describes. */
+/* Calls the real function, in the manner of the HSM that the profile and the order describe. */
 static word pass_on(int at, word a, word b, word c, word d, word e, word f, word g, word h) {
   static __thread unsigned char own_iv[16];
   static __thread word appended;
   static const unsigned char zeros[16];
   char order[256];
   read_order(order, sizeof order);
+  word refusal = profile_refusal(at, a, b, c);
+  if (refusal) return refusal;
   struct typed *mechanism = (struct typed *)b;
   int encrypts = at == AT_C_EncryptInit;
   if (encrypts) appended = 0;
   if ((encrypts || at == AT_C_DecryptInit) && mechanism->type == 0x1087) {
     struct gcm *gcm = mechanism->value;
-    int written = !strcmp(order, "gcm written");
     if (!strcmp(order, "gcm unbound")) gcm->aad_len = 0;
+    char iv_order[256];
+    if (strncmp(order, "gcm ", 4) || !strcmp(order, "gcm unbound")) profile_iv_order(iv_order, sizeof iv_order);
+    else strcpy(iv_order, order);
+    int written = !strcmp(iv_order, "gcm written");
+    if (encrypts && !strcmp(iv_order, "gcm replaced") && getentropy(gcm->iv, gcm->iv_len)) abort();
     if (encrypts && !strcmp(order, "gcm constant")) memset(gcm->iv, 7, gcm->iv_len);
     if (encrypts && (written || !strcmp(order, "gcm zeros")) && (gcm->iv_len != 12 || memcmp(gcm->iv, zeros, 12))) return 0x71;
     if (encrypts && written && getentropy(gcm->iv, 12)) abort();
-    if (encrypts && sscanf(order, "gcm appended %lu", &appended) == 1) {
+    if (encrypts && sscanf(iv_order, "gcm appended %lu", &appended) == 1) {
       if (gcm->iv_len) return 0x71;
       if (getentropy(own_iv, appended)) abort();
       gcm->iv = own_iv, gcm->iv_len = appended, gcm->iv_bits = 8 * appended;
@@ -226,7 +236,7 @@ static word pass_on(int at, word a, word b, word c, word d, word e, word f, word
   if (encrypts || at == AT_C_DecryptInit || at == AT_C_SignInit || at == AT_C_VerifyInit) c = swapped(order, at, a, c);
   word longest;
   if (at == AT_C_Decrypt && sscanf(order, "longer %lu", &longest) == 1 && c > longest) return 0x40;
-  word answer = real->entries[at](a, b, c, d, e, f, g, h);
+  word answer = profile_answer(at, real->entries[at](a, b, c, d, e, f, g, h), a, b, c, d, e, h);
   if (answer != 0 && at == AT_C_Decrypt) sscanf(order, "tag %li", (long *)&answer);
   if (answer == 0 && at == AT_C_Encrypt) {
     if (d) memcpy((char *)d + *(word *)e, own_iv, appended);

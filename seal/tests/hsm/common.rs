@@ -43,10 +43,12 @@ pub fn isolated(test: &str, body: fn(Token)) {
     };
     token.init();
     token.build_chaos();
+    token.imitate(&serde_json::json!({}));
     let output = token
         .command(std::env::current_exe().unwrap())
         .env("CHAOS_MODULE", MODULE)
         .env("CHAOS_CTL", token.dir.join("chaos.ctl"))
+        .env("CHAOS_PROFILE", token.dir.join("chaos.json"))
         .env("CHAOS_LOG", token.dir.join("chaos.log"))
         .env(DIR, dir.path())
         .arg(test)
@@ -143,11 +145,10 @@ impl Token {
     }
 
     fn build_chaos(&self) {
-        let here = std::env::var_os("CARGO_MANIFEST_DIR").unwrap();
         let status = Command::new("cc")
             .args(["-shared", "-fPIC", "-o"])
             .arg(self.chaos())
-            .arg(Path::new(&here).join("tests/chaos.c"))
+            .arg(in_crate("tests/chaos.c"))
             .args(["-ldl", "-lpthread"])
             .status()
             .unwrap();
@@ -163,6 +164,22 @@ impl Token {
         let temporary = self.dir.join("chaos.tmp");
         fs::write(&temporary, order).unwrap();
         fs::rename(temporary, self.dir.join("chaos.ctl")).unwrap();
+    }
+
+    /// Makes the fault-injecting module imitate `profiles/NAME.json` from its next C_Initialize,
+    /// and returns that profile.
+    pub fn profile(&self, name: &str) -> serde_json::Value {
+        let profile = read_profile(name);
+        self.imitate(&profile["device"]);
+        profile
+    }
+
+    /// As [`Token::profile`], for the `device` object of a profile.
+    pub fn imitate(&self, device: &serde_json::Value) {
+        let profile = serde_json::json!({"format": 1, "device": device});
+        let temporary = self.dir.join("chaos.json.tmp");
+        fs::write(&temporary, profile.to_string()).unwrap();
+        fs::rename(temporary, self.dir.join("chaos.json")).unwrap();
     }
 
     /// How often `function` was called through the fault-injecting module.
@@ -228,6 +245,17 @@ impl Token {
             helper: None,
         }
     }
+}
+
+/// Returns the path of a file in the `seal` crate.
+pub fn in_crate(path: &str) -> PathBuf {
+    Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").unwrap()).join(path)
+}
+
+/// Reads `profiles/NAME.json`.
+pub fn read_profile(name: &str) -> serde_json::Value {
+    let path = in_crate(&format!("tests/profiles/{name}.json"));
+    serde_json::from_slice(&fs::read(path).unwrap()).unwrap()
 }
 
 /// Runs a future to its end.
