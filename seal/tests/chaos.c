@@ -274,3 +274,47 @@ word C_GetFunctionList(struct list **out) {
   *out = &ours;
   return 0;
 }
+
+/* The message API of PKCS#11 3.0, on top of C_Encrypt, for a profile whose device generates its IVs there. */
+struct gcm_message { unsigned char *iv; word iv_len, iv_fixed_bits, generator; unsigned char *tag; word tag_bits; };
+
+static __thread word message_key;
+
+static word message_encrypt_init(word session, word mechanism, word key) {
+  message_key = key;
+  return 0;
+}
+
+static word encrypt_message(word session, struct gcm_message *message, word size, void *aad, word aad_len, word input, word input_len, void *output,
+                            word *output_len) {
+  *output_len = input_len;
+  if (!output) return 0;
+  if (getentropy(message->iv, message->iv_len)) abort();
+  struct gcm gcm = {message->iv, message->iv_len, 8 * message->iv_len, aad, aad_len, 8 * GCM_TAG_BYTES};
+  struct typed mechanism = {CKM_AES_GCM, &gcm, sizeof gcm};
+  word sealed_len = input_len + GCM_TAG_BYTES;
+  unsigned char *sealed = malloc(sealed_len);
+  word answer = wrapped_C_EncryptInit(session, (word)&mechanism, message_key, 0, 0, 0, 0, 0);
+  if (answer == 0) answer = wrapped_C_Encrypt(session, input, input_len, (word)sealed, (word)&sealed_len, 0, 0, 0);
+  if (answer == 0) memcpy(output, sealed, input_len), memcpy(message->tag, sealed + input_len, GCM_TAG_BYTES);
+  free(sealed);
+  return answer;
+}
+
+static word message_encrypt_final(word session) { return 0; }
+
+struct interface { const char *name; struct list *list; word flags; };
+
+/* Offers version 3.0 only if the profile needs it when the module is loaded. */
+word C_GetInterface(const char *name, const void *version, struct interface **out, word flags) {
+  static struct { struct list list; void *entries[24]; } version_3 = {.entries = {[4] = message_encrypt_init, encrypt_message, [8] = message_encrypt_final}};
+  static struct interface interface = {"PKCS 11"};
+  if (C_GetFunctionList(&interface.list) || !load_profile()) return CKR_GENERAL_ERROR;
+  if (has_message_api()) {
+    version_3.list = ours;
+    memcpy(version_3.list.version, "\3\0", 2);
+    interface.list = &version_3.list;
+  }
+  *out = &interface;
+  return 0;
+}

@@ -18,6 +18,7 @@ enum {
   CKM_AES_GCM = 0x1087,
   CKA_LABEL = 0x3,
   CKF_RW_SESSION = 0x2,
+  CKF_MESSAGE_ENCRYPT = 0x2,
   AES_BLOCK_BYTES = 16,
   GCM_TAG_BYTES = 16,
 };
@@ -80,6 +81,8 @@ static int lacks_generator(word mechanism) { return is_omitted("generates", gene
 static int lacks_mechanism(word mechanism) {
   return is_omitted("mechanisms", mechanisms, LENGTH(mechanisms), mechanism) || (lacks_generator(mechanism) && !fact("generate_error"));
 }
+
+static int has_message_api(void) { return json_is(fact("gcm_iv"), "hsm-message-api"); }
 
 /* The "gcm" order that handles IVs as the device does. */
 static void profile_iv_order(char *order, size_t size) {
@@ -216,6 +219,10 @@ static word profile_answer(int at, word answer, word a, word b, word c, word d, 
       break;
     case AT_C_GetMechanismList:
       if (b) hide_mechanisms((word *)b, (word *)c);
+      break;
+    case AT_C_GetMechanismInfo:
+      /* The flags follow two key sizes. */
+      if (b == CKM_AES_GCM && has_message_api()) ((word *)c)[2] |= CKF_MESSAGE_ENCRYPT;
       break;
     case AT_C_GetAttributeValue:
       overwrite_constant_attributes((struct typed *)c, d);

@@ -126,13 +126,18 @@ impl Token {
 
     /// Runs pkcs11-tool, logged in, in a process of its own.
     pub fn tool(&self, arguments: &[&str]) -> String {
+        self.tool_on(TOKEN, arguments)
+    }
+
+    /// As [`Token::tool`], for the token with `label`.
+    pub fn tool_on(&self, label: &str, arguments: &[&str]) -> String {
         let output = self
             .command("pkcs11-tool")
             .args([
                 "--module",
                 MODULE,
                 "--token-label",
-                TOKEN,
+                label,
                 "--login",
                 "--pin",
                 PIN,

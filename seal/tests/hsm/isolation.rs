@@ -20,15 +20,19 @@ fn helper_process() {
     }
 }
 
+pub(crate) fn helper_config() -> HsmHelperConfig {
+    HsmHelperConfig {
+        program: std::env::current_exe().unwrap(),
+        arguments: ["--exact", "isolation::helper_process", AS_HELPER]
+            .map(String::from)
+            .into(),
+        max_memory: 128 << 20,
+    }
+}
+
 fn config(token: &Token) -> HsmConfig {
     HsmConfig {
-        helper: Some(HsmHelperConfig {
-            program: std::env::current_exe().unwrap(),
-            arguments: ["--exact", "isolation::helper_process", AS_HELPER]
-                .map(String::from)
-                .into(),
-            max_memory: 128 << 20,
-        }),
+        helper: Some(helper_config()),
         call_deadline: Duration::from_secs(2),
         ..token.chaos_config()
     }

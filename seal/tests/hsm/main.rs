@@ -13,6 +13,8 @@ mod faults;
 mod isolation;
 mod keys;
 mod pin_change;
+mod profiles;
 mod proof;
 mod quirks;
 mod restore;
+mod scenario;
