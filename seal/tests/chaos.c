@@ -13,6 +13,7 @@
  *                 "flags 0x40000"         the token has these flags, too
  *                 "flags 0x40 bad clock"  it has a clock, which tells the time as opencryptoki 3.8 does
  *                 "cut"                   every call answers CKR_DEVICE_ERROR; afterwards old sessions stay dead
+ *                 "close"                 all sessions are closed once, which ends the login
  *                 "gcm written"           AES-GCM takes an IV of zeros only, and writes its own over it
  *                 "gcm replaced"          AES-GCM takes any IV, and writes its own over it
  *                 "gcm appended 16"       AES-GCM takes no IV, and appends its own of 16 bytes
@@ -86,6 +87,7 @@ static char last_order[256];
 static long calls_left;
 static int dead;
 static int initialized_since_order;
+static int closed_since_order;
 static long open_sessions;
 
 #include "chaos_profile.h"
@@ -119,7 +121,7 @@ static int disturb(int at, word *answer) {
   pthread_mutex_lock(&lock);
   if (strcmp(order, last_order)) {
     strcpy(last_order, order);
-    initialized_since_order = 0;
+    initialized_since_order = closed_since_order = 0;
     calls_left = sscanf(order, "rv %li %63s %ld", (long *)&code, name, &count) == 3 ? count : -1;
   }
   pthread_mutex_unlock(&lock);
@@ -205,6 +207,10 @@ static word pass_on(int at, word a, word b, word c, word d, word e, word f, word
   static const unsigned char zeros[16];
   char order[256];
   read_order(order, sizeof order);
+  static word slot;
+  if (at == AT_C_OpenSession) slot = a;
+  if (!strncmp(order, "close", 5) && !__atomic_exchange_n(&closed_since_order, 1, __ATOMIC_SEQ_CST))
+    real->entries[AT_C_CloseAllSessions](slot, 0, 0, 0, 0, 0, 0, 0);
   word refusal = profile_refusal(at, a, b, c);
   if (refusal) return refusal;
   struct typed *mechanism = (struct typed *)b;

@@ -37,7 +37,7 @@ impl Hsm {
             let (setting, in_use) = match part.oaep_hash {
                 _ if is_other_mechanism => ("mechanism", part.mechanism.name().to_owned()),
                 Some(hash) if hash != stanza.rsa_oaep_hash => {
-                    ("rsa_oaep_hash", format!("{hash:?}").to_lowercase())
+                    ("rsa_oaep_hash", format!("{hash:?}").to_ascii_lowercase())
                 }
                 Some(_) | None => return None,
             };

@@ -124,6 +124,17 @@ impl Token {
         assert!(output.status.success(), "{output:?}");
     }
 
+    /// Erases the token and gives it another label. It stays in its slot.
+    pub fn reinitialize_as(&self, label: &str) {
+        let output = self
+            .command("softhsm2-util")
+            .args(["--init-token", "--token", TOKEN, "--label", label])
+            .args(["--so-pin", SO_PIN, "--pin", PIN])
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+
     /// Runs pkcs11-tool, logged in, in a process of its own.
     pub fn tool(&self, arguments: &[&str]) -> String {
         self.tool_on(TOKEN, arguments)

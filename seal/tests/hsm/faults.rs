@@ -603,8 +603,6 @@ fn a_lost_login_is_renewed() {
             let (hsm, _, blob) = opened(token.chaos_config()).await;
             let (initialized, logins) = (token.calls("C_Initialize"), token.calls("C_Login"));
             token.order("rv 0x101 C_DecryptInit 1");
-            assert!(hsm.unwrap_core("core/x", &blob).await.is_err());
-            until(&hsm, "the login", is_ok).await;
             assert_opens(&hsm, &blob).await;
             assert_eq!(
                 token.calls("C_Initialize"),
@@ -722,10 +720,8 @@ fn logins_that_are_lost_too_often_wait() {
             for round in 0..4 {
                 assert_eq!(hsm.health(), SealHealth::Ok);
                 token.order(&format!("rv 0x101 C_DecryptInit 1 {round}"));
-                assert!(hsm.unwrap_core("core/x", &blob).await.is_err());
-                if round < 3 {
-                    until(&hsm, "the login", is_ok).await;
-                }
+                let read = hsm.unwrap_core("core/x", &blob).await;
+                assert_eq!(read.is_ok(), round < 3, "{round}");
             }
             until(&hsm, "the wait", |h| {
                 h.to_string().contains("drops the login repeatedly")
@@ -855,7 +851,8 @@ fn data_keys_are_shared() {
                 wrapped.push(wrapper.wrap(&format!("kv/{at}"), &[at]).await.unwrap());
             }
             let used = token.calls("C_EncryptInit") - before;
-            assert!(used <= 2, "{used} data keys for 100 values");
+            // One may be a probe.
+            assert!(used <= 3, "{used} data keys for 100 values");
             wrapper.clear().await;
             token.order("delay 50 C_Decrypt");
             let before = token.calls("C_DecryptInit");
@@ -871,8 +868,8 @@ fn data_keys_are_shared() {
             for reader in readers {
                 reader.await.unwrap();
             }
-            // One more may be a probe.
-            assert!(token.calls("C_DecryptInit") - before <= used + 1);
+            // Two more may be probes.
+            assert!(token.calls("C_DecryptInit") - before <= used + 2);
         });
     });
 }

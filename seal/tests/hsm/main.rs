@@ -10,6 +10,7 @@
 mod common;
 mod direct;
 mod faults;
+mod health;
 mod isolation;
 mod keys;
 mod pin_change;

@@ -35,13 +35,16 @@ pub(crate) fn read_object_attributes(
 
 /// Reads the strength of a secret key, or of the private half of an RSA key.
 pub(crate) fn read_strength(session: &Session, object: ObjectHandle) -> KeyStrength {
-    let bits = |attribute_type| match read_one(session, object, attribute_type)? {
-        Attribute::ValueLen(bytes) => u64::from(bytes).checked_mul(8),
-        Attribute::Modulus(modulus) => {
-            let significant = modulus.iter().skip_while(|byte| **byte == 0).count();
-            u64::try_from(significant).ok()?.checked_mul(8)
-        }
-        _ => None,
+    let bits = |attribute_type| {
+        let attribute = read_one(session, object, attribute_type)?;
+        let bytes = if let Attribute::ValueLen(bytes) = attribute {
+            u64::from(bytes)
+        } else if let Attribute::Modulus(modulus) = attribute {
+            u64::try_from(modulus.iter().skip_while(|byte| **byte == 0).count()).ok()?
+        } else {
+            return None;
+        };
+        bytes.checked_mul(8)
     };
     let size_attributes = [AttributeType::ValueLen, AttributeType::Modulus];
 

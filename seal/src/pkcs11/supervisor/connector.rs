@@ -28,7 +28,9 @@ use zeroize::Zeroizing;
 use super::{
     gate::WhileClosed,
     job::{self, HsmJob, ProbeTask},
-    shared::{ConnectionFailure, ConnectorCommand, ConnectorInbox, SeedSink, SupervisorState},
+    shared::{
+        ConnectionFailure, ConnectorCommand, ConnectorInbox, Recovery, SeedSink, SupervisorState,
+    },
 };
 use crate::{
     capabilities::TokenIdentity,
@@ -191,7 +193,7 @@ impl HsmConnector {
     fn reconnect(&mut self, failure: Option<ConnectionFailure>) -> WaitOutcome {
         let started = Instant::now();
         self.failures = 0;
-        let mut can_keep_context = failure.is_some_and(|failure| failure.can_keep_context);
+        let mut next_recovery = failure.map_or(Recovery::Context, |failure| failure.recovery);
         if failure.is_some_and(|failure| failure.is_login_lost) {
             self.lost_logins.push_back(started);
         }
@@ -206,18 +208,18 @@ impl HsmConnector {
                 }
             }
 
-            let keeps_context = std::mem::take(&mut can_keep_context);
-            let outcome = if keeps_context {
-                self.log_in_again()
-            } else {
-                self.reinitialize()
+            let recovery = std::mem::replace(&mut next_recovery, Recovery::Context);
+            let outcome = match recovery {
+                Recovery::Keys => self.find_keys_again(),
+                Recovery::Login => self.log_in_again(),
+                Recovery::Context => self.reinitialize(),
             };
             self.shared.set_connector_in_module(false);
             match outcome {
                 Ok(()) => return WaitOutcome::Continue,
                 // Calls keep waiting for one attempt in a new context, which a restarted HSM needs.
                 Err(HsmError::Unavailable { .. } | HsmError::KeyMissing { .. })
-                    if keeps_context => {}
+                    if recovery != Recovery::Context => {}
                 Err(error) => self.shared.reject_calls(health_for_error(error, started)),
             }
 
@@ -275,6 +277,15 @@ impl HsmConnector {
             // The caller may have stopped waiting.
             let _ = reply.send(Err(self.shared.call_error()));
         }
+    }
+
+    /// Replaces the connection by one with the same login, on which nothing is known about how the
+    /// keys encrypt.
+    fn find_keys_again(&mut self) -> Result<(), HsmError> {
+        let config = self.pinned_config.as_ref();
+        let conn = self.connection_with_keys(config.ok_or_else(|| self.shared.call_error())?)?;
+        self.install_connection(conn);
+        Ok(())
     }
 
     /// Recovery level B. The old login session is discarded without closing it, because closing it
@@ -566,7 +577,7 @@ impl HsmConnector {
         let current = self
             .shared
             .gate
-            .current_connection()
+            .latest_connection()
             .ok_or_else(|| self.shared.call_error())?;
         self.restart_hang_timer();
         let _guard = current.acquire_call_lock();

@@ -64,14 +64,23 @@ pub(crate) struct ConnectorInbox {
     pub(crate) is_stop_requested: bool,
 }
 
+/// The least that may repair a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Recovery {
+    /// Finding the keys again, after which their encryption method is detected again. Calls wait.
+    Keys,
+    /// Logging in again in the same context. Calls wait.
+    Login,
+    /// C_Finalize and C_Initialize. Calls fail meanwhile.
+    Context,
+}
+
 /// A worker's report of a broken connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConnectionFailure {
     /// The generation of the connection that failed.
     pub(crate) generation: u64,
-    /// Whether only sessions, handles or the login were lost. Then logging in again, without
-    /// C_Finalize and C_Initialize, may be enough, and calls wait for that.
-    pub(crate) can_keep_context: bool,
+    pub(crate) recovery: Recovery,
     /// Whether the HSM has dropped the login.
     pub(crate) is_login_lost: bool,
     /// Whether the HSM has responded, and the key has failed to decrypt its canary or its own
@@ -84,7 +93,7 @@ impl ConnectionFailure {
     pub(crate) fn for_connection(conn: &HsmConnection) -> Self {
         Self {
             generation: conn.generation,
-            can_keep_context: false,
+            recovery: Recovery::Context,
             is_login_lost: false,
             failed_proof: false,
         }
@@ -224,19 +233,29 @@ impl SupervisorState {
         if current != Some(failure.generation) {
             return;
         }
-        if failure.can_keep_context {
-            tracing::warn!(
-                reason,
-                "the HSM has dropped the sessions or the login; logging in again"
-            );
-            self.hold_calls();
-        } else {
-            self.failed_proof
-                .fetch_or(failure.failed_proof, Ordering::Relaxed);
-            self.reject_calls(SealHealth::Down {
-                since: Instant::now(),
-                why: reason.to_owned(),
-            });
+        match failure.recovery {
+            Recovery::Keys => {
+                tracing::warn!(
+                    reason,
+                    "an encryption failed; testing the key's mechanism again"
+                );
+                self.hold_calls();
+            }
+            Recovery::Login => {
+                tracing::warn!(
+                    reason,
+                    "the HSM has dropped a session or the login; logging in again"
+                );
+                self.hold_calls();
+            }
+            Recovery::Context => {
+                self.failed_proof
+                    .fetch_or(failure.failed_proof, Ordering::Relaxed);
+                self.reject_calls(SealHealth::Down {
+                    since: Instant::now(),
+                    why: reason.to_owned(),
+                });
+            }
         }
         inbox.connection_failure = Some(failure);
         self.inbox_changed.notify_all();

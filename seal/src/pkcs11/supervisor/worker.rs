@@ -8,7 +8,8 @@
 //! - If the module fails to decrypt a blob with one of the connection's keys, the blob is reported
 //!   as damaged only after a retry, and only if the canary of its key still decrypts. Whatever the
 //!   return code, the cause could also be a different key or a broken HSM.
-//! - A job that finds the sessions or the login lost runs once more, after the next login.
+//! - A job that finds the sessions or the login lost, or the encryption method changed, runs once
+//!   more on the next connection.
 //! - A probe (the periodic decryption of the canary) that is due runs before queued jobs, so that
 //!   load cannot delay it.
 //!
@@ -27,14 +28,15 @@ use cryptoki::{error::Error as Pkcs11Error, session::Session};
 use super::{
     job::{HsmJob, ProbeTask},
     metrics,
-    shared::{ConnectionFailure, SupervisorState},
+    shared::{ConnectionFailure, Recovery, SupervisorState},
 };
 use crate::{
     blob::{self, SealKeyUse},
     error::{
-        HsmError, HsmFault, Pkcs11ErrorClass, classify, describe_pkcs11_error, misconfigured,
-        unavailable,
+        HsmError, HsmFault, Pkcs11ErrorClass, classify, describe_pkcs11_error, into_hsm_error,
+        misconfigured, unavailable,
     },
+    mechanism::Mechanism,
     pkcs11::keys::{
         conn::HsmConnection,
         proof::{ProvingCipher, check_key, is_failed_decryption},
@@ -80,8 +82,8 @@ struct CachedSession {
 /// The result of executing one job.
 struct JobResult {
     outcome: Result<(), HsmError>,
-    /// Whether the job should run once more, after the next login.
-    is_session_lost: bool,
+    /// Whether the job should run once more, on the next connection.
+    may_run_again: bool,
     /// Whether the watcher abandoned the worker during the job, so that it must exit.
     is_worker_abandoned: bool,
 }
@@ -103,15 +105,15 @@ enum HsmRetryDecision {
 /// Why a job failed on one connection.
 struct HsmJobFailure {
     error: HsmError,
-    /// See [`JobResult::is_session_lost`].
-    is_session_lost: bool,
+    /// See [`JobResult::may_run_again`].
+    may_run_again: bool,
 }
 
 impl From<HsmError> for HsmJobFailure {
     fn from(error: HsmError) -> Self {
         Self {
             error,
-            is_session_lost: false,
+            may_run_again: false,
         }
     }
 }
@@ -130,7 +132,7 @@ impl HsmWorker {
                 continue;
             }
             let mut result = self.run_in_gate(&mut job);
-            if result.is_session_lost && !result.is_worker_abandoned {
+            if result.may_run_again && !result.is_worker_abandoned {
                 result = self.run_in_gate(&mut job);
             }
             job.task.finish(result.outcome);
@@ -158,7 +160,7 @@ impl HsmWorker {
         let Some(permit) = shared.gate.enter(job.deadline) else {
             return JobResult {
                 outcome: Err(shared.call_error()),
-                is_session_lost: false,
+                may_run_again: false,
                 is_worker_abandoned: false,
             };
         };
@@ -170,14 +172,14 @@ impl HsmWorker {
     /// Executes `job`. The caller must hold a permit from the gate.
     fn run_with_permit(&mut self, conn: &HsmConnection, job: &mut HsmJob) -> JobResult {
         let call_guard = conn.acquire_call_lock();
-        let mut is_session_lost = false;
+        let mut may_run_again = false;
         let outcome = if job.deadline <= Instant::now() {
             // The deadline passed while the job waited for the call lock.
             Err(HsmError::Timeout)
         } else {
             let started = Instant::now();
             let outcome = self.run_with_retry(conn, job).map_err(|failure| {
-                is_session_lost = failure.is_session_lost;
+                may_run_again = failure.may_run_again;
                 failure.error
             });
             metrics::record_call(started.elapsed(), &outcome);
@@ -190,7 +192,7 @@ impl HsmWorker {
         drop(call_guard);
         JobResult {
             outcome,
-            is_session_lost,
+            may_run_again,
             is_worker_abandoned: is_abandoned,
         }
     }
@@ -252,6 +254,19 @@ impl HsmWorker {
         fault: HsmFault,
         is_first_attempt: bool,
     ) -> HsmRetryDecision {
+        if may_have_changed_method(conn, job, &fault) {
+            let failure = ConnectionFailure {
+                recovery: Recovery::Keys,
+                ..ConnectionFailure::for_connection(conn)
+            };
+            let error = into_hsm_error(fault);
+            self.shared.report_failure(failure, &error.to_string());
+            return HsmRetryDecision::Fail(HsmJobFailure {
+                error,
+                may_run_again: true,
+            });
+        }
+
         let error = match fault {
             HsmFault::Classified(error) => return HsmRetryDecision::Fail(error.into()),
             HsmFault::Module(error) => error,
@@ -269,7 +284,7 @@ impl HsmWorker {
             Pkcs11ErrorClass::Session if is_first_attempt => HsmRetryDecision::Retry,
             Pkcs11ErrorClass::Session | Pkcs11ErrorClass::Login | Pkcs11ErrorClass::Pin => {
                 let failure = ConnectionFailure {
-                    can_keep_context: class != Pkcs11ErrorClass::Pin,
+                    recovery: recovery_for(class),
                     is_login_lost: class == Pkcs11ErrorClass::Login,
                     ..ConnectionFailure::for_connection(conn)
                 };
@@ -305,8 +320,7 @@ impl HsmWorker {
         let reason = match fault {
             HsmFault::Module(error) => {
                 failure.is_login_lost = classify(&error) == Pkcs11ErrorClass::Login;
-                failure.can_keep_context =
-                    failure.is_login_lost || classify(&error) == Pkcs11ErrorClass::Session;
+                failure.recovery = recovery_for(classify(&error));
                 // Other codes may mean an outage, which the connector determines.
                 failure.failed_proof = classify(&error) == Pkcs11ErrorClass::Data;
                 describe_pkcs11_error(&error)
@@ -372,7 +386,7 @@ impl HsmWorker {
         self.shared.report_failure(failure, &reason);
         HsmRetryDecision::Fail(HsmJobFailure {
             error: unavailable(reason),
-            is_session_lost: failure.can_keep_context,
+            may_run_again: failure.recovery != Recovery::Context,
         })
     }
 
@@ -410,6 +424,31 @@ impl HsmWorker {
             );
         }
     }
+}
+
+fn recovery_for(class: Pkcs11ErrorClass) -> Recovery {
+    if matches!(class, Pkcs11ErrorClass::Session | Pkcs11ErrorClass::Login) {
+        Recovery::Login
+    } else {
+        Recovery::Context
+    }
+}
+
+/// Whether the module has refused to encrypt by the method that was detected on `conn`, as after a
+/// failover to a device that generates its own IVs.
+fn may_have_changed_method(conn: &HsmConnection, job: &HsmJob, fault: &HsmFault) -> bool {
+    let is_refusal = match fault {
+        HsmFault::Classified(error) => matches!(error, HsmError::Misconfigured { .. }),
+        HsmFault::Module(error) => classify(error) == Pkcs11ErrorClass::Config,
+    };
+    let encryption = job.key_use.filter(|key_use| !key_use.is_decrypt());
+    let key = encryption.and_then(|key_use| conn.key(key_use.version()));
+
+    // CBC has only one method.
+    is_refusal
+        && key.is_some_and(|key| {
+            key.handles.mechanism != Mechanism::AesCbcPadHmac && key.handles.method.get().is_some()
+        })
 }
 
 /// Abandons and replaces hung worker threads, until the module shuts down.

@@ -1,0 +1,170 @@
+//! The connection stays up, but the HSM drops its sessions, stops encrypting or changes its IVs.
+
+use crate::{
+    common::{TOKEN, Token, block_on, establish, eventually, isolated, until},
+    isolation,
+};
+use futures_util::future::join_all;
+use serde_json::json;
+use std::time::Duration;
+use strongroom_seal::{
+    hsm::{Hsm, HsmConfig, Mechanism, SealHealth, guard},
+    wrap::SealWrapper,
+};
+
+/// The module in this process, and in a helper.
+fn both_hosts(token: &Token) -> [HsmConfig; 2] {
+    let in_helper = HsmConfig {
+        call_deadline: Duration::from_secs(20),
+        key_label: "other".to_owned(),
+        ..isolation::config(token)
+    };
+    [token.chaos_config(), in_helper]
+}
+
+#[test]
+fn a_lost_session_fails_no_request() {
+    isolated("a_lost_session_fails_no_request", |token| {
+        block_on(async {
+            for config in both_hosts(&token) {
+                let hsm = Hsm::start(config).unwrap();
+                establish(&hsm).await.unwrap();
+                let wrapper = SealWrapper::new(hsm.clone());
+                let stored = hsm.wrap_core("p", b"value").await.unwrap();
+                let health = hsm.subscribe().unwrap();
+
+                token.order("close for reads");
+                for read in join_all((0..8).map(|_| hsm.unwrap_core("p", &stored))).await {
+                    assert_eq!(&*read.unwrap(), b"value");
+                }
+                assert!(health.has_changed().unwrap(), "direct writes must notice");
+
+                token.order("close for a write");
+                let direct = wrapper.wrap_direct("p", &[7; 20_000]).await.unwrap();
+                assert_eq!(
+                    wrapper.unwrap_direct("p", &direct).await.unwrap(),
+                    vec![7; 20_000]
+                );
+                token.order("");
+                hsm.shutdown().await;
+            }
+        });
+    });
+}
+
+#[test]
+fn a_change_of_the_iv_method_fails_no_request_and_costs_no_login() {
+    isolated(
+        "a_change_of_the_iv_method_fails_no_request_and_costs_no_login",
+        |token| {
+            block_on(async {
+                let hsm = Hsm::start(token.chaos_config()).unwrap();
+                establish(&hsm).await.unwrap();
+                let wrapper = SealWrapper::new(hsm.clone());
+                let logins = token.calls("C_Login");
+
+                for order in ["", "gcm appended 16", "gcm written", ""] {
+                    token.order(order);
+                    let direct = wrapper.wrap_direct("p", b"value").await.unwrap();
+                    assert_eq!(wrapper.unwrap_direct("p", &direct).await.unwrap(), "value");
+                }
+                assert_eq!(token.calls("C_Login"), logins);
+            });
+        },
+    );
+}
+
+#[test]
+fn a_key_that_does_not_encrypt_is_reported() {
+    isolated("a_key_that_does_not_encrypt_is_reported", |token| {
+        block_on(async {
+            let [_, in_helper] = both_hosts(&token);
+            let hsm = Hsm::start(in_helper).unwrap();
+            let config = establish(&hsm).await.unwrap();
+            let stored = hsm.wrap_core("p", b"value").await.unwrap();
+            let logins = token.calls("C_Login");
+            assert!(!hsm.cannot_encrypt(&config));
+
+            // CKR_KEY_FUNCTION_NOT_PERMITTED.
+            token.order("rv 0x68 C_EncryptInit");
+            eventually(async || hsm.cannot_encrypt(&config).then_some(()).ok_or("healthy")).await;
+            let error = hsm.prove_part(config.active().unwrap()).await.unwrap_err();
+            assert!(error.to_string().contains("does not encrypt"), "{error}");
+            assert_eq!(&*hsm.unwrap_core("p", &stored).await.unwrap(), b"value");
+            assert_eq!(token.calls("C_Login"), logins);
+
+            token.order("");
+            eventually(async || hsm.prove_part(config.active().unwrap()).await).await;
+        });
+    });
+}
+
+#[test]
+fn read_only_sessions_are_not_needed() {
+    isolated("read_only_sessions_are_not_needed", |token| {
+        token.imitate(&json!({"read_only_sessions": false}));
+        block_on(async {
+            let hsm = Hsm::start(token.chaos_config()).unwrap();
+            establish(&hsm).await.unwrap();
+            let stored = hsm.wrap_core("p", b"value").await.unwrap();
+            assert_eq!(&*hsm.unwrap_core("p", &stored).await.unwrap(), b"value");
+        });
+    });
+}
+
+#[test]
+fn the_pin_does_not_follow_a_slot_to_another_token() {
+    isolated("the_pin_does_not_follow_a_slot_to_another_token", |token| {
+        let listing = token.flags();
+        let slot = listing
+            .split("(0x")
+            .nth(1)
+            .unwrap()
+            .split(')')
+            .next()
+            .unwrap();
+        let by_slot = || HsmConfig {
+            slot: Some(u64::from_str_radix(slot, 16).unwrap()),
+            token_label: None,
+            ..token.chaos_config()
+        };
+        block_on(async {
+            let hsm = Hsm::start(by_slot()).unwrap();
+            until(&hsm, "the login", |health| *health == SealHealth::Ok).await;
+            hsm.shutdown().await;
+
+            token.reinitialize_as("another");
+            let logins = token.calls("C_Login");
+            let hsm = Hsm::start(by_slot()).unwrap();
+            let held = format!("held the token `{TOKEN}`");
+            until(&hsm, &held, |health| health.to_string().contains(&held)).await;
+            assert_eq!(token.calls("C_Login"), logins);
+
+            guard::reset(&token.guard()).unwrap();
+            until(&hsm, "the login", |health| *health == SealHealth::Ok).await;
+        });
+    });
+}
+
+#[test]
+fn a_changed_mechanism_is_reported() {
+    isolated("a_changed_mechanism_is_reported", |token| {
+        block_on(async {
+            let hsm = Hsm::start(token.config()).unwrap();
+            let config = establish(&hsm).await.unwrap();
+            assert_eq!(hsm.ignored_settings(&config), [""; 0]);
+            hsm.shutdown().await;
+
+            let hsm = Hsm::start(HsmConfig {
+                mechanism: Some(Mechanism::RsaOaep),
+                ..token.config()
+            })
+            .unwrap();
+            let warnings = hsm.ignored_settings(&config).concat();
+            assert!(
+                warnings.contains("mechanism") && warnings.contains("CKM_AES_GCM"),
+                "{warnings}"
+            );
+        });
+    });
+}
