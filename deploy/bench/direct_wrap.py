@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
-"""Measures direct seal wrap against a slow HSM, relative to what the HSM's sessions allow.
+"""Measures direct seal wrap against a slow HSM, as three ratios: reads and writes against a plain
+PKCS#11 client, and another mount's median write beside direct writes against alone.
 
 Starts one node on 127.0.0.1, in a temporary directory, with SoftHSM behind seal/tests/chaos.c, which delays every PKCS#11 call.
 In each round, this program first calls the same module itself, with as many sessions as the node has. Needs wrk, cc, softhsm2 and opensc.
@@ -14,6 +15,7 @@ import statistics
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 from ctypes import byref, c_char_p, c_ulong, c_void_p
 from pathlib import Path
 
@@ -22,6 +24,8 @@ from cluster import SOFTHSM, STRONGROOM_PORT, Cluster, Node, SoftHsm, build_faul
 PIN = "12345678"
 KEYS = 200
 SIZE = 256
+MIN_THROUGHPUT = 0.9
+MAX_SLOWDOWN = 1.5
 
 Result = dict[str, float]
 
@@ -37,7 +41,7 @@ class Typed(ctypes.Structure):
 
 
 class Hsm:
-    """A PKCS#11 client that does nothing but encrypt or decrypt."""
+    """A PKCS#11 client that does nothing but encrypt or decrypt, without a query for the length of the output."""
 
     # Positions in CK_FUNCTION_LIST, after the version.
     INITIALIZE, GET_SLOT_LIST, OPEN_SESSION, LOGIN, FIND_INIT, FIND, FIND_FINAL, ENCRYPT_INIT, DECRYPT_INIT = 0, 4, 12, 18, 26, 27, 28, 29, 33
@@ -59,31 +63,30 @@ class Hsm:
         self.call(self.FIND_INIT, first, byref(Typed(self.LABEL, ctypes.addressof(label), len(label.value))), 1)
         self.call(self.FIND, first, byref(self.key), 1, byref(count))
         self.call(self.FIND_FINAL, first)
-        self.ciphertext = self.operate(first, self.ENCRYPT_INIT, bytes(SIZE), ask_length=False)
+        self.ciphertext = self.operate(first, self.ENCRYPT_INIT, bytes(SIZE))
 
     def call(self, position: int, *arguments: object) -> None:
         code = self.functions[position](*(c_ulong(each) if isinstance(each, int) else each for each in arguments))
         if code:
             sys.exit(f"PKCS#11 function {position} returned {code:#x}")
 
-    def operate(self, session: c_ulong, init: int, data: bytes, ask_length: bool) -> bytes:
+    def operate(self, session: c_ulong, init: int, data: bytes) -> bytes:
         parameters = GcmParameters(bytes(12), 12, 96, b"path", 4, 128)
         mechanism = Typed(self.AES_GCM, ctypes.addressof(parameters), ctypes.sizeof(parameters))
         output = ctypes.create_string_buffer(len(data) + 16)
         length = c_ulong(len(output))
         self.call(init, session, byref(mechanism), self.key)
-        for buffer in (None, output) if ask_length else (output,):
-            self.call(init + 1, session, data, len(data), buffer, byref(length))
+        self.call(init + 1, session, data, len(data), output, byref(length))
         return output.raw[: length.value]
 
-    def per_second(self, operation: str, seconds: float, ask_length: bool) -> float:
+    def per_second(self, operation: str, seconds: float) -> float:
         """Operations that all sessions together complete."""
         init, data = (self.ENCRYPT_INIT, bytes(SIZE)) if operation == "put" else (self.DECRYPT_INIT, self.ciphertext)
 
         def repeat(session: c_ulong) -> float:
             started, count = time.monotonic(), 0
             while (elapsed := time.monotonic() - started) < seconds:
-                self.operate(session, init, data, ask_length)
+                self.operate(session, init, data)
                 count += 1
             return count / elapsed
 
@@ -134,23 +137,28 @@ def measure(args: argparse.Namespace, node: Node, token: str, hsm: Hsm) -> None:
                 load("direct-uncached", beside, args.connections)
             return [run.result() for run in runs]
 
-    names = {"put": "direct writes", "get": "uncached reads"}
-    rates: dict[str, list[list[float]]] = {operation: [] for operation in names}
+    names = {"get": "direct reads", "put": "direct writes"}
+    rates: dict[str, list[tuple[float, float]]] = {operation: [] for operation in names}
     latencies: dict[str | None, list[list[Result]]] = {beside: [] for beside in (None, *names)}
     for _ in range(args.rounds):
         for operation, rounds in rates.items():
-            allowed = [hsm.per_second(operation, args.seconds / 4, ask_length) for ask_length in (True, False)]
-            rounds.append([load("direct-uncached", operation, args.connections)["per_second"], *allowed])
+            plain = hsm.per_second(operation, args.seconds)
+            rounds.append((load("direct-uncached", operation, args.connections)["per_second"], plain))
         for beside, runs in latencies.items():
             runs.append(envelope(beside))
 
+    def row(name: str, pairs: list[tuple[float, float]], digits: int, target: str, is_met: Callable[[float], bool]) -> None:
+        ours, base = (statistics.median(column) for column in zip(*pairs, strict=True))
+        ratios = [measured / baseline for measured, baseline in pairs]
+        verdict = "met" if is_met(statistics.median(ratios)) else "missed"
+        print(f"| {name} | {ours:.{digits}f} | {base:.{digits}f} | {spread(ratios)} | {target}: {verdict} |")
+
     print(f"{args.sessions} sessions, {args.delay} ms for each call, {args.connections} connections, {SIZE} bytes, median of {args.rounds} rounds\n")
-    print("| Per second | Strongroom | The sessions, same calls | Ratio (range) | The sessions, without the length query | Ratio (range) |")
-    print("|---|---|---|---|---|---|")
+    print("| Measure | Measured | Baseline | Ratio (range) | Target |\n|---|---|---|---|---|")
     for operation, rounds in rates.items():
-        ours, same, fewest = (statistics.median(column) for column in zip(*rounds, strict=True))
-        ratios = [spread([each[0] / each[column] for each in rounds]) for column in (1, 2)]
-        print(f"| {names[operation]} | {ours:.0f} | {same:.0f} | {ratios[0]} | {fewest:.0f} | {ratios[1]} |")
+        row(f"{names[operation]} a second, against the plain client", rounds, 0, f"at least {MIN_THROUGHPUT}", lambda ratio: ratio >= MIN_THROUGHPUT)
+    writes = [(busy["p50_us"] / 1000, idle["p50_us"] / 1000) for (_, busy), (_, idle) in zip(latencies["put"], latencies[None], strict=True)]
+    row("envelope mount's median write in ms, beside direct writes against alone", writes, 2, f"below {MAX_SLOWDOWN}", lambda ratio: ratio < MAX_SLOWDOWN)
     print("\n| Envelope mount, ms | Read, median | Read, 99th percentile | Write, median | Write, 99th percentile |\n|---|---|---|---|---|")
     for beside, runs in latencies.items():
         cells = [f"{statistics.median(run[field] for run in column) / 1000:.2f}" for column in zip(*runs, strict=True) for field in ("p50_us", "p99_us")]
@@ -165,7 +173,7 @@ def main() -> None:
     parser.add_argument("--isolation", choices=("none", "process"), default="none")
     parser.add_argument("--connections", type=int, default=32, help="of the load on the direct mount")
     parser.add_argument("--seconds", type=int, default=2, help="of each run")
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--softhsm", default=SOFTHSM, metavar="FILE")
     parser.set_defaults(repository=Path(__file__).resolve().parents[2])
     args = parser.parse_args()

@@ -244,16 +244,26 @@ pub(crate) enum SealKeyUse {
     /// Encrypts one chunk of a value under direct seal wrap. The canary is not decrypted after each
     /// chunk: the caller does that once, after the last one.
     EncryptChunk(u32),
+    /// Decrypts one chunk of a value under direct seal wrap.
+    DecryptChunk(u32),
 }
 
 impl SealKeyUse {
     pub(crate) fn version(self) -> u32 {
-        let (Self::Decrypt(version) | Self::Encrypt(version) | Self::EncryptChunk(version)) = self;
+        let (Self::Decrypt(version)
+        | Self::Encrypt(version)
+        | Self::EncryptChunk(version)
+        | Self::DecryptChunk(version)) = self;
         version
     }
 
     pub(crate) fn is_decrypt(self) -> bool {
-        matches!(self, Self::Decrypt(_))
+        matches!(self, Self::Decrypt(_) | Self::DecryptChunk(_))
+    }
+
+    /// Whether the call is for direct seal wrap, so that other calls overtake it.
+    pub(crate) fn is_chunk(self) -> bool {
+        matches!(self, Self::EncryptChunk(_) | Self::DecryptChunk(_))
     }
 
     pub(crate) fn unknown_key_error(self) -> HsmError {

@@ -23,6 +23,7 @@
  *                 "stale 0x40"            C_Decrypt answers 0x40 until the next C_Initialize
  *                 "tag 0x40"              C_Decrypt answers 0x40 where the real module reports an error
  *                 "longer 100"            C_Decrypt answers CKR_ENCRYPTED_DATA_INVALID for more than 100 bytes
+ *                 "roomy 500"             C_Encrypt and C_Decrypt want a buffer of 500 bytes more than the input
  * CHAOS_LOG     file that gets one line per call: the function's name
  *
  * All parameters of PKCS#11 2.40 functions are integers or pointers of machine words at most, so one wrapper with eight
@@ -226,6 +227,8 @@ static word pass_on(int at, word a, word b, word c, word d, word e, word f, word
   if (encrypts || at == AT_C_DecryptInit || at == AT_C_SignInit || at == AT_C_VerifyInit) c = swapped(order, at, a, c);
   word longest;
   if (at == AT_C_Decrypt && sscanf(order, "longer %lu", &longest) == 1 && c > longest) return 0x40;
+  word room;
+  if ((at == AT_C_Encrypt || at == AT_C_Decrypt) && sscanf(order, "roomy %lu", &room) == 1 && d && *(word *)e < c + room) return 0x150;
   word answer = real->entries[at](a, b, c, d, e, f, g, h);
   if (answer != 0 && at == AT_C_Decrypt) sscanf(order, "tag %li", (long *)&answer);
   if (answer == 0 && at == AT_C_Encrypt) {

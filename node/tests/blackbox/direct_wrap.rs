@@ -140,8 +140,7 @@ fn operations(hsm: &Chaos, request: impl FnOnce()) -> (usize, usize) {
     let before = count();
     request();
     let after = count();
-    // Each takes two calls: the first asks for the length of the result.
-    ((after.0 - before.0) / 2, (after.1 - before.1) / 2)
+    (after.0 - before.0, after.1 - before.1)
 }
 
 /// As [`operations`], the least of several requests: health probes and new data keys add to some of

@@ -1,10 +1,12 @@
-//! The two PKCS#11 calls for which cryptoki 0.12 has no safe wrapper. Apart from the allocator
+//! The PKCS#11 calls for which cryptoki 0.12 has no safe wrapper. Apart from the allocator
 //! (`node/allocator`), no other library in the workspace uses `unsafe`.
 //!
 //! Invariants
 //! - Like cryptoki, this crate trusts the library that the operator configured to conform to
 //!   PKCS#11.
-//! - No PIN or key passes through this crate.
+//! - No PIN passes through this crate, and every buffer that may hold plaintext is wiped.
+
+mod single_part;
 
 use std::{
     collections::BTreeSet,
@@ -20,6 +22,8 @@ use cryptoki::{
     slot::{Slot, TokenInfo},
 };
 use cryptoki_sys::{CK_TOKEN_INFO, CKF_CLOCK_ON_TOKEN};
+
+pub use self::single_part::SinglePartFunctions;
 
 /// Calls C_Initialize with `parameters` as a C string in `pReserved`, where NSS expects them
 /// (p11-kit's `x-init-reserved`).

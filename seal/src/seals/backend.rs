@@ -272,7 +272,8 @@ impl SealBackend {
     }
 
     /// Returns the outcome of a proof of `part` that starts after this call. One proof runs at a
-    /// time, and all waiting callers share the next one.
+    /// time, and all waiting callers share the next one. On a saturated HSM it starts late, to be
+    /// shared by more of them.
     pub(super) async fn prove_coalesced(&self, part: &SealKey) -> Result<(), HsmError> {
         let arrived = Instant::now();
         let mut last_proof = self.coalesced_proof.lock().await;
@@ -281,6 +282,9 @@ impl SealBackend {
             && proof.fingerprint == part.fingerprint
         {
             return proof.outcome.clone();
+        }
+        if let Some(module) = self.module() {
+            module.direct_limiter().let_backlog_pass().await;
         }
         let started = Instant::now();
         let outcome = self.prove(part).await;

@@ -132,7 +132,7 @@ impl Hsm {
                 let (id, chunks) = direct::parse(slot).ok_or(HsmError::Rejected)?;
                 let decrypted = self.map_chunks(
                     part,
-                    SealKeyUse::Decrypt,
+                    SealKeyUse::DecryptChunk,
                     (path, id),
                     &chunks,
                     direct::decrypt_chunk,

@@ -57,7 +57,7 @@ pub(super) fn record_operation(
         time,
     } = match key_use {
         SealKeyUse::Encrypt(_) | SealKeyUse::EncryptChunk(_) => ENCRYPT_METRICS,
-        SealKeyUse::Decrypt(_) => DECRYPT_METRICS,
+        SealKeyUse::Decrypt(_) | SealKeyUse::DecryptChunk(_) => DECRYPT_METRICS,
     };
     let labels = [("seal_wrapper_name", seal.to_owned())];
     counter!(attempts, &labels).increment(1);

@@ -354,7 +354,9 @@ impl Hsm {
                 // which a restore may have reassigned while the call was queued.
                 let module = backend.module_for(part)?;
                 outcome.map_err(|error| match key_use {
-                    SealKeyUse::Decrypt(_) => self.map_decrypt_error(module, error),
+                    SealKeyUse::Decrypt(_) | SealKeyUse::DecryptChunk(_) => {
+                        self.map_decrypt_error(module, error)
+                    }
                     SealKeyUse::Encrypt(_) | SealKeyUse::EncryptChunk(_) => error,
                 })
             };

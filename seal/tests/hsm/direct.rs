@@ -1,6 +1,7 @@
 //! Direct seal wrap on a real SoftHSM.
 
 use crate::common::{block_on, establish, isolated};
+use futures_util::future::join_all;
 use strongroom_seal::{
     hsm::{Hsm, HsmConfig, HsmError, Mechanism},
     inspect::{ValueLayer, describe},
@@ -66,6 +67,45 @@ fn the_hsm_processes_every_chunk_every_time() {
                 };
                 assert_eq!((describe(&stored), wrapped_by(&stored)), (layer, Some(1)));
             }
+        });
+    });
+}
+
+#[test]
+fn an_operation_takes_two_calls() {
+    isolated("an_operation_takes_two_calls", |token| {
+        block_on(async {
+            let wrapper = wrapper(token.chaos_config()).await;
+            let stored = wrapper.wrap_direct("p", &value(9 * CHUNK)).await.unwrap();
+            wrapper.unwrap_direct("p", &stored).await.unwrap();
+            for name in ["C_Encrypt", "C_Decrypt"] {
+                assert!(token.calls(name) <= token.calls(&format!("{name}Init")));
+            }
+
+            token.order("roomy 500");
+            let stored = wrapper.wrap_direct("p", b"value").await.unwrap();
+            assert_eq!(wrapper.unwrap_direct("p", &stored).await.unwrap(), "value");
+        });
+    });
+}
+
+#[test]
+fn a_backlog_of_writes_shares_few_proofs() {
+    isolated("a_backlog_of_writes_shares_few_proofs", |token| {
+        block_on(async {
+            const WRITES: usize = 128;
+            let wrapper = wrapper(token.chaos_config()).await;
+            wrapper.wrap_direct("p", b"first").await.unwrap();
+            token.order("delay 1 all");
+            let calls = || ["C_EncryptInit", "C_DecryptInit"].map(|name| token.calls(name));
+            let before = calls();
+            let writes = join_all((0..WRITES).map(|_| wrapper.wrap_direct("p", b"value"))).await;
+            assert!(writes.iter().all(Result::is_ok));
+            let after = calls();
+            // A session's own proof encrypts once and decrypts twice.
+            let session_proofs = after[0] - before[0] - WRITES;
+            let proofs = (after[1] - before[1]).saturating_sub(2 * session_proofs);
+            assert!(proofs <= WRITES / 8, "{proofs}");
         });
     });
 }

@@ -48,6 +48,8 @@ pub(crate) struct IsolatedModule {
     queue_permits: Semaphore,
     /// Bounds the calls in flight to the helper, each of which blocks a thread.
     call_permits: Arc<Semaphore>,
+    /// The same for chunks of direct seal wrap, so that other calls do not wait behind them.
+    chunk_permits: Arc<Semaphore>,
     /// Closed when the supervisor thread has exited.
     supervisor_alive: watch::Sender<()>,
 }
@@ -67,6 +69,7 @@ impl IsolatedModule {
         // One more than the number of workers, because an `Open` request (finding and proving the
         // keys) runs on the helper's connector thread.
         let call_permits = Arc::new(Semaphore::new(config.worker_count() + 1));
+        let chunk_permits = Arc::new(Semaphore::new(2 * config.worker_count()));
         let link = Arc::new(HelperLink::new(config));
         let (supervisor_alive, alive_receiver) = watch::channel(());
         let supervised = Arc::clone(&link);
@@ -81,6 +84,7 @@ impl IsolatedModule {
             link,
             queue_permits: Semaphore::new(QUEUE_CAPACITY),
             call_permits,
+            chunk_permits,
             supervisor_alive,
         })
     }
@@ -136,7 +140,12 @@ impl IsolatedModule {
         T: Send + 'static,
         F: FnMut(&dyn SealCipher) -> Result<T, HsmFault> + Send + 'static,
     {
-        self.call(1, move |link, deadline| {
+        let permits = if key_use.is_chunk() {
+            &self.chunk_permits
+        } else {
+            &self.call_permits
+        };
+        self.call_with_permit(permits, 1, move |link, deadline| {
             let version = key_use.version();
             let key = link.keys().into_iter().find(|key| key.version == version);
             let key = key.ok_or_else(|| key_use.unknown_key_error())?;
@@ -246,6 +255,21 @@ impl IsolatedModule {
         T: Send + 'static,
         F: FnOnce(&HelperLink, Instant) -> Result<T, HsmError> + Send + 'static,
     {
+        self.call_with_permit(&self.call_permits, deadline_factor, work)
+            .await
+    }
+
+    /// Like [`IsolatedModule::call`], with one of `permits`.
+    async fn call_with_permit<T, F>(
+        &self,
+        permits: &Arc<Semaphore>,
+        deadline_factor: u32,
+        work: F,
+    ) -> Result<T, HsmError>
+    where
+        T: Send + 'static,
+        F: FnOnce(&HelperLink, Instant) -> Result<T, HsmError> + Send + 'static,
+    {
         if self.queue_permits.is_closed() {
             return Err(shutting_down());
         }
@@ -264,7 +288,7 @@ impl IsolatedModule {
 
         let link = Arc::clone(&self.link);
         let outcome = async {
-            let call_permit = Arc::clone(&self.call_permits)
+            let call_permit = Arc::clone(permits)
                 .acquire_owned()
                 .await
                 .map_err(|_| shutting_down())?;
@@ -310,7 +334,7 @@ impl SealCipher for HelperCipher<'_> {
         let request = HelperRequest::Encrypt {
             unpinned: self.unpinned_records.clone(),
             version: self.key.version,
-            is_chunk: matches!(self.key_use, SealKeyUse::EncryptChunk(_)),
+            is_chunk: self.key_use.is_chunk(),
             aad: aad.to_vec(),
         };
         let (HelperResponse::Encrypted(encrypted), _) =
@@ -329,6 +353,7 @@ impl SealCipher for HelperCipher<'_> {
         let request = HelperRequest::Decrypt {
             unpinned: self.unpinned_records.clone(),
             version: self.key.version,
+            is_chunk: self.key_use.is_chunk(),
             aad: aad.to_vec(),
             encrypted: encrypted.to_owned(),
         };

@@ -177,10 +177,16 @@ async fn handle_request(
         HelperRequest::Decrypt {
             unpinned,
             version,
+            is_chunk,
             aad,
             encrypted,
         } => {
-            let plaintext = with_key(module, unpinned, SealKeyUse::Decrypt(version), move |key| {
+            let key_use = if is_chunk {
+                SealKeyUse::DecryptChunk(version)
+            } else {
+                SealKeyUse::Decrypt(version)
+            };
+            let plaintext = with_key(module, unpinned, key_use, move |key| {
                 key.decrypt(&aad, encrypted.as_ref())
             });
             return Ok((HelperResponse::Plaintext, Some(plaintext.await?)));

@@ -85,6 +85,9 @@ pub(super) enum HelperRequest {
     Decrypt {
         unpinned: Option<ModuleKeyRecords>,
         version: u32,
+        /// Whether other calls overtake this one.
+        #[serde(default)]
+        is_chunk: bool,
         aad: Vec<u8>,
         encrypted: SealCiphertext,
     },

@@ -4,8 +4,9 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use cryptoki::{context::Pkcs11, error::Error as Pkcs11Error, session::Session, slot::Slot};
+use strongroom_seal_ffi::SinglePartFunctions;
 
-use super::crypto::KeyHandles;
+use super::{crypto::KeyHandles, single_part};
 use crate::{
     capabilities::TokenIdentity,
     config::{SealKey, SealKeyState},
@@ -19,6 +20,8 @@ pub(crate) struct HsmConnection {
     /// Incremented for each C_Initialize. Sessions of an older context are invalid.
     pub(crate) context_id: u64,
     pub(crate) pkcs11: Pkcs11,
+    /// See [`single_part`].
+    pub(crate) single_part: Option<SinglePartFunctions>,
     pub(crate) slot: Slot,
     pub(crate) token: TokenIdentity,
     pub(crate) force_rw_session: bool,
@@ -48,6 +51,7 @@ impl HsmConnection {
     /// meanwhile, so only the connector thread and workers with a permit from the `ModuleCallGate`
     /// may call this.
     pub(crate) fn open_session(&self, access: SessionAccess) -> Result<Session, Pkcs11Error> {
+        single_part::bind_thread(self.single_part);
         if access == SessionAccess::ReadWrite || self.force_rw_session {
             self.pkcs11.open_rw_session(self.slot)
         } else {
@@ -58,6 +62,7 @@ impl HsmConnection {
     /// Opens a session that does not close itself when dropped, so that it can be dropped without a
     /// PKCS#11 call after its context is finalized.
     pub(crate) fn open_worker_session(&self) -> Result<Session, Pkcs11Error> {
+        single_part::bind_thread(self.single_part);
         if self.force_rw_session {
             self.pkcs11.open_rw_session_no_drop(self.slot)
         } else {

@@ -24,6 +24,7 @@ use cryptoki::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::single_part;
 use crate::{
     blob::{SealCipher, unexpected_length},
     envelope::{
@@ -161,8 +162,12 @@ fn encrypt(
         Mechanism::AesCbcPadHmac => {
             let iv: [u8; CBC_IV_LEN] =
                 NonceGenerator::for_key(IV_GENERATOR_KEY).generate(&[aad, plaintext]);
-            let ciphertext =
-                session.encrypt(&Pkcs11Mechanism::AesCbcPad(iv), key.encrypt, plaintext)?;
+            let ciphertext = single_part::encrypt(
+                session,
+                &Pkcs11Mechanism::AesCbcPad(iv),
+                key.encrypt,
+                plaintext,
+            )?;
             let mac = compute_mac(session, key.hmac()?, &mac_input(aad, &iv, &ciphertext))?;
             Ok(SealCiphertext {
                 iv: iv.to_vec(),
@@ -214,7 +219,7 @@ fn decrypt(
             let mut iv = encrypted.iv.to_vec();
             let params = GcmParams::new(&mut iv, aad, TAG_BITS.into())?;
             let mechanism = Pkcs11Mechanism::AesGcm(params);
-            session.decrypt(&mechanism, key.decrypt, encrypted.ciphertext)?
+            single_part::decrypt(session, &mechanism, key.decrypt, encrypted.ciphertext)?
         }
         Mechanism::AesCbcPadHmac => {
             let iv: [u8; CBC_IV_LEN] = encrypted.iv.try_into().map_err(|_| HsmError::Rejected)?;
@@ -222,7 +227,8 @@ fn decrypt(
             let message = mac_input(aad, &iv, encrypted.ciphertext);
             session.verify(&Pkcs11Mechanism::Sha256Hmac, key.hmac()?, &message, mac)?;
 
-            session.decrypt(
+            single_part::decrypt(
+                session,
                 &Pkcs11Mechanism::AesCbcPad(iv),
                 key.decrypt,
                 encrypted.ciphertext,
@@ -235,11 +241,10 @@ fn decrypt(
                 session.verify(&Pkcs11Mechanism::Sha256Hmac, hmac, &message, mac)?;
             }
 
-            session.decrypt(
-                &oaep_mechanism(key.oaep_hash),
-                key.decrypt,
-                encrypted.ciphertext,
-            )?
+            let mechanism = oaep_mechanism(key.oaep_hash);
+            session
+                .decrypt(&mechanism, key.decrypt, encrypted.ciphertext)?
+                .into()
         }
     };
     Ok(plaintext.into())
@@ -269,7 +274,12 @@ fn encrypt_gcm(
         encrypt_message(session, key.encrypt, iv, aad, plaintext)?
     } else {
         let params = GcmParams::new(iv, aad, TAG_BITS.into())?;
-        session.encrypt(&Pkcs11Mechanism::AesGcm(params), key.encrypt, plaintext)?
+        single_part::encrypt(
+            session,
+            &Pkcs11Mechanism::AesGcm(params),
+            key.encrypt,
+            plaintext,
+        )?
     };
 
     // Any bytes beyond the ciphertext and its tag are an IV that the HSM appended.

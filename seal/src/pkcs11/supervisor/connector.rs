@@ -23,6 +23,7 @@ use cryptoki::{
     session::Session,
     slot::{Limit, Slot, TokenInfo},
 };
+use strongroom_seal_ffi::SinglePartFunctions;
 use zeroize::Zeroizing;
 
 use super::{
@@ -81,6 +82,7 @@ pub(crate) struct HsmConnector {
     initialized: bool,
     /// The session that holds the context's login.
     login_session: Option<Session>,
+    single_part: Option<SinglePartFunctions>,
     /// The keys that every new connection searches for. It must find and prove the active one.
     /// `None` until keys are opened.
     pinned_config: Option<SealConfig>,
@@ -137,6 +139,7 @@ impl HsmConnector {
             lib: PathBuf::new(),
             initialized: false,
             login_session: None,
+            single_part: None,
             pinned_config: pinned,
             generation: 0,
             context_id: 0,
@@ -300,6 +303,7 @@ impl HsmConnector {
                 self.restart_hang_timer();
                 self.lib = library::checked_path(&self.shared.config.lib)?;
                 let module = library::load(&self.lib)?;
+                self.single_part = SinglePartFunctions::find(&self.lib);
                 self.module = Some(module.clone());
                 module
             }
@@ -362,6 +366,7 @@ impl HsmConnector {
             generation: self.generation + 1,
             context_id: self.context_id,
             pkcs11: module.clone(),
+            single_part: self.single_part,
             slot: token.slot,
             token: token.identity,
             force_rw_session: self.shared.config.force_rw_session,
@@ -571,6 +576,7 @@ impl HsmConnector {
             generation: self.generation + 1,
             context_id: current.context_id,
             pkcs11: current.pkcs11.clone(),
+            single_part: current.single_part,
             slot: current.slot,
             token: current.token.clone(),
             force_rw_session: current.force_rw_session,

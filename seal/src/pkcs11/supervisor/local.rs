@@ -176,7 +176,7 @@ impl InProcessModule {
             }
             match key_use {
                 SealKeyUse::EncryptChunk(_) => work(&key.handles.in_session(session)),
-                SealKeyUse::Decrypt(_) | SealKeyUse::Encrypt(_) => {
+                SealKeyUse::Decrypt(_) | SealKeyUse::DecryptChunk(_) | SealKeyUse::Encrypt(_) => {
                     work(&ProvingCipher::new(key, session))
                 }
             }
@@ -256,7 +256,12 @@ impl InProcessModule {
             }),
         };
 
-        match tokio::time::timeout(timeout / 4, self.queue.send(job)).await {
+        let queue = if key_use.is_some_and(SealKeyUse::is_chunk) {
+            &self.shared.chunks.sender
+        } else {
+            &self.queue
+        };
+        match tokio::time::timeout(timeout / 4, queue.send(job)).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return Err(shutting_down()),
             Err(_) => return Err(HsmError::Overloaded),

@@ -1,6 +1,7 @@
 //! The threads that call a module loaded in this process: workers, the connector, which logs in and
 //! reconnects, and the watcher, which replaces hung workers.
 
+mod chunk_queue;
 mod connector;
 mod gate;
 mod job;

@@ -23,6 +23,7 @@ use std::{
 use tokio::sync::{oneshot, watch};
 
 use super::{
+    chunk_queue::ChunkQueue,
     gate::{ModuleCallGate, WhileClosed},
     job::HsmJob,
 };
@@ -118,6 +119,7 @@ pub(crate) struct SupervisorState {
     pub(crate) pin: Mutex<Option<SecretString>>,
     pub(crate) gate: ModuleCallGate,
     pub(crate) jobs: async_channel::Receiver<HsmJob>,
+    pub(super) chunks: ChunkQueue<HsmJob>,
     health: watch::Sender<SealHealth>,
     inbox: Mutex<ConnectorInbox>,
     inbox_changed: Condvar,
@@ -154,6 +156,7 @@ impl SupervisorState {
             config,
             pin: Mutex::new(Some(pin)),
             gate: ModuleCallGate::default(),
+            chunks: ChunkQueue::new(jobs.capacity().unwrap_or(1)),
             jobs,
             health: watch::Sender::new(SealHealth::Connecting),
             inbox: Mutex::default(),

@@ -133,7 +133,7 @@ impl HsmWorker {
                 self.shared.config.call_deadline,
             ));
         }
-        self.shared.jobs.recv_blocking().ok()
+        self.shared.chunks.next_job(&self.shared.jobs)
     }
 
     /// Executes `job`. The caller must hold a permit from the gate.
