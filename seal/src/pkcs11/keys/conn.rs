@@ -4,8 +4,9 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use cryptoki::{context::Pkcs11, error::Error as Pkcs11Error, session::Session, slot::Slot};
+use strongroom_seal_ffi::SinglePartFunctions;
 
-use super::crypto::KeyHandles;
+use super::{crypto::KeyHandles, single_part};
 use crate::{
     capabilities::TokenIdentity,
     config::{SealKey, SealKeyState},
@@ -19,6 +20,8 @@ pub(crate) struct HsmConnection {
     /// Incremented for each C_Initialize. Sessions of an older context are invalid.
     pub(crate) context_id: u64,
     pub(crate) pkcs11: Pkcs11,
+    /// See [`single_part`].
+    pub(crate) single_part: Option<SinglePartFunctions>,
     pub(crate) slot: Slot,
     pub(crate) token: TokenIdentity,
     pub(crate) force_rw_session: bool,
@@ -69,6 +72,7 @@ impl HsmConnection {
         open_read_only: fn(&Pkcs11, Slot) -> Result<Session, Pkcs11Error>,
         open_read_write: fn(&Pkcs11, Slot) -> Result<Session, Pkcs11Error>,
     ) -> Result<Session, Pkcs11Error> {
+        single_part::bind_thread(self.single_part);
         let read_write = || open_read_write(&self.pkcs11, self.slot);
         if access == SessionAccess::ReadWrite || self.force_rw_session {
             return read_write();

@@ -24,6 +24,7 @@ use std::{
 use tokio::sync::{oneshot, watch};
 
 use super::{
+    chunk_queue::ChunkQueue,
     encryption_probe::EncryptionProbe,
     gate::{ModuleCallGate, WhileClosed},
     job::{HsmJob, PROBE_INTERVAL},
@@ -127,6 +128,7 @@ pub(crate) struct SupervisorState {
     pub(crate) pin: Mutex<Option<SecretString>>,
     pub(crate) gate: ModuleCallGate,
     pub(crate) jobs: async_channel::Receiver<HsmJob>,
+    pub(super) chunks: ChunkQueue<HsmJob>,
     health: watch::Sender<SealHealth>,
     inbox: Mutex<ConnectorInbox>,
     inbox_changed: Condvar,
@@ -168,6 +170,7 @@ impl SupervisorState {
             config,
             pin: Mutex::new(Some(pin)),
             gate: ModuleCallGate::default(),
+            chunks: ChunkQueue::new(jobs.capacity().unwrap_or(1)),
             jobs,
             health: watch::Sender::new(SealHealth::Connecting),
             inbox: Mutex::default(),

@@ -151,7 +151,7 @@ impl HsmWorker {
             ));
         }
         let probe = self.shared.claim_encryption_probe();
-        probe.or_else(|| self.shared.jobs.recv_blocking().ok())
+        probe.or_else(|| self.shared.chunks.next_job(&self.shared.jobs))
     }
 
     /// Executes `job` on the current connection, or on the next one if calls are held.
