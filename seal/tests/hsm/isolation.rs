@@ -30,7 +30,7 @@ pub(crate) fn helper_config() -> HsmHelperConfig {
     }
 }
 
-pub fn config(token: &Token) -> HsmConfig {
+pub(crate) fn config(token: &Token) -> HsmConfig {
     HsmConfig {
         helper: Some(helper_config()),
         call_deadline: Duration::from_secs(2),
