@@ -43,6 +43,15 @@ impl Environment {
         }))
     }
 
+    /// This environment, and those of `defaults` that it does not have.
+    pub fn with_defaults(&self, defaults: Vec<(String, String)>) -> Self {
+        let preferred = self.clone();
+        let defaults: std::collections::HashMap<String, String> = defaults.into_iter().collect();
+        Self(Arc::new(move |name: &str| {
+            preferred.get(name).or_else(|| defaults.get(name).cloned())
+        }))
+    }
+
     /// Looks up a variable by its full name. An empty value counts as unset.
     pub fn get(&self, name: &str) -> Option<String> {
         (self.0)(name).filter(|value| !value.is_empty())

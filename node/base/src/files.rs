@@ -1,11 +1,29 @@
-//! Writes files so that a crash leaves the old or the new content, never a mix.
+//! Writes files so that a crash leaves the old or the new content, never a mix, and redirects
+//! the reads of an offline command.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File, OpenOptions},
     io::{self, Write as _},
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
+    sync::OnceLock,
 };
+
+static REDIRECTS: OnceLock<BTreeMap<PathBuf, PathBuf>> = OnceLock::new();
+
+/// Sets, for the rest of the process, where the files that the configuration names are read from.
+/// An offline command uses it for credentials that exist only while the service runs. Only the
+/// first call has an effect.
+pub fn redirect(redirects: BTreeMap<PathBuf, PathBuf>) {
+    let _ = REDIRECTS.set(redirects);
+}
+
+/// The path to read for the configured `path`: itself, unless [`redirect`] has given another.
+pub fn redirected(path: &Path) -> &Path {
+    let target = REDIRECTS.get().and_then(|redirects| redirects.get(path));
+    target.map_or(path, PathBuf::as_path)
+}
 
 /// How [`write_atomically`] treats an existing file and other writers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

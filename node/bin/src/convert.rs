@@ -9,7 +9,10 @@ use strongroom_cli::{CliError, CommandContext, options::RunCommand};
 use strongroom_config::{self as config, LogLevel};
 
 use super::serve::{ConfigFlags, config_failure, init_logging};
-use crate::format0::{self, ConvertOptions};
+use crate::{
+    format0::{self, ConvertOptions},
+    service_user,
+};
 
 /// `operator convert`.
 #[derive(Args)]
@@ -31,7 +34,9 @@ pub(crate) struct ConvertCommand {
 
 impl RunCommand for ConvertCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        let loaded = config::load(self.files.paths()?, cx.environment);
+        let paths = self.files.paths()?;
+        service_user::assume(paths, cx.environment).map_err(CliError::Local)?;
+        let loaded = config::load(paths, cx.environment);
         let mut config = loaded.map_err(|error| config_failure(&error))?.config;
 
         // Set in the configuration, so that it also applies to the HSM helper process.

@@ -12,6 +12,7 @@ mod offline_snapshot;
 mod operator;
 mod run;
 mod serve;
+mod service_user;
 #[cfg(test)]
 mod tests;
 mod version;

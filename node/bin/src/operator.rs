@@ -36,9 +36,10 @@ pub(crate) enum OperatorCommand {
     Convert(ConvertCommand),
     /// Check whether a node can start: configuration, TLS, disk, seal and peers.
     ///
-    /// Run it on the node's host, with the server's user and environment. If the server is stopped,
-    /// the command logs in to the HSM under the server's PIN guard; otherwise it reads the server's
-    /// seal status. The exit code is 0 if all checks pass, 2 for warnings, and 1 for a failure.
+    /// Run it on the node's host, as root or as the server's user. Root reads the credentials of
+    /// the systemd unit, and continues as the server's user. If the server is stopped, the command
+    /// logs in to the HSM under the server's PIN guard; otherwise it reads the server's seal
+    /// status. The exit code is 0 if all checks pass, 2 for warnings, and 1 for a failure.
     #[command(
         after_help = "Example:\n  $ strongroom operator diagnose -config=/etc/strongroom/strongroom.hcl"
     )]

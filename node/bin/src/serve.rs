@@ -310,6 +310,7 @@ pub(crate) struct ResetPinGuardCommand {
 impl RunCommand for ResetPinGuardCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let paths = self.files.paths()?;
+        crate::service_user::use_credentials(paths, cx.environment);
         let loaded = config::load(paths, cx.environment).map_err(|error| config_failure(&error))?;
         let config = &loaded.config;
         if let Some(name) = &self.kms_library {

@@ -232,7 +232,7 @@ fn read_pem(pem: &PemSource) -> Result<Zeroizing<String>, ClientTlsError> {
 }
 
 fn read_file(path: &Path) -> Result<Zeroizing<String>, ClientTlsError> {
-    std::fs::read(path)
+    std::fs::read(strongroom_base::files::redirected(path))
         .map(|bytes| decode_lossy(&Zeroizing::new(bytes)))
         .map_err(|source| ClientTlsError::Read {
             path: path.to_owned(),

@@ -6,7 +6,10 @@ use std::{
     path::Path,
 };
 
-use strongroom_base::limited_input::{format_limit, limit_input};
+use strongroom_base::{
+    files::redirected,
+    limited_input::{format_limit, limit_input},
+};
 use zeroize::Zeroizing;
 
 /// Large enough for any key: growing the buffer would leave copies that are not zeroized.
@@ -32,7 +35,9 @@ pub(crate) fn read_limited_file(
     max_bytes: u64,
 ) -> Result<Zeroizing<Vec<u8>>, FileError> {
     let mut bytes = Zeroizing::new(Vec::with_capacity(INITIAL_CAPACITY));
-    match File::open(path).and_then(|file| limit_input(file, max_bytes).read_to_end(&mut bytes)) {
+    match File::open(redirected(path))
+        .and_then(|file| limit_input(file, max_bytes).read_to_end(&mut bytes))
+    {
         Ok(_) => Ok(bytes),
         Err(error) if error.kind() == ErrorKind::FileTooLarge => {
             Err(FileError::TooLarge { max_bytes })

@@ -12,7 +12,10 @@ use super::{
     ServerConfig, ServerConfigError,
     check::build_config,
     limited_file::{FileError, read_limited_file},
-    report::{ConfigDiagnostic, ConfigReport, ConfigWarning, SettingOrigin},
+    report::{ConfigDiagnostic, ConfigReport, ConfigWarning, SecretFile, SettingOrigin},
+    seals,
+    section::ConfigSection,
+    storage,
     syntax::{self, ConfigEntry, ConfigSource},
 };
 
@@ -91,17 +94,67 @@ pub fn load_development(
     Ok(loaded)
 }
 
+/// Like [`load`], as if no seal were configured: for the checks that need none, when a seal's
+/// settings are unusable. Returns `None` if there are other errors.
+pub fn load_without_seals(paths: &[PathBuf], environment: &Environment) -> Option<ServerConfig> {
+    let mut report = ConfigReport::default();
+    let mut merged = Vec::new();
+    merge_files(&mut merged, paths, &mut report);
+    merged.retain(|entry| !matches!(entry.name.as_str(), "seal" | "entropy" | "break_glass"));
+    let environment = environment.without(&["SEAL_TYPE", "HSM_LIB"]);
+    build_config(merged, &environment, &mut report).filter(|_| report.errors.is_empty())
+}
+
+/// The files that a configuration consists of and refers to.
+#[derive(Debug)]
+pub struct NodeFiles {
+    /// The configuration's own files and directories.
+    pub configuration: Vec<PathBuf>,
+    /// `None` without valid, persistent storage.
+    pub data_dir: Option<PathBuf>,
+    /// Those of all seals.
+    pub secrets: Vec<SecretFile>,
+}
+
+/// Finds the files of the configuration at `paths`, even if it has errors. Reads no secret file.
+pub fn find_node_files(paths: &[PathBuf], environment: &Environment) -> NodeFiles {
+    let mut report = ConfigReport {
+        secret_files: Some(Vec::new()),
+        ..ConfigReport::default()
+    };
+    let mut merged = Vec::new();
+    merge_files(&mut merged, paths, &mut report);
+    let mut top = ConfigSection::top_level(merged, environment);
+    let mut advertised = storage::AdvertisedAddresses::default();
+    let data_dir = storage::parse_stanza(&mut top, &mut advertised, &mut report)
+        .filter(|storage| !storage.is_temporary)
+        .map(|storage| storage.path);
+    seals::parse_stanzas(&mut top, data_dir.as_deref(), &mut report);
+
+    let mut configuration = list_config_files(paths, &mut report);
+    configuration.extend_from_slice(paths);
+    NodeFiles {
+        configuration,
+        data_dir,
+        secrets: report.secret_files.unwrap_or_default(),
+    }
+}
+
+fn merge_files(merged: &mut Vec<ConfigEntry>, paths: &[PathBuf], report: &mut ConfigReport) {
+    for (file_index, path) in list_config_files(paths, report).iter().enumerate() {
+        if let Some(entries) = parse_file(file_index, path, report) {
+            merge(merged, entries);
+        }
+    }
+}
+
 fn merge_and_validate(
     mut merged: Vec<ConfigEntry>,
     paths: &[PathBuf],
     environment: &Environment,
     mut report: ConfigReport,
 ) -> Result<LoadedConfig, ServerConfigError> {
-    for (file_index, path) in list_config_files(paths, &mut report).iter().enumerate() {
-        if let Some(entries) = parse_file(file_index, path, &mut report) {
-            merge(&mut merged, entries);
-        }
-    }
+    merge_files(&mut merged, paths, &mut report);
     // If no file could be read, validation would only report every required setting as missing.
     if !report.errors.is_empty() && merged.is_empty() {
         return Err(into_error(report));
@@ -122,15 +175,7 @@ fn merge_and_validate(
 /// Returns the merged entries of a file or directory, without validating them.
 pub(super) fn read_entries(path: &Path, report: &mut ConfigReport) -> Vec<ConfigEntry> {
     let mut merged = Vec::new();
-    for (file_index, path) in list_config_files(&[path.to_owned()], report)
-        .iter()
-        .enumerate()
-    {
-        merge(
-            &mut merged,
-            parse_file(file_index, path, report).unwrap_or_default(),
-        );
-    }
+    merge_files(&mut merged, &[path.to_owned()], report);
     merged
 }
 

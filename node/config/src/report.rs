@@ -3,7 +3,7 @@
 //! Invariant: a message never contains a value that may be secret. It may quote other values, such
 //! as paths and addresses.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, path::PathBuf, sync::Arc};
 
 /// Where a setting came from.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,11 +77,22 @@ impl fmt::Display for ServerConfigError {
 
 impl std::error::Error for ServerConfigError {}
 
+/// A file with a seal's PIN, key or token.
+#[derive(Debug, PartialEq, Eq)]
+pub struct SecretFile {
+    /// As it is written after `file://`.
+    pub path: PathBuf,
+    /// `false` if an environment variable names it.
+    pub is_in_configuration: bool,
+}
+
 /// Collects errors and warnings while a configuration is validated.
 #[derive(Debug, Default)]
 pub(super) struct ConfigReport {
     pub(super) errors: Vec<ConfigDiagnostic>,
     pub(super) warnings: Vec<ConfigDiagnostic>,
+    /// If set, the seals' secret files are listed here instead of being read.
+    pub(super) secret_files: Option<Vec<SecretFile>>,
 }
 
 impl ConfigReport {

@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use strongroom_base::environment::parse_bool;
+use strongroom_base::{environment::parse_bool, files::redirected};
 use zeroize::Zeroizing;
 
 use crate::{
     limited_file::{FileError, read_limited_file},
-    report::{ConfigReport, SettingOrigin},
+    report::{ConfigReport, SecretFile, SettingOrigin},
     section::{ConfigSection, WithOrigin},
     setting::Setting,
 };
@@ -28,8 +28,17 @@ impl SealStanzaReader<'_> {
     ) -> Option<WithOrigin<Zeroizing<String>>> {
         let configured = self
             .section
-            .take_secret_text(setting.keep_leading_zeros(), self.report);
-        configured.filter(|text| !text.value.is_empty())
+            .take_secret_text(setting.keep_leading_zeros(), self.report)?;
+        if let Some(files) = &mut self.report.secret_files
+            && let Some(path) = configured.value.strip_prefix("file://")
+        {
+            files.push(SecretFile {
+                path: path.into(),
+                is_in_configuration: !matches!(configured.origin, SettingOrigin::Env(_)),
+            });
+            return None;
+        }
+        (!configured.value.is_empty()).then_some(configured)
     }
 
     pub(super) fn take_string(
@@ -102,7 +111,11 @@ pub(super) fn read_secret_file<T>(
     let secret = read_limited_file(path, MAX_SECRET_FILE_BYTES).and_then(decode);
     secret.map_err(|source| SecretFileError {
         key: key.to_owned(),
-        path: path.to_owned(),
+        // An operator can act on the source of a credential, but not on a copy in memory.
+        path: Some(redirected(path))
+            .filter(|read| !read.starts_with("/proc/self"))
+            .unwrap_or(path)
+            .to_owned(),
         source,
     })
 }

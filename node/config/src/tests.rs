@@ -97,6 +97,33 @@ fn with_seal(settings: &str) -> String {
 }
 
 #[test]
+fn the_files_and_other_settings_are_found_although_the_pin_is_unreadable() {
+    let files = Files::new();
+    let text = GOOD.replace("1234", "file:///dev/null/pin")
+        + "entropy \"seal\" {\nmode = \"augmentation\"\n}";
+    let paths = [files.write("c.hcl", &text)];
+    let from_variables = [
+        ("VAULT_HSM_PIN", "file:///dev/null/other"),
+        ("VAULT_HSM_LIB", "/dev/null/none.so"),
+    ];
+    for (variables, path, is_in_configuration) in [
+        (&from_variables[..0], "/dev/null/pin", true),
+        (&from_variables[..], "/dev/null/other", false),
+    ] {
+        let environment = Environment::from_pairs(variables);
+        assert!(load(&paths, &environment).is_err());
+        let found = find_node_files(&paths, &environment);
+        let secret = SecretFile {
+            path: path.into(),
+            is_in_configuration,
+        };
+        assert_eq!(found.secrets, [secret]);
+        let config = load_without_seals(&paths, &environment).unwrap();
+        assert_eq!(found.data_dir, Some(config.storage.path));
+    }
+}
+
+#[test]
 fn a_pkcs11_uri_stands_for_settings() {
     let uri = "pkcs11:model=M;manufacturer=A%20B;serial=07;object=k%3b;id=%00%ff;type=secret-key?module-path=/dev/null/x.so";
     let files = Files::new();

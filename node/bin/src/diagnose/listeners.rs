@@ -13,7 +13,7 @@ use http::{HeaderMap, Method};
 use rustls::{client::verify_server_name, server::ParsedCertificate};
 use rustls_pki_types::{CertificateDer, ServerName};
 use serde_json::Value;
-use strongroom_base::{clock, errors::format_chain};
+use strongroom_base::{clock, errors::format_chain, files::redirected};
 use strongroom_client::{ClientTlsSettings, HttpClient, HttpClientSettings};
 use strongroom_config::{ListenerTls, ServerConfig};
 use tokio::net::{TcpListener, TcpStream};
@@ -205,7 +205,7 @@ fn check_tls(
 
 fn read_certificate_chain(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
     // The file may also contain the private key.
-    let content = zeroize::Zeroizing::new(std::fs::read(path)?);
+    let content = zeroize::Zeroizing::new(std::fs::read(redirected(path))?);
     strongroom_kit::pem::certificates(&String::from_utf8_lossy(&content))
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }

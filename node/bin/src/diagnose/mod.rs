@@ -19,7 +19,7 @@ use strongroom_cli::{
 };
 use strongroom_config::{self as config, ConfigDiagnostic, ServerConfig};
 
-use super::serve::ConfigFlags;
+use super::{serve::ConfigFlags, service_user};
 
 /// A group of checks.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -124,11 +124,28 @@ enum LocalServerState {
 
 impl RunCommand for DiagnoseCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let paths = self.files.paths()?;
         let mut report = DiagnoseReport::default();
-        match config::load(self.files.paths()?, cx.environment) {
+        // Why the seals of a stopped node cannot be tested.
+        let mut seal_obstacle = None;
+        match service_user::assume(paths, cx.environment) {
+            Ok(handover) => {
+                for path in handover.unreadable_for_server() {
+                    let message = format!("the server's user cannot read {}", path.display());
+                    report.add("Configuration", CheckStatus::Warn, message);
+                }
+            }
+            Err(reason) => seal_obstacle = Some(reason),
+        }
+
+        let config = match config::load(paths, cx.environment) {
             Err(error) => {
                 report.add_findings(CheckStatus::Warn, &error.warnings);
                 report.add_findings(CheckStatus::Fail, &error.errors);
+                let remedy = "correct the seal's settings or, if only root or systemd can read its \
+                    credentials, run this command as root";
+                seal_obstacle = seal_obstacle.or(Some(remedy.to_owned()));
+                config::load_without_seals(paths, cx.environment)
             }
             Ok(loaded) => {
                 report.add(
@@ -137,20 +154,30 @@ impl RunCommand for DiagnoseCommand {
                     "the configuration is valid",
                 );
                 report.add_findings(CheckStatus::Warn, &loaded.warnings);
-                let runtime = tokio::runtime::Runtime::new().map_err(|error| {
-                    CliError::Local(format!("the runtime could not be started: {error}"))
-                })?;
-                runtime.block_on(Box::pin(self.run_checks(&loaded.config, &mut report)));
-                // A thread may be in an HSM call that never returns.
-                runtime.shutdown_background();
+                Some(loaded.config)
             }
+        };
+
+        if let Some(mut config) = config {
+            let runtime = tokio::runtime::Runtime::new().map_err(|error| {
+                CliError::Local(format!("the runtime could not be started: {error}"))
+            })?;
+            let checks = self.run_checks(&mut config, seal_obstacle.as_deref(), &mut report);
+            runtime.block_on(Box::pin(checks));
+            // A thread may be in an HSM call that never returns.
+            runtime.shutdown_background();
         }
         report.finish(cx)
     }
 }
 
 impl DiagnoseCommand {
-    async fn run_checks(&self, config: &ServerConfig, report: &mut DiagnoseReport) {
+    async fn run_checks(
+        &self,
+        config: &mut ServerConfig,
+        seal_obstacle: Option<&str>,
+        report: &mut DiagnoseReport,
+    ) {
         let server =
             listeners::find_server(config, storage::is_data_directory_locked(config)).await;
         for (group, name) in [
@@ -165,7 +192,9 @@ impl DiagnoseCommand {
                 }
                 CheckGroup::Storage => storage::check(config, report),
                 CheckGroup::Listener => listeners::check(config, &server, report).await,
-                CheckGroup::Autounseal => Box::pin(seal::check(config, &server, report)).await,
+                CheckGroup::Autounseal => {
+                    Box::pin(seal::check(config, &server, seal_obstacle, report)).await
+                }
                 CheckGroup::Peers => Box::pin(peers::check(config, report)).await,
             }
         }

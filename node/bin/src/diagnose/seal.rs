@@ -8,7 +8,7 @@
 //!   directory, so that the server could not read the guard file afterwards.
 //! - No key is generated in an HSM.
 
-use std::{os::unix::fs::MetadataExt as _, time::Duration};
+use std::time::Duration;
 
 use serde_json::Value;
 use strongroom_base::errors::format_chain;
@@ -23,6 +23,7 @@ use strongroom_server::{
 };
 
 use super::{CheckStatus, DiagnoseReport, LocalServerState, listeners};
+use crate::service_user;
 
 const CHECK_NAME: &str = "Seal";
 /// The limit for all calls to one seal. It is generous because the PIN guard counts an abandoned
@@ -31,9 +32,11 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 type SealCheckOutcome = (CheckStatus, String);
 
+/// `obstacle` is a reason not to use the seals of `config`.
 pub(super) async fn check(
-    config: &ServerConfig,
+    config: &mut ServerConfig,
     server: &LocalServerState,
+    obstacle: Option<&str>,
     report: &mut DiagnoseReport,
 ) {
     let (status, message) = match server {
@@ -47,7 +50,10 @@ pub(super) async fn check(
             "not checked: break_glass is set, so the node will wait for break-glass shares"
                 .to_owned(),
         ),
-        LocalServerState::Stopped => return check_stopped_node(config, report).await,
+        LocalServerState::Stopped => match obstacle {
+            Some(reason) => (CheckStatus::Warn, format!("not checked: {reason}")),
+            None => return check_stopped_node(config, report).await,
+        },
     };
     report.add(CHECK_NAME, status, message);
 }
@@ -104,7 +110,7 @@ async fn check_running_server(url: &str) -> SealCheckOutcome {
     (result, parts.join(": "))
 }
 
-async fn check_stopped_node(config: &ServerConfig, report: &mut DiagnoseReport) {
+async fn check_stopped_node(config: &mut ServerConfig, report: &mut DiagnoseReport) {
     let stored = if config.storage.is_temporary {
         Ok(None)
     } else {
@@ -119,6 +125,8 @@ async fn check_stopped_node(config: &ServerConfig, report: &mut DiagnoseReport) 
     // run with other resource limits, such as memlock, than this shell.
     if let Err(error) = harden(MemoryLocking::configured(config)) {
         report.add("Memory", CheckStatus::Warn, format_chain(&error));
+        // A helper process would fail in the same way, and exit.
+        config.disable_mlock = true;
     }
 
     let configured = config.seals();
@@ -171,15 +179,7 @@ fn outcome_if_skipped(
 
     // Only an HSM has a PIN guard, which the server must be able to read afterwards.
     seal_config.seal.hsm()?;
-    let dir = config.storage.path.display();
-    let remedy = match std::fs::metadata(&config.storage.path) {
-        Ok(metadata) if metadata.uid() == rustix::process::geteuid().as_raw() => return None,
-        Ok(metadata) => format!(
-            "run this command as user {}, who owns {dir}",
-            metadata.uid()
-        ),
-        Err(_) => format!("create {dir} first"),
-    };
+    let remedy = service_user::require_owner(&config.storage.path).err()?;
     let message = format!(
         "no PIN was tried, because the server must be able to read the result in its PIN guard: \
          {remedy}"

@@ -89,6 +89,23 @@ fn an_expired_certificate_for_another_name_is_reported() {
 }
 
 #[test]
+fn an_unreadable_pin_does_not_stop_the_other_checks() {
+    let dir = tempfile::tempdir().unwrap();
+    // Ends the storage stanza, and leaves its closing brace to the seal.
+    let seal = "}\nseal \"pkcs11\" {\n lib = \"/dev/null/none.so\"\n slot = 1\n key_label = \"k\"\n pin = \"file:///dev/null/pin\"";
+    expect(
+        &diagnose(dir.path(), "tls_disable = true", seal, ""),
+        1,
+        &[
+            "pin: /dev/null/pin cannot be read",
+            "the server will create",
+            "the port is free",
+            "[ warning ] Seal: not checked",
+        ],
+    );
+}
+
+#[test]
 fn an_unreachable_peer_is_a_warning() {
     let dir = tempfile::tempdir().unwrap();
     let (_socket, peer) = closed_port();

@@ -496,8 +496,9 @@ impl PinGuard {
                  the token; verify the PIN on the HSM, then {reset_hint}"
             ),
             LoginBlockReason::PinRejected => format!(
-                "the token rejected it{code}; correct it in the configuration and reload or \
-                 restart, or, if the PIN is correct and the HSM has been fixed, {reset_hint}"
+                "the token rejected it{code}; correct the PIN and restart the node (a reload does \
+                 not renew systemd credentials or environment variables), or, if the PIN is \
+                 correct and the HSM has been fixed, {reset_hint}"
             ),
         };
         HsmError::PinRefused { why: message }
