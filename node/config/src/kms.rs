@@ -8,7 +8,7 @@ use std::path::Path;
 use strongroom_seal::hsm::managed::Library;
 
 use super::{
-    report::ConfigReport,
+    report::{ConfigReport, SettingOrigin},
     section::ConfigSection,
     setting::{Setting, settings},
 };
@@ -29,14 +29,20 @@ settings! {
 /// Subdirectory of the data directory. Changing this name would lose the record of rejected PINs.
 const PIN_GUARD_DIR: &str = "kms-pin-guards";
 
-/// Parses all `kms_library` stanzas. `data_dir` is `None` without persistent storage.
+/// Parses all `kms_library` stanzas. One replaces the stanza of the same name in an earlier file.
+/// `data_dir` is `None` without persistent storage.
 pub(super) fn parse_stanzas(
     top: &mut ConfigSection,
     data_dir: Option<&Path>,
     report: &mut ConfigReport,
 ) -> Vec<Library> {
-    let mut libraries: Vec<Library> = Vec::new();
+    // Each with the index of its file.
+    let mut libraries: Vec<(Option<usize>, Library)> = Vec::new();
     for block in top.take_labelled("kms_library", report) {
+        let file = match &block.origin {
+            SettingOrigin::File { file_index, .. } => Some(*file_index),
+            SettingOrigin::Env(_) | SettingOrigin::Unlocated => None,
+        };
         let title = format!("kms_library {:?}", block.label);
         let mut section = top.subsection(title, block.origin, block.entries);
         let parsed = match parse_library(&mut section, data_dir, report) {
@@ -44,21 +50,24 @@ pub(super) fn parse_stanzas(
                 Err("the only supported kms_library type is \"pkcs11\"")
             }
             Ok(candidate)
-                if libraries
-                    .iter()
-                    .any(|existing| existing.name == candidate.name) =>
+                if libraries.iter().any(|(other_file, other)| {
+                    *other_file == file && other.name == candidate.name
+                }) =>
             {
                 Err("another kms_library has this name")
             }
             parsed => parsed,
         };
         match parsed {
-            Ok(library) => libraries.push(library),
+            Ok(library) => {
+                libraries.retain(|(_, other)| other.name != library.name);
+                libraries.push((file, library));
+            }
             Err(reason) => report.add_error(&section.origin, reason),
         }
         section.finish(&[], report);
     }
-    libraries
+    libraries.into_iter().map(|(_, library)| library).collect()
 }
 
 fn parse_library(

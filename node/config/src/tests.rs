@@ -124,6 +124,30 @@ fn the_files_and_other_settings_are_found_although_the_pin_is_unreadable() {
 }
 
 #[test]
+fn kms_libraries_of_all_files_are_combined_by_name() {
+    let stanza = |name: &str, path: &str| {
+        format!("kms_library \"pkcs11\" {{\nname = \"{name}\"\nlibrary = \"{path}\"\n}}\n")
+    };
+    let files = Files::new();
+    let first = [
+        GOOD.to_owned(),
+        stanza("a", "/a.so"),
+        stanza("b", "/old.so"),
+    ]
+    .concat();
+    files.write("1.hcl", &first);
+    files.write("2.hcl", &stanza("B", "/b.so"));
+    files.write("3.hcl", &stanza("c", "/c.so"));
+    let loaded = load(&[files.path().to_owned()], &Environment::empty()).unwrap();
+    let libraries = loaded.config.kms_libraries.iter();
+    let paths: Vec<_> = libraries.map(|library| library.path.clone()).collect();
+    assert_eq!(paths, ["/a.so", "/b.so", "/c.so"].map(PathBuf::from));
+
+    let twice = [first, stanza("a", "/other.so")].concat();
+    assert!(problems(&twice)[0].contains("another kms_library has this name"));
+}
+
+#[test]
 fn a_pkcs11_uri_stands_for_settings() {
     let uri = "pkcs11:model=M;manufacturer=A%20B;serial=07;object=k%3b;id=%00%ff;type=secret-key?module-path=/dev/null/x.so";
     let files = Files::new();
