@@ -76,6 +76,7 @@ STAGES = (
     Stage("dr-full", FAULTS, "more seeds, with the faults in both directions of replication; needs root", BUILD, tier="full", alone=True),
     Stage("slow-tests", RUST, "ignored Rust tests, such as a crash at every step of a seal change", BUILD, tier="full", alone=True),
     Stage("fips", RUST, "the FIPS build: Clippy, known answers, and clusters shared with the default build", BUILD, tier="full", alone=True),
+    Stage("peers-full", CLIENTS, "the slowest tests with other servers, and migrations from a second source", BUILD, tier="full"),
     Stage("oracle", RUST, "generated access-control cases against real Vault; needs conda-forge", BUILD, tier="full"),
     Stage("clients", CLIENTS, "Terraform and Vault's agent, proxy and CLI against three nodes; needs conda-forge", BUILD, tier="full"),
     Stage("buckets", CLIENTS, "snapshots in SeaweedFS, an S3 server that checks signatures; needs conda-forge", BUILD, tier="full"),

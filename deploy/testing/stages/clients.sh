@@ -92,10 +92,15 @@ prepare_peers() {
   # Without Vault, the migration tests that need it are skipped.
   ensure_vault || true
 }
-run_peers() {
+# peer_tests MARKERS: the tests that `pytest -m` selects.
+peer_tests() {
   ensure_vault || true
-  python_tests pytest STRONGROOM_TEST_MOTO="$STRONGROOM_MOTO/bin/moto_server" -- -p no:warnings --timeout=300 node/tests/peers
+  python_tests pytest STRONGROOM_TEST_MOTO="$STRONGROOM_MOTO/bin/moto_server" -- -p no:warnings --timeout=300 -m "$1" node/tests/peers
 }
+run_peers() { peer_tests 'not full_tier'; }
+
+prepare_peers_full() { prepare_peers; }
+run_peers_full() { peer_tests full_tier; }
 
 prepare_buckets() {
   ensure_seaweedfs || skip "needs SeaweedFS $SEAWEEDFS_VERSION: micromamba and conda-forge, or the path of weed in STRONGROOM_TEST_WEED"

@@ -88,6 +88,7 @@ fn server(cluster: &Cluster, asked: usize, node: usize) -> Value {
 
 /// Six nodes in three zones: 1 and 2, 3 and 4, 5 and 6.
 #[test]
+#[ignore = "waits a minute for dead servers: deploy/test slow-tests"]
 fn a_zones_spare_takes_over_and_the_dead_leave() {
     let zone = |node: usize| (node - 1) / 2;
     let other = |node: usize| {

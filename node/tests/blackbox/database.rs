@@ -38,6 +38,7 @@ fn configure(client: &Client, database: &Database) {
 }
 
 #[test]
+#[ignore = "waits a minute for a provisional lease: deploy/test slow-tests"]
 fn no_user_is_left_behind_whoever_dies() {
     let mut database = Database::postgresql();
     let mut cluster = Cluster::initialized(3, BINARY);

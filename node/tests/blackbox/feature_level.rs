@@ -216,6 +216,7 @@ fn replacing_nodes_by_a_newer_version_keeps_quorum() {
 }
 
 #[test]
+#[ignore = "a variant of the test above: deploy/test slow-tests"]
 fn replacing_nodes_by_the_same_version_keeps_quorum() {
     replace_by_health_check("");
 }

@@ -69,6 +69,7 @@ fn replace(
 }
 
 #[test]
+#[ignore = "slow, and the docs stage also replaces nodes: deploy/test slow-tests"]
 fn three_nodes_are_replaced_by_a_newer_version_and_back() {
     let mut cluster = Cluster::initialized(3, BINARY);
     cluster.mount_kv("kv", true);

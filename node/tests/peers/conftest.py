@@ -6,6 +6,10 @@ import pytest
 from servers import dev_server
 
 
+def pytest_configure(config):
+    config.addinivalue_line("markers", "full_tier: slow or redundant, so `deploy/test peers-full` runs it, and `deploy/test peers` does not")
+
+
 @pytest.fixture(scope="session")
 def server():
     with dev_server(os.environ["STRONGROOM_BIN"]) as started:

@@ -76,6 +76,7 @@ def test_files_arrive_and_contain_no_secret_or_name(vault, bucket):
     wait_for(lambda: metric(vault, "enabled") == 0)
 
 
+@pytest.mark.full_tier
 def test_an_idle_cluster_writes_nothing(vault, bucket, s3):
     start(vault, bucket.fields())
     # Not `catch_up`, whose last writes may still be pending. Only this write can cause a file.
@@ -98,7 +99,7 @@ def test_an_idle_cluster_writes_nothing(vault, bucket, s3):
         assert metric(vault, "age_seconds") == 0
 
 
-@pytest.mark.parametrize("kind", ["refused", "503"])
+@pytest.mark.parametrize("kind", ["refused", pytest.param("503", marks=pytest.mark.full_tier)])
 def test_an_outage_blocks_no_write_and_leaves_no_gap(vault, bucket, proxy, kind):
     start(vault, bucket.fields(proxy.url))
     before = catch_up(vault)

@@ -125,6 +125,7 @@ def test_tokens_are_counted_by_namespace_until_they_expire(server):
     assert metrics.sum("vault_identity_num_entities") == metrics.sum("vault_identity_entity_count", namespace="team") == 1
 
 
+@pytest.mark.full_tier
 def test_a_lease_that_cannot_be_revoked(server):
     status = {"GET": 404, "PUT": 204, "DELETE": 400}
     with stand_in(lambda request: (status[request.command], b"")) as url:
@@ -182,6 +183,7 @@ def test_audit_failures(server):
     assert (grown("vault_audit_log_request_failure"), grown("vault_audit_log_response_failure")) == (1, 1)
 
 
+@pytest.mark.full_tier
 def test_the_number_of_series_is_bounded(server):
     for number in range(260):
         server.write(f"sys/namespaces/n{number}")
@@ -298,6 +300,7 @@ def test_tokens_by_auth_method_policy_and_ttl(tmp_path):
         wait_for(lambda: value(server, "vault_identity_entity_alias_count") is None)
 
 
+@pytest.mark.full_tier
 def test_counts_span_several_pages_and_do_not_use_the_seal(tmp_path):
     with single_node(tmp_path) as server:
         server.write("sys/mounts/empty", type="kv")
@@ -333,6 +336,7 @@ def test_maximum_gauge_cardinality(tmp_path):
         wait_for(lambda: by(server, "vault_secret_kv_count", "mount_point") == {"kv4/": 4, "kv3/": 3, "(other)": 3})
 
 
+@pytest.mark.full_tier
 def test_usage_gauges_can_be_disabled(tmp_path):
     with single_node(tmp_path, usage_gauge_period="none") as server:
         server.write("auth/token/create", policies=["default"])

@@ -22,9 +22,11 @@ UNSUPPORTED = DENY + '\npath "kv/other" { capabilities = ["read"]\nmfa_methods =
 KEY = jwk.JWK.generate(kty="EC", crv="P-256")
 
 only_vault = pytest.mark.parametrize("source", ["VAULT"], indirect=True)
+# A test that accepts either source needs only one in the integration tier.
+SECOND_SOURCE = [pytest.mark.full_tier] if os.environ.get("STRONGROOM_TEST_VAULT") else []
 
 
-@pytest.fixture(params=["BAO", "VAULT"])
+@pytest.fixture(params=[pytest.param("BAO", marks=SECOND_SOURCE), "VAULT"])
 def source(request):
     variable = f"STRONGROOM_TEST_{request.param}"
     if request.param == "VAULT" and not os.environ.get(variable):
@@ -548,6 +550,7 @@ def test_ldap_waits_for_the_password_that_finds_groups(source, target):
 
 
 @only_vault
+@pytest.mark.full_tier
 def test_odd_names_and_large_items_move(source, target, accessor):
     policy(source, "limits", DENY)
     group(source, "/eng/platform", accessor, policies="limits")

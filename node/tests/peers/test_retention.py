@@ -89,6 +89,7 @@ def test_a_restore_refuses_an_incomplete_listing(vault):
         assert events(vault) == list("abcd")
 
 
+@pytest.mark.full_tier
 def test_a_refused_deletion_is_repeated_without_another_snapshot(vault):
     with faulty(S3Bucket) as bucket:
         old = [old_snapshot(number) for number in range(3)]
@@ -161,7 +162,7 @@ def stepping(tmp_path):
         yield vault, step
 
 
-@pytest.mark.parametrize("by", [20 * DAY, -20 * DAY])
+@pytest.mark.parametrize("by", [pytest.param(20 * DAY, marks=pytest.mark.full_tier), -20 * DAY])
 def test_a_schedule_goes_on_after_a_clock_step(stepping, tmp_path, by):
     vault, step = stepping
     with Schedule(vault, {"storage_type": "local"}, path_prefix=str(tmp_path), interval="2s") as schedule:
