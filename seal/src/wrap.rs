@@ -62,7 +62,12 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(15);
 pub struct SealWrapper {
     hsm: Hsm,
     /// The data key that writes use now.
-    current_dek: Mutex<CurrentDek>,
+    current_dek: Arc<Mutex<CurrentDek>>,
+    /// The data keys of requests and of background work, one of which is `current_dek`. They are
+    /// separate, so that a request never waits for a slow seal, and background work never uses a
+    /// key that left one out.
+    request_dek: Arc<Mutex<CurrentDek>>,
+    background_dek: Arc<Mutex<CurrentDek>>,
     /// SHA-256 of everything before the nonce → data key.
     dek_cache: SharedUnwrapCache<Arc<DataKey>>,
     /// SHA-256 of path and blob → barrier ciphertext.
@@ -111,11 +116,28 @@ impl SealWrapper {
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(sweep(Arc::downgrade(&dek_cache)));
         }
+        let request_dek = Arc::default();
         Self {
             hsm,
-            current_dek: Mutex::default(),
+            current_dek: Arc::clone(&request_dek),
+            request_dek,
+            background_dek: Arc::default(),
             dek_cache,
             value_cache: new_cache(),
+        }
+    }
+
+    /// Returns a wrapper for background work, which shares this one's caches; see
+    /// [`Hsm::waiting_for_all_seals`].
+    #[must_use]
+    pub fn waiting_for_all_seals(&self) -> Self {
+        Self {
+            hsm: self.hsm.waiting_for_all_seals(),
+            current_dek: Arc::clone(&self.background_dek),
+            request_dek: Arc::clone(&self.request_dek),
+            background_dek: Arc::clone(&self.background_dek),
+            dek_cache: Arc::clone(&self.dek_cache),
+            value_cache: Arc::clone(&self.value_cache),
         }
     }
 
@@ -220,7 +242,8 @@ impl SealWrapper {
     /// Wipes every data key and clears the caches. Used when the node is sealed and when its keys
     /// change.
     pub async fn clear(&self) {
-        *self.current_dek.lock().await = CurrentDek::default();
+        *self.request_dek.lock().await = CurrentDek::default();
+        *self.background_dek.lock().await = CurrentDek::default();
         self.dek_cache.invalidate_all();
         self.dek_cache.run_pending_tasks();
         self.value_cache.invalidate_all();

@@ -79,7 +79,7 @@ pub mod rewrap {
     #[allow(deprecated)]
     pub use crate::compat::rewrap::*;
     pub use crate::{
-        jobs::rewrap::step,
+        jobs::rewrap::{RewrapRetries, step},
         state::rewrap::{RewrapProgress, RewrapStatus, ValueCounts, status, value_counts},
     };
 }

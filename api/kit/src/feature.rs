@@ -71,6 +71,8 @@ pub enum Feature {
     /// Snapshots are loaded for reading and recovering secrets, and policies have the `recover`
     /// capability.
     LoadedSnapshots,
+    /// A mount records how many values the conversion of its seal wrap has skipped.
+    SkippedConversions,
 }
 
 impl Feature {
@@ -96,6 +98,7 @@ impl Feature {
             | Self::StrictPolicies
             | Self::FoldedNames
             | Self::PausedRestore
+            | Self::SkippedConversions
             | Self::LoadedSnapshots => 3,
         }
     }
@@ -120,6 +123,7 @@ impl Feature {
             Self::StrictPolicies => "strict policies",
             Self::PausedRestore => "restoring into the paused state",
             Self::LoadedSnapshots => "recovering secrets from a snapshot",
+            Self::SkippedConversions => "counting skipped values",
             Self::ConsoleSessions => "storing console sessions",
         }
     }

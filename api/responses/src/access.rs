@@ -103,10 +103,16 @@ pub struct MountResponse<Config = IgnoredAny, Mode = IgnoredAny> {
     /// The seal wrap mode in effect. Omitted without seal wrap, and if it is `envelope` by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seal_wrap_mode: Option<Mode>,
+    /// The number of values that the conversion has skipped and retries. Omitted if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub seal_wrap_skipped: Option<u64>,
     /// `converting` while stored values are being converted after a change of seal wrap, or
     /// `disabled` if `disable_sealwrap` is set. Otherwise omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seal_wrap_state: Option<Cow<'static, str>>,
+    /// What to do about `seal_wrap_skipped`. Omitted with it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub seal_wrap_warning: Option<String>,
     /// The type of the secrets engine or auth method.
     pub r#type: String,
     /// The UUID of the mount.

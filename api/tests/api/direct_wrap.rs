@@ -7,7 +7,7 @@ use std::{
 
 use serde_json::{Value, json};
 use strongroom_api::{
-    ports::LocalNode as _,
+    ports::{BarrierError, LocalNode as _},
     seal_wrap::{SealWrapConverter, direct_wrap_blocker},
 };
 use tokio::sync::Notify;
@@ -215,5 +215,44 @@ async fn a_step_that_runs_out_of_time_commits_what_it_has_read() {
     for expected in [[1, 1], [2, 0]] {
         assert!(converter.step(&core, false, Instant::now()).await.unwrap());
         assert_eq!(forms(&lab), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_conversion_that_skips_a_value_is_not_finished() {
+    let refused = BarrierError::HsmUnavailable("the input is too long".to_owned());
+    for (error, is_deleted) in [(BarrierError::Damaged, true), (refused, false)] {
+        let lab = lab().await;
+        let core = lab.nodes[0].core().unwrap();
+        core.storage().raise_feature_level(3);
+        for path in ["d", "e"] {
+            mount(&lab, path, "direct-uncached").await;
+        }
+        lab.set("d/bad", json!({ "v": 2 })).await;
+        lab.set("d/z", json!({ "v": 3 })).await;
+        *lab.cluster.failing_unwrap.lock().unwrap() = Some(("/bad", error));
+        for path in ["sys/mounts/d/tune", "sys/mounts/e/tune"] {
+            lab.set(path, json!({ "seal_wrap_mode": "envelope" })).await;
+        }
+
+        // Neither the other values nor the other mount wait for it.
+        convert(&lab, false).await;
+        assert_eq!(forms(&lab), [3, 1]);
+        assert!(get(&lab, "sys/mounts/e").await["seal_wrap_state"].is_null());
+        let shown = get(&lab, "sys/mounts/d").await;
+        assert_eq!(shown["seal_wrap_state"], "converting");
+        assert_eq!(shown["seal_wrap_skipped"], 1);
+        let blocker = direct_wrap_blocker(&core).await.unwrap().unwrap();
+        assert!(blocker.contains("Overwrite or delete"), "{blocker}");
+
+        if is_deleted {
+            assert_eq!(lab.as_root(0, "DELETE d/bad").await.code(), 204);
+        } else {
+            *lab.cluster.failing_unwrap.lock().unwrap() = None;
+        }
+        convert(&lab, false).await;
+        let shown = get(&lab, "sys/mounts/d").await;
+        assert!(shown["seal_wrap_state"].is_null() && shown["seal_wrap_skipped"].is_null());
+        assert!(forms(&lab)[1] == 0 && !is_direct_in_use(&lab).await);
     }
 }

@@ -7,7 +7,10 @@ use std::{
 
 use serde_json::{Value, json};
 use strongroom_api::{
-    ports::LocalNode as _, rewrap, seal_wrap::SealWrapConverter, storage::StorageError,
+    ports::{BarrierError, LocalNode as _},
+    rewrap,
+    seal_wrap::SealWrapConverter,
+    storage::StorageError,
 };
 
 use crate::support::{Fault, NOW_MS, lab::Lab};
@@ -238,6 +241,53 @@ async fn what_cannot_be_read_is_reported_and_stays() {
         (&json!(false), &json!(false))
     );
     assert!(lab.cluster.stored().contains(&(damaged, value)));
+}
+
+#[tokio::test]
+async fn a_value_that_the_seal_refuses_blocks_no_other_and_is_retried() {
+    let lab = filled(1).await;
+    lab.set("wrapped/0-bad", json!({ "v": "bad" })).await;
+    let refused = BarrierError::HsmUnavailable("the input is too long".to_owned());
+    *lab.cluster.failing_unwrap.lock().unwrap() = Some(("/0-bad", refused));
+    lab.cluster.new_keys(2, 2);
+    while step(&lab, 0).await.unwrap() {}
+    let shown = status(&lab).await;
+    assert_eq!(shown["entries"]["failed"], 1);
+    assert_eq!(shown["fully_wrapped"], false);
+    let stored = lab.cluster.stored();
+    assert_eq!(
+        stored
+            .iter()
+            .filter(|(_, value)| value.starts_with(b"W1"))
+            .count(),
+        1
+    );
+
+    // It may be intact.
+    let id = json!({ "id": shown["unreadable"][0]["id"] });
+    let discarded = lab.call(0, "PUT sys/sealwrap/discard", &lab.root, id).await;
+    assert!(
+        discarded.error().contains("no unreadable value"),
+        "{discarded:?}"
+    );
+
+    let core = lab.nodes[0].core().unwrap();
+    let (mut retries, now) = (rewrap::RewrapRetries::default(), Instant::now());
+    let deadline = now + Duration::from_secs(60);
+    assert_eq!(
+        retries.step(core.storage(), now, NOW_MS, deadline).await,
+        Ok(false)
+    );
+    *lab.cluster.failing_unwrap.lock().unwrap() = None;
+    for (at, is_due) in [(now, false), (deadline, true)] {
+        assert_eq!(
+            retries.step(core.storage(), at, NOW_MS, deadline).await,
+            Ok(is_due)
+        );
+    }
+    while step(&lab, 0).await.unwrap() {}
+    assert_eq!(status(&lab).await["fully_wrapped"], true);
+    assert_eq!(named(&lab), (vec![2], vec![2]));
 }
 
 #[tokio::test]

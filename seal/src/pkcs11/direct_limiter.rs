@@ -62,6 +62,10 @@ impl DirectWrapLimiter {
         }
     }
 
+    pub(crate) fn worker_count(&self) -> usize {
+        self.worker_count
+    }
+
     /// The number of calls that may be queued or running at once.
     pub(crate) fn max_in_flight(&self) -> usize {
         2 * self.worker_count
@@ -69,6 +73,13 @@ impl DirectWrapLimiter {
 
     /// Waits for a permit, in order of arrival. Fails with `Overloaded` after the call deadline.
     pub(crate) async fn acquire(&self) -> Result<ChunkPermit<'_>, HsmError> {
+        let permit = tokio::time::timeout(self.timeout, self.acquire_without_deadline()).await;
+        permit.unwrap_or(Err(HsmError::Overloaded))
+    }
+
+    /// Waits for a permit, in order of arrival. The wait ends, because each call ahead has a
+    /// deadline.
+    pub(crate) async fn acquire_without_deadline(&self) -> Result<ChunkPermit<'_>, HsmError> {
         self.counts.send_if_modified(|counts| {
             counts.pending += 1;
             false
@@ -77,13 +88,7 @@ impl DirectWrapLimiter {
             counts: &self.counts,
             permit: None,
         };
-        let permit = tokio::time::timeout(self.timeout, self.permits.acquire()).await;
-        chunk.permit = Some(
-            permit
-                .ok()
-                .and_then(Result::ok)
-                .ok_or(HsmError::Overloaded)?,
-        );
+        chunk.permit = Some(self.permits.acquire().await.or(Err(HsmError::Overloaded))?);
         Ok(chunk)
     }
 

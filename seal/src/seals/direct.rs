@@ -20,7 +20,7 @@ use crate::{
 
 /// Once one seal has encrypted a value of up to this many chunks, the others get only a grace
 /// period (`race`). A longer value waits for every seal, because a slower one might never finish in
-/// that time.
+/// that time. So does background work.
 const MAX_CHUNKS_WITH_GRACE: usize = 16;
 
 impl SealKey {
@@ -92,7 +92,7 @@ impl Hsm {
         };
         let attempts = key.parts().map(|part| encrypt_slot(part).boxed()).collect();
         let outcomes = race::collect_outcomes(attempts, GraceStart::AfterSuccess, |_| {
-            chunks.len() <= MAX_CHUNKS_WITH_GRACE
+            chunks.len() <= MAX_CHUNKS_WITH_GRACE && !self.waits_for_all_seals()
         })
         .await;
 
@@ -200,7 +200,11 @@ impl Hsm {
                 ..first_position.clone()
             };
             let call = async move {
-                let _permit = limiter.acquire().await?;
+                let _permit = if self.waits_for_all_seals() {
+                    limiter.acquire_without_deadline().await?
+                } else {
+                    limiter.acquire().await?
+                };
                 let chunk = chunk.to_vec();
                 let work = move |key: &dyn SealCipher| work(key, &position, &chunk);
                 self.with_key(part, key_use, work).await
@@ -208,7 +212,14 @@ impl Hsm {
             calls.push(call.boxed());
         }
 
-        let results = stream::iter(calls).buffered(limiter.max_in_flight());
+        // Background work takes one call for each session, so that no chunk spends its deadline
+        // behind another of the same value.
+        let concurrency = if self.waits_for_all_seals() {
+            limiter.worker_count()
+        } else {
+            limiter.max_in_flight()
+        };
+        let results = stream::iter(calls).buffered(concurrency);
         results.try_collect().await
     }
 }

@@ -32,7 +32,17 @@ pub struct Hsm(
     pub(super) Arc<SealHandleState>,
     /// The seal configuration whose keys this handle is restricted to; see [`Hsm::bound_to`].
     Option<Arc<SealConfig>>,
+    SlowSealPolicy,
 );
+
+/// How a handle wraps a value when one of several seals is slower than another.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SlowSealPolicy {
+    /// A seal that misses the grace period (`race`) is left out.
+    LeaveOut,
+    /// See [`Hsm::waiting_for_all_seals`].
+    Wait,
+}
 
 /// The state that all clones of an [`Hsm`] share.
 pub(super) struct SealHandleState {
@@ -139,14 +149,26 @@ impl Hsm {
             failed_unseal_trial: std::sync::Mutex::default(),
             snapshot_unseal_key: std::sync::Mutex::default(),
         };
-        Self(Arc::new(state), None)
+        Self(Arc::new(state), None, SlowSealPolicy::LeaveOut)
     }
 
     /// Returns a handle for the data that belongs to `config`. It follows rotations, but has no
     /// keys while a restore has opened different keys under the same version numbers.
     #[must_use]
     pub fn bound_to(&self, config: &SealConfig) -> Self {
-        Self(Arc::clone(&self.0), Some(Arc::new(config.clone())))
+        Self(Arc::clone(&self.0), Some(Arc::new(config.clone())), self.2)
+    }
+
+    /// Returns a handle for background work. When it wraps a value, it waits for every healthy seal
+    /// however slow it is, as long as each call meets its deadline. A seal that fails is still left
+    /// out.
+    #[must_use]
+    pub fn waiting_for_all_seals(&self) -> Self {
+        Self(Arc::clone(&self.0), self.1.clone(), SlowSealPolicy::Wait)
+    }
+
+    pub(super) fn waits_for_all_seals(&self) -> bool {
+        self.2 == SlowSealPolicy::Wait
     }
 
     /// Whether this handle may use the keys of `opened`: no version in it has a different key than

@@ -223,7 +223,7 @@ impl Hsm {
             .map(|part| self.wrap_with_part(part, path, plaintext))
             .collect();
         let outcomes = race::collect_outcomes(attempts, GraceStart::AfterSuccess, |_| {
-            required == WrapRequirement::Any
+            required == WrapRequirement::Any && !self.waits_for_all_seals()
         })
         .await;
 

@@ -1,11 +1,12 @@
 //! Direct seal wrap on a real SoftHSM.
 
-use crate::common::{block_on, establish, isolated};
+use crate::common::{MODULE, block_on, establish, isolated};
 use futures_util::future::join_all;
+use std::time::Duration;
 use strongroom_seal::{
-    hsm::{Hsm, HsmConfig, HsmError, Mechanism},
+    hsm::{Hsm, HsmConfig, HsmError, Mechanism, NamedSeal, Seal},
     inspect::{ValueLayer, describe},
-    wrap::{SealWrapper, is_direct, wrapped_by},
+    wrap::{SealWrapper, is_direct, is_partial, wrapped_by},
 };
 
 const CHUNK: usize = 8192;
@@ -106,6 +107,51 @@ fn a_backlog_of_writes_shares_few_proofs() {
             let session_proofs = after[0] - before[0] - WRITES;
             let proofs = (after[1] - before[1]).saturating_sub(2 * session_proofs);
             assert!(proofs <= WRITES / 8, "{proofs}");
+        });
+    });
+}
+
+#[test]
+fn background_work_waits_for_a_slow_seal() {
+    isolated("background_work_waits_for_a_slow_seal", |token| {
+        // A copy of the library has its own state.
+        let lib = token.dir.join("fast.so");
+        std::fs::copy(MODULE, &lib).unwrap();
+        token.add_token("fast");
+        let fast = HsmConfig {
+            lib,
+            token_label: Some("fast".to_owned()),
+            pin_guard: token.dir.join("fast-guard.json"),
+            ..token.config()
+        };
+        let slow = HsmConfig {
+            max_parallel: 8,
+            call_deadline: Duration::from_secs(30),
+            ..token.chaos_config()
+        };
+        let seals = [("fast", fast), ("slow", slow)].map(|(name, config)| NamedSeal {
+            name: Some(name.to_owned()),
+            ..Seal::Hsm(Box::new(config)).into()
+        });
+        block_on(async {
+            let hsm = Hsm::with_seals(seals.into(), false).unwrap();
+            establish(&hsm).await.unwrap();
+            hsm.open_missing_parts().await;
+            hsm.wrap_core("p", b"first").await.unwrap();
+            let request = SealWrapper::new(hsm);
+            let background = request.waiting_for_all_seals();
+
+            token.order("delay 2800 C_Encrypt");
+            let partial = async |wrapper: &SealWrapper| {
+                let wrapped = tokio::try_join!(
+                    wrapper.wrap("p", b"value"),
+                    wrapper.hsm_seal("p", b"value"),
+                    wrapper.wrap_direct("p", b"value"),
+                );
+                <[_; 3]>::from(wrapped.unwrap()).map(|stored| is_partial(&stored))
+            };
+            let partial = tokio::join!(partial(&request), partial(&background));
+            assert_eq!(partial, ([true; 3], [false; 3]));
         });
     });
 }

@@ -1,5 +1,6 @@
 //! The leader's background work. What is left to do is stored, so the next leader continues it.
 
+mod backoff;
 mod import_reminder;
 mod namespace_removal;
 mod poll;

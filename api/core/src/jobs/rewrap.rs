@@ -4,16 +4,17 @@
 //! A partial wrap is a value that was written while one of several seals was unavailable, so that
 //! this seal cannot decrypt it.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use futures_util::StreamExt as _;
 use strongroom_kit::time::UnixMillis;
 
+use super::backoff::RetryBackoff;
 use crate::{
-    ports::{KeysInUse, RequestId, StoreError},
-    state::rewrap::{PATH, RewrapProgress, last_partial_wrap_index, status, unreadable},
-    storage::{Batch, ReencryptOutcome, Storage, StorageError},
+    ports::{KeysInUse, StoreError},
+    state::rewrap::{PATH, RewrapProgress, begin, last_partial_wrap_index, status, unreadable},
+    storage::{Batch, ReencryptOutcome, RequiredSeals, Storage, StorageError},
 };
 
 /// Stored keys that are listed at once.
@@ -26,6 +27,78 @@ const KEYS_PER_CHECKPOINT: u64 = 16 * KEYS_PER_SCAN as u64;
 const MAX_BATCH_CONFLICTS: u32 = 3;
 /// Maximum number of attempts to write a single value.
 const MAX_SINGLE_VALUE_ATTEMPTS: usize = 16;
+/// How long after a rewrap all values are scanned again, if its failures cannot be retried one by
+/// one.
+const FULL_RETRY_DELAY: Duration = Duration::from_secs(3600);
+
+/// Retries the values that the last rewrap could not re-encrypt, with backoff.
+#[derive(Default)]
+pub struct RewrapRetries {
+    backoff: RetryBackoff,
+}
+
+impl RewrapRetries {
+    /// If a retry is due at `now`, tries the failed values, and starts another rewrap if one
+    /// succeeds. Returns whether it has started one. Only the leader can call this.
+    ///
+    /// # Errors
+    /// Storage cannot be read or written.
+    pub async fn step(
+        &mut self,
+        storage: &Storage,
+        now: Instant,
+        now_ms: u64,
+        deadline: Instant,
+    ) -> Result<bool, StorageError> {
+        let status = status(storage).await?;
+        if status.is_complete {
+            self.backoff = RetryBackoff::default();
+        }
+        if status.is_complete || status.is_running || !self.backoff.is_due(now) {
+            return Ok(false);
+        }
+        let last = status.progress.unwrap_or_default();
+
+        let started_at = Instant::now();
+        let storage = &storage.waiting_for_all_seals();
+        let may_succeed = may_succeed(storage, &last, now_ms, deadline).await;
+        self.backoff.record_failure(now + started_at.elapsed());
+        if !may_succeed? {
+            return Ok(false);
+        }
+        let Some(batch) = begin(storage, now_ms).await? else {
+            return Ok(false);
+        };
+        storage.commit_reencrypted(batch, deadline).await?;
+        Ok(true)
+    }
+}
+
+/// Whether another rewrap may complete a value that the `last` one could not.
+async fn may_succeed(
+    storage: &Storage,
+    last: &RewrapProgress,
+    now_ms: u64,
+    deadline: Instant,
+) -> Result<bool, StorageError> {
+    let is_full_retry_due =
+        Duration::from_millis(now_ms.saturating_sub(last.ended_ms)) >= FULL_RETRY_DELAY;
+    let keys = last.keys();
+    for failure in unreadable::list_recorded(storage, last).await? {
+        let key = failure.stored_key()?;
+        let outcome = match storage.reencrypt(&key, &keys).await {
+            Ok(Some(outcome)) => rewrap_single_value(storage, &key, &keys, outcome, deadline).await,
+            outcome => outcome,
+        };
+        if outcome.is_ok() {
+            return Ok(true);
+        }
+        if Instant::now() >= deadline {
+            return Ok(is_full_retry_due);
+        }
+    }
+    Ok(is_full_retry_due && last.failed > unreadable::MAX_RECORDED)
+}
 
 /// Advances the rewrap by one bounded step. Returns `false` if there is nothing to do. Only the
 /// leader can call this.
@@ -40,6 +113,7 @@ pub async fn step(storage: &Storage, now_ms: u64, deadline: Instant) -> Result<b
             return Ok(false);
         }
     }
+    let storage = &storage.waiting_for_all_seals();
     let mut conflicts = 0;
     loop {
         let one_per_command = conflicts >= MAX_BATCH_CONFLICTS;
@@ -83,6 +157,9 @@ async fn try_step(
     let started_at = Instant::now();
     let time_budget = deadline.saturating_duration_since(Instant::now()) / 2;
 
+    // A failure of the seals that ends the step after its progress is committed.
+    let mut outage = None;
+
     'step: while values < VALUES_PER_COMMAND
         && progress.processed - processed_before < KEYS_PER_CHECKPOINT
     {
@@ -102,15 +179,20 @@ async fn try_step(
                 progress.after = BASE64.encode(&key);
                 continue;
             }
-            let outcome = match storage.reencrypt_prefetched(&key, read, &keys).await {
+            let mut outcome = storage.reencrypt_prefetched(&key, read, &keys).await;
+            // A seal that has just recovered must not leave a failed value behind.
+            if outcome.as_ref().is_err_and(unreadable::is_seal_failure)
+                && storage.can_wrap(RequiredSeals::All).await
+            {
+                outcome = storage.reencrypt(&key, &keys).await;
+            }
+            let outcome = match outcome {
                 Ok(Some(outcome)) if one_per_command || outcome.command_bytes() > max_bytes / 2 => {
                     rewrap_single_value(storage, &key, &keys, outcome, deadline).await
                 }
                 outcome => outcome,
             };
 
-            progress.after = BASE64.encode(&key);
-            progress.processed += 1;
             match outcome {
                 Ok(Some(outcome)) => {
                     progress.count_value(&outcome);
@@ -122,12 +204,19 @@ async fn try_step(
                 }
                 // The value was deleted after it was listed.
                 Ok(None) => {}
-                Err(error) => {
-                    progress
-                        .count_failure(storage, &key, error, deadline)
-                        .await?
-                }
+                Err(error) => match progress.count_failure(storage, &key, error, deadline).await {
+                    Err(error)
+                        if unreadable::is_seal_failure(&error)
+                            && progress.processed > processed_before =>
+                    {
+                        outage = Some(error);
+                        break 'step;
+                    }
+                    counted => counted?,
+                },
             }
+            progress.after = BASE64.encode(&key);
+            progress.processed += 1;
             if values >= VALUES_PER_COMMAND
                 || bytes > max_bytes
                 || started_at.elapsed() > time_budget
@@ -140,9 +229,7 @@ async fn try_step(
     // On a DR secondary, replicated values keep their barrier key terms.
     progress.kept_terms |= was_secondary || storage.barrier().dr_role().is_secondary();
     progress.put(precondition, &mut batch)?;
-    storage
-        .commit_maintenance(batch, &RequestId::random(), deadline)
-        .await?;
+    storage.commit_reencrypted(batch, deadline).await?;
     if progress.done {
         tracing::info!(
             values = progress.processed,
@@ -151,7 +238,7 @@ async fn try_step(
             "the rewrap has finished"
         );
     }
-    Ok(())
+    outage.map_or(Ok(()), Err)
 }
 
 /// Writes the value of `outcome` in a command of its own, and re-encrypts it again if a concurrent
@@ -169,10 +256,7 @@ async fn rewrap_single_value(
         };
         let mut batch = Batch::default();
         batch.put_reencrypted(reencrypted);
-        match storage
-            .commit_maintenance(batch, &RequestId::random(), deadline)
-            .await
-        {
+        match storage.commit_reencrypted(batch, deadline).await {
             Ok(_) => {
                 outcome.is_committed = true;
                 return Ok(Some(outcome));

@@ -10,65 +10,102 @@
 //! - A mount whose seal wrap was ever changed accepts values in every layer that it has had, so no
 //!   order of changes, writes and conversions makes a value unreadable.
 //! - A value is replaced only if neither it nor the mount has changed since it was read.
+//! - A conversion is finished only after a scan that has skipped nothing. A value that cannot be
+//!   converted holds up neither other values nor other mounts: the scan is repeated with backoff.
 //! - When seal wrap is turned on, all of the mount's values are converted, not just secrets: only
 //!   the engine knows which values are secrets.
 //!
 //! The mode is envelope or direct seal wrap. Suspended means turned off by `disable_sealwrap`;
 //! `always_wrapped` means that only the mode has ever changed.
 
-use std::time::Instant;
+use std::{collections::BTreeMap, time::Instant};
 
 use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use strongroom_kit::feature::Feature;
 
-use super::wrapped_responses::{self, WrappedResponsePass};
+use super::{
+    backoff::RetryBackoff,
+    wrapped_responses::{self, WrappedResponsePass},
+};
 #[doc(hidden)]
 #[allow(deprecated)]
 pub use crate::compat::seal_wrap::*;
 use crate::{
-    ports::{Precondition, RequestId, StoreError},
+    ports::{RequestId, StoreError},
     state::{
         core::Core,
         mounts::{
             Mount, MountChange, MountError, MountTable,
-            seal_wrap::{SealWrapChange, SealWrapConfig},
+            seal_wrap::{SKIPPED_VALUES_ADVICE, SealWrapChange, SealWrapConfig},
         },
         rewrap::unreadable::RewrapFailure,
     },
-    storage::{Batch, ConversionScope, Layer, StorageError},
+    storage::{
+        ConversionScope, Layer, ReencryptedValue, RequiredSeals, Storage, StorageEntry,
+        StorageError,
+    },
 };
 
 /// Maximum number of values that a step checks.
 const VALUES_PER_STEP: usize = 64;
+/// Maximum number of values that are wrapped concurrently.
+const CONCURRENT_WRAPS: usize = 8;
 /// Approximate size that encryption and an envelope add to a value.
 const VALUE_OVERHEAD_BYTES: usize = 512;
 
 /// The leader's progress in converting mounts.
 #[derive(Default)]
 pub struct SealWrapConverter {
-    cursor_scope: CursorScope,
-    /// The last stored key that was checked.
-    last_key: Option<Bytes>,
-    /// The last step has conflicted with a concurrent write.
-    had_conflict: bool,
-    /// Runs after all mounts are converted.
+    /// By the UUID of the mount.
+    scans: BTreeMap<String, MountScan>,
+    /// Runs when no mount's scan is due.
     wrapped_responses: WrappedResponsePass,
 }
 
-/// The conversion that [`SealWrapConverter::last_key`] belongs to. The scan restarts when it
-/// changes.
+/// The scan of one mount's values.
+#[derive(Default)]
+struct MountScan {
+    scope: ScanScope,
+    /// The last stored key that was checked.
+    last_key: Option<Bytes>,
+    /// The next step takes only one value, because the last command has conflicted with a
+    /// concurrent write, or was too large.
+    is_next_step_single: bool,
+    /// The number of values up to `last_key` that could not be converted.
+    skipped: u64,
+    /// Why the last of them was skipped.
+    last_error: String,
+    backoff: RetryBackoff,
+}
+
+/// The conversion that a [`MountScan`] belongs to. The scan restarts when it changes.
 #[derive(Default, PartialEq, Eq)]
-struct CursorScope {
-    mount_uuid: String,
+struct ScanScope {
     /// The number of changes to the mount's seal wrap.
     change_count: u64,
     restore_count: u64,
 }
 
+/// What a step has found under a stored key.
+enum ScannedValue<T> {
+    /// Already converted, or deleted.
+    Done,
+    /// A value to be written: first its path and plaintext, then its new stored form.
+    Pending(T),
+    /// Why the value cannot be converted now.
+    Skipped(String),
+}
+
+/// A path and its value.
+type PlainValue = (String, StorageEntry);
+
 /// The state of a mount's conversion after a step.
 #[derive(PartialEq, Eq)]
 enum ConversionProgress {
     MorePending,
-    Finished,
+    /// The scan has reached the last key.
+    Scanned,
 }
 
 impl SealWrapConverter {
@@ -129,134 +166,241 @@ impl SealWrapConverter {
             }
         }
 
+        self.scans.retain(|uuid, _| {
+            let change = table
+                .find_by_uuid(uuid)
+                .and_then(|mount| mount.seal_wrap_changed);
+            change.is_some_and(|change| change.converting)
+        });
+        let storage = &core.storage().waiting_for_all_seals();
         for mount in mounts() {
             let Some(changed) = mount.seal_wrap_changed.filter(|change| change.converting) else {
                 continue;
             };
-            let progress = self.convert_batch(core, &table, mount, deadline).await?;
-            if progress == ConversionProgress::Finished {
-                let finished = SealWrapChange {
-                    count: changed.count,
-                    always_wrapped: changed.always_wrapped,
-                    ..SealWrapChange::default()
+            let scope = ScanScope {
+                change_count: changed.count,
+                restore_count: storage.barrier().keys_in_use().restores,
+            };
+            let scan = self.scans.entry(mount.uuid.clone()).or_default();
+            if scan.scope != scope {
+                *scan = MountScan {
+                    scope,
+                    ..MountScan::default()
                 };
-                update_mount_if_unchanged(core, mount, deadline, |mount| {
-                    mount.seal_wrap_changed = Some(finished)
-                })
-                .await?;
-                tracing::info!(
-                    kind = mount.kind,
-                    "finished converting a mount's values after a change of seal_wrap"
-                );
+            }
+            if !scan.backoff.is_due(Instant::now()) {
+                continue;
+            }
+            let progress = scan.convert_batch(storage, &table, mount, deadline).await?;
+            if progress == ConversionProgress::Scanned {
+                scan.record_result(core, mount, deadline).await?;
             }
             return Ok(true);
         }
 
-        self.wrapped_responses
-            .step(core.storage(), &table, deadline)
-            .await
+        self.wrapped_responses.step(storage, &table, deadline).await
+    }
+}
+
+impl MountScan {
+    /// After a complete scan, finishes the conversion, or stores the number of skipped values and
+    /// schedules another scan.
+    async fn record_result(
+        &mut self,
+        core: &Core,
+        mount: &Mount,
+        deadline: Instant,
+    ) -> Result<(), StorageError> {
+        let before = mount.seal_wrap_changed.unwrap_or_default();
+        let skipped = std::mem::take(&mut self.skipped);
+        let after = if skipped == 0 {
+            SealWrapChange {
+                count: before.count,
+                always_wrapped: before.always_wrapped,
+                ..SealWrapChange::default()
+            }
+        } else {
+            self.backoff.record_failure(Instant::now());
+            tracing::warn!(
+                kind = mount.kind,
+                accessor = mount.accessor,
+                skipped,
+                error = self.last_error,
+                "the conversion of a mount's seal wrap has skipped values; {SKIPPED_VALUES_ADVICE}"
+            );
+            let may_store = core.storage().feature_level() >= Feature::SkippedConversions.level();
+            SealWrapChange {
+                skipped: may_store.then_some(skipped),
+                ..before
+            }
+        };
+
+        if after != before {
+            update_mount_if_unchanged(core, mount, deadline, |mount| {
+                mount.seal_wrap_changed = Some(after)
+            })
+            .await?;
+        }
+        if skipped == 0 {
+            tracing::info!(
+                kind = mount.kind,
+                "finished converting a mount's values after a change of seal_wrap"
+            );
+        }
+        Ok(())
     }
 
     /// Converts the next values of `mount` in one command.
     async fn convert_batch(
         &mut self,
-        core: &Core,
+        storage: &Storage,
         table: &MountTable,
         mount: &Mount,
         deadline: Instant,
     ) -> Result<ConversionProgress, StorageError> {
-        let storage = core.storage();
-        let SealWrapChange {
-            count,
-            only_mode_changed,
-            ..
-        } = mount.seal_wrap_changed.unwrap_or_default();
-        let cursor_scope = CursorScope {
-            mount_uuid: mount.uuid.clone(),
-            change_count: count,
-            restore_count: storage.barrier().keys_in_use().restores,
-        };
-        if self.cursor_scope != cursor_scope {
-            *self = Self {
-                cursor_scope,
-                ..Self::default()
-            };
-        }
-
-        let limit = if self.had_conflict {
-            1
-        } else {
-            VALUES_PER_STEP
-        };
-        let mut batch = Batch::default();
-        let mut bytes = 0;
-        let mut last_key = None;
-        // Each value with direct seal wrap takes an HSM call: a slow HSM must leave time to commit
-        // what was read.
+        // Each value with direct seal wrap takes HSM calls: a slow HSM must leave time to commit.
         let started_at = Instant::now();
         let time_budget = deadline.saturating_duration_since(started_at) / 4;
+        let scanned = self
+            .read_values(storage, mount, started_at + time_budget)
+            .await?;
 
-        let scope = if only_mode_changed {
-            ConversionScope::SealWrapped
-        } else {
-            ConversionScope::All
-        };
-        for key in storage
-            .keys_after(&mount.folder(), self.last_key.as_deref(), limit)
-            .await?
-        {
-            let unconverted = match storage
-                .read_if_in_other_layer(&key, mount.data_layer(), scope)
-                .await
-            {
-                Ok(unconverted) => unconverted,
-                Err(error) => {
-                    if let Some(value) = RewrapFailure::diagnose(storage, &key, error).await? {
-                        tracing::warn!(
-                            error = value.error,
-                            "skipping an unreadable value while converting a mount's seal wrap"
-                        );
-                    }
-                    None
-                }
-            };
-            if let Some((path, mut entry)) = unconverted {
-                bytes += entry.value.len() + 2 * key.len() + VALUE_OVERHEAD_BYTES;
-                if bytes > storage.max_batch_bytes() && batch.has_changes() {
-                    break;
-                }
-                batch.check_stored(key.to_vec(), Precondition::ModIndex(entry.mod_index));
-                batch.put(path, std::mem::take(&mut *entry.value), mount.data_layer());
+        let layer = mount.data_layer();
+        let mut conversions = Vec::new();
+        for (key, value) in scanned {
+            conversions.push(async move {
+                let converted = convert_value(storage, &key, value, layer).await;
+                (key, converted)
+            });
+        }
+        let mut conversions = stream::iter(conversions).buffered(CONCURRENT_WRAPS).boxed();
+        let mut last_key = None;
+        let mut values = Vec::new();
+        let mut skip_reasons = Vec::new();
+        while let Some((key, converted)) = conversions.next().await {
+            match converted? {
+                ScannedValue::Done => {}
+                ScannedValue::Pending(value) => values.push(value),
+                ScannedValue::Skipped(reason) => skip_reasons.push(reason),
             }
             last_key = Some(key);
-            if started_at.elapsed() >= time_budget {
+            if started_at.elapsed() >= 2 * time_budget {
                 break;
             }
         }
+        drop(conversions);
 
-        self.had_conflict = false;
-        if batch.has_changes() {
+        self.is_next_step_single = false;
+        let value_count = values.len();
+        if value_count > 0 {
+            let mut batch = storage.batch_of_converted(values);
             table.require_unchanged(&mut batch);
-            match storage
-                .commit_maintenance(batch, &RequestId::random(), deadline)
-                .await
-            {
+            match storage.commit_reencrypted(batch, deadline).await {
                 Ok(_) => {}
-                Err(StorageError::Store(StoreError::CheckFailed)) => {
-                    self.had_conflict = true;
+                Err(error @ StorageError::Store(StoreError::TooLarge { .. }))
+                    if value_count == 1 =>
+                {
+                    skip_reasons.push(error.to_string());
+                }
+                Err(StorageError::Store(StoreError::CheckFailed | StoreError::TooLarge { .. })) => {
+                    self.is_next_step_single = true;
                     return Ok(ConversionProgress::MorePending);
                 }
                 Err(error) => return Err(error),
             }
         }
 
+        self.skipped += skip_reasons.len() as u64;
+        if let Some(reason) = skip_reasons.pop() {
+            self.last_error = reason;
+        }
         self.last_key = last_key;
         Ok(if self.last_key.is_some() {
             ConversionProgress::MorePending
         } else {
-            ConversionProgress::Finished
+            ConversionProgress::Scanned
         })
     }
+
+    /// Reads the values for one command: at least one, unless the scan has reached the last key,
+    /// and no more after `until`.
+    async fn read_values(
+        &self,
+        storage: &Storage,
+        mount: &Mount,
+        until: Instant,
+    ) -> Result<Vec<(Bytes, ScannedValue<PlainValue>)>, StorageError> {
+        let limit = if self.is_next_step_single {
+            1
+        } else {
+            VALUES_PER_STEP
+        };
+        let change = mount.seal_wrap_changed.unwrap_or_default();
+        let scope = if change.only_mode_changed {
+            ConversionScope::SealWrapped
+        } else {
+            ConversionScope::All
+        };
+
+        let mut scanned = Vec::new();
+        let mut bytes = 0;
+        for key in storage
+            .keys_after(&mount.folder(), self.last_key.as_deref(), limit)
+            .await?
+        {
+            let value = match storage
+                .read_if_in_other_layer(&key, mount.data_layer(), scope)
+                .await
+            {
+                Ok(None) => ScannedValue::Done,
+                Ok(Some((path, entry))) => {
+                    let is_first = bytes == 0;
+                    bytes += entry.value.len() + 2 * key.len() + VALUE_OVERHEAD_BYTES;
+                    if bytes > storage.max_batch_bytes() && !is_first {
+                        break;
+                    }
+                    ScannedValue::Pending((path, entry))
+                }
+                Err(error) => skip(storage, &key, error).await?,
+            };
+            scanned.push((key, value));
+            if Instant::now() >= until {
+                break;
+            }
+        }
+        Ok(scanned)
+    }
+}
+
+async fn convert_value(
+    storage: &Storage,
+    key: &[u8],
+    value: ScannedValue<PlainValue>,
+    layer: Layer,
+) -> Result<ScannedValue<ReencryptedValue>, StorageError> {
+    match value {
+        ScannedValue::Done => Ok(ScannedValue::Done),
+        ScannedValue::Skipped(reason) => Ok(ScannedValue::Skipped(reason)),
+        ScannedValue::Pending((path, entry)) => {
+            match storage.convert(key, &path, &entry, layer).await {
+                Ok(converted) => Ok(ScannedValue::Pending(converted)),
+                Err(error) => skip(storage, key, error).await,
+            }
+        }
+    }
+}
+
+/// Skips the value under `key`, whose conversion failed with `error`. Fails with `error` if that is
+/// not specific to the value.
+async fn skip<T>(
+    storage: &Storage,
+    key: &[u8],
+    error: StorageError,
+) -> Result<ScannedValue<T>, StorageError> {
+    let failure = RewrapFailure::diagnose(storage, key, error, RequiredSeals::Any).await?;
+    Ok(failure.map_or(ScannedValue::Done, |failure| {
+        ScannedValue::Skipped(failure.error)
+    }))
 }
 
 /// The condition that must be met before no value has direct seal wrap, as a clause for an error
@@ -280,10 +424,14 @@ pub async fn direct_wrap_blocker(core: &Core) -> Result<Option<String>, StorageE
         return Ok(Some(reason.to_owned()));
     }
     Ok(direct_mount.map(|mount| {
+        let warning = mount.seal_wrap_warning();
         format!(
             "the mount with the accessor {} has seal_wrap_mode=envelope and has finished \
-             converting",
-            mount.accessor
+             converting{}",
+            mount.accessor,
+            warning
+                .map(|warning| format!(" ({warning})"))
+                .unwrap_or_default()
         )
     }))
 }

@@ -1,19 +1,21 @@
 //! Converts wrapped responses whose layer is not that of the mount that produced them: after a
 //! change of its seal wrap, an upgrade or an import. A new leader checks all cubbyholes once, which
-//! needs no HSM where nothing is to be converted.
+//! needs no HSM where nothing is to be converted. A pass that has skipped a response is repeated
+//! with backoff.
 
 use std::time::Instant;
 
 use bytes::Bytes;
 
+use super::backoff::RetryBackoff;
 use crate::{
-    ports::{Precondition, RequestId, StoreError},
+    ports::StoreError,
     state::{
         mounts::{Mount, MountTable},
         response_wrapping,
         rewrap::unreadable::RewrapFailure,
     },
-    storage::{Batch, ConversionScope, Storage, StorageError},
+    storage::{ConversionScope, RequiredSeals, Storage, StorageError},
 };
 
 /// Stored keys that are listed at once.
@@ -37,6 +39,9 @@ pub(super) struct WrappedResponsePass {
     remaining_cubbyholes: Vec<String>,
     /// The last stored key that was checked in it.
     last_key: Option<Bytes>,
+    /// The number of responses that this pass could not convert.
+    skipped: u64,
+    backoff: RetryBackoff,
 }
 
 impl WrappedResponsePass {
@@ -63,8 +68,11 @@ impl WrappedResponsePass {
         });
         if self.trigger != trigger {
             self.trigger = trigger;
-            self.remaining_cubbyholes = cubbyholes(table).map(|mount| mount.uuid.clone()).collect();
-            self.last_key = None;
+            self.backoff = RetryBackoff::default();
+            self.restart(table);
+        }
+        if !self.backoff.is_due(Instant::now()) {
+            return Ok(false);
         }
 
         let started_at = Instant::now();
@@ -78,7 +86,12 @@ impl WrappedResponsePass {
                 for key in &keys {
                     match convert_response(storage, table, cubbyhole, key, deadline).await {
                         Err(StorageError::Store(StoreError::CheckFailed)) => return Ok(true),
-                        Err(error) => drop(RewrapFailure::diagnose(storage, key, error).await?),
+                        Err(error) => {
+                            let failure =
+                                RewrapFailure::diagnose(storage, key, error, RequiredSeals::Any);
+                            let is_skipped = failure.await?.is_some();
+                            self.skipped += u64::from(is_skipped);
+                        }
                         Ok(()) => {}
                     }
                     self.last_key = Some(key.clone());
@@ -93,7 +106,23 @@ impl WrappedResponsePass {
             self.remaining_cubbyholes.pop();
             self.last_key = None;
         }
+
+        if self.skipped > 0 {
+            tracing::warn!(
+                skipped = self.skipped,
+                "some wrapped responses could not be converted to the seal wrap of their mounts; \
+                 the leader retries them until their tokens are used, revoked or expired"
+            );
+            self.backoff.record_failure(Instant::now());
+            self.restart(table);
+        }
         Ok(false)
+    }
+
+    fn restart(&mut self, table: &MountTable) {
+        self.remaining_cubbyholes = cubbyholes(table).map(|mount| mount.uuid.clone()).collect();
+        self.last_key = None;
+        self.skipped = 0;
     }
 }
 
@@ -126,15 +155,13 @@ async fn convert_response(
 
     let layer = response_wrapping::response_layer(storage, mount.data_layer());
     let unconverted = storage.read_if_in_other_layer(key, layer, ConversionScope::All);
-    let Some((path, mut entry)) = unconverted.await? else {
+    let Some((path, entry)) = unconverted.await? else {
         return Ok(());
     };
-    let mut batch = Batch::default();
-    batch.check_stored(key.to_vec(), Precondition::ModIndex(entry.mod_index));
-    batch.put(path, std::mem::take(&mut *entry.value), layer);
+    let converted = storage.convert(key, &path, &entry, layer).await?;
+    let mut batch = storage.batch_of_converted(vec![converted]);
     table.require_unchanged(&mut batch);
-    let id = RequestId::random();
-    storage.commit_maintenance(batch, &id, deadline).await?;
+    storage.commit_reencrypted(batch, deadline).await?;
     Ok(())
 }
 

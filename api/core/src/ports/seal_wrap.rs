@@ -1,5 +1,7 @@
 //! Seal wrap: the HSM's layer on top of the barrier.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 
@@ -40,6 +42,11 @@ pub trait SealWrap: Send + Sync + 'static {
     /// input fails with `Damaged`.
     async fn unwrap_direct(&self, _path: &str, _stored: &[u8]) -> Result<Bytes, BarrierError> {
         Err(BarrierError::Damaged)
+    }
+    /// This layer for background work: with several seals, it waits for every healthy one, however
+    /// slow. `None` if this one does so already.
+    fn waiting_for_all_seals(&self) -> Option<Arc<dyn SealWrap>> {
+        None
     }
     /// Whether `stored` has the form of [`SealWrap::wrap_direct`]. Does not call the HSM.
     fn is_direct(&self, _stored: &[u8]) -> bool {

@@ -5,12 +5,14 @@ use std::{
         Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use zeroize::Zeroizing;
 
-use super::{Batch, EncryptedBatch, Layer, Storage, StorageError, encrypt};
+use super::{
+    Batch, EncryptedBatch, Layer, PARTLY_WRAPPED, ReencryptedValue, Storage, StorageError, encrypt,
+};
 use crate::ports::{
     Committed, IdempotencyRecord, Precondition, RequestId, StoreError, StoredBatch, Timer,
 };
@@ -27,6 +29,8 @@ static DELETE_TIMER: Timer = Timer::new(
 /// The total size of values at which a background job commits its batch and starts another, unless
 /// half of `max_entry_size` is less.
 const MAINTENANCE_BATCH_BYTES: usize = 256 << 10;
+/// The time that a commit gets even if slow seals have used up its step's deadline.
+const MIN_COMMIT_TIME: Duration = Duration::from_secs(10);
 
 /// The reads that a request on a follower is based on, and the outcome of its write. They "guard"
 /// its command as preconditions; this is not a lock guard.
@@ -119,6 +123,34 @@ impl Storage {
             ..self.clone()
         };
         storage.commit(batch, request_id, deadline).await
+    }
+
+    /// Commits re-encrypted values, even if wrapping them has taken until after `deadline`. A value
+    /// that always takes that long could otherwise never be written.
+    pub(crate) async fn commit_reencrypted(
+        &self,
+        batch: Batch,
+        deadline: Instant,
+    ) -> Result<u64, StorageError> {
+        let deadline = deadline.max(Instant::now() + MIN_COMMIT_TIME);
+        self.commit_maintenance(batch, &RequestId::random(), deadline)
+            .await
+    }
+
+    /// Returns the batch that stores the results of [`Storage::convert`]. If a seal has failed to
+    /// wrap one, the batch also starts a rewrap.
+    pub(crate) fn batch_of_converted(&self, values: Vec<ReencryptedValue>) -> Batch {
+        let mut batch = Batch::default();
+        if values
+            .iter()
+            .any(|converted| self.seal_wrap.is_partial(&converted.value))
+        {
+            batch.put(PARTLY_WRAPPED, Vec::<u8>::new(), Layer::Barrier);
+        }
+        for value in values {
+            batch.put_reencrypted(value);
+        }
+        batch
     }
 
     /// The size at which a background job commits its batch and starts another. One and a half

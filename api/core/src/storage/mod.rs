@@ -58,7 +58,7 @@ pub(crate) use self::{
     batch::{EncryptedBatch, StoredKeyMemo, encrypt},
     cursor::FolderCursor,
     layer::LayerSource,
-    reencrypt::{ConversionScope, ReencryptOutcome, ReencryptedValue},
+    reencrypt::{ConversionScope, ReencryptOutcome, ReencryptedValue, RequiredSeals},
 };
 #[doc(hidden)]
 #[allow(deprecated)]

@@ -12,6 +12,8 @@ use crate::ports::{BarrierError, KeysInUse, Precondition, StoreError, VersionedV
 
 /// The number of values that are read concurrently.
 const READ_AHEAD: usize = 16;
+/// The path to which the test value of [`Storage::can_wrap`] is bound. Nothing is stored there.
+const TEST_VALUE_PATH: &str = "rewrap-test";
 
 /// The result of reading a stored key.
 pub(crate) type StoredReadResult = Result<Option<VersionedValue>, StoreError>;
@@ -69,7 +71,82 @@ pub(crate) enum ConversionScope {
     SealWrapped,
 }
 
+/// Which of several seals must wrap a value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RequiredSeals {
+    All,
+    Any,
+}
+
 impl Storage {
+    /// Returns a copy for background work; see [`crate::ports::SealWrap::waiting_for_all_seals`].
+    pub(crate) fn waiting_for_all_seals(&self) -> Self {
+        let mut storage = self.clone();
+        if let Some(seal_wrap) = self.seal_wrap.waiting_for_all_seals() {
+            storage.seal_wrap = seal_wrap;
+        }
+        storage
+    }
+
+    /// Whether the seals wrap a test value now. If so, a value that has just failed with
+    /// `HsmUnavailable` may have a problem of its own.
+    pub(crate) async fn can_wrap(&self, required: RequiredSeals) -> bool {
+        let seal_key = self.barrier.keys_in_use().seal_key;
+        // The first always calls the seals. The second also needs a passed unseal trial.
+        for layer in [Layer::HsmSealed, Layer::SealWrapped] {
+            let test_value = Bytes::from_static(b"test");
+            let Ok(wrapped) = self.add_layer(TEST_VALUE_PATH, test_value, layer).await else {
+                return false;
+            };
+            if self.reject_older_seal_key(&wrapped, seal_key).is_err()
+                || (required == RequiredSeals::All && self.seal_wrap.is_partial(&wrapped))
+            {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Encrypts `entry`, which was read from `path`, in `layer`. Writes nothing.
+    pub(crate) async fn convert(
+        &self,
+        key: &[u8],
+        path: &str,
+        entry: &StorageEntry,
+        layer: Layer,
+    ) -> Result<ReencryptedValue, StorageError> {
+        // The order is that of `commit_response`: a change of keys or role fails the command.
+        let seal_key = self.barrier.keys_in_use().seal_key;
+        let keyring_precondition = self.barrier.condition();
+        if self.barrier.dr_role().is_secondary() {
+            return Err(StoreError::Secondary.into());
+        }
+        let ciphertext = Bytes::from(self.barrier.encrypt(path, &entry.value)?);
+        let value = self.add_layer(path, ciphertext, layer).await?;
+        self.reject_older_seal_key(&value, seal_key)?;
+        Ok(ReencryptedValue {
+            key: key.to_vec(),
+            mod_index: entry.mod_index,
+            keyring_precondition,
+            value,
+        })
+    }
+
+    /// The stored form of barrier ciphertext in `layer`.
+    async fn add_layer(
+        &self,
+        path: &str,
+        ciphertext: Bytes,
+        layer: Layer,
+    ) -> Result<Bytes, BarrierError> {
+        Ok(match layer {
+            Layer::Barrier => ciphertext,
+            Layer::SealWrapped => self.seal_wrap.wrap(path, &ciphertext).await?.into(),
+            Layer::HsmSealed => self.seal_wrap.hsm_seal(path, &ciphertext).await?.into(),
+            Layer::Direct { .. } => self.seal_wrap.wrap_direct(path, &ciphertext).await?.into(),
+        })
+    }
+
     /// Re-encrypts the value under a stored key with the current keys, in the same layers, if it is
     /// protected by keys other than `keys_in_use` or was wrapped while one of several seals was
     /// unavailable. Writes nothing. Returns `None` if there is no such value, or if it is one of
@@ -162,17 +239,12 @@ impl Storage {
             let plaintext = self.decrypt(&path, &ciphertext).await?;
             Bytes::from(self.barrier.encrypt(&path, &plaintext)?)
         };
-        let value = match layer {
-            Layer::Barrier => ciphertext,
-            Layer::SealWrapped => self.seal_wrap.wrap(&path, &ciphertext).await?.into(),
-            Layer::HsmSealed => self.seal_wrap.hsm_seal(&path, &ciphertext).await?.into(),
-            Layer::Direct { .. } => self.seal_wrap.wrap_direct(&path, &ciphertext).await?.into(),
-        };
+        let value = self.add_layer(&path, ciphertext, layer).await?;
 
         self.reject_older_seal_key(&value, keys_in_use.seal_key)?;
         if self.seal_wrap.is_partial(&value) {
-            let reason = "one of the seals is unavailable; re-encryption resumes when it \
-                          recovers or is removed";
+            let reason = "one of the seals is unavailable or did not wrap the value; \
+                          re-encryption resumes when it recovers or is removed";
             return Err(BarrierError::HsmUnavailable(reason.to_owned()).into());
         }
 

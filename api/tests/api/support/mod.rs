@@ -137,6 +137,8 @@ pub(crate) struct Cluster {
     /// Values that the barrier has decrypted, on all nodes.
     pub(crate) values_decrypted: AtomicUsize,
     pub(crate) hsm_unavailable: AtomicBool,
+    /// Unwrapping a path that ends like this fails with this error.
+    pub(crate) failing_unwrap: Mutex<Option<(&'static str, BarrierError)>>,
     pub(crate) unwraps: AtomicUsize,
     /// The next unwrapping waits for this.
     pub(crate) slow_unwrap: Mutex<Option<Arc<Notify>>>,
@@ -216,6 +218,7 @@ impl Cluster {
             retired: Mutex::default(),
             values_decrypted: AtomicUsize::new(0),
             hsm_unavailable: AtomicBool::new(false),
+            failing_unwrap: Mutex::default(),
             unwraps: AtomicUsize::new(0),
             slow_unwrap: Mutex::default(),
             wraps: AtomicUsize::new(0),
@@ -786,8 +789,12 @@ impl SealWrap for TestWrap {
         Ok(envelope)
     }
 
-    async fn unwrap(&self, _path: &str, envelope: &[u8]) -> Result<Bytes, BarrierError> {
+    async fn unwrap(&self, path: &str, envelope: &[u8]) -> Result<Bytes, BarrierError> {
         self.hsm()?;
+        let failing = self.0.failing_unwrap.lock().unwrap().clone();
+        if let Some((_, error)) = failing.filter(|(end, _)| path.ends_with(end)) {
+            return Err(error);
+        }
         self.0.unwraps.fetch_add(1, Ordering::SeqCst);
         let slow = self.0.slow_unwrap.lock().unwrap().take();
         if let Some(slow) = slow {

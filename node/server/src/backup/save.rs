@@ -146,11 +146,15 @@ impl Snapshot {
         let each = |put: &mut KeyValueSink<'_>| self.checkpoint.each_row(put);
         let seal = |sums: &[u8]| {
             runtime
-                .block_on(self.hsm.wrap_core_with_available_seals_and_key_version(
-                    self.seal_key,
-                    SUMS_PATH,
-                    sums,
-                ))
+                .block_on(
+                    self.hsm
+                        .waiting_for_all_seals()
+                        .wrap_core_with_available_seals_and_key_version(
+                            self.seal_key,
+                            SUMS_PATH,
+                            sums,
+                        ),
+                )
                 .map_err(io::Error::other)
         };
         archive::write(out, &self.meta, each, seal)

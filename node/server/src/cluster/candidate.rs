@@ -226,7 +226,8 @@ impl RestoreCandidate {
             .map_err(|error| unavailable(format_chain(&error)))?;
         // A backup is needed most when a seal is lost, so one available seal is enough. The leader
         // wraps the keyring with the others when they are available.
-        hsm.wrap_core_with_available_seals(KEYRING, &encrypted)
+        hsm.waiting_for_all_seals()
+            .wrap_core_with_available_seals(KEYRING, &encrypted)
             .await
             .map_err(|error| keyring_error(error.into()))
     }

@@ -516,6 +516,10 @@ impl SealWrap for SealWrapPort {
         self.0.unwrap_direct(path, stored).await.map_err(hsm_error)
     }
 
+    fn waiting_for_all_seals(&self) -> Option<Arc<dyn SealWrap>> {
+        Some(Arc::new(Self(Arc::new(self.0.waiting_for_all_seals()))))
+    }
+
     fn is_direct(&self, stored: &[u8]) -> bool {
         wrap::is_direct(stored)
     }

@@ -130,7 +130,7 @@ impl Layers<'_> {
     async fn wrap(self, row: Row, seal_key: u32) -> Result<KeyEffect, ReplicationError> {
         let Row { key, value, form } = row;
         let form = RowForm::try_from(form).map_err(|_| ProtocolError::UnknownLayer)?;
-        let wrapper = self.wrapper;
+        let wrapper = self.wrapper.waiting_for_all_seals();
         let wrapped = match form {
             RowForm::Deleted => return Ok(KeyEffect::Delete { key }),
             RowForm::Barrier => return Ok(KeyEffect::Put { key, value }),

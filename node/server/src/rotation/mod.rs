@@ -221,7 +221,8 @@ pub(crate) async fn wrap_keyring(
     let wrapped = match required_seals {
         RequiredSeals::AllSeals => hsm.wrap_core(KEYRING, &encrypted).await,
         RequiredSeals::AvailableSeals => {
-            hsm.wrap_core_with_available_seals(KEYRING, &encrypted)
+            hsm.waiting_for_all_seals()
+                .wrap_core_with_available_seals(KEYRING, &encrypted)
                 .await
         }
     };
@@ -254,6 +255,7 @@ pub(crate) async fn run_rewrap(
 ) {
     let mut pause = REWRAP_IDLE_INTERVAL;
     let mut converter = SealWrapConverter::default();
+    let mut retries = rewrap::RewrapRetries::default();
     let mut failure_log = FailureLog::default();
     loop {
         tokio::time::sleep(pause).await;
@@ -287,7 +289,7 @@ pub(crate) async fn run_rewrap(
             Ok(true) => Ok(RewrapBacklog::MorePending),
             Ok(false) => Ok(RewrapBacklog::Drained),
         };
-        let backlog = match rewrap_step(&key_store, &active_core).await {
+        let backlog = match rewrap_step(&key_store, &active_core, &mut retries).await {
             Ok(RewrapBacklog::Drained) => seal_wrap_backlog,
             rewrapped => rewrapped,
         };
@@ -314,10 +316,19 @@ pub(crate) async fn run_rewrap(
 async fn rewrap_step(
     key_store: &KeyStore,
     active_core: &ActiveCore,
+    retries: &mut rewrap::RewrapRetries,
 ) -> Result<RewrapBacklog, StorageError> {
     let storage = active_core.core.storage();
     let deadline = Instant::now() + STEP_TIMEOUT;
-    match rewrap::step(storage, clock::now_ms(), deadline).await {
+    let stepped = match rewrap::step(storage, clock::now_ms(), deadline).await {
+        Ok(false) => {
+            retries
+                .step(storage, Instant::now(), clock::now_ms(), deadline)
+                .await
+        }
+        stepped => stepped,
+    };
+    match stepped {
         Ok(true) => return Ok(RewrapBacklog::MorePending),
         Ok(false) => {}
         // The new leader continues the rewrap.

@@ -10,6 +10,11 @@ use strongroom_kit::{StoredRecord, record};
 use super::Mount;
 use crate::storage::{Layer, LayerSource, Storage, StorageError};
 
+/// The way out of a conversion that has skipped values.
+pub(crate) const SKIPPED_VALUES_ADVICE: &str = "the leader retries them, and its log has the \
+    reason. Overwrite or delete those that are damaged: after a write to sys/sealwrap/rewrap, its \
+    `unreadable` names them";
+
 /// How the seal encrypts seal-wrapped values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
@@ -96,6 +101,10 @@ pub(crate) struct SealWrapChange {
     /// the conversion ends.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) from_direct: bool,
+    /// The number of values that the last complete scan could not convert, if any. Needs
+    /// [`strongroom_kit::feature::Feature::SkippedConversions`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) skipped: Option<u64>,
 }
 
 impl Mount {
@@ -199,6 +208,14 @@ impl Mount {
         }
     }
 
+    /// What an operator must know if the conversion has skipped values.
+    pub(crate) fn seal_wrap_warning(&self) -> Option<String> {
+        let skipped = self.seal_wrap_changed?.skipped?;
+        Some(format!(
+            "the conversion has skipped {skipped} of the mount's values; {SKIPPED_VALUES_ADVICE}"
+        ))
+    }
+
     /// Records a change of the mount's seal wrap, which starts a conversion.
     pub(crate) fn record_seal_wrap_change(&mut self) {
         self.seal_wrap_changed = Some(self.next_seal_wrap_change());
@@ -223,6 +240,7 @@ impl Mount {
             only_mode_changed: false,
             always_wrapped: false,
             from_direct: previous_change.from_direct,
+            skipped: None,
         }
     }
 

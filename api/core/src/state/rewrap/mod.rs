@@ -17,7 +17,7 @@
 //!   marker is followed by another.
 //! - An unreadable value is counted and left unchanged, and the rewrap is then not complete, so no
 //!   key is deleted. The first 100 such values are also recorded by name ([`unreadable`]). When a
-//!   recorded value changes, another rewrap follows.
+//!   recorded value changes, or a retry succeeds, another rewrap follows.
 
 pub(crate) mod unreadable;
 
@@ -29,7 +29,9 @@ use strongroom_kit::{feature::Feature, time::UnixMillis};
 use self::unreadable::RewrapFailure;
 use crate::{
     ports::{KeysInUse, Precondition},
-    storage::{Batch, Layer, PARTLY_WRAPPED, ReencryptOutcome, Storage, StorageError},
+    storage::{
+        Batch, Layer, PARTLY_WRAPPED, ReencryptOutcome, RequiredSeals, Storage, StorageError,
+    },
 };
 
 /// The storage path of [`RewrapProgress`].
@@ -125,8 +127,8 @@ impl RewrapProgress {
         }
     }
 
-    /// Counts and records the unreadable value under `key`. Returns `error` instead if it may be
-    /// transient.
+    /// Counts and records the unreadable value under `key`. Returns `error` instead if it is
+    /// not specific to this value.
     pub(crate) async fn count_failure(
         &mut self,
         storage: &Storage,
@@ -134,13 +136,16 @@ impl RewrapProgress {
         error: StorageError,
         deadline: Instant,
     ) -> Result<(), StorageError> {
-        let Some(failure) = RewrapFailure::diagnose(storage, key, error).await? else {
+        let Some(failure) =
+            RewrapFailure::diagnose(storage, key, error, RequiredSeals::All).await?
+        else {
             return Ok(());
         };
-        if let Some(version) = failure.seal_key {
+        let seal_key = failure.seal_key;
+        failure.record(storage, self, deadline).await?;
+        if let Some(version) = seal_key {
             *self.wrapped.entry(version).or_default() += 1;
         }
-        failure.record(storage, self, deadline).await?;
         self.failed += 1;
         if storage.feature_level() >= Feature::SealKeyTracking.level() {
             *self.failed_counted.get_or_insert(0) += 1;

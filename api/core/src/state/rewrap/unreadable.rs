@@ -3,6 +3,9 @@
 //! Each record is stored under its own number, so that no command grows with the number of records.
 //! A later rewrap overwrites them. Each has the start time of its rewrap, so those left by an
 //! earlier one are ignored.
+//!
+//! A value is *deferred* if the seals fail on it although they wrap a test value. It may be intact,
+//! so it cannot be discarded.
 
 use std::time::Instant;
 
@@ -11,13 +14,16 @@ use serde::{Deserialize, Serialize};
 
 use super::RewrapProgress;
 use crate::{
-    ports::{BarrierError, Precondition, RequestId, StoreError},
-    storage::{Batch, Layer, Storage, StorageError},
+    ports::{BarrierError, Precondition, StoreError},
+    storage::{Batch, Layer, RequiredSeals, Storage, StorageError},
 };
 
 const FOLDER: &str = "sys/rewrap-unreadable";
 /// The maximum number of values that are recorded. Further ones are only counted.
-const MAX_RECORDED: u64 = 100;
+pub(crate) const MAX_RECORDED: u64 = 100;
+/// The `mod_index` in the record of a deferred value. No value has it, so version 0.2.0 takes the
+/// value for overwritten, and does not discard it either.
+const DEFERRED: u64 = 0;
 
 /// A value that a rewrap could not re-encrypt and left unchanged.
 #[derive(Debug, Serialize, Deserialize)]
@@ -26,7 +32,7 @@ pub(crate) struct RewrapFailure {
     began_ms: u64,
     /// The value's stored key, in base64.
     pub(crate) key: String,
-    /// The log index of the value's last write.
+    /// The log index of the value's last write, or [`DEFERRED`].
     mod_index: u64,
     /// The value's path, or `None` if its name is damaged too.
     pub(crate) path: Option<String>,
@@ -42,39 +48,44 @@ impl RewrapFailure {
     /// it has since been deleted.
     ///
     /// # Errors
-    /// `error` itself, if another attempt may succeed.
+    /// `error` itself, if it is not specific to this value: for example, the `required` seals do
+    /// not wrap a test value either.
     pub(crate) async fn diagnose(
         storage: &Storage,
         key: &[u8],
         error: StorageError,
+        required: RequiredSeals,
     ) -> Result<Option<Self>, StorageError> {
         let is_permanent = matches!(
             error,
             StorageError::Barrier(BarrierError::Damaged | BarrierError::UnknownTerm(_))
                 | StorageError::Store(StoreError::TooLarge { .. })
         );
-        let is_hsm_unavailable = matches!(
-            error,
-            StorageError::Barrier(BarrierError::HsmUnavailable(_))
-        );
-        if !is_permanent && !is_hsm_unavailable {
+        if !is_permanent && !is_seal_failure(&error) {
             return Err(error);
         }
 
         let Some(value_info) = storage.value_info(key).await? else {
             return Ok(None);
         };
+        let mut mod_index = value_info.mod_index;
         let error = match value_info.seal_key_version {
             _ if is_permanent => error.to_string(),
             Some(version) if value_info.lacks_seal_key => {
                 format!("the leader does not have version {version} of the seal key")
             }
-            Some(_) | None => return Err(error),
+            Some(_) | None => {
+                if !storage.can_wrap(required).await {
+                    return Err(error);
+                }
+                mod_index = DEFERRED;
+                format!("{error}; the leader retries the value until it is overwritten or deleted")
+            }
         };
         Ok(Some(Self {
             began_ms: 0,
             key: BASE64.encode(key),
-            mod_index: value_info.mod_index,
+            mod_index,
             path: storage.barrier().path(key).ok().flatten(),
             seal_key: value_info.seal_key_version,
             lacks_key: value_info.lacks_seal_key,
@@ -97,8 +108,7 @@ impl RewrapFailure {
         let json = serde_json::to_vec(&self).map_err(|_| StorageError::Malformed("rewrap"))?;
         let mut batch = Batch::default();
         batch.put(record_path(progress.failed), json, Layer::Barrier);
-        let id = RequestId::random();
-        storage.commit_maintenance(batch, &id, deadline).await?;
+        storage.commit_reencrypted(batch, deadline).await?;
         Ok(())
     }
 
@@ -110,7 +120,10 @@ impl RewrapFailure {
     ) -> Result<Option<Batch>, StorageError> {
         let key = self.stored_key()?;
         let keys_in_use = storage.barrier().keys_in_use();
-        if self.has_changed(storage).await? || storage.reencrypt(&key, &keys_in_use).await.is_ok() {
+        if self.mod_index == DEFERRED
+            || self.has_changed(storage).await?
+            || storage.reencrypt(&key, &keys_in_use).await.is_ok()
+        {
             return Ok(None);
         }
         let mut batch = Batch::default();
@@ -125,13 +138,22 @@ impl RewrapFailure {
     }
 
     /// Whether the value has since been deleted or overwritten, or its missing seal key has become
-    /// available.
+    /// available. For a deferred value, only whether it has been deleted.
     async fn has_changed(&self, storage: &Storage) -> Result<bool, StorageError> {
         let value_info = storage.value_info(&self.stored_key()?).await?;
         Ok(value_info.is_none_or(|value_info| {
-            value_info.mod_index != self.mod_index || (self.lacks_key && !value_info.lacks_seal_key)
+            (self.mod_index != DEFERRED && value_info.mod_index != self.mod_index)
+                || (self.lacks_key && !value_info.lacks_seal_key)
         }))
     }
+}
+
+/// Whether `error` is a failure of the seals, as opposed to proof that a value is damaged.
+pub(crate) fn is_seal_failure(error: &StorageError) -> bool {
+    matches!(
+        error,
+        StorageError::Barrier(BarrierError::HsmUnavailable(_))
+    )
 }
 
 fn record_path(number: u64) -> String {

@@ -130,7 +130,9 @@ impl From<&Mount> for MountResponse {
             running_sha256: "".into(),
             seal_wrap: mount.seal_wrap,
             seal_wrap_mode: mount.reported_seal_wrap_mode(),
+            seal_wrap_skipped: mount.seal_wrap_changed.and_then(|change| change.skipped),
             seal_wrap_state: mount.seal_wrap_state().map(Into::into),
+            seal_wrap_warning: mount.seal_wrap_warning(),
             r#type: mount.kind.clone(),
             uuid: mount.uuid.clone(),
         }
