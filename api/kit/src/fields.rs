@@ -217,7 +217,7 @@ fn decode_struct<T: DeserializeOwned>(
         accepts_null: accepts_null::<T>,
     }) {
         Ok(decoded) => Ok(decoded),
-        Err(FieldDecodeError(reason)) => Err(Failure::BadRequest(reason)),
+        Err(error) => Err(Failure::BadRequest(error.to_string())),
     }
 }
 
@@ -240,7 +240,7 @@ fn decodes_single_field(
     };
     // Serde reports other fields as missing only after it has accepted this one.
     decode_error(deserializer)
-        .is_none_or(|FieldDecodeError(reason)| reason.starts_with(MISSING_FIELD_PREFIX))
+        .is_none_or(|FieldDecodeError(kind)| matches!(kind, FieldErrorKind::Missing(_)))
 }
 
 /// A `deserialize_with` function for a list where `null` must mean "not sent" instead of an empty
@@ -435,20 +435,30 @@ fn path_fields<'a>(raw_fields: &[RawField<'a>]) -> Vec<RawField<'a>> {
 
 /// Why a field cannot be decoded. It never contains the value: serde's own messages are discarded.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct FieldDecodeError(String);
+#[error(transparent)]
+pub struct FieldDecodeError(FieldErrorKind);
+
+#[derive(Debug, thiserror::Error)]
+enum FieldErrorKind {
+    #[error("missing {0}")]
+    Missing(&'static str),
+    #[error(
+        "Field validation failed: error converting input for field \"{name}\": expected {expected}"
+    )]
+    WrongType { name: String, expected: String },
+    #[error("a field has an invalid value")]
+    InvalidValue,
+}
 
 impl serde::de::Error for FieldDecodeError {
     fn custom<T: Display>(_: T) -> Self {
-        Self("a field has an invalid value".to_owned())
+        Self(FieldErrorKind::InvalidValue)
     }
 
     fn missing_field(name: &'static str) -> Self {
-        Self([MISSING_FIELD_PREFIX, name].concat())
+        Self(FieldErrorKind::Missing(name))
     }
 }
-
-const MISSING_FIELD_PREFIX: &str = "missing ";
 
 type StaticFieldNames = &'static [&'static str];
 /// See [`accepts_null`].
@@ -546,10 +556,10 @@ impl<'a> RawField<'a> {
     }
 
     fn type_error(&self, expected: &dyn Expected) -> FieldDecodeError {
-        FieldDecodeError(format!(
-            "Field validation failed: error converting input for field \"{}\": expected {expected}",
-            self.name
-        ))
+        FieldDecodeError(FieldErrorKind::WrongType {
+            name: self.name.to_string(),
+            expected: expected.to_string(),
+        })
     }
 
     /// Converts a string, number or boolean to text.

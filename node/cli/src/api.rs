@@ -1,5 +1,6 @@
 //! The CLI's blocking client for the HTTP API, configured from flags and environment variables.
 
+mod known_error;
 mod preview;
 mod settings;
 
@@ -19,6 +20,7 @@ use tokio::{runtime::Runtime, sync::mpsc::Receiver};
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
+pub(crate) use self::known_error::KnownServerError;
 pub(super) use self::settings::{bool_variable, client_timeout};
 use self::{preview::RequestPreview, settings::CliClientSettings};
 use super::{CliError, token_storage};
@@ -166,6 +168,15 @@ impl CliRequestError {
             Self::Status { status, .. } => Some(*status),
             Self::Client { .. } | Self::NotJson { .. } | Self::Preview(_) => None,
         }
+    }
+
+    /// The first of the response's errors that a command handles specially.
+    pub(crate) fn known_error(&self) -> Option<KnownServerError> {
+        let Self::Status { errors, .. } = self else {
+            return None;
+        };
+        let mut messages = errors.iter().flatten();
+        messages.find_map(|message| KnownServerError::from_message(message))
     }
 }
 

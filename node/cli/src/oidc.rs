@@ -16,7 +16,7 @@ use uuid::Uuid;
 
 use super::{
     CliError, CommandContext,
-    api::{CliClient, CliRequestError},
+    api::{CliClient, KnownServerError},
 };
 
 /// How long the user has to complete the login in the browser.
@@ -187,19 +187,11 @@ fn poll_until_authorized(
             Some(poll_request),
         ) {
             Ok(response) => return Ok(response.unwrap_or_default()),
-            Err(error) if has_oauth_error_code(&error, "slow_down") => interval += 5,
-            Err(error) if has_oauth_error_code(&error, "authorization_pending") => {}
+            Err(error) if error.known_error() == Some(KnownServerError::SlowDown) => interval += 5,
+            Err(error) if error.known_error() == Some(KnownServerError::AuthorizationPending) => {}
             Err(error) => return Err(error.with_context("Error authenticating")),
         }
     }
-}
-
-/// Whether the response's `errors` hold this code of RFC 8628 §3.5.
-fn has_oauth_error_code(error: &CliRequestError, code: &str) -> bool {
-    let CliRequestError::Status { errors, .. } = error else {
-        return false;
-    };
-    errors.iter().flatten().any(|entry| entry.contains(code))
 }
 
 /// Opens `url` in the desktop's browser. A failure is ignored, because the user can open the

@@ -22,7 +22,7 @@ use strongroom_seal::inspect::{StoredKeyName, describe_key};
 
 use super::{
     CliError, CommandContext,
-    api::CliRequestError,
+    api::{CliRequestError, KnownServerError},
     loaded_snapshot::{SnapshotLoadCommand, SnapshotUnloadCommand},
     options::{RunCommand, WithField, WithFormat, WithServer},
     output::{OutputFormat, display_value, render_columns},
@@ -386,7 +386,7 @@ impl SnapshotRestoreCommand {
 /// Whether the server is too old to have the endpoint. It then fails to parse the uploaded snapshot
 /// as a JSON body.
 fn is_unknown_endpoint(error: &CliRequestError) -> bool {
-    error.to_string().contains("JSON input")
+    error.known_error() == Some(KnownServerError::BodyNotJson)
 }
 
 /// Whether `error` means that the snapshot failed verification, so that a restore would fail too.

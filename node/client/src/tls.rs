@@ -209,7 +209,7 @@ fn describe_certificate_error(error: &CertificateError) -> Option<&'static str> 
         )
     } else if matches!(error, CertificateError::BadEncoding) {
         Some("it cannot be parsed")
-    } else if format!("{error:?}").contains("CaUsedAsEndEntity") {
+    } else if matches!(webpki_cause(error), Some(webpki::Error::CaUsedAsEndEntity)) {
         Some(
             "it is a CA certificate that is neither configured as trusted nor signed directly by \
              one that is",
@@ -217,6 +217,14 @@ fn describe_certificate_error(error: &CertificateError) -> Option<&'static str> 
     } else {
         None
     }
+}
+
+/// The verifier's own error, if rustls has no variant for it.
+fn webpki_cause(error: &CertificateError) -> Option<&webpki::Error> {
+    let CertificateError::Other(other) = error else {
+        return None;
+    };
+    other.0.downcast_ref()
 }
 
 /// Decodes lossily, because text between PEM blocks may be in any encoding.
@@ -264,4 +272,19 @@ fn read_ca_directory(dir: &Path) -> Result<Vec<CertificateDer<'static>>, ClientT
         }
     }
     Ok(roots)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ca_certificate_used_by_a_server_is_recognized_by_the_type_of_the_error() {
+        let describe = |cause: webpki::Error| {
+            let other = rustls::OtherError(Arc::new(cause));
+            describe_certificate_error(&CertificateError::Other(other))
+        };
+        assert!(describe(webpki::Error::CaUsedAsEndEntity).is_some());
+        assert!(describe(webpki::Error::EndEntityUsedAsCa).is_none());
+    }
 }

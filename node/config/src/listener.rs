@@ -591,15 +591,16 @@ fn take_tls(section: &mut ConfigSection, report: &mut ConfigReport) -> Option<Op
 
     let cert_file = cert_file?;
     let key_file = key_file?;
-    if let Err(errors) = pem::load_key_pair(&cert_file.value, &key_file.value) {
-        for (error, origin) in [
-            (errors.cert, &cert_file.origin),
-            (errors.key, &key_file.origin),
-        ] {
-            if let Some(error) = error {
-                report.add_error(origin, format!("{}: {error}", section.title));
-            }
+    let errors = match pem::load_key_pair(&cert_file.value, &key_file.value) {
+        Ok(_) => Vec::new(),
+        Err(pem::KeyPairError::Certificate(cert)) => vec![(cert, &cert_file.origin)],
+        Err(pem::KeyPairError::Key(key)) => vec![(key, &key_file.origin)],
+        Err(pem::KeyPairError::Both { cert, key }) => {
+            vec![(cert, &cert_file.origin), (key, &key_file.origin)]
         }
+    };
+    for (error, origin) in errors {
+        report.add_error(origin, format!("{}: {error}", section.title));
     }
 
     let tls = ListenerTls {

@@ -33,35 +33,34 @@ pub enum PemFileError {
 
 /// Errors in a certificate and its key, separated so that each is reported at the setting that
 /// specifies its file.
-#[derive(Default)]
-pub struct KeyPairErrors {
-    pub cert: Option<PemFileError>,
-    pub key: Option<PemFileError>,
+#[derive(Debug)]
+pub enum KeyPairError {
+    Certificate(PemFileError),
+    Key(PemFileError),
+    Both {
+        cert: PemFileError,
+        key: PemFileError,
+    },
 }
 
 /// Loads a certificate chain and its private key, and checks that they match.
-pub fn load_key_pair(cert_file: &Path, key_file: &Path) -> Result<CertifiedKey, KeyPairErrors> {
+pub fn load_key_pair(cert_file: &Path, key_file: &Path) -> Result<CertifiedKey, KeyPairError> {
     let (chain, key) = match (read_certificates(cert_file), read_private_key(key_file)) {
         (Ok(chain), Ok(key)) => (chain, key),
-        (chain, key) => {
-            return Err(KeyPairErrors {
-                cert: chain.err(),
-                key: key.err(),
-            });
-        }
+        (Err(cert), Ok(_)) => return Err(KeyPairError::Certificate(cert)),
+        (Ok(_), Err(key)) => return Err(KeyPairError::Key(key)),
+        (Err(cert), Err(key)) => return Err(KeyPairError::Both { cert, key }),
     };
 
     tls::identity(chain, key).map_err(|source| {
         let (cert, key) = (cert_file.to_owned(), key_file.to_owned());
-        let mut errors = KeyPairErrors::default();
         if source == TlsSetupError::KeyMismatch {
-            errors.key = Some(PemFileError::KeyMismatch { cert, key });
+            KeyPairError::Key(PemFileError::KeyMismatch { cert, key })
         } else if source == TlsSetupError::KeyType {
-            errors.key = Some(PemFileError::Tls { path: key, source });
+            KeyPairError::Key(PemFileError::Tls { path: key, source })
         } else {
-            errors.cert = Some(PemFileError::Tls { path: cert, source });
+            KeyPairError::Certificate(PemFileError::Tls { path: cert, source })
         }
-        errors
     })
 }
 

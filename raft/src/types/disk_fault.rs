@@ -51,6 +51,8 @@ impl DiskFault {
         })
     }
 
+    /// Examining the disk afterwards cannot replace this: a failed compaction deletes its output,
+    /// which frees space, and a read that failed may succeed when it is repeated.
     fn from_rocksdb_message(message: &str) -> Self {
         let has = |text: &str| message.contains(text);
         if has("Column families not opened") {

@@ -8,6 +8,8 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
+use super::known_error::KnownApiError;
+
 /// The server's API, bound to one browser request.
 #[async_trait]
 pub trait ConsoleApi: Send + Sync + 'static {
@@ -158,6 +160,11 @@ impl ApiResponse {
     pub(crate) fn keys(&self) -> Vec<String> {
         let keys = json_strings(self.data_field("keys"));
         keys.into_iter().map(str::to_owned).collect()
+    }
+
+    /// The error, if it is one that a page handles specially.
+    pub(crate) fn known_error(&self) -> Option<KnownApiError> {
+        KnownApiError::from_message(&self.error_message())
     }
 
     /// The API's errors as one message for the user.

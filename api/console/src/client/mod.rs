@@ -3,6 +3,7 @@
 
 pub(crate) mod api;
 pub(crate) mod calls;
+pub(crate) mod known_error;
 pub(crate) mod replication;
 pub(crate) mod session;
 pub(crate) mod session_lifecycle;

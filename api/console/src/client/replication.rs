@@ -5,6 +5,7 @@ use strongroom_responses::replication::DrStatusResponse;
 use super::{
     api::{ApiMethod, ApiResponse, ConsoleApi},
     calls,
+    known_error::KnownApiError,
 };
 
 /// Reads the DR replication status. `api` must be in the root namespace.
@@ -26,6 +27,5 @@ pub(crate) fn is_status_disabled(status: &ApiResponse) -> bool {
 
 /// Whether a request was refused because the cluster is a DR secondary.
 pub(crate) fn is_disabled_on_secondary(response: &ApiResponse) -> bool {
-    response.status == 400
-        && response.error_message() == "path disabled in replication DR secondary mode"
+    response.status == 400 && response.known_error() == Some(KnownApiError::DisabledOnSecondary)
 }

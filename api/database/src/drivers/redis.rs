@@ -53,6 +53,33 @@ enum RedisReplyKind {
     Other,
 }
 
+/// A complete reply. After any of these, the connection can be used again.
+enum RedisReply {
+    Value(RedisReplyKind),
+    /// The error of `ACL DRYRUN` for a user that does not exist.
+    UserNotFound(String),
+    OtherError(String),
+}
+
+impl RedisReply {
+    /// Classifies an error reply. Its code does not suffice: an unknown user has the generic `ERR`,
+    /// like the unknown subcommand on a server without `ACL DRYRUN`.
+    fn from_error(message: &str) -> Self {
+        if message.contains("not found") {
+            Self::UserNotFound(message.to_owned())
+        } else {
+            Self::OtherError(message.to_owned())
+        }
+    }
+
+    fn into_result(self) -> Result<RedisReplyKind, Failure> {
+        match self {
+            Self::Value(kind) => Ok(kind),
+            Self::UserNotFound(message) | Self::OtherError(message) => Err(rejected(message)),
+        }
+    }
+}
+
 /// Manages the users of one Redis or Valkey server.
 pub(crate) struct RedisDriver {
     host: String,
@@ -122,7 +149,8 @@ impl RedisDriver {
                 }
             };
             let mut conn = BufStream::new(stream);
-            match send_command(&mut conn, &["AUTH", &self.username, password.reveal()]).await {
+            let reply = send_command(&mut conn, &["AUTH", &self.username, password.reveal()]).await;
+            match reply.and_then(RedisReply::into_result) {
                 Ok(_) => return Ok(conn),
                 Err(error) => last_error = Some(error),
             }
@@ -130,27 +158,33 @@ impl RedisDriver {
         Err(last_error.unwrap_or_else(|| unavailable("no password")))
     }
 
+    /// Like [`Self::send`], but an error reply is a failure.
     async fn execute(&self, arguments: &[&str]) -> Result<RedisReplyKind, Failure> {
+        self.send(arguments).await?.into_result()
+    }
+
+    /// Sends a command on a pooled connection.
+    async fn send(&self, arguments: &[&str]) -> Result<RedisReply, Failure> {
         let mut pooled: PooledConnection<RedisConnection> =
             self.pool.acquire(|_| true, self.connect()).await?;
         let mut reply = send_command(&mut pooled.conn, arguments).await;
-        if matches!(reply, Err(Failure::Away(_))) && !pooled.is_new() {
+        if reply.is_err() && !pooled.is_new() {
             // The server has closed the idle connection. Every command here is safe to repeat.
             pooled.conn = self.connect().await?;
             reply = send_command(&mut pooled.conn, arguments).await;
         }
-        if !matches!(reply, Err(Failure::Away(_))) {
+        if reply.is_ok() {
             self.pool.release(pooled);
         }
         reply
     }
 }
 
-/// Sends a command, reads the whole reply, and returns its type.
+/// Sends a command and reads the whole reply. After a failure, the connection is unusable.
 async fn send_command(
     conn: &mut RedisConnection,
     arguments: &[&str],
-) -> Result<RedisReplyKind, Failure> {
+) -> Result<RedisReply, Failure> {
     let mut command = Zeroizing::new(format!("*{}\r\n", arguments.len()));
     for argument in arguments {
         for part in ["$", &argument.len().to_string(), "\r\n", argument, "\r\n"] {
@@ -192,13 +226,13 @@ async fn send_command(
                 values_left += length(items)?;
                 RedisReplyKind::Array
             }
-            Some(("-", reason)) if reply.is_none() => return Err(rejected(reason)),
+            Some(("-", reason)) if reply.is_none() => return Ok(RedisReply::from_error(reason)),
             _ => return Err(malformed()),
         };
         reply.get_or_insert(kind);
         values_left -= 1;
     }
-    Ok(reply.unwrap_or(RedisReplyKind::Other))
+    Ok(RedisReply::Value(reply.unwrap_or(RedisReplyKind::Other)))
 }
 
 /// Parses a role's ACL rules from its creation statements.
@@ -252,8 +286,8 @@ impl DatabaseDriver for RedisDriver {
         let is_missing = match self.user_exists(name).await? {
             Some(exists) => !exists,
             None => {
-                let dry_run = self.execute(&["ACL", "DRYRUN", name, "PING"]).await;
-                matches!(dry_run, Err(Failure::Refused(reason)) if reason.contains("not found"))
+                let dry_run = self.send(&["ACL", "DRYRUN", name, "PING"]).await;
+                matches!(dry_run, Ok(RedisReply::UserNotFound(_)))
             }
         };
         if is_missing {
@@ -275,5 +309,23 @@ impl DatabaseDriver for RedisDriver {
         self.execute(&["ACL", "DELUSER", revocation.name])
             .await
             .map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_user_is_distinguished_from_other_error_replies() {
+        for (message, is_missing) in [
+            ("ERR User 'app' not found", true),
+            ("ERR unknown subcommand 'DRYRUN'. Try ACL HELP.", false),
+            ("NOPERM this user has no permissions", false),
+        ] {
+            let reply = RedisReply::from_error(message);
+            assert_eq!(matches!(reply, RedisReply::UserNotFound(_)), is_missing);
+            assert_eq!(reply.into_result().err(), Some(rejected(message)));
+        }
     }
 }

@@ -27,7 +27,7 @@ use super::{
     FileStream, ListedFile, MAX_LISTED,
     credentials::{AwsProvider, AzureProvider, GoogleProvider},
     too_many,
-    transport::Transport,
+    transport::{Transport, with_error_status},
 };
 
 /// The size of a part of a multipart upload. An upload holds one part in memory at a time.
@@ -183,10 +183,10 @@ impl Bucket {
             return start_upload(&*self.objects, path, part).await;
         };
         if !self.uses_checksums.load(Ordering::Relaxed) {
-            match start_upload(&*self.objects, path, part.clone()).await {
-                // `object_store` exposes this status only in the message.
-                Err(error) if error.to_string().contains("400 Bad Request") => {}
-                result => return result,
+            let attempt = start_upload(&*self.objects, path, part.clone());
+            match with_error_status(attempt).await {
+                (Err(_), Some(http::StatusCode::BAD_REQUEST)) => {}
+                (result, _) => return result,
             }
         }
         let started = start_upload(&**checksummed, path, part).await?;

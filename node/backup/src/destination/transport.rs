@@ -1,7 +1,7 @@
 //! The HTTP client that `object_store` is given: it has the kit's TLS certificate verifier,
 //! timeouts, and a size limit for every response but an object's content.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{cell::Cell, io, sync::Arc, time::Duration};
 
 use http_body_util::{BodyExt as _, Limited};
 use object_store::{
@@ -30,6 +30,29 @@ const S3_CREDENTIAL_ERRORS: [&str; 4] = [
     "InvalidToken",
     "TokenRefreshRequired",
 ];
+
+tokio::task_local! {
+    /// See [`with_error_status`].
+    static ERROR_STATUS: Cell<Option<http::StatusCode>>;
+}
+
+/// Runs `operation`, and also returns the status of the last error response that it received.
+/// `object_store` keeps the status in a private error type, and does not pass a caller's request
+/// extensions to the upload of a part.
+pub(super) async fn with_error_status<T>(
+    operation: impl Future<Output = T>,
+) -> (T, Option<http::StatusCode>) {
+    let observed = async {
+        let output = operation.await;
+        (output, ERROR_STATUS.with(Cell::get))
+    };
+    ERROR_STATUS.scope(Cell::new(None), observed).await
+}
+
+/// Does nothing outside [`with_error_status`].
+fn record_error_status(status: http::StatusCode) {
+    let _ = ERROR_STATUS.try_with(|last| last.set(Some(status)));
+}
 
 #[derive(Clone, Debug)]
 pub(super) struct Transport {
@@ -98,6 +121,7 @@ impl HttpService for Transport {
             }
             HttpResponseBody::from(body)
         } else {
+            record_error_status(head.status);
             let code = error_code(&body);
             // S3 never responds with 401.
             if head.status == http::StatusCode::UNAUTHORIZED
@@ -138,6 +162,24 @@ fn failed(error: reqwest::Error) -> HttpError {
 
 #[cfg(test)]
 mod tests {
+    use http::StatusCode;
+
+    use super::{record_error_status, with_error_status};
+
+    #[tokio::test]
+    async fn an_operation_sees_only_its_own_last_error_status() {
+        record_error_status(StatusCode::FORBIDDEN);
+        let retried = with_error_status(async {
+            record_error_status(StatusCode::SERVICE_UNAVAILABLE);
+            tokio::task::yield_now().await;
+            record_error_status(StatusCode::BAD_REQUEST);
+        });
+        let concurrent = with_error_status(tokio::task::yield_now());
+        let (retried, concurrent) = tokio::join!(retried, concurrent);
+        assert_eq!(retried.1, Some(StatusCode::BAD_REQUEST));
+        assert_eq!(concurrent.1, None);
+    }
+
     #[test]
     fn only_the_code_of_an_error_is_kept() {
         let body = b"<Error><Code>InvalidToken</Code><Token-0>hidden</Token-0></Error>";

@@ -8,7 +8,7 @@ use std::time::Duration;
 use http::StatusCode;
 use serde_json::{Value, json};
 use strongroom_core::ports::replication::{
-    DISABLED_ON_SECONDARY, DrConnection, DrMode, DrSealProtection, DrState, DrStatus,
+    DrConnection, DrMode, DrSealProtection, DrState, DrStatus,
 };
 use url::Url;
 
@@ -16,6 +16,7 @@ use super::{
     site::{self, ELECTION_TIMEOUT, FailureEffect, SiteClient, SiteError, poll, retry, strings},
     status::why_not_promotable,
 };
+use crate::api::KnownServerError;
 
 /// The results of the checks.
 #[derive(Default)]
@@ -263,7 +264,8 @@ impl SwitchoverChecks {
         let auto_unseals = flag(&seal, "/recovery_seal") == Some(true);
         for (id, node) in members(nodes.as_ref(), "nodes") {
             let error = node.get("error").and_then(Value::as_str);
-            if error.is_some_and(|error| error.ends_with("status 403")) {
+            let known_error = error.and_then(KnownServerError::from_message);
+            if known_error == Some(KnownServerError::NodeReportDenied) {
                 self.skipped.push(format!(
                     "a check of the {role}'s node {id:?} was skipped: it requires read on {}",
                     site::SINGLE_NODE_PATH_PATTERN
@@ -345,7 +347,8 @@ impl SwitchoverChecks {
                 continue;
             };
             // Version 0.2.0 disables the test endpoints of managed keys on a secondary.
-            if error.is_denied() || error.to_string().contains(DISABLED_ON_SECONDARY) {
+            if error.is_denied() || error.known_error == Some(KnownServerError::DisabledOnSecondary)
+            {
                 self.skipped.push(format!(
                     "the test of the managed key {name:?} on the secondary was skipped: {error}"
                 ));
@@ -434,7 +437,7 @@ pub(super) fn probe(secondary: &mut SiteClient, operator_token: &str) -> Result<
     match secondary.put(operator_token, site::UPDATE_PRIMARY, &json!({})) {
         Err(error)
             if error.outcome == FailureEffect::Rejected(StatusCode::BAD_REQUEST)
-                && error.to_string().contains("update_primary_addrs") =>
+                && error.known_error == Some(KnownServerError::MissingPrimary) =>
         {
             Ok(())
         }
@@ -447,7 +450,7 @@ fn test_managed_key(cluster: &mut SiteClient, token: &str, name: &str) -> Result
     let mut test = |path: &str| cluster.put(token, &path.replace('+', name), &json!({}));
     match test(site::TEST_ENCRYPT) {
         // The key is a signing key pair. The server rejected the request without using the HSM.
-        Err(error) if error.to_string().contains("use test/sign") => {
+        Err(error) if error.known_error == Some(KnownServerError::KeyCannotEncrypt) => {
             test(site::TEST_SIGN).map(drop)
         }
         tested => tested.map(drop),

@@ -16,7 +16,7 @@ use serde_json::Value;
 use strongroom_client::HttpClientError;
 use strongroom_core::ports::replication::DrStatus;
 
-use crate::api::{CliClient, CliRequestError};
+use crate::api::{CliClient, CliRequestError, KnownServerError};
 
 pub(super) const STATUS: &str = "sys/replication/dr/status";
 pub(super) const DEMOTE: &str = "sys/replication/dr/primary/demote";
@@ -63,6 +63,7 @@ pub(super) enum FailureEffect {
 #[derive(Debug)]
 pub(super) struct SiteError {
     pub(super) outcome: FailureEffect,
+    pub(super) known_error: Option<KnownServerError>,
     text: String,
 }
 
@@ -70,6 +71,7 @@ impl SiteError {
     pub(super) fn unknown(text: String) -> Self {
         Self {
             outcome: FailureEffect::Unknown,
+            known_error: None,
             text,
         }
     }
@@ -121,7 +123,11 @@ impl From<CliRequestError> for SiteError {
             error.to_string()
         };
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-        Self { outcome, text }
+        Self {
+            outcome,
+            known_error: error.known_error(),
+            text,
+        }
     }
 }
 

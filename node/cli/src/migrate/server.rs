@@ -7,19 +7,13 @@ use http::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use crate::api::{CliClient, CliRequestError};
+use crate::api::{CliClient, CliRequestError, KnownServerError};
 
 /// Every migration reads this path from both servers, so a token that cannot read it is no longer
 /// valid.
 const TOKEN_PROBE_PATH: &str = "sys/auth";
 /// Seconds to wait before each retry of a request that a rate limit quota has rejected.
 const BACKOFF_SECONDS: [u64; 4] = [1, 2, 4, 8];
-/// Errors of OpenBao and Strongroom for a path that namespaces do not have. Vault returns 404.
-const ROOT_NAMESPACE_ONLY_ERRORS: [&str; 3] = [
-    "namespace is not sealable",
-    "operation only available in root namespace",
-    "operation unavailable in namespaces",
-];
 
 /// The `data` object of a response.
 pub(super) type MigratedFields = Map<String, Value>;
@@ -116,13 +110,7 @@ impl MigrationClient {
         match self.send(|api| api.call_with_query(Method::GET, path, query)) {
             Ok(data) => Ok(data),
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
-            Err(CliRequestError::Status {
-                errors: Some(errors),
-                ..
-            }) if errors
-                .iter()
-                .any(|text| ROOT_NAMESPACE_ONLY_ERRORS.contains(&text.as_str())) =>
-            {
+            Err(error) if error.known_error() == Some(KnownServerError::RootNamespaceOnly) => {
                 Ok(None)
             }
             Err(error) => Err(self.classify_error(&error)),

@@ -18,7 +18,8 @@ use rustls::{
     version::{TLS12, TLS13},
 };
 use strongroom_config::{
-    HttpTimeouts, ListenerTls, ProxyProtocolPolicy, TlsClientAuth, TlsVersion, pem,
+    HttpTimeouts, ListenerTls, ProxyProtocolPolicy, TlsClientAuth, TlsVersion,
+    pem::{self, KeyPairError, PemFileError},
 };
 use strongroom_core::{ApiConnection, Certificates, Service, slots::FairSlotPool};
 use strongroom_kit::tls::ClientVerifier;
@@ -45,8 +46,25 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a listener's TLS could not be set up.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct ListenTlsError(String);
+pub(crate) enum ListenTlsError {
+    #[error(transparent)]
+    Certificate(PemFileError),
+    #[error(transparent)]
+    Key(PemFileError),
+    #[error(transparent)]
+    ClientCa(PemFileError),
+}
+
+impl From<KeyPairError> for ListenTlsError {
+    fn from(error: KeyPairError) -> Self {
+        match error {
+            KeyPairError::Certificate(cert) | KeyPairError::Both { cert, .. } => {
+                Self::Certificate(cert)
+            }
+            KeyPairError::Key(key) => Self::Key(key),
+        }
+    }
+}
 
 /// The certificate in use, replaceable while connections are served.
 #[derive(Debug)]
@@ -78,9 +96,8 @@ impl ReloadableCert {
                 (TlsVersion::Tls12, TlsVersion::Tls12) => &[&TLS12],
             };
         let builder = ServerConfig::builder_with_protocol_versions(versions);
-        let verifier = |ca_file| {
-            pem::load_client_verifier(ca_file).map_err(|error| ListenTlsError(error.to_string()))
-        };
+        let verifier =
+            |ca_file| pem::load_client_verifier(ca_file).map_err(ListenTlsError::ClientCa);
         let verifier = match &self.settings.client_auth {
             TlsClientAuth::Off => None,
             TlsClientAuth::Requested => Some(ClientVerifier::any()),
@@ -105,10 +122,7 @@ impl ResolvesServerCert for ReloadableCert {
 }
 
 fn read_certified_key(settings: &ListenerTls) -> Result<CertifiedKey, ListenTlsError> {
-    pem::load_key_pair(&settings.cert_file, &settings.key_file).map_err(|problems| {
-        let first = problems.cert.or(problems.key);
-        ListenTlsError(first.map(|error| error.to_string()).unwrap_or_default())
-    })
+    Ok(pem::load_key_pair(&settings.cert_file, &settings.key_file)?)
 }
 
 /// A listening socket.
@@ -417,5 +431,20 @@ mod tests {
             queued += written;
         }
         assert!((1..1 << 20).contains(&queued), "{queued}");
+    }
+
+    #[test]
+    fn an_unreadable_certificate_is_reported_first_and_with_its_cause_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let cert_file = dir.path().join("cert.pem");
+        let error = pem::load_key_pair(&cert_file, &dir.path().join("key.pem")).unwrap_err();
+        let error = ListenTlsError::from(error);
+        assert!(matches!(error, ListenTlsError::Certificate(_)));
+
+        let cause = std::fs::read(&cert_file).unwrap_err();
+        assert_eq!(
+            strongroom_base::errors::format_chain(&error),
+            format!("{} cannot be read: {cause}", cert_file.display())
+        );
     }
 }

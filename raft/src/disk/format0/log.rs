@@ -36,6 +36,21 @@ pub(super) struct Format0Log {
     pub(super) entries: Vec<RaftEntry>,
 }
 
+/// Why an entry is unusable. The message continues a sentence that starts with the entry.
+#[derive(Debug, thiserror::Error)]
+enum Format0EntryError {
+    #[error("is missing")]
+    Missing,
+    #[error("has an unknown record version")]
+    UnknownVersion,
+    #[error("has a wrong checksum")]
+    WrongChecksum,
+    #[error("is malformed")]
+    Malformed,
+    #[error("is from an older leader than the entry before it")]
+    OlderLeader,
+}
+
 /// Reads and checks the log of `owner` (cluster id and Raft id) in `path`, starting at index `from`
 /// or at the first unpurged entry, whichever is later.
 pub(super) fn read(path: &Path, owner: &[u8], from: u64) -> io::Result<Format0Log> {
@@ -63,35 +78,34 @@ fn read_entries(db: &DB, from: u64) -> io::Result<Vec<RaftEntry>> {
     let mut entries: Vec<RaftEntry> = Vec::new();
     for (pair, index) in pairs.zip(from..=u64::MAX) {
         let (key, record) = pair.map_err(io::Error::other)?;
-        let entry_error = |reason| invalid_data(format!("log entry {index} {reason}"));
+        let entry_error =
+            |reason: Format0EntryError| invalid_data(format!("log entry {index} {reason}"));
         if be_u64(&key) != Some(index) {
-            return Err(entry_error("is missing"));
+            return Err(entry_error(Format0EntryError::Missing));
         }
         let entry = decode_entry(index, &record).map_err(entry_error)?;
         let previous = entries.last().map(|entry| entry.log_id);
         if previous > Some(entry.log_id) {
-            return Err(entry_error(
-                "is from an older leader than the entry before it",
-            ));
+            return Err(entry_error(Format0EntryError::OlderLeader));
         }
         entries.push(entry);
     }
     Ok(entries)
 }
 
-fn decode_entry(index: u64, record: &[u8]) -> Result<RaftEntry, &'static str> {
+fn decode_entry(index: u64, record: &[u8]) -> Result<RaftEntry, Format0EntryError> {
     let Some((&[RECORD_VERSION, crc @ ..], body)) = record.split_first_chunk::<5>() else {
-        return Err("has an unknown record version");
+        return Err(Format0EntryError::UnknownVersion);
     };
     let expected = crc32c::crc32c_append(crc32c::crc32c(&index.to_be_bytes()), body);
     if u32::from_be_bytes(crc) != expected {
-        return Err("has a wrong checksum");
+        return Err(Format0EntryError::WrongChecksum);
     }
     let proto = EntryProto::decode(body).ok();
     let entry = proto.and_then(|proto| entry_from_proto(proto).ok());
     entry
         .filter(|entry| entry.log_id.index == index)
-        .ok_or("is malformed")
+        .ok_or(Format0EntryError::Malformed)
 }
 
 /// The witness, `magic 8 | batches u64 BE | crc32c u32 BE | zero 4`, is never synced: a missing or

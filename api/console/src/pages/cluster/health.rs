@@ -17,6 +17,7 @@ use strongroom_responses::{
 use tokio::{join, time::timeout};
 
 use crate::{
+    client::known_error::KnownApiError,
     layout::{
         page::{self, Severity},
         text::{self, percent_encode_path, render_unix_ms},
@@ -50,7 +51,9 @@ impl NodeHealthView {
     /// Whether the request for the node's report failed. If the user may not read that report, the
     /// leader's autopilot state decides.
     fn is_unreachable(&self) -> bool {
-        let request_failed = !self.error.is_empty() && !self.error.ends_with("403");
+        let is_denied =
+            KnownApiError::from_message(&self.error) == Some(KnownApiError::NodeReportDenied);
+        let request_failed = !self.error.is_empty() && !is_denied;
         !self.has_responded && (request_failed || !self.autopilot_server.healthy)
     }
 

@@ -26,6 +26,7 @@ use crate::{
     client::{
         api::{ApiMethod, ConsoleApi, json_field},
         calls,
+        known_error::KnownApiError,
         session::{self, ConsoleSession, SessionKind},
         session_lifecycle,
     },
@@ -554,8 +555,8 @@ async fn create_administrator(
     ] {
         let response = calls::send(api, root_token, ApiMethod::Post, path, Some(&body)).await;
         // An earlier attempt may have enabled the auth method.
-        let is_already_enabled =
-            path == "sys/auth/userpass" && response.error_message().contains("already in use");
+        let is_already_enabled = path == "sys/auth/userpass"
+            && response.known_error() == Some(KnownApiError::AlreadyInUse);
         if !response.is_ok() && !is_already_enabled {
             return Ok(progress
                 .render(api, Some(&response.error_message()))

@@ -13,7 +13,7 @@ use super::{
     metadata, read,
 };
 use crate::{
-    client::api::ApiResponse,
+    client::{api::ApiResponse, known_error::KnownApiError},
     layout::page::NavigationArea,
     pages::wrapping,
     request::{
@@ -24,9 +24,6 @@ use crate::{
         user::ConsoleUser,
     },
 };
-
-/// The API's error when another version was written in the meantime.
-const CAS_MISMATCH_MESSAGE: &str = "check-and-set parameter did not match the current version";
 
 /// Executes the action in `do`. `more` and `more-new` add an empty row to the edit or create form,
 /// `about` saves the metadata, and `remove` deletes the secret with all its versions.
@@ -216,13 +213,12 @@ async fn create_secret(
         if response.is_ok() {
             return Ok(location.redirect_with_notice("saved"));
         }
-        match response.error_message() {
-            reason if reason.contains(CAS_MISMATCH_MESSAGE) => {
-                "A secret with this name already exists, possibly with only deleted versions. Open \
-                 it to edit it."
-                    .to_owned()
-            }
-            reason => reason,
+        if response.known_error() == Some(KnownApiError::CasMismatch) {
+            "A secret with this name already exists, possibly with only deleted versions. Open it \
+             to edit it."
+                .to_owned()
+        } else {
+            response.error_message()
         }
     };
     edit::show_create_form(user, folder, &draft, Some(&reason)).await
@@ -458,7 +454,7 @@ async fn check_write_response(
         return Ok(());
     }
     let reason = response.error_message();
-    if !reason.contains(CAS_MISMATCH_MESSAGE) {
+    if response.known_error() != Some(KnownApiError::CasMismatch) {
         return Err(reason.into());
     }
     let Ok(Some((current_version, created_time))) =

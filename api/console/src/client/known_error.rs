@@ -1,0 +1,56 @@
+//! Classifies the error messages of the API, so that pages do not decide by their text. The API's
+//! errors have a status and messages but no code, and these share their status with other errors.
+
+/// An error of the API that a page handles specially.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KnownApiError {
+    /// A DR secondary does not serve the path.
+    DisabledOnSecondary,
+    /// Another version of the secret was written in the meantime.
+    CasMismatch,
+    /// The path or name is taken.
+    AlreadyInUse,
+    /// In a node's entry in `sys/nodes`: the user may not read that node's report.
+    NodeReportDenied,
+}
+
+impl KnownApiError {
+    pub(crate) fn from_message(message: &str) -> Option<Self> {
+        if message == "path disabled in replication DR secondary mode" {
+            Some(Self::DisabledOnSecondary)
+        } else if message.contains("check-and-set parameter did not match the current version") {
+            Some(Self::CasMismatch)
+        } else if message.contains("already in use") {
+            Some(Self::AlreadyInUse)
+        } else if message.ends_with("403") {
+            Some(Self::NodeReportDenied)
+        } else {
+            None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::KnownApiError::{self, *};
+
+    #[test]
+    fn the_messages_of_the_api_are_classified() {
+        for (message, expected) in [
+            (
+                "path disabled in replication DR secondary mode",
+                Some(DisabledOnSecondary),
+            ),
+            (
+                "check-and-set parameter did not match the current version",
+                Some(CasMismatch),
+            ),
+            ("check-and-set parameter required for this call", None),
+            ("path is already in use at userpass/", Some(AlreadyInUse)),
+            ("the node responded with status 403", Some(NodeReportDenied)),
+            ("the node responded with status 500", None),
+        ] {
+            assert_eq!(KnownApiError::from_message(message), expected, "{message}");
+        }
+    }
+}
