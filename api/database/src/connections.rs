@@ -11,10 +11,10 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
 use strongroom_kit::{
-    Cx, Data, Failure, Feature, NamePath, PartialUpdate, Response, Seconds, Secret, StoredRecord,
+    Cx, Data, Failure, Feature, NamePath, PartialUpdate, Response, Secret, StoredRecord,
 };
+use strongroom_responses::engines::DatabaseConnectionResponse;
 
 use crate::{
     details,
@@ -42,38 +42,6 @@ pub(crate) async fn load_connection(cx: Cx<'_>, name: &str) -> Result<DatabaseCo
             "failed to find entry for connection with name: {name:?}"
         ))
     })
-}
-
-#[derive(Default, Serialize, JsonSchema)]
-pub(crate) struct DatabaseConnectionResponse {
-    /// Roles and static roles that may use this connection, with `*` globs. Empty allows none.
-    allowed_roles: Vec<String>,
-    /// Plugin-specific settings of the connection, without passwords and private keys.
-    connection_details: Map<String, Value>,
-    /// Name of the password policy for generated passwords. Empty generates 20 characters from
-    /// letters, digits and hyphens.
-    password_policy: String,
-    /// Name of the database plugin.
-    plugin_name: String,
-    /// Stored for compatibility with Vault. Has no effect: plugins are built in.
-    plugin_version: String,
-    /// Statements that `rotate-root` runs. Empty means the plugin's default.
-    root_credentials_rotate_statements: Vec<String>,
-    /// Whether the connection is tested when it is configured.
-    verify_connection: bool,
-    /// Stored for compatibility with Vault. Has no effect: root credentials are never rotated
-    /// automatically.
-    disable_automated_rotation: bool,
-    /// Always 0: root credentials are not rotated automatically.
-    rotation_period: Seconds,
-    /// Always empty: root credentials are not rotated automatically.
-    rotation_policy: String,
-    /// Always empty: root credentials are not rotated automatically.
-    rotation_schedule: String,
-    /// Always 0: root credentials are not rotated automatically.
-    rotation_window: Seconds,
-    /// Always false: a static role's password is rotated when the role is created.
-    skip_static_role_import_rotation: bool,
 }
 
 pub(crate) async fn read_connection(

@@ -71,7 +71,10 @@ impl VaultEquivalents {
     ) -> AddedEndpointRequest {
         let resolve = |&(operation, template): &(Operation, &str)| {
             let (template, flag) = template.split_once('?').unwrap_or((template, ""));
-            let (mut path, for_each_entry) = expand_template(template, row.pattern, path, fields)?;
+            let ExpandedTemplate {
+                mut path,
+                for_each_entry,
+            } = expand_template(template, row.pattern, path, fields)?;
             if for_each_entry || operation == Operation::List {
                 path.push('/');
             }
@@ -114,14 +117,20 @@ impl VaultEquivalents {
     }
 }
 
-/// Returns the path for `template`, and whether it is a folder that stands for all of its entries.
+/// The path that a template names.
+struct ExpandedTemplate {
+    path: String,
+    /// Whether `path` is a folder that stands for all of its entries.
+    for_each_entry: bool,
+}
+
 /// Returns `None` if the template needs a field and `fields` is `None`.
 fn expand_template(
     template: &str,
     pattern: &str,
     path: &str,
     fields: Option<&RequestFields>,
-) -> Option<(String, bool)> {
+) -> Option<ExpandedTemplate> {
     let mut segments = Vec::new();
     for segment in template.split('/') {
         let value = match parameter_name(segment) {
@@ -140,10 +149,18 @@ fn expand_template(
         match value {
             Some("") => {}
             Some(value) => segments.push(value),
-            None => return Some((segments.join("/"), true)),
+            None => {
+                return Some(ExpandedTemplate {
+                    path: segments.join("/"),
+                    for_each_entry: true,
+                });
+            }
         }
     }
-    Some((segments.join("/"), false))
+    Some(ExpandedTemplate {
+        path: segments.join("/"),
+        for_each_entry: false,
+    })
 }
 
 fn parameter_name(segment: &str) -> Option<&str> {

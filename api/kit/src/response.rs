@@ -217,7 +217,7 @@ impl IntoResponse for RawResponse {
 }
 
 /// A non-empty list of names.
-#[derive(Debug, Serialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct KeyList {
     /// The names. A name that ends with a slash is a folder.
     pub keys: Vec<String>,

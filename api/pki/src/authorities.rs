@@ -253,13 +253,20 @@ impl StoredRecord for PkiKeySecret {
     const WRAPPED: bool = true;
 }
 
-/// Stores a key, unless the mount already has it. Returns its ID, and whether it is new.
+/// A key or an issuer of the mount.
+pub(crate) struct StoredPkiItem {
+    pub(crate) id: String,
+    /// Whether the mount did not have it before.
+    pub(crate) is_new: bool,
+}
+
+/// Stores a key, unless the mount already has it.
 pub(crate) async fn store_key_if_new(
     cx: Cx<'_>,
     registry: &mut IssuerKeyRegistry,
     key: &PkiPrivateKey,
     name: &str,
-) -> Result<(String, bool), Failure> {
+) -> Result<StoredPkiItem, Failure> {
     let public_key_base64 = BASE64_STANDARD.encode(key.public_key_der()?);
     for id in registry.keys.keys() {
         let existing = cx.store.get::<PkiKeyMetadata>(id).await?;
@@ -272,7 +279,10 @@ pub(crate) async fn store_key_if_new(
                      mount",
                 ));
             }
-            return Ok((id.clone(), false));
+            return Ok(StoredPkiItem {
+                id: id.clone(),
+                is_new: false,
+            });
         }
     }
 
@@ -283,7 +293,7 @@ pub(crate) async fn store_key_if_new(
     if registry.default_key.is_empty() {
         registry.default_key.clone_from(&id);
     }
-    Ok((id, true))
+    Ok(StoredPkiItem { id, is_new: true })
 }
 
 /// Stores the metadata and the private part of a key. The caller adds it to the registry.
@@ -425,19 +435,22 @@ pub(crate) async fn chain_pem(cx: Cx<'_>, issuer: &PkiIssuer) -> Result<Vec<Stri
     Ok(chain)
 }
 
-/// Stores an issuer, unless the mount already has it. Returns its ID, and whether it is new.
+/// Stores an issuer, unless the mount already has it.
 pub(crate) async fn store_issuer_if_new(
     cx: Cx<'_>,
     registry: &mut IssuerKeyRegistry,
     der: &[u8],
     name: &str,
-) -> Result<(String, bool), Failure> {
+) -> Result<StoredPkiItem, Failure> {
     let certificate = BASE64_STANDARD.encode(der);
     for id in registry.issuers.keys() {
         cpu_work::yield_periodically().await;
         let existing = cx.store.get::<PkiIssuer>(id).await?;
         if existing.is_some_and(|existing| existing.certificate == certificate) {
-            return Ok((id.clone(), false));
+            return Ok(StoredPkiItem {
+                id: id.clone(),
+                is_new: false,
+            });
         }
     }
 
@@ -467,7 +480,7 @@ pub(crate) async fn store_issuer_if_new(
     }
     cx.store.put(&id, &issuer)?;
     registry.issuers.insert(id.clone(), name.to_owned());
-    Ok((id, true))
+    Ok(StoredPkiItem { id, is_new: true })
 }
 
 /// Marks an imported issuer as revoked if this mount has revoked its certificate before. `registry`

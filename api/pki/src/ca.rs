@@ -279,35 +279,58 @@ impl GenerateIntermediateRequest {
     }
 }
 
-/// Finds or generates the key of a new CA, and stores it if it is new. Returns its ID, the key, and
-/// whether the response exports it.
+/// The key of a new CA.
+struct CaKey {
+    key_id: String,
+    key: PkiPrivateKey,
+    /// Whether the response includes the private key.
+    is_exported: bool,
+}
+
+/// Finds or generates the key of a new CA, and stores it if it is new.
 async fn resolve_ca_key(
     cx: Cx<'_>,
     registry: &mut IssuerKeyRegistry,
     request: CaKeyRequest<'_>,
-) -> Result<(String, PkiPrivateKey, bool), Failure> {
+) -> Result<CaKey, Failure> {
     if let Some(managed_key_ref) = ManagedKeyRef::from_fields_if_required(
         request.source == "kms",
         request.managed_key_name,
         request.managed_key_id,
     )? {
         let key = PkiPrivateKey::from_managed_key(cx, managed_key_ref).await?;
-        let (id, _) = store_key_if_new(cx, registry, &key, request.key_name).await?;
-        return Ok((id, key, false));
+        let id = store_key_if_new(cx, registry, &key, request.key_name)
+            .await?
+            .id;
+        return Ok(CaKey {
+            key_id: id,
+            key,
+            is_exported: false,
+        });
     }
 
     match request.source {
         "existing" => {
             let id = registry.resolve_key(request.key_ref)?.to_owned();
             let key = load_private_key(cx, &id).await?.into_parsed().await?;
-            Ok((id, key, false))
+            Ok(CaKey {
+                key_id: id,
+                key,
+                is_exported: false,
+            })
         }
         "internal" | "exported" => {
             let key_type = PkiKeyType::parse(request.key_type, request.key_bits)?;
             check_name(&registry.keys, request.key_name, "", "key")?;
             let key = PkiPrivateKey::generate(key_type).await?;
-            let (id, _) = store_key_if_new(cx, registry, &key, request.key_name).await?;
-            Ok((id, key, request.source == "exported"))
+            let id = store_key_if_new(cx, registry, &key, request.key_name)
+                .await?
+                .id;
+            Ok(CaKey {
+                key_id: id,
+                key,
+                is_exported: request.source == "exported",
+            })
         }
         _ => Err(Failure::bad_request(
             "the path must end in internal, exported, existing or kms",
@@ -403,8 +426,11 @@ async fn create_root(
     let max_path_length = parse_path_length(params.max_path_length);
     let mut extensions = params.ca_extensions(max_path_length, 0)?;
 
-    let (key_id, key, is_exported) =
-        resolve_ca_key(cx, &mut registry, params.key_request()).await?;
+    let CaKey {
+        key_id,
+        key,
+        is_exported,
+    } = resolve_ca_key(cx, &mut registry, params.key_request()).await?;
     let public_key_der = key.public_key_der()?;
     extensions.extend(root_key_extensions(&role, &public_key_der)?);
     let urls = cx.store.get::<PkiUrlsConfig>("").await?.unwrap_or_default();
@@ -431,7 +457,9 @@ async fn create_root(
     let serial_number = x509::colon_hex(&serial);
     cert_store::put(cx, &serial_number, &der, template.not_after);
 
-    let (issuer_id, _) = store_issuer_if_new(cx, &mut registry, &der, issuer_name).await?;
+    let issuer_id = store_issuer_if_new(cx, &mut registry, &der, issuer_name)
+        .await?
+        .id;
     let mut issuer = cx.store.get_or_not_found::<PkiIssuer>(&issuer_id).await?;
     issuer.revocation_signature_algorithm = scheme.name();
     cx.store.put(&issuer_id, &issuer)?;
@@ -536,8 +564,11 @@ async fn generate_csr(
     )?;
 
     let mut registry = IssuerKeyRegistry::load(cx).await?;
-    let (key_id, key, is_exported) =
-        resolve_ca_key(cx, &mut registry, params.key_request(key_source)).await?;
+    let CaKey {
+        key_id,
+        key,
+        is_exported,
+    } = resolve_ca_key(cx, &mut registry, params.key_request(key_source)).await?;
     // Unlike a generated key, a managed key may belong to issuers that were imported before it.
     if key_source == "kms" {
         recompute_issuer_keys_and_chains(cx, &mut registry, None).await?;

@@ -113,8 +113,10 @@ pub(crate) async fn resign_crls(
     let issuer = signer.certificate_der.clone();
     let is_heavy = crls.len() >= MIN_CRLS_FOR_CPU_POOL
         || crls.iter().map(String::len).sum::<usize>() >= cpu_work::MIN_POOL_BYTES;
-    let (entries, has_conflict) =
-        cpu_work::run_on_pool_if(is_heavy, move || merge_crls(&crls, &issuer)).await??;
+    let MergedCrls {
+        entries,
+        has_conflict,
+    } = cpu_work::run_on_pool_if(is_heavy, move || merge_crls(&crls, &issuer)).await??;
     let response = options.sign(cx, &signer, entries, Vec::new()).await?;
     if has_conflict {
         return Ok(response.with_warning(
@@ -125,9 +127,14 @@ pub(crate) async fn resign_crls(
     Ok(response)
 }
 
-/// Returns the encoded entries of all `crls`, and whether a serial number had several revocation
-/// times. The earliest time is used.
-fn merge_crls(crls: &[String], issuer: &[u8]) -> Result<(Vec<u8>, bool), Failure> {
+struct MergedCrls {
+    /// The DER-encoded entries of all CRLs.
+    entries: Vec<u8>,
+    /// Whether a serial number had several revocation times. The earliest one is used.
+    has_conflict: bool,
+}
+
+fn merge_crls(crls: &[String], issuer: &[u8]) -> Result<MergedCrls, Failure> {
     let mut merged = BTreeMap::new();
     let mut has_conflict = false;
     for (index, text) in crls.iter().enumerate() {
@@ -148,13 +155,13 @@ fn merge_crls(crls: &[String], issuer: &[u8]) -> Result<(Vec<u8>, bool), Failure
         }
     }
 
-    Ok((
-        merged
+    Ok(MergedCrls {
+        entries: merged
             .values()
             .flat_map(RevokedCertificateEntry::to_der)
             .collect(),
         has_conflict,
-    ))
+    })
 }
 
 /// Verifies that a PEM-encoded CRL was signed by the CA certificate `issuer`, and returns its

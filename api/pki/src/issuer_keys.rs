@@ -179,7 +179,9 @@ pub(crate) async fn generate_key(
         None => PkiPrivateKey::generate(key_type).await?,
     };
 
-    let (key_id, _) = store_key_if_new(cx, &mut registry, &key, &params.key_name).await?;
+    let key_id = store_key_if_new(cx, &mut registry, &key, &params.key_name)
+        .await?
+        .id;
     // Unlike a generated key, a managed key may belong to issuers that were imported before it.
     if is_managed {
         recompute_issuer_keys_and_chains(cx, &mut registry, None).await?;
@@ -228,7 +230,9 @@ pub(crate) async fn import_key(
 
     let mut registry = IssuerKeyRegistry::load(cx).await?;
     check_name(&registry.keys, &params.key_name, "", "key")?;
-    let (key_id, _) = store_key_if_new(cx, &mut registry, &key, &params.key_name).await?;
+    let key_id = store_key_if_new(cx, &mut registry, &key, &params.key_name)
+        .await?
+        .id;
     recompute_issuer_keys_and_chains(cx, &mut registry, None).await?;
     registry.save(cx)?;
 

@@ -15,7 +15,7 @@ use strongroom_responses::pki::{
 
 use crate::{
     authorities::{
-        ISSUER_USAGES, IssuerKeyRegistry, LeafNotAfterBehavior, PkiIssuer,
+        ISSUER_USAGES, IssuerKeyRegistry, LeafNotAfterBehavior, PkiIssuer, StoredPkiItem,
         apply_existing_revocation, chain_pem, check_name, recompute_issuer_keys_and_chains,
         store_issuer_if_new, store_key_if_new,
     },
@@ -522,7 +522,8 @@ pub(crate) async fn import_issuers(
             continue;
         }
         if matches!(label.as_str(), "CERTIFICATE" | "X509 CERTIFICATE") {
-            let (id, is_new) = store_issuer_if_new(cx, &mut registry, &der, "").await?;
+            let StoredPkiItem { id, is_new } =
+                store_issuer_if_new(cx, &mut registry, &der, "").await?;
             let ids = if is_new {
                 &mut imported.imported_issuers
             } else {
@@ -541,7 +542,7 @@ pub(crate) async fn import_issuers(
         let key = PkiPrivateKey::parse_der(&der).await?.ok_or_else(|| {
             Failure::bad_request("a key in the PEM bundle is malformed or of an unsupported type")
         })?;
-        let (id, is_new) = store_key_if_new(cx, &mut registry, &key, "").await?;
+        let StoredPkiItem { id, is_new } = store_key_if_new(cx, &mut registry, &key, "").await?;
         let ids = if is_new {
             &mut imported.imported_keys
         } else {

@@ -511,7 +511,8 @@ impl PkiPrivateKey {
     }
 
     pub(crate) fn default_signature_scheme(&self) -> PkiSignatureScheme {
-        self.signature_scheme(0, false)
+        let use_pss = false;
+        self.signature_scheme(0, use_pss)
     }
 
     /// The signature scheme for this key. `bits` (the hash size, 0 for the default) and `use_pss`

@@ -112,7 +112,10 @@ impl CertificateTemplate {
         }
 
         let not_before = resolve_not_before(cx, role, params, &mut warnings)?;
-        let (not_after, is_truncated) = resolve_not_after(
+        let ValidityEnd {
+            not_after,
+            is_truncated,
+        } = resolve_not_after(
             cx,
             role,
             params,
@@ -298,9 +301,16 @@ fn resolve_not_before(
     Ok(not_before)
 }
 
-/// The end of the validity period, in seconds since the Unix epoch, and whether it was truncated to
-/// the issuer's expiry. The maximum TTL does not limit an explicit `not_after`, unless the role's
-/// `not_after_bound` is `ttl-limited`.
+/// The end of a certificate's validity period.
+struct ValidityEnd {
+    /// In seconds since the Unix epoch.
+    not_after: i64,
+    /// Whether it was truncated to the issuer's expiry.
+    is_truncated: bool,
+}
+
+/// The maximum TTL does not limit an explicit `not_after`, unless the role's `not_after_bound` is
+/// `ttl-limited`.
 fn resolve_not_after(
     cx: Cx<'_>,
     role: &PkiRole,
@@ -308,7 +318,7 @@ fn resolve_not_after(
     issuer_certificate: Option<&X509Certificate<'_>>,
     behavior: LeafNotAfterBehavior,
     warnings: &mut Vec<String>,
-) -> Result<(i64, bool), Failure> {
+) -> Result<ValidityEnd, Failure> {
     let now = time::ms_to_secs(cx.request.now_ms);
     let bound = role.not_after_bound.as_str();
     if bound == "forbid" && !params.not_after.is_empty() && role.not_after.is_empty() {
@@ -368,7 +378,10 @@ fn resolve_not_after(
     {
         return reject(not_after, &format!("the maximum timestamp of {bound}"));
     }
-    Ok((not_after, not_after < untruncated_not_after))
+    Ok(ValidityEnd {
+        not_after,
+        is_truncated: not_after < untruncated_not_after,
+    })
 }
 
 /// The TTL of the request, or else of the role or the mount. It is capped at the maximum TTL, with

@@ -258,6 +258,63 @@ pub struct ConsoleSessionId {
     pub id: String,
 }
 
+/// An ACL policy at `sys/policy/{name}`.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, description = "")]
+pub struct LegacyAclPolicyResponse {
+    /// The name of the policy.
+    pub name: String,
+    /// The policy document, as it was written.
+    pub rules: String,
+}
+
+/// The policy mapping of a team or user.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+pub struct GitHubMappingResponse {
+    /// Name of the team or user, taken from the path. Read-only.
+    #[serde(default)]
+    pub key: String,
+    /// Comma-separated names of the policies to assign.
+    #[serde(default)]
+    pub value: String,
+}
+
+/// An MFA method.
+// `Algorithm` is an enum in the identity store, and a string in the console.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, bound(deserialize = "Algorithm: Deserialize<'de> + Default"))]
+#[schemars(!default)]
+pub struct MfaMethodResponse<Algorithm = String> {
+    /// Hash algorithm of the codes.
+    pub algorithm: Algorithm,
+    /// Number of digits in a code: 6 or 8.
+    pub digits: u32,
+    /// ID of the MFA method.
+    pub id: String,
+    /// Name of the service, shown in authenticator apps.
+    pub issuer: String,
+    /// Size of generated secrets, in bytes, up to 1024.
+    pub key_size: i64,
+    /// Number of consecutive invalid codes after which the entity is locked out of this method for
+    /// `2 + skew` time steps.
+    pub max_validation_attempts: u32,
+    /// Name of the MFA method. Empty if it has none.
+    pub name: String,
+    /// ID of the namespace.
+    pub namespace_id: String,
+    /// Path of the namespace.
+    pub namespace_path: String,
+    /// Time step of the codes, in seconds.
+    pub period: u64,
+    /// Width and height of the QR code in pixels, up to 2048. 0 returns no QR code.
+    pub qr_size: i64,
+    /// Number of time steps before and after the current one whose codes are also accepted: 0 or 1.
+    pub skew: u64,
+    /// Type of the MFA method. Always `totp`.
+    pub r#type: Cow<'static, str>,
+}
+
 /// A list, with details of each item.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

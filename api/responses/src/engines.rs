@@ -143,6 +143,48 @@ pub struct KvReadMetadata {
     pub metadata: KvVersionResponse,
 }
 
+impl KvReadMetadata {
+    /// The field beside `metadata` that has the secret, at `data/{path}`.
+    pub const DATA_FIELD: &str = "data";
+    /// The field beside `metadata` that has the secret's keys, at `subkeys/{path}`.
+    pub const SUBKEYS_FIELD: &str = "subkeys";
+}
+
+/// The settings of a database connection.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, description = "")]
+pub struct DatabaseConnectionResponse {
+    /// Roles and static roles that may use this connection, with `*` globs. Empty allows none.
+    pub allowed_roles: Vec<String>,
+    /// Plugin-specific settings of the connection, without passwords and private keys.
+    pub connection_details: Map<String, Value>,
+    /// Name of the password policy for generated passwords. Empty generates 20 characters from
+    /// letters, digits and hyphens.
+    pub password_policy: String,
+    /// Name of the database plugin.
+    pub plugin_name: String,
+    /// Stored for compatibility with Vault. Has no effect: plugins are built in.
+    pub plugin_version: String,
+    /// Statements that `rotate-root` runs. Empty means the plugin's default.
+    pub root_credentials_rotate_statements: Vec<String>,
+    /// Whether the connection is tested when it is configured.
+    pub verify_connection: bool,
+    /// Stored for compatibility with Vault. Has no effect: root credentials are never rotated
+    /// automatically.
+    pub disable_automated_rotation: bool,
+    /// Always 0: root credentials are not rotated automatically.
+    pub rotation_period: Seconds,
+    /// Always empty: root credentials are not rotated automatically.
+    pub rotation_policy: String,
+    /// Always empty: root credentials are not rotated automatically.
+    pub rotation_schedule: String,
+    /// Always 0: root credentials are not rotated automatically.
+    pub rotation_window: Seconds,
+    /// Always false: a static role's password is rotated when the role is created.
+    pub skip_static_role_import_rotation: bool,
+}
+
 /// The credentials of a generated database user.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

@@ -3,14 +3,34 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 use strongroom_kit::{Secret, fields::StringMap};
 
+/// The names of a body's top-level fields. The core writes the envelope without serde, so that
+/// reading a secret neither parses nor serializes it.
+pub mod field_names {
+    /// The ID of the request.
+    pub const REQUEST_ID: &str = "request_id";
+    /// The ID of the lease.
+    pub const LEASE_ID: &str = "lease_id";
+    /// Whether the lease can be renewed.
+    pub const RENEWABLE: &str = "renewable";
+    /// The TTL of the lease.
+    pub const LEASE_DURATION: &str = "lease_duration";
+    /// The endpoint's own response.
+    pub const DATA: &str = "data";
+    /// The wrapping token.
+    pub const WRAP_INFO: &str = "wrap_info";
+    /// The list of warnings.
+    pub const WARNINGS: &str = "warnings";
+    /// The outcome of a login.
+    pub const AUTH: &str = "auth";
+    /// The list of messages that an error response has in place of the envelope.
+    pub const ERRORS: &str = "errors";
+}
+
 /// The JSON object around a response's `data`.
-///
-/// The core writes this JSON without serde, so that reading a secret neither parses nor serializes
-/// it. A test beside that encoder decodes its output with this type.
-#[derive(Default, Deserialize)]
-#[serde(default)]
+#[derive(Default)]
 pub struct ResponseEnvelope<'a> {
     /// The ID of the lease. Empty if there is none.
     pub lease_id: &'a str,
@@ -20,6 +40,28 @@ pub struct ResponseEnvelope<'a> {
     pub wrap_info: Option<WrapInfo>,
     /// The outcome of a login.
     pub auth: Option<TokenAuthResponse>,
+}
+
+impl<'a> ResponseEnvelope<'a> {
+    /// Decodes the envelope of a response body.
+    pub fn from_body(body: &'a Map<String, Value>) -> serde_json::Result<Self> {
+        fn field<'a, T: Deserialize<'a> + Default>(
+            body: &'a Map<String, Value>,
+            name: &str,
+        ) -> serde_json::Result<T> {
+            match body.get(name) {
+                Some(value) => T::deserialize(value),
+                None => Ok(T::default()),
+            }
+        }
+
+        Ok(Self {
+            lease_id: field(body, field_names::LEASE_ID)?,
+            lease_duration: field(body, field_names::LEASE_DURATION)?,
+            wrap_info: field(body, field_names::WRAP_INFO)?,
+            auth: field(body, field_names::AUTH)?,
+        })
+    }
 }
 
 /// The `wrap_info` object, which describes the token of a wrapped response.

@@ -149,9 +149,10 @@ impl HclTreeConverter<'_, '_> {
             hcl::HclValue::Text(text) if self.is_json => ConfigValue::Text(text),
             hcl::HclValue::Text(text) => ConfigValue::Text(self.unescape_text(name, text, &origin)),
             hcl::HclValue::List(nodes) => {
+                let is_attribute = true;
                 let nodes = nodes
                     .into_iter()
-                    .map(|node| self.convert_node(name, node, true));
+                    .map(|node| self.convert_node(name, node, is_attribute));
                 ConfigValue::List(nodes.collect())
             }
             hcl::HclValue::Block(entries) if is_attribute && !self.is_json => {

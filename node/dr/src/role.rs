@@ -299,7 +299,11 @@ impl Role {
                 if self.superseded_by > 0 && !force {
                     return Err(RoleError::Superseded);
                 }
-                Ok(self.promote(force))
+                Ok(self.promote(if force {
+                    PromotionKind::Forced
+                } else {
+                    PromotionKind::Regular
+                }))
             }
             Event::DisableSecondary => {
                 self.require(Mode::Secondary)?;
@@ -312,7 +316,7 @@ impl Role {
                 if self.has_primary || (self.epoch, self.superseded_by) != (epoch, epoch) {
                     return Err(RoleError::NotSteppedAside);
                 }
-                Ok(self.promote(false))
+                Ok(self.promote(PromotionKind::Regular))
             }
             Event::PrimaryAnnounced(announcement) => self.follow(announcement),
             Event::FormerPrimaryStopped { keep_probing } => {
@@ -418,7 +422,7 @@ impl Role {
         self.with(&[Effect::RecordDemotion])
     }
 
-    fn promote(self, force: bool) -> Transition {
+    fn promote(self, kind: PromotionKind) -> Transition {
         let epoch = self.epoch.max(self.superseded_by).saturating_add(1);
         if self.has_primary {
             return Self::primary(epoch, Some(Confirmation::Missing)).with(&[
@@ -430,7 +434,7 @@ impl Role {
         }
         // The former primary was not probed while this site was demoted.
         let role = Self::primary(epoch, self.former_primary.map(|_| Confirmation::Missing));
-        if !force {
+        if kind == PromotionKind::Regular {
             return role.with(&[Effect::RotateBarrierKey, Effect::RevokeOperatorCredentials]);
         }
         role.with(&[
@@ -501,6 +505,15 @@ impl Role {
         };
         Ok(self.with(&[]))
     }
+}
+
+/// How a site is promoted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PromotionKind {
+    /// A site that has no primary keeps its fence.
+    Regular,
+    /// Always lifts the fence.
+    Forced,
 }
 
 impl Call {

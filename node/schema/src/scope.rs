@@ -97,6 +97,7 @@ pub(crate) const NOT_STORED: &[&str] = &[
     "api NamespaceUnlockKey",
     "api PolicySubject",
     "api/identity/src/effective_policies.rs",
+    "kit KeyList",
     "methods JwtLeeways",
     "pki PkiIssuersConfig",
     "pki PkiKeysConfig",

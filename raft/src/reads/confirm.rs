@@ -57,6 +57,12 @@ const EXTRA_VOTER_DELAY_DIVISOR: u32 = 8;
 /// Once in this many probes, one more voter than necessary is queried.
 const EXTRA_VOTER_PROBE_INTERVAL: u32 = 256;
 
+/// The result of querying the voter with this Raft ID for its vote.
+enum VoteCheck {
+    Confirmed(u64),
+    Unconfirmed(u64),
+}
+
 /// Confirms with the voters that this node is still the leader.
 #[derive(Clone)]
 pub(crate) struct LeadershipConfirmer(Arc<ConfirmerInner>);
@@ -175,7 +181,7 @@ impl LeadershipConfirmer {
         let probe = self.0.probe_count.fetch_add(1, Ordering::Relaxed);
         let poll_extra_voter = probe.is_multiple_of(EXTRA_VOTER_PROBE_INTERVAL);
         if poll_extra_voter && let Some(id) = others.next_back() {
-            responses.push(self.is_vote_unchanged(id, claim.vote));
+            responses.push(self.check_vote(id, claim.vote));
         }
 
         loop {
@@ -190,17 +196,17 @@ impl LeadershipConfirmer {
                 && let Some(id) = others.next()
             {
                 confirmed_or_pending.insert(id);
-                responses.push(self.is_vote_unchanged(id, claim.vote));
+                responses.push(self.check_vote(id, claim.vote));
             }
 
             tokio::select! {
                 biased;
                 response = responses.next() => match response {
-                    Some((id, true)) => {
+                    Some(VoteCheck::Confirmed(id)) => {
                         confirmed.insert(id);
                         fastest.push(id);
                     }
-                    Some((id, false)) => {
+                    Some(VoteCheck::Unconfirmed(id)) => {
                         confirmed_or_pending.remove(&id);
                         not_refused.remove(&id);
                         if !claim.is_proven_by(&not_refused) {
@@ -212,17 +218,17 @@ impl LeadershipConfirmer {
                 () = sleep(self.0.probe_timeout / EXTRA_VOTER_DELAY_DIVISOR), if others.len() > 0 => {
                     if let Some(id) = others.next() {
                         confirmed_or_pending.insert(id);
-                        responses.push(self.is_vote_unchanged(id, claim.vote));
+                        responses.push(self.check_vote(id, claim.vote));
                     }
                 }
             }
         }
     }
 
-    /// Queries whether voter `id` still holds `vote`. Returns `id` with the result.
-    async fn is_vote_unchanged(&self, id: u64, vote: LeaderId) -> (u64, bool) {
+    /// Queries whether voter `id` still holds `vote`.
+    async fn check_vote(&self, id: u64, vote: LeaderId) -> VoteCheck {
         let Some(links) = &self.0.links else {
-            return (id, false);
+            return VoteCheck::Unconfirmed(id);
         };
         let link = links.control_link(id);
         let response = link
@@ -234,7 +240,11 @@ impl LeadershipConfirmer {
             response,
             Ok(PeerReply::CurrentVote(peer_vote)) if LeaderId::from(peer_vote) == vote
         );
-        (id, is_unchanged)
+        if is_unchanged {
+            VoteCheck::Confirmed(id)
+        } else {
+            VoteCheck::Unconfirmed(id)
+        }
     }
 
     /// The other voters, in the order in which to query them.

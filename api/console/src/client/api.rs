@@ -6,6 +6,8 @@ use async_trait::async_trait;
 use axum::response::Response;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
+use strongroom_kit::KeyList;
+use strongroom_responses::envelope::{ResponseEnvelope, field_names};
 use zeroize::Zeroizing;
 
 /// The server's API, bound to one browser request.
@@ -97,7 +99,7 @@ impl ApiResponse {
     pub fn error(status: u16, message: &str) -> Self {
         Self {
             status,
-            body: json!({ "errors": [message] }),
+            body: json!({ field_names::ERRORS: [message] }),
         }
     }
 
@@ -123,7 +125,7 @@ impl ApiResponse {
     pub(crate) fn parse_data<'a, T: Deserialize<'a> + Default>(
         &'a self,
     ) -> Result<T, MalformedResponse> {
-        self.parse_part(json_field(&self.body, "data"))
+        self.parse_part(self.raw_data())
     }
 
     /// Like [`ApiResponse::parse_data`], for an endpoint whose fields are at the top level of the
@@ -132,6 +134,15 @@ impl ApiResponse {
         &'a self,
     ) -> Result<T, MalformedResponse> {
         self.parse_part(&self.body)
+    }
+
+    /// Decodes the fields beside `data`. A failed request without a body gives the default.
+    pub(crate) fn parse_envelope(&self) -> Result<ResponseEnvelope<'_>, MalformedResponse> {
+        match self.body.as_object() {
+            Some(body) => ResponseEnvelope::from_body(body).map_err(|_| MalformedResponse),
+            None if self.body.is_null() && !self.is_ok() => Ok(ResponseEnvelope::default()),
+            None => Err(MalformedResponse),
+        }
     }
 
     fn parse_part<'a, T: Deserialize<'a> + Default>(
@@ -144,28 +155,34 @@ impl ApiResponse {
         parse_value(part)
     }
 
+    /// `data`, undecoded; null if there is none.
+    pub(crate) fn raw_data(&self) -> &Value {
+        json_field(&self.body, field_names::DATA)
+    }
+
     /// A field of `data`; null if there is none.
     pub(crate) fn data_field(&self, name: &str) -> &Value {
-        json_field(json_field(&self.body, "data"), name)
+        json_field(self.raw_data(), name)
     }
 
     /// The `data` object, if there is one.
     pub(crate) fn data(&self) -> Option<&Map<String, Value>> {
-        json_field(&self.body, "data").as_object()
+        self.raw_data().as_object()
     }
 
     /// The keys of a list response.
     pub(crate) fn keys(&self) -> Vec<String> {
-        let keys = json_strings(self.data_field("keys"));
-        keys.into_iter().map(str::to_owned).collect()
+        parse_value::<KeyList>(self.raw_data())
+            .map(|list| list.keys)
+            .unwrap_or_default()
     }
 
     /// The API's errors as one message for the user.
     pub(crate) fn error_message(&self) -> String {
-        let errors = json_field(&self.body, "errors").as_array();
-        let errors = errors.into_iter().flatten().filter_map(Value::as_str);
+        let errors = json_strings(json_field(&self.body, field_names::ERRORS));
         // Some errors are lists in Go's format: "1 error occurred:\n\t* …\n\n".
         let messages: Vec<_> = errors
+            .into_iter()
             .flat_map(str::lines)
             .map(str::trim)
             .filter(|line| !line.is_empty() && !line.ends_with("occurred:"))
@@ -187,6 +204,11 @@ impl ApiResponse {
 /// Decodes a part of a response.
 pub(crate) fn parse_value<'a, T: Deserialize<'a>>(part: &'a Value) -> Result<T, MalformedResponse> {
     T::deserialize(part).map_err(|_| MalformedResponse)
+}
+
+/// The warnings in a response body.
+pub(crate) fn warnings_in(body: &Value) -> Vec<&str> {
+    json_strings(json_field(body, field_names::WARNINGS))
 }
 
 /// A field of an object; null if there is none.

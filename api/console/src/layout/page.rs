@@ -7,7 +7,7 @@ use http::{StatusCode, Uri, header};
 use maud::{DOCTYPE, Markup, html};
 
 use super::assets;
-use crate::client::api::{ApiResponse, MalformedResponse, json_field, json_strings};
+use crate::client::api::{ApiResponse, MalformedResponse, warnings_in};
 
 /// The entry of the main navigation that a page belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,7 +176,7 @@ pub(crate) fn error_alert(summary: &str, error: Option<impl maud::Render>) -> Ma
 /// The warnings in a response body.
 pub(crate) fn warnings(body: &serde_json::Value) -> Markup {
     html! {
-        @for warning in json_strings(json_field(body, "warnings")) {
+        @for warning in warnings_in(body) {
             (alert(Severity::Warning, &inline_code(warning)))
         }
     }
@@ -221,12 +221,12 @@ pub(crate) fn breadcrumb(ancestors: &[(String, String)], name: &str) -> Markup {
     }
 }
 
-/// A tab bar. Each tab is a name, a URL, and whether it is the current one.
-pub(crate) fn tabs(label: &str, tabs: &[(&str, &str, bool)]) -> Markup {
+/// A tab bar. Each tab is a name and a URL; the one with the name `current` is selected.
+pub(crate) fn tabs(label: &str, tabs: &[(&str, &str)], current: &str) -> Markup {
     html! {
         nav.tabs aria-label=(label) {
-            @for (name, url, is_current) in tabs {
-                a href=(url) aria-current=[is_current.then_some("page")] { (name) }
+            @for (name, url) in tabs {
+                a href=(url) aria-current=[(*name == current).then_some("page")] { (name) }
             }
         }
     }

@@ -47,8 +47,6 @@ pub(super) fn visible_tabs(
 
 /// Renders the tabs, with `current` selected.
 pub(super) fn render_access_tabs(user: &ConsoleUser, current: &str) -> Markup {
-    let tabs: Vec<_> = visible_tabs(user)
-        .map(|(name, url)| (name, url, name == current))
-        .collect();
-    page::tabs("Access", &tabs)
+    let tabs: Vec<_> = visible_tabs(user).collect();
+    page::tabs("Access", &tabs, current)
 }

@@ -11,7 +11,10 @@ use axum::response::IntoResponse as _;
 use http::{HeaderMap, StatusCode, header, request::Parts};
 use maud::{Markup, html};
 use serde_json::{Map, Value, json};
-use strongroom_responses::envelope::ResponseEnvelope;
+use strongroom_responses::{
+    engines::KvReadMetadata,
+    envelope::{ResponseEnvelope, field_names},
+};
 
 use crate::{
     client::{
@@ -59,7 +62,7 @@ pub(crate) fn render_one_time_link(
     headers: &HeaderMap,
     ttl: u64,
 ) -> Result<Markup, MalformedResponse> {
-    let ResponseEnvelope { wrap_info, .. } = response.parse_body()?;
+    let ResponseEnvelope { wrap_info, .. } = response.parse_envelope()?;
     let token = wrap_info.as_ref().map_or("", |info| info.token.reveal());
     let origin = headers
         .get(header::ORIGIN)
@@ -211,10 +214,10 @@ pub(crate) async fn unwrap_secret(parts: Parts, FormBody(params): FormBody) -> P
 /// data.
 fn render_unwrapped_fields(body: &Value) -> Markup {
     let empty = Map::new();
-    let data = json_field(body, "data").as_object();
-    let auth = json_field(body, "auth").as_object();
+    let data = json_field(body, field_names::DATA).as_object();
+    let auth = json_field(body, field_names::AUTH).as_object();
     let kv2_data = data.filter(|data| data.len() == 2 && data.contains_key("metadata"));
-    let kv2_data = kv2_data.and_then(|data| data.get("data")?.as_object());
+    let kv2_data = kv2_data.and_then(|data| data.get(KvReadMetadata::DATA_FIELD)?.as_object());
     let fields = kv2_data.or(data).or(auth).unwrap_or(&empty);
     html! {
         dl.values {

@@ -131,9 +131,9 @@ impl Execution<'_> {
         batch.append(std::mem::take(&mut effects.batch));
 
         if let Some(grant) = response.grant.take() {
-            let (outcome, changed_policies) = Box::pin(self.log_in(&grant, batch)).await?;
-            effects.policies_changed |= changed_policies;
-            match outcome {
+            let login = Box::pin(self.log_in(&grant, batch)).await?;
+            effects.policies_changed |= login.changed_policies;
+            match login.outcome {
                 LoginOutcome::Issued { issued, policies } => {
                     response.auth =
                         Some(token::encode_auth(&issued.entry, &issued.token, &policies)?);

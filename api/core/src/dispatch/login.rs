@@ -28,14 +28,20 @@ pub(super) enum LoginOutcome {
     Refused(String),
 }
 
+/// A login's outcome, and its effect on cached ACLs.
+pub(super) struct LoginResult {
+    pub(super) outcome: LoginOutcome,
+    /// Whether any entity's policies have changed.
+    pub(super) changed_policies: bool,
+}
+
 impl Execution<'_> {
-    /// Issues the token of a login, unless MFA prevents it. Also returns whether any entity's
-    /// policies have changed.
+    /// Issues the token of a login, unless MFA prevents it.
     pub(super) async fn log_in(
         &self,
         grant: &LoginGrant,
         batch: &mut Batch,
-    ) -> Result<(LoginOutcome, bool), ApiError> {
+    ) -> Result<LoginResult, ApiError> {
         let mut entity_id = String::new();
         let mut changed_policies = false;
         let mut policies = Vec::new();
@@ -76,7 +82,10 @@ impl Execution<'_> {
                         core.login_batch(&mount_storage, transaction.finish())
                             .await?,
                     );
-                    return Ok((mfa_outcome, resolved.changed_rights));
+                    return Ok(LoginResult {
+                        outcome: mfa_outcome,
+                        changed_policies: resolved.changed_rights,
+                    });
                 }
                 policies = entity_state.policies;
                 policies.retain(|name| name != token::ROOT_POLICY);
@@ -100,7 +109,10 @@ impl Execution<'_> {
             now_ms: self.routed.now_ms,
         };
         let issued = Box::new(token::issue_for_login(self.storage, login, batch)?);
-        Ok((LoginOutcome::Issued { issued, policies }, changed_policies))
+        Ok(LoginResult {
+            outcome: LoginOutcome::Issued { issued, policies },
+            changed_policies,
+        })
     }
 
     /// Returns the outcome of a login whose required MFA credentials are missing or wrong, and

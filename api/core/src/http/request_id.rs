@@ -13,8 +13,14 @@ use crate::{
     state::core::Core,
 };
 
+/// A request's ID, with its origin.
+pub(super) struct AssignedRequestId {
+    pub(super) id: RequestId,
+    pub(super) is_client_chosen: bool,
+}
+
 impl HttpServer {
-    /// The request's ID, and whether its client has chosen it.
+    /// The request's ID.
     ///
     /// For a forwarded request, the follower has derived the ID already. A client's ID is bound to
     /// the request and its credentials, so that the same ID with another path, body or credential
@@ -26,25 +32,31 @@ impl HttpServer {
         head: &RequestHead,
         body: &Bytes,
         endpoint: EndpointProperties,
-    ) -> Result<(RequestId, bool), ApiError> {
+    ) -> Result<AssignedRequestId, ApiError> {
         let commit_index = core.map_or(0, |core| core.storage().committed());
         if self.from_follower
             && let Some(id) = request::forwarded_request_id(&head.headers, commit_index)
         {
-            return Ok((id, head.headers.contains_key(&CLIENT_CHOSEN_ID)));
+            return Ok(AssignedRequestId {
+                id,
+                is_client_chosen: head.headers.contains_key(&CLIENT_CHOSEN_ID),
+            });
         }
 
         let client_id = match request::client_request_id(&head.headers)? {
             Some(client_id) if head.operation.is_write() => client_id,
             Some(_) | None => {
-                return Ok((
-                    RequestId::generate(UnixMillis(self.node.now_ms()), commit_index),
-                    false,
-                ));
+                return Ok(AssignedRequestId {
+                    id: RequestId::generate(UnixMillis(self.node.now_ms()), commit_index),
+                    is_client_chosen: false,
+                });
             }
         };
         let Some(core) = core else {
-            return Ok((RequestId::new(client_id, commit_index), true));
+            return Ok(AssignedRequestId {
+                id: RequestId::new(client_id, commit_index),
+                is_client_chosen: true,
+            });
         };
 
         let digest = core.storage().barrier().hmac(
@@ -53,7 +65,10 @@ impl HttpServer {
         );
         let mut id = [0; 16];
         id.iter_mut().zip(digest).for_each(|(to, from)| *to = from);
-        Ok((RequestId::new(Uuid::from_bytes(id), commit_index), true))
+        Ok(AssignedRequestId {
+            id: RequestId::new(Uuid::from_bytes(id), commit_index),
+            is_client_chosen: true,
+        })
     }
 }
 

@@ -177,10 +177,10 @@ impl HttpServer {
         if let Some(access) = &head.snapshot {
             fields.extend(access.fields(head.operation));
         }
-        let (id, has_client_request_id) = self.request_id(core, &head, body, endpoint)?;
-        let mut request = head.into_request(id, fields.into());
-        request.has_client_request_id = has_client_request_id;
-        request.is_retry = has_client_request_id
+        let assigned = self.request_id(core, &head, body, endpoint)?;
+        let mut request = head.into_request(assigned.id, fields.into());
+        request.has_client_request_id = assigned.is_client_chosen;
+        request.is_retry = assigned.is_client_chosen
             && self.from_follower
             && request
                 .headers

@@ -11,6 +11,7 @@
 
 use http::{HeaderValue, StatusCode, header};
 use serde_json::json;
+use strongroom_responses::envelope::field_names::ERRORS;
 
 use super::{
     headers::{NOT_LEADER, NOTHING_DONE, OUTCOME_UNKNOWN},
@@ -76,9 +77,9 @@ impl HttpErrorMapping for ApiError {
 
         let mut response = match body {
             ErrorBody::Message => {
-                HttpResponse::json(status, &json!({ "errors": [self.to_string()] }))
+                HttpResponse::json(status, &json!({ ERRORS: [self.to_string()] }))
             }
-            ErrorBody::EmptyErrorList => HttpResponse::json(status, &json!({ "errors": [] })),
+            ErrorBody::EmptyErrorList => HttpResponse::json(status, &json!({ ERRORS: [] })),
             ErrorBody::Empty => HttpResponse::empty(status),
         };
         if is_retryable_status(status) {

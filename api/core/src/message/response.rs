@@ -21,7 +21,7 @@ use serde_json::{Map, Value};
 use strongroom_kit::{
     self as kit, Envelope, Failure as ApiError, ZeroizingVec, response::to_json_bytes,
 };
-use strongroom_responses::envelope::WrapInfo;
+use strongroom_responses::envelope::{WrapInfo, field_names};
 use zeroize::Zeroizing;
 
 #[doc(hidden)]
@@ -63,14 +63,14 @@ pub(crate) fn to_json_object(value: &impl Serialize) -> Result<Map<String, Value
 /// The envelope's own fields. A field of `data` that is repeated at the top level must not replace
 /// one of them.
 const ENVELOPE_FIELDS: [&str; 8] = [
-    "request_id",
-    "lease_id",
-    "renewable",
-    "lease_duration",
-    "data",
-    "wrap_info",
-    "warnings",
-    "auth",
+    field_names::REQUEST_ID,
+    field_names::LEASE_ID,
+    field_names::RENEWABLE,
+    field_names::LEASE_DURATION,
+    field_names::DATA,
+    field_names::WRAP_INFO,
+    field_names::WARNINGS,
+    field_names::AUTH,
 ];
 
 /// A complete response: status, headers and body.
@@ -376,34 +376,38 @@ fn encode_envelope(
         &quoted
     };
     let renewable = if response.renewable { "true" } else { "false" };
-    for part in [
-        br#""request_id":""#.as_slice(),
-        request_id.as_bytes(),
-        br#"","lease_id":"#,
-        lease_id,
-        br#","renewable":"#,
-        renewable.as_bytes(),
-        br#","lease_duration":"#,
-        lease_duration.as_bytes(),
-        br#","data":"#,
-        data,
+    push_field(&mut body, field_names::REQUEST_ID, b"\"");
+    body.extend_from_slice(request_id.as_bytes());
+    body.push(b'"');
+    for (name, value) in [
+        (field_names::LEASE_ID, lease_id),
+        (field_names::RENEWABLE, renewable.as_bytes()),
+        (field_names::LEASE_DURATION, lease_duration.as_bytes()),
+        (field_names::DATA, data),
     ] {
-        body.extend_from_slice(part);
+        body.push(b',');
+        push_field(&mut body, name, value);
     }
 
     let data_end = body.len();
-    for part in [
-        br#","wrap_info":"#.as_slice(),
-        wrap_info,
-        br#","warnings":"#,
-        warnings,
-        br#","auth":"#,
-        auth,
-        b"}\n",
+    for (name, value) in [
+        (field_names::WRAP_INFO, wrap_info),
+        (field_names::WARNINGS, warnings),
+        (field_names::AUTH, auth),
     ] {
-        body.extend_from_slice(part);
+        body.push(b',');
+        push_field(&mut body, name, value);
     }
+    body.extend_from_slice(b"}\n");
     Ok((body, data_end))
+}
+
+/// Appends `"name":` and the JSON text `value`. `name` must need no escaping.
+fn push_field(body: &mut Vec<u8>, name: &str, value: &[u8]) {
+    body.push(b'"');
+    body.extend_from_slice(name.as_bytes());
+    body.extend_from_slice(b"\":");
+    body.extend_from_slice(value);
 }
 
 /// A body that is wiped when it has been sent.
@@ -576,12 +580,13 @@ mod tests {
             ..kit::Response::default()
         };
         let (encoded, _) = encode_envelope(&response, "id", Some(&WrapInfo::default())).unwrap();
+        let fields: Map<String, Value> = serde_json::from_slice(&encoded).unwrap();
         let ResponseEnvelope {
             lease_id,
             lease_duration,
             wrap_info,
             auth,
-        } = serde_json::from_slice(&encoded).unwrap();
+        } = ResponseEnvelope::from_body(&fields).unwrap();
         assert_eq!((lease_id, lease_duration), ("lease", 60));
         assert!(wrap_info.is_some() && auth.is_some());
     }

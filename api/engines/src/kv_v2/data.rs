@@ -82,7 +82,11 @@ pub(super) async fn read_secret(
     params: ReadKvSecretRequest,
 ) -> Result<Response, Failure> {
     let loaded = KvKeyMetadata::load_version(cx, &params.path, params.version).await?;
-    response_with_metadata("data", loaded.data.as_ref(), loaded.version_response)
+    response_with_metadata(
+        KvReadMetadata::DATA_FIELD,
+        loaded.data.as_ref(),
+        loaded.version_response,
+    )
 }
 
 /// Selects a version of a secret, and the depth of the returned keys.
@@ -111,7 +115,11 @@ pub(super) async fn read_subkeys(
         ))?),
         None => None,
     };
-    response_with_metadata("subkeys", subkeys_json.as_ref(), loaded.version_response)
+    response_with_metadata(
+        KvReadMetadata::SUBKEYS_FIELD,
+        subkeys_json.as_ref(),
+        loaded.version_response,
+    )
 }
 
 /// Returns the keys of `data` down to `depth` levels, with `null` in place of values. A `depth` of

@@ -8,7 +8,7 @@ use strongroom_kit::{
     Cx, Data, Failure, Response, Seconds, Secret, StoredRecord, Transaction, fips, random, store,
     table::is_generic_name,
 };
-use strongroom_responses::access::IdentityListResponse;
+use strongroom_responses::access::{IdentityListResponse, MfaMethodResponse};
 
 use super::{
     enforcements,
@@ -20,55 +20,21 @@ use crate::{
     totp::{self, TotpAlgorithm, TotpParameters},
 };
 
-/// An MFA method.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct MfaMethodResponse {
-    /// Hash algorithm of the codes.
-    algorithm: TotpAlgorithm,
-    /// Number of digits in a code: 6 or 8.
-    digits: u32,
-    /// ID of the MFA method.
-    id: String,
-    /// Name of the service, shown in authenticator apps.
-    issuer: String,
-    /// Size of generated secrets, in bytes, up to 1024.
-    key_size: i64,
-    /// Number of consecutive invalid codes after which the entity is locked out of this method for
-    /// `2 + skew` time steps.
-    max_validation_attempts: u32,
-    /// Name of the MFA method. Empty if it has none.
-    name: String,
-    /// ID of the namespace.
-    namespace_id: String,
-    /// Path of the namespace.
-    namespace_path: String,
-    /// Time step of the codes, in seconds.
-    period: u64,
-    /// Width and height of the QR code in pixels, up to 2048. 0 returns no QR code.
-    qr_size: i64,
-    /// Number of time steps before and after the current one whose codes are also accepted: 0 or 1.
-    skew: u64,
-    /// Type of the MFA method. Always `totp`.
-    r#type: &'static str,
-}
-
-impl MfaMethodResponse {
-    fn new(cx: Cx<'_>, method: MfaMethodRecord) -> Self {
-        Self {
-            algorithm: method.parameters.algorithm,
-            digits: method.parameters.digits,
-            id: method.id,
-            issuer: method.issuer,
-            key_size: method.key_size,
-            max_validation_attempts: method.max_validation_attempts,
-            name: method.name,
-            namespace_id: cx.request.mounts.namespace_id().to_owned(),
-            namespace_path: cx.request.mounts.namespace_path().to_owned(),
-            period: method.parameters.period,
-            qr_size: method.qr_size,
-            skew: method.parameters.skew,
-            r#type: "totp",
-        }
+fn to_response(cx: Cx<'_>, method: MfaMethodRecord) -> MfaMethodResponse<TotpAlgorithm> {
+    MfaMethodResponse {
+        algorithm: method.parameters.algorithm,
+        digits: method.parameters.digits,
+        id: method.id,
+        issuer: method.issuer,
+        key_size: method.key_size,
+        max_validation_attempts: method.max_validation_attempts,
+        name: method.name,
+        namespace_id: cx.request.mounts.namespace_id().to_owned(),
+        namespace_path: cx.request.mounts.namespace_path().to_owned(),
+        period: method.parameters.period,
+        qr_size: method.qr_size,
+        skew: method.parameters.skew,
+        r#type: "totp".into(),
     }
 }
 
@@ -101,25 +67,25 @@ pub(crate) async fn load_methods(store: &Transaction<'_>) -> Result<Vec<MfaMetho
 pub(crate) async fn read_method(
     cx: Cx<'_>,
     params: MfaMethodIdRequest,
-) -> Result<Data<MfaMethodResponse>, Failure> {
+) -> Result<Data<MfaMethodResponse<TotpAlgorithm>>, Failure> {
     let method = cx
         .store
         .get_or_not_found::<MfaMethodRecord>(&params.method_id)
         .await?;
-    Ok(Data(MfaMethodResponse::new(cx, method)))
+    Ok(Data(to_response(cx, method)))
 }
 
 pub(crate) async fn list_methods(
     cx: Cx<'_>,
     (): (),
-) -> Result<Data<IdentityListResponse<MfaMethodResponse>>, Failure> {
+) -> Result<Data<IdentityListResponse<MfaMethodResponse<TotpAlgorithm>>>, Failure> {
     let methods = cx
         .store
         .records_page::<MfaMethodRecord>(&cx.page()?)
         .await?;
     let key_info: BTreeMap<_, _> = methods
         .into_iter()
-        .map(|(id, method)| (id, MfaMethodResponse::new(cx, method)))
+        .map(|(id, method)| (id, to_response(cx, method)))
         .collect();
     list_or_not_found(key_info.keys().cloned().collect(), key_info).map(Data)
 }

@@ -17,6 +17,7 @@ use strongroom_kit::{
     Response, Seconds, Secret, StoredRecord, TokenSettings, addresses, case::Case as _, delete,
     list, list_records, read, table::is_generic_name, with_token_settings, write,
 };
+use strongroom_responses::access::GitHubMappingResponse;
 
 use self::api::{GitHubAccount, GitHubApi, GitHubTeam};
 use crate::{case_insensitive, check::require, cloud, metadata::string_map};
@@ -173,10 +174,10 @@ impl<const IS_TEAM: bool> StoredRecord for GitHubPolicyMapping<IS_TEAM> {
 async fn read_mapping<const IS_TEAM: bool>(
     cx: Cx<'_>,
     NamePath { name }: NamePath,
-) -> Result<Data<GitHubPolicyMapping<IS_TEAM>>, Failure> {
-    Ok(Data(
-        case_insensitive::find(cx, &name).await?.unwrap_or_default(),
-    ))
+) -> Result<Data<GitHubMappingResponse>, Failure> {
+    let GitHubPolicyMapping { key, value }: GitHubPolicyMapping<IS_TEAM> =
+        case_insensitive::find(cx, &name).await?.unwrap_or_default();
+    Ok(Data(GitHubMappingResponse { key, value }))
 }
 
 async fn write_mapping<const IS_TEAM: bool>(

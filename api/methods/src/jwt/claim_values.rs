@@ -11,21 +11,33 @@ pub(super) fn as_list(value: &Value) -> Option<&[Value]> {
     }
 }
 
-/// Returns a JSON number's sign, significant digits and power of ten. Equal numbers give equal
-/// results however they are written, whereas floats would round.
-fn normalize_decimal(text: &str) -> Option<(bool, String, i64)> {
+/// A JSON number in a form that is the same however it is written. A float would round.
+#[derive(Default, PartialEq, Eq)]
+struct NormalizedDecimal {
+    is_negative: bool,
+    /// The significant digits; none for zero.
+    digits: String,
+    /// The power of ten.
+    exponent: i64,
+}
+
+fn normalize_decimal(text: &str) -> Option<NormalizedDecimal> {
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     let all_digits = [whole.trim_start_matches('-'), fraction].concat();
     let digits = all_digits.trim_end_matches('0');
     if digits.is_empty() {
-        return Some((false, String::new(), 0));
+        return Some(NormalizedDecimal::default());
     }
     let shift = i64::try_from(all_digits.len() - digits.len()).ok()?
         - i64::try_from(fraction.len()).ok()?;
     let exponent = exponent.parse::<i64>().ok()?.checked_add(shift)?;
     let digits = digits.trim_start_matches('0').to_owned();
-    Some((whole.starts_with('-'), digits, exponent))
+    Some(NormalizedDecimal {
+        is_negative: whole.starts_with('-'),
+        digits,
+        exponent,
+    })
 }
 
 pub(super) fn are_equal(left: &Value, right: &Value) -> bool {

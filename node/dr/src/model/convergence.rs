@@ -27,12 +27,10 @@ fn group_converges(world: &World, id: SiteId, commands: usize) -> bool {
     if serving == 1 || !group.iter().any(has_copy) {
         return true;
     }
-    let outcomes = |is_last_resort| {
+    let outcomes = |choice| {
         let recommended = group.iter().flat_map(|id| {
             let remedy = world.with_health(*id, |health| health.remedy);
-            remedy.map_or(Vec::new(), |it| {
-                commands_for(world, *id, it, is_last_resort)
-            })
+            remedy.map_or(Vec::new(), |it| commands_for(world, *id, it, choice))
         });
         let outcomes = recommended.filter_map(|(site, command)| {
             let mut next = world.clone();
@@ -42,44 +40,59 @@ fn group_converges(world: &World, id: SiteId, commands: usize) -> bool {
         });
         Vec::from_iter(outcomes)
     };
-    let mut next = outcomes(false);
+    let mut next = outcomes(Choice::First);
     if next.is_empty() {
-        next = outcomes(true);
+        next = outcomes(Choice::LastResort);
     }
     commands > 0 && !next.is_empty() && next.iter().all(|it| group_converges(it, id, commands - 1))
 }
 
-/// What an operator may do after reading `remedy` in the status of `id`. `is_last_resort` selects
-/// the alternative that the remedy offers if its first command is not possible.
+/// Which of a remedy's commands the operator runs.
+#[derive(Clone, Copy)]
+enum Choice {
+    First,
+    /// The alternative that the remedy offers if its first command is not possible.
+    LastResort,
+}
+
+/// What an operator may do after reading `remedy` in the status of `id`.
 fn commands_for(
     world: &World,
     id: SiteId,
     remedy: Remedy,
-    is_last_resort: bool,
+    choice: Choice,
 ) -> Vec<(SiteId, Command)> {
     let group = world.linked_sites_of(id);
     let none_serves = !group.iter().any(|id| world.serves(*id));
     let others = group.iter().copied().filter(|other| *other != id);
     let forced = Command::Promote { force: true };
-    match (remedy, is_last_resort) {
-        (Remedy::Resume, false) | (Remedy::PromoteSecondary, true) if none_serves => {
+    match (remedy, choice) {
+        (Remedy::Resume, Choice::First) | (Remedy::PromoteSecondary, Choice::LastResort)
+            if none_serves =>
+        {
             vec![(id, Command::Resume)]
         }
-        (Remedy::Promote, false) if none_serves => vec![(id, Command::Promote { force: false })],
-        (Remedy::FollowNewPrimary | Remedy::PromoteSecondaryOrSelf, true) if none_serves => {
+        (Remedy::Promote, Choice::First) if none_serves => {
+            vec![(id, Command::Promote { force: false })]
+        }
+        (Remedy::FollowNewPrimary | Remedy::PromoteSecondaryOrSelf, Choice::LastResort)
+            if none_serves =>
+        {
             vec![(id, forced)]
         }
-        (Remedy::PromoteSecondary | Remedy::PromoteSecondaryOrSelf, false) => {
+        (Remedy::PromoteSecondary | Remedy::PromoteSecondaryOrSelf, Choice::First) => {
             let secondaries = others.filter(|other| world.primary_of(*other) == Some(id));
             secondaries.map(|other| (other, forced)).collect()
         }
-        (Remedy::DemoteFormerPrimary, false) => {
+        (Remedy::DemoteFormerPrimary, Choice::First) => {
             Vec::from_iter(world.former_primary_of(id).map(|it| (it, Command::Demote)))
         }
-        (Remedy::DemoteFormerPrimary, true) if others.clone().any(|it| world.serves(it)) => {
+        (Remedy::DemoteFormerPrimary, Choice::LastResort)
+            if others.clone().any(|it| world.serves(it)) =>
+        {
             vec![(id, Command::Demote)]
         }
-        (Remedy::DemoteOneSecondary, false) => {
+        (Remedy::DemoteOneSecondary, Choice::First) => {
             let promoted = others.filter(|other| world.former_primary_of(*other) == Some(id));
             promoted.map(|other| (other, Command::Demote)).collect()
         }

@@ -682,8 +682,9 @@ impl World {
         if call == Call::Probe {
             response = self.probe(id, former);
         }
+        let keep_probing = true;
         if delivery == Delivery::Delivered
-            && let Some(event) = call.outcome(&response, true)
+            && let Some(event) = call.outcome(&response, keep_probing)
         {
             // A failure is retried by the next call.
             let _ = self.store(id, event, None);

@@ -60,10 +60,8 @@ fn visible_tabs(user: &ConsoleUser) -> impl Iterator<Item = (&'static str, &'sta
 
 pub(crate) fn render_cluster_tabs(user: &ConsoleUser, current: &str) -> Markup {
     let pages = visible_tabs(user).chain([("API explorer", "/ui/at/sys/")]);
-    let tabs: Vec<_> = pages
-        .map(|(name, url)| (name, url, name == current))
-        .collect();
-    page::tabs("Cluster", &tabs)
+    let tabs: Vec<_> = pages.collect();
+    page::tabs("Cluster", &tabs, current)
 }
 
 /// `/ui/cluster`

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     client::{
-        api::{ApiMethod, ApiResponse, json_field, json_strings},
+        api::{ApiMethod, ApiResponse, warnings_in},
         calls::new_request,
     },
     layout::{
@@ -83,27 +83,39 @@ pub(crate) fn form_url(mount: &str, pattern: &str, action: &str) -> String {
     )
 }
 
-/// The path that a form addresses, and whether the form needs inputs for its parameters. The path
-/// is the pattern in the parameter `at`, or the path of `location` with the suffix in the parameter
+/// The path that a form addresses.
+struct FormPath<'s> {
+    path: &'s PathSpec,
+    /// Whether the form needs inputs for the path's parameters.
+    needs_parameters: bool,
+}
+
+/// The pattern in the parameter `at`, or the path of `location` with the suffix in the parameter
 /// `below`, or else the path of `location` itself.
 fn resolve_path<'s>(
     location: &ExplorerLocation,
     spec: &'s EngineSpec,
     params: &FormParams,
-) -> Option<(&'s PathSpec, bool)> {
+) -> Option<FormPath<'s>> {
     if let Some(pattern) = params.get_non_empty("at") {
         let path = spec.paths.iter().find(|path| path.pattern == pattern)?;
-        return Some((path, true));
+        return Some(FormPath {
+            path,
+            needs_parameters: true,
+        });
     }
     let current_path = spec.best_match(&location.relative_path)?;
     match params.get_non_empty("below") {
-        None => Some((current_path, false)),
+        None => Some(FormPath {
+            path: current_path,
+            needs_parameters: false,
+        }),
         Some(suffix) => {
             let pattern = format!("{}{suffix}", current_path.pattern);
-            Some((
-                spec.paths.iter().find(|path| path.pattern == pattern)?,
-                true,
-            ))
+            Some(FormPath {
+                path: spec.paths.iter().find(|path| path.pattern == pattern)?,
+                needs_parameters: true,
+            })
         }
     }
 }
@@ -179,7 +191,11 @@ pub(super) async fn show_form(
     params: &FormParams,
     rejection: Option<FormRejection>,
 ) -> PageResult {
-    let Some((path, needs_parameters)) = resolve_path(location, spec, params) else {
+    let Some(FormPath {
+        path,
+        needs_parameters,
+    }) = resolve_path(location, spec, params)
+    else {
         return Ok(page::not_found().await.into_response());
     };
     let Some(operation) = path.operation(method).or_else(|| path.operations.first()) else {
@@ -432,7 +448,11 @@ pub(super) async fn submit_form(
     params: &FormParams,
 ) -> PageResult {
     let method = parse_method(params.get("do")).unwrap_or(ApiMethod::Get);
-    let Some((path, needs_parameters)) = resolve_path(location, spec, params) else {
+    let Some(FormPath {
+        path,
+        needs_parameters,
+    }) = resolve_path(location, spec, params)
+    else {
         return Ok(page::not_found().await.into_response());
     };
     let operation = path.operation(method).or_else(|| path.operations.first());
@@ -694,7 +714,7 @@ impl ExplorerSubmission<'_> {
         let only_repeats_settings = matches!(self.purpose, FormPurpose::Create | FormPurpose::Edit)
             && is_readable
             && !has_secrets
-            && json_strings(json_field(&response.body, "warnings")).is_empty();
+            && warnings_in(&response.body).is_empty();
 
         let result_path = match self.purpose {
             FormPurpose::Delete => parent_folder(target).to_owned(),

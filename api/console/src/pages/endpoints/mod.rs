@@ -15,6 +15,7 @@ mod stored;
 use axum::{extract::Path, response::Redirect};
 use maud::{Markup, html};
 use serde_json::Value;
+use strongroom_responses::transit::TransitKeyResponse;
 
 pub(crate) use self::response::render_response;
 use self::{
@@ -675,14 +676,15 @@ fn supported_operations<'s>(
     path: &PathSpec,
     response: Option<&ApiResponse>,
 ) -> Vec<(String, &'s OperationSpec)> {
-    let is_supported = |(folder, _): &(&str, _)| {
-        let flag = match *folder {
-            "encrypt" => "supports_encryption",
-            "decrypt" => "supports_decryption",
-            "sign" => "supports_signing",
-            _ => return true,
-        };
-        response.is_none_or(|response| response.data_field(flag) != false)
+    // A PKI or SSH role can sign too, and has no `type`.
+    let transit_key = response
+        .and_then(|response| response.parse_data::<TransitKeyResponse>().ok())
+        .filter(|key| !key.kind.is_empty());
+    let is_supported = |(folder, _): &(&str, _)| match (*folder, &transit_key) {
+        ("encrypt", Some(key)) => key.supports_encryption,
+        ("decrypt", Some(key)) => key.supports_decryption,
+        ("sign", Some(key)) => key.supports_signing,
+        _ => true,
     };
     spec.related_operations(path)
         .filter(is_supported)

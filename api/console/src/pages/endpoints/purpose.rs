@@ -2,10 +2,13 @@
 //! OpenAPI does not say which.
 
 use serde_json::json;
+use strongroom_responses::access::{
+    GitHubMappingResponse, IdentityListResponse, MfaMethodResponse,
+};
 
 use super::{ExplorerLocation, spec::PathSpec};
 use crate::{
-    client::api::{ApiMethod, ApiResponse, json_field, json_str},
+    client::api::{ApiMethod, ApiResponse, json_str},
     pages::rotation::rotation_warning,
     request::{
         existence::{self, Existence},
@@ -169,7 +172,8 @@ pub(super) async fn check_existence(
         // mapping.
         "map/teams/{name}" | "map/users/{name}" => {
             let response = user.get(target).await;
-            let is_present = !json_str(json_field(&response.body, "data"), "value").is_empty();
+            let mapping: GitHubMappingResponse = response.parse_data().unwrap_or_default();
+            let is_present = !mapping.value.is_empty();
             (response, is_present)
         }
         _ if !is_identity_collection(location, path) => {
@@ -178,13 +182,10 @@ pub(super) async fn check_existence(
         "mfa/method/totp" => {
             let response = user.list(target).await;
             let name = json_str(body, "method_name");
-            let mut methods = response
-                .data_field("key_info")
-                .as_object()
-                .into_iter()
-                .flatten();
+            let methods: IdentityListResponse<MfaMethodResponse> =
+                response.parse_data().unwrap_or_default();
             let is_present =
-                !name.is_empty() && methods.any(|(_, method)| json_field(method, "name") == name);
+                !name.is_empty() && methods.key_info.values().any(|method| method.name == name);
             (response, is_present)
         }
         // The server generates a name.

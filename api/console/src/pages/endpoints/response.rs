@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use serde_json::{Map, Value};
+use strongroom_responses::envelope::field_names;
 
 use super::input::field_label;
 use crate::{
@@ -77,7 +78,7 @@ fn looks_secret(text: &str) -> bool {
 }
 
 fn response_sections(response: &ApiResponse) -> impl Iterator<Item = &Map<String, Value>> {
-    let names = ["data", "auth", "wrap_info"].into_iter();
+    let names = [field_names::DATA, field_names::AUTH, field_names::WRAP_INFO].into_iter();
     names.filter_map(|name| json_field(&response.body, name).as_object())
 }
 
@@ -104,12 +105,12 @@ pub(super) fn render_response_for_path(
     }
     for section in &mut sections {
         section.retain(|name, value| {
-            *value != *user.session.token && !is_empty(value) && name != "warnings"
+            *value != *user.session.token && !is_empty(value) && name != field_names::WARNINGS
         });
     }
 
-    let lease_id = json_str(&response.body, "lease_id");
-    let ttl = json_field(&response.body, "lease_duration")
+    let lease_id = json_str(&response.body, field_names::LEASE_ID);
+    let ttl = json_field(&response.body, field_names::LEASE_DURATION)
         .as_u64()
         .unwrap_or_default();
 

@@ -346,19 +346,21 @@ impl OperationSpec {
             .as_object()
             .into_iter()
             .flatten();
-        let fields =
-            properties.map(|(name, schema)| FieldSpec::parse(name, schema, is_required(name)));
+        let fields = properties.map(|(name, schema)| FieldSpec {
+            is_required: is_required(name),
+            ..FieldSpec::parse(name, schema)
+        });
 
         let parameters = json_field(operation, "parameters")
             .as_array()
             .into_iter()
             .flatten();
         let parameters = parameters.filter(|parameter| json_field(parameter, "in") == "path");
-        let parameters = parameters.map(|declaration| {
-            FieldSpec::parse(
+        let parameters = parameters.map(|declaration| FieldSpec {
+            is_required: true,
+            ..FieldSpec::parse(
                 json_str(declaration, "name"),
                 json_field(declaration, "schema"),
-                true,
             )
         });
 
@@ -377,7 +379,8 @@ impl OperationSpec {
 }
 
 impl FieldSpec {
-    fn parse(name: &str, schema: &Value, is_required: bool) -> Self {
+    /// An optional field with this JSON schema.
+    fn parse(name: &str, schema: &Value) -> Self {
         let kind = ExplorerFieldKind::from_schema(name, schema);
         let item = if kind == ExplorerFieldKind::List {
             json_field(schema, "items")
@@ -390,7 +393,7 @@ impl FieldSpec {
             name: name.to_owned(),
             description: json_str(schema, "description").to_owned(),
             kind,
-            is_required,
+            is_required: false,
             choices: choices.map(text::format_value).collect(),
             default: kind.format_value(json_field(schema, "default")),
         }
@@ -612,11 +615,11 @@ mod tests {
     #[test]
     fn fields_have_choices_durations_and_defaults() {
         let schema = json!({ "type": "integer", "enum": [6, 8], "default": 6 });
-        let digits = FieldSpec::parse("digits", &schema, false);
+        let digits = FieldSpec::parse("digits", &schema);
         assert_eq!(digits.choices, ["6", "8"]);
         assert_eq!(digits.default, "6");
         let schema = json!({ "type": "array", "items": { "type": "string", "enum": ["a"] } });
-        assert_eq!(FieldSpec::parse("usage", &schema, false).choices, ["a"]);
+        assert_eq!(FieldSpec::parse("usage", &schema).choices, ["a"]);
         let ttl = ExplorerFieldKind::from_schema(
             "ttl",
             &json!({ "type": "string", "format": "duration" }),

@@ -2,6 +2,7 @@
 //! repeat.
 
 use serde_json::{Map, Value};
+use strongroom_responses::{access::LegacyAclPolicyResponse, engines::DatabaseConnectionResponse};
 
 use super::{
     ExplorerLocation,
@@ -56,15 +57,22 @@ impl StoredFormValues {
         // Some endpoints return a field inside a nested object, or under another name than a write
         // uses.
         let nested = match path.pattern.as_str() {
-            "config/auditing/request-headers/{header}" => values.values().next(),
-            _ => values.get("connection_details"),
+            "config/auditing/request-headers/{header}" => {
+                values.values().next().and_then(Value::as_object).cloned()
+            }
+            _ => response
+                .parse_data::<DatabaseConnectionResponse>()
+                .ok()
+                .map(|connection| connection.connection_details),
         };
-        let nested = nested.and_then(Value::as_object).cloned();
         for (name, value) in nested.unwrap_or_default() {
             values.entry(name).or_insert(value);
         }
-        if path.pattern == "policy/{name}" && response.is_ok() {
-            values.insert("policy".to_owned(), response.data_field("rules").clone());
+        if path.pattern == "policy/{name}"
+            && response.is_ok()
+            && let Ok(policy) = response.parse_data::<LegacyAclPolicyResponse>()
+        {
+            values.insert("policy".to_owned(), policy.rules.into());
         }
         Self { response, values }
     }

@@ -96,7 +96,7 @@ pub(crate) async fn handle_login_response(
     params: &FormParams,
     response: &ApiResponse,
 ) -> Result<LoginStep, String> {
-    let ResponseEnvelope { auth, .. } = response.parse_body()?;
+    let ResponseEnvelope { auth, .. } = response.parse_envelope()?;
     let auth = auth.unwrap_or_default();
     if let Some(requirement) = &auth.mfa_requirement
         && let Some(page) = mfa::render_mfa_prompt(api, requirement, params)

@@ -573,7 +573,7 @@ async fn create_administrator(
     )
     .await;
     // An unreadable response counts as a failed login, so that the page keeps the setup's progress.
-    let ResponseEnvelope { auth, .. } = response.parse_body().unwrap_or_default();
+    let ResponseEnvelope { auth, .. } = response.parse_envelope().unwrap_or_default();
     let admin_token = auth.as_ref().map_or("", |auth| auth.client_token.reveal());
     let expires_at_ms = api.now_ms() + ADMINISTRATOR_SESSION_MS;
     let session = match ConsoleSession::new(admin_token, SessionKind::DedicatedToken, expires_at_ms)

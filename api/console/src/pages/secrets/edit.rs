@@ -27,6 +27,9 @@ use crate::{
     request::{baseline, page_result::PageResult, params::FormParams, user::ConsoleUser},
 };
 
+const FIELDS_TAB: &str = "Keys and values";
+const JSON_TAB: &str = "JSON";
+
 /// The name of the JSON form's only value in its baseline.
 pub(super) const JSON_BASELINE_KEY: &str = "data";
 
@@ -117,7 +120,8 @@ pub(super) async fn show_create_form(
         }
         (page::tabs(
             "Enter as",
-            &[("Keys and values", &tab_url(""), !is_json), ("JSON", &tab_url("json"), is_json)],
+            &[(FIELDS_TAB, &tab_url("")), (JSON_TAB, &tab_url("json"))],
+            if is_json { JSON_TAB } else { FIELDS_TAB },
         ))
         (render_save_error(error))
         form method="post" action=(location.url()) {
@@ -377,7 +381,8 @@ fn render_header(location: &SecretLocation<'_>, editor: SecretEditor) -> Markup 
         div.page-header { (location.breadcrumb()) }
         (page::tabs(
             "Edit as",
-            &[("Keys and values", &tab_url("fields"), !is_json), ("JSON", &tab_url("json"), is_json)],
+            &[(FIELDS_TAB, &tab_url("fields")), (JSON_TAB, &tab_url("json"))],
+            if is_json { JSON_TAB } else { FIELDS_TAB },
         ))
     }
 }

@@ -159,7 +159,7 @@ pub(super) async fn read_values(
         return Err(response);
     }
     let data = if location.mount.is_versioned {
-        response.data_field("data").as_object()
+        response.data_field(KvReadMetadata::DATA_FIELD).as_object()
     } else {
         response.data()
     };
@@ -184,7 +184,7 @@ pub(super) async fn read_key_names(
         .ok()?;
     Some(
         response
-            .data_field("subkeys")
+            .data_field(KvReadMetadata::SUBKEYS_FIELD)
             .as_object()?
             .keys()
             .cloned()

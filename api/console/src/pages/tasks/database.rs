@@ -317,7 +317,7 @@ async fn show_credentials(task: &TaskRequest, path: &str) -> PageResult {
         lease_id,
         lease_duration,
         ..
-    } = response.parse_body()?;
+    } = response.parse_envelope()?;
     let (username, password, rotation) = if lease_id.is_empty() {
         let current: StaticCredentialsResponse = response.parse_data()?;
         let rotation = (current.last_vault_rotation, current.ttl);

@@ -11,6 +11,7 @@ use axum::response::{IntoResponse as _, Redirect};
 use maud::{Markup, html};
 use serde_json::{Value, json};
 use strongroom_kit::case::Case as _;
+use strongroom_responses::engines::DatabaseConnectionResponse;
 
 use super::{
     confirm::ConfirmationPage,
@@ -20,7 +21,7 @@ use super::{
     task::TaskRequest,
 };
 use crate::{
-    client::api::{ApiResponse, json_field},
+    client::api::ApiResponse,
     layout::{page, text::with_query},
     request::{
         baseline,
@@ -394,10 +395,8 @@ impl TaskResource {
 /// they are copied to the top level, where a write has them.
 fn flattened_data(response: &ApiResponse) -> Value {
     let mut data = response.data().cloned().unwrap_or_default();
-    if let Value::Object(details) =
-        json_field(json_field(&response.body, "data"), "connection_details")
-    {
-        data.extend(details.clone());
+    if let Ok(connection) = response.parse_data::<DatabaseConnectionResponse>() {
+        data.extend(connection.connection_details);
     }
     Value::Object(data)
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::{
     client::{
-        api::{ApiCall, ApiMethod, ApiResponse, json_field, json_strings},
+        api::{ApiCall, ApiMethod, ApiResponse, warnings_in},
         calls,
     },
     layout::{
@@ -275,7 +275,7 @@ impl TaskRequest {
         next_url: &str,
         notice: &str,
     ) -> PageResult {
-        if json_strings(json_field(&response.body, "warnings")).is_empty() {
+        if warnings_in(&response.body).is_empty() {
             return Ok(Redirect::to(&with_query(next_url, &[("done", notice)])).into_response());
         }
         let content = html! {

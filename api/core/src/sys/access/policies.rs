@@ -7,7 +7,7 @@ use strongroom_kit::{
     Transaction, UnsupportedField, case::Case as _, delete, delete_record, duration, encoding, hcl,
     list, list_records, password, read, write,
 };
-use strongroom_responses::access::AclPolicyResponse;
+use strongroom_responses::access::{AclPolicyResponse, LegacyAclPolicyResponse};
 
 use crate::{
     state::{
@@ -187,14 +187,6 @@ async fn read_policy(
         allow_slashes_in_identity_templates: stored.allow_slashes_in_identity_templates,
         disabled_reason: stored.disabled_reason,
     }))
-}
-
-#[derive(Serialize, JsonSchema)]
-struct LegacyAclPolicyResponse {
-    /// The name of the policy.
-    name: String,
-    /// The policy document, as it was written.
-    rules: String,
 }
 
 async fn read_policy_legacy(

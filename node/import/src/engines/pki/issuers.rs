@@ -212,7 +212,8 @@ fn convert_legacy_bundle(
                 };
                 mount_import.add_issuer(cx, new_issuer)?;
                 if index == 0 {
-                    mount_import.set_default_issuer(&id, false);
+                    let follows_latest = false;
+                    mount_import.set_default_issuer(&id, follows_latest);
                 }
                 Ok(())
             })

@@ -184,9 +184,15 @@ pub(crate) async fn render_live_region(user: &ConsoleUser) -> Result<Markup, Ear
         .iter()
         .filter(|action| is_allowed(user, action))
         .collect();
+    let peer_action = if is_allowed(user, &REVOKE) {
+        status::PeerAction::Revoke
+    } else {
+        status::PeerAction::None
+    };
+
     Ok(html! {
         (status::render_summary(&dr, now_ms))
-        (status::render_peers(&dr, is_allowed(user, &REVOKE)))
+        (status::render_peers(&dr, peer_action))
         div.columns.equal.gap-above {
             (status::render_details(&dr)) (backup::render_section(&backup_status, now_ms))
         }
@@ -247,7 +253,7 @@ pub(crate) async fn submit_primary(user: ConsoleUser, FormBody(params): FormBody
 }
 
 fn render_activation_token(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
-    let ResponseEnvelope { wrap_info, .. } = response.parse_body()?;
+    let ResponseEnvelope { wrap_info, .. } = response.parse_envelope()?;
     let encrypted: ActivationTokenResponse;
     let token = match wrap_info.as_ref().map_or("", |info| info.token.reveal()) {
         "" => {

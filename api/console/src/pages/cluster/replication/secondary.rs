@@ -119,7 +119,7 @@ pub(crate) async fn show_secondary(QueryParams(query): QueryParams, parts: Parts
 
     let content = html! {
         (status::render_summary(&dr, api.now_ms()))
-        (status::render_peers(&dr, false))
+        (status::render_peers(&dr, status::PeerAction::None))
         div.columns.equal.gap-above {
             (status::render_details(&dr))
             section {

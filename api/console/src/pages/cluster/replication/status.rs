@@ -293,8 +293,15 @@ pub(super) fn render_details(dr: &DrStatusResponse) -> Markup {
     }
 }
 
+/// What the user can do in each row of the table of peers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum PeerAction {
+    None,
+    Revoke,
+}
+
 /// The table of the primary and the secondaries; nothing if there are none.
-pub(super) fn render_peers(dr: &DrStatusResponse, may_revoke: bool) -> Markup {
+pub(super) fn render_peers(dr: &DrStatusResponse, action: PeerAction) -> Markup {
     let peers = dr.primaries.iter().chain(&dr.secondaries);
     let peers: Vec<_> = peers.collect();
 
@@ -317,10 +324,12 @@ pub(super) fn render_peers(dr: &DrStatusResponse, may_revoke: bool) -> Markup {
                                 ] {
                                     th scope="col" { (title) }
                                 }
-                                @if may_revoke { th scope="col" { span.sr-only { "Action" } } }
+                                @if action != PeerAction::None {
+                                    th scope="col" { span.sr-only { "Action" } }
+                                }
                             }
                         }
-                        tbody { @for peer in peers { (render_peer_row(peer, may_revoke)) } }
+                        tbody { @for peer in peers { (render_peer_row(peer, action)) } }
                     }
                 }
             }
@@ -328,7 +337,7 @@ pub(super) fn render_peers(dr: &DrStatusResponse, may_revoke: bool) -> Markup {
     }
 }
 
-fn render_peer_row(peer: &DrPeerResponse, may_revoke: bool) -> Markup {
+fn render_peer_row(peer: &DrPeerResponse, action: PeerAction) -> Markup {
     let id = peer.node_id.as_str();
     let connection = &peer.connection_status;
 
@@ -348,7 +357,7 @@ fn render_peer_row(peer: &DrPeerResponse, may_revoke: bool) -> Markup {
             td { (text::format_number(peer.last_remote_wal)) }
             td { (text::render_time(&peer.last_heartbeat)) }
             td.mono { (peer.api_address) }
-            @if may_revoke {
+            @if action == PeerAction::Revoke {
                 td.numeric {
                     a.button.compact.danger id={ "revoke-" (id) }
                         href=(with_query(PRIMARY_PAGE_URL, &[("do", "revoke"), ("id", id)]))

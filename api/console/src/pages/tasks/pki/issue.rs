@@ -86,7 +86,7 @@ pub(super) async fn serve(task: &TaskRequest) -> PageResult {
 
 fn render_issued_certificate(task: &TaskRequest, response: &ApiResponse, role: &str) -> PageResult {
     let issued: IssueCertificateResponse = response.parse_data()?;
-    let ResponseEnvelope { lease_id, .. } = response.parse_body()?;
+    let ResponseEnvelope { lease_id, .. } = response.parse_envelope()?;
     let pem = issued.certificate.reveal();
     let private_key = issued.private_key.as_ref().map_or("", |key| key.reveal());
     let chain = issued.ca_chain.join("\n");

@@ -7,12 +7,13 @@ use maud::{Markup, html};
 use serde_json::{Value, json};
 use strongroom_responses::{
     access::MountLeaseTtls,
+    envelope::field_names,
     pki::{GenerateIntermediateResponse, ImportPkiIssuersResponse, SignIntermediateResponse},
 };
 
 use super::{KEY_TYPES, issuer_list};
 use crate::{
-    client::api::{ApiResponse, json_field, json_str, json_strings},
+    client::api::{ApiResponse, json_str, warnings_in},
     layout::{page, text::with_query},
     pages::tasks::{
         duration,
@@ -291,10 +292,9 @@ pub(super) async fn sign_intermediate(task: &TaskRequest) -> PageResult {
         return task.render_page("Import the intermediate CA", &html! {}, &content);
     }
 
-    let warnings =
-        [&signed, &imported].map(|response| json_strings(json_field(&response.body, "warnings")));
+    let warnings = [&signed, &imported].map(|response| warnings_in(&response.body));
     let combined_warnings = ApiResponse {
-        body: json!({ "warnings": warnings.concat() }),
+        body: json!({ field_names::WARNINGS: warnings.concat() }),
         ..ApiResponse::default()
     };
     task.redirect_with_notice(

@@ -4,7 +4,7 @@ use maud::html;
 use serde_json::json;
 
 use crate::{
-    client::api::{ApiResponse, json_field},
+    client::api::ApiResponse,
     pages::tasks::{
         field::{InputKind, TaskField},
         form::TaskForm,
@@ -36,7 +36,7 @@ const FIELDS: [TaskField; 3] = [
 
 pub(super) async fn serve(task: &TaskRequest) -> PageResult {
     let response = task.user.require_success(task.get(PATH).await)?;
-    let stored = json_field(&response.body, "data");
+    let stored = response.raw_data();
     if task.form.is_none() && !task.may_write(PATH).await {
         return task.render_page(TITLE, &html! {}, &output::render_settings(&FIELDS, stored));
     }
