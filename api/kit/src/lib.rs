@@ -74,6 +74,8 @@ pub mod time;
 pub mod tls;
 pub mod tools;
 pub mod unsupported;
+#[doc(hidden)]
+pub mod weak_map;
 
 pub use self::{
     failure::Failure,

@@ -12,11 +12,6 @@
 //! A name's *folded* form is Vault's lower case, and its *legacy* form is that of version 0.2.0.
 //! They differ only for `İ` and a final `Σ`.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Weak},
-};
-
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
@@ -25,6 +20,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 pub use crate::compat::lockout::*;
 use crate::{
     Cx, Failure, LockoutConfig, StoredRecord, Transaction, case::Case as _, random::hmac_uuid,
+    weak_map::WeakMap,
 };
 
 /// The consecutive failed logins of one user or bucket.
@@ -68,16 +64,10 @@ impl FailedLogins {
 /// each send a guess there before any failure is counted, and a write conflict cannot undo that.
 /// The server's limits on requests in flight bound the number of waiters and their waiting time.
 pub async fn acquire_login_lock(cx: Cx<'_>, name: &str) -> Option<OwnedMutexGuard<()>> {
-    static LOGIN_LOCKS: Mutex<BTreeMap<String, Weak<Mutex<()>>>> =
-        Mutex::const_new(BTreeMap::new());
+    static LOGIN_LOCKS: WeakMap<String, Mutex<()>> = WeakMap::empty();
     cx.request.mount.lockout?;
     let key = format!("{}/{name}", cx.request.mount.accessor);
-    let mut locks = LOGIN_LOCKS.lock().await;
-    locks.retain(|_, user_lock| user_lock.strong_count() > 0);
-    let user_lock = locks.get(&key).and_then(Weak::upgrade).unwrap_or_default();
-    locks.insert(key, Arc::downgrade(&user_lock));
-    drop(locks);
-    Some(user_lock.lock_owned().await)
+    Some(LOGIN_LOCKS.get_or_default(key).lock_owned().await)
 }
 
 /// The record name under which an unknown username is counted. Unauthenticated clients do not know

@@ -16,12 +16,9 @@
 //! A handler may be called several times for one request, so it should fetch through a
 //! [`FetchCache`](super::fetch_cache::FetchCache).
 
-use std::{
-    net::IpAddr,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use reqwest::{Client, Method, Url, redirect};
 use rustls::{ClientConfig, client::danger::ServerCertVerifier};
 use tokio::time::{Instant, sleep};
@@ -332,8 +329,8 @@ struct CachedClient {
 /// connections.
 fn cached_client(trust: &ServerTrust, bypasses_proxy: bool) -> Result<Client, OutboundError> {
     static CLIENTS: Mutex<Vec<CachedClient>> = Mutex::new(Vec::new());
-    let lock = || CLIENTS.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(cached) = lock()
+    if let Some(cached) = CLIENTS
+        .lock()
         .iter()
         .find(|cached| cached.trust == *trust && cached.bypasses_proxy == bypasses_proxy)
     {
@@ -342,7 +339,7 @@ fn cached_client(trust: &ServerTrust, bypasses_proxy: bool) -> Result<Client, Ou
 
     // Built outside the lock, because reading the system's certificates takes milliseconds.
     let client = build_client(trust, bypasses_proxy)?;
-    let mut clients = lock();
+    let mut clients = CLIENTS.lock();
     if clients.len() >= MAX_CLIENTS {
         clients.remove(0);
     }

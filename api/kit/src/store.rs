@@ -10,12 +10,10 @@
 
 mod pages;
 
-use std::{
-    any::Any,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{any::Any, sync::Arc};
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use zeroize::Zeroizing;
 
@@ -307,18 +305,10 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    fn read_write_set(&self) -> MutexGuard<'_, ReadWriteSet> {
-        self.read_write_set
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Ends the transaction, and returns its reads and writes for the caller to commit.
     #[must_use]
     pub fn finish(self) -> ReadWriteSet {
-        self.read_write_set
-            .into_inner()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.read_write_set.into_inner()
     }
 
     /// Commits the writes so far, provided that nothing that was read has changed. On a follower it
@@ -328,7 +318,7 @@ impl<'a> Transaction<'a> {
     /// writes, so that the engine can recover after a crash. The rest of the request is a new
     /// transaction, and the handler finds that record if it is retried.
     pub async fn commit_now(&self) -> Result<(), Failure> {
-        let read_write_set = std::mem::take(&mut *self.read_write_set());
+        let read_write_set = std::mem::take(&mut *self.read_write_set.lock());
         self.storage.commit(read_write_set, None).await
     }
 
@@ -342,7 +332,7 @@ impl<'a> Transaction<'a> {
     /// [`EXTERNAL_CALL_TIMEOUT`](super::lease::EXTERNAL_CALL_TIMEOUT), and revoking a credential
     /// that was never created must succeed.
     pub async fn commit_provisional_lease(&self, lease: &Lease) -> Result<(), Failure> {
-        let read_write_set = std::mem::take(&mut *self.read_write_set());
+        let read_write_set = std::mem::take(&mut *self.read_write_set.lock());
         self.storage.commit(read_write_set, Some(lease)).await
     }
 
@@ -385,7 +375,7 @@ impl<'a> Transaction<'a> {
 
     /// Returns this transaction's last write to `path`, which is `Some(None)` for a deletion.
     fn buffered_write(&self, path: &str) -> Option<Option<ZeroizingVec>> {
-        let read_write_set = self.read_write_set();
+        let read_write_set = self.read_write_set.lock();
         let last = read_write_set
             .writes
             .iter()
@@ -402,7 +392,8 @@ impl<'a> Transaction<'a> {
         }
         let stored = self.storage.get(path, seal_wrap).await?;
         let mod_index = stored.as_ref().map(|stored| stored.written_at);
-        self.read_write_set()
+        self.read_write_set
+            .lock()
             .reads
             .push((path.to_owned(), mod_index));
         Ok(stored.map(|stored| stored.value))
@@ -426,7 +417,8 @@ impl<'a> Transaction<'a> {
             return Ok(buffered.is_some());
         }
         let mod_index = self.storage.written_at(path, seal_wrap).await?;
-        self.read_write_set()
+        self.read_write_set
+            .lock()
             .reads
             .push((path.to_owned(), mod_index));
         Ok(mod_index.is_some())
@@ -434,7 +426,7 @@ impl<'a> Transaction<'a> {
 
     /// Buffers a write to `path`. A `value` of `None` deletes it.
     pub fn write(&self, path: String, value: Option<ZeroizingVec>, seal_wrap: bool) {
-        self.read_write_set().writes.push(StorageWrite {
+        self.read_write_set.lock().writes.push(StorageWrite {
             path,
             value,
             wrapped: seal_wrap,
@@ -494,7 +486,7 @@ impl<'a> Transaction<'a> {
             None => {
                 let cached = self.storage.parsed(&path, parse, name.is_empty()).await?;
                 let (parsed, mod_index) = cached.unzip();
-                self.read_write_set().reads.push((path, mod_index));
+                self.read_write_set.lock().reads.push((path, mod_index));
                 parsed.map(Some)
             }
         };

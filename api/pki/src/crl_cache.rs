@@ -9,11 +9,9 @@
 //!
 //! A *position* is a point in a CRL's history of changes: a sequence number and its time.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
+use parking_lot::Mutex;
 use strongroom_kit::Failure;
 use tokio::sync::{OnceCell, OwnedMutexGuard};
 
@@ -101,9 +99,9 @@ pub(crate) struct CrlCacheGuard {
 
 /// Locks the slot of `cache_key`. Waits if another request is building that CRL.
 pub(crate) async fn lock_slot(cache_key: String) -> CrlCacheGuard {
-    let (slot, arrival_tick) = lock_cache().touch_slot(&cache_key);
+    let (slot, arrival_tick) = CACHE.lock().touch_slot(&cache_key);
     let slot = slot.lock_owned().await;
-    let lock_tick = lock_cache().tick;
+    let lock_tick = CACHE.lock().tick;
     CrlCacheGuard {
         cache_key,
         slot,
@@ -151,12 +149,10 @@ impl CrlCacheGuard {
             .as_ref()
             .map_or(0, |value| value.memory_bytes());
         // Count the DER and its PEM encoding, which is a third larger.
-        lock_cache().resize(&self.cache_key, der_len * 7 / 3 + entries_size);
+        CACHE
+            .lock()
+            .resize(&self.cache_key, der_len * 7 / 3 + entries_size);
     }
-}
-
-fn lock_cache() -> MutexGuard<'static, CrlCache> {
-    CACHE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl CrlCache {

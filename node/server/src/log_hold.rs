@@ -4,8 +4,7 @@
 //!
 //! Invariant: after a start, the whole log is held until every consumer has stated its need.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use strongroom_raft::{LogIndex, Raft};
 
 /// A reader of the change stream.
@@ -49,7 +48,7 @@ impl ConsumerHolds {
 impl LogHold {
     /// Keeps the entries after index `after` for `consumer`. `None` releases its hold.
     pub(crate) fn set(&self, raft: &Raft, consumer: ChangeStreamConsumer, after: Option<LogIndex>) {
-        let mut holds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut holds = self.0.lock();
         match holds.set(consumer, after) {
             LogNeed::Unknown => raft.hold_all_changes(),
             LogNeed::After(index) => raft.hold_changes(Some(index.0)),

@@ -1,7 +1,6 @@
 //! Per-logger log levels, which operators can change at run time (`sys/loggers`).
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use parking_lot::Mutex;
 use tracing::Level;
 use tracing_subscriber::{EnvFilter, reload};
 
@@ -23,10 +22,6 @@ struct LogFilterState {
     current: [Level; LOGGERS.len()],
     /// Replaces the active filter.
     reload_filter: Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send>,
-}
-
-fn lock() -> MutexGuard<'static, Option<LogFilterState>> {
-    LEVELS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A filter that sets all loggers to `level`.
@@ -70,7 +65,7 @@ fn build_filter(configured: Level, current: &[Level; LOGGERS.len()]) -> EnvFilte
 /// Enables level changes. `handle` replaces the filter that logging was initialized with, at level
 /// `configured`.
 pub fn register_reload_handle<S: 'static>(configured: Level, handle: reload::Handle<EnvFilter, S>) {
-    *lock() = Some(LogFilterState {
+    *LEVELS.lock() = Some(LogFilterState {
         configured,
         current: [configured; LOGGERS.len()],
         reload_filter: Box::new(move |filter| handle.reload(filter)),
@@ -79,7 +74,7 @@ pub fn register_reload_handle<S: 'static>(configured: Level, handle: reload::Han
 
 /// The name and current level of each logger.
 pub fn current_levels() -> Vec<(&'static str, Level)> {
-    let levels = lock();
+    let levels = LEVELS.lock();
     let current = levels.iter().flat_map(|levels| levels.current);
     LOGGERS.into_iter().zip(current).collect()
 }
@@ -87,7 +82,7 @@ pub fn current_levels() -> Vec<(&'static str, Level)> {
 /// Sets the level of one logger, or of all if `logger` is `None`. A `level` of `None` restores the
 /// configured level.
 pub fn set_level(logger: Option<&str>, level: Option<Level>) -> Result<(), String> {
-    let mut levels = lock();
+    let mut levels = LEVELS.lock();
     let levels = levels.as_mut().ok_or("the log was not started")?;
     let mut current = levels.current;
     for (name, logger_level) in LOGGERS.iter().zip(&mut current) {

@@ -13,10 +13,11 @@ use std::{
     io::{self, Write},
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
-    sync::{Mutex, OnceLock, PoisonError},
+    sync::OnceLock,
     time::{Duration, UNIX_EPOCH},
 };
 
+use parking_lot::Mutex;
 use strongroom_base::clock;
 
 /// The file name if `log_file` is a directory. It is Vault's, so that existing log collectors find
@@ -57,7 +58,7 @@ pub fn is_configured() -> bool {
 /// has rotated the file.
 pub fn reopen() {
     let Some(file) = LOG_FILE.get() else { return };
-    let mut file = file.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut file = file.lock();
     let path = file.path.clone();
     let opened = file.reopen(clock::now_ms());
     file.is_failing = opened.is_err();
@@ -78,7 +79,7 @@ pub struct LogOutput;
 impl Write for LogOutput {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         if let Some(file) = LOG_FILE.get() {
-            let mut file = file.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut file = file.lock();
             let written = file.append(line, clock::now_ms());
             let was_failing = std::mem::replace(&mut file.is_failing, written.is_err());
             if let Err(error) = written

@@ -9,12 +9,10 @@
 //!   debug output can contain secrets.
 //! - Without a subscriber the layer enables no event, so it costs nothing.
 
-use std::{
-    fmt::{self, Write as _},
-    sync::{Mutex, MutexGuard, PoisonError, RwLock},
-};
+use std::fmt::{self, Write as _};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
 use serde_json::{Map, Value};
 use strongroom_base::clock;
 use strongroom_core::ports::{ClusterError, MonitorFormat};
@@ -87,28 +85,18 @@ pub fn subscribe(
     Ok(receiver)
 }
 
-fn lock_subscribers() -> MutexGuard<'static, Vec<MonitorSubscription>> {
-    SUBSCRIBERS.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn max_subscribed_level() -> LevelFilter {
-    *MAX_SUBSCRIBED_LEVEL
-        .read()
-        .unwrap_or_else(PoisonError::into_inner)
+    *MAX_SUBSCRIBED_LEVEL.read()
 }
 
 /// Updates the subscriber list, and enables the events at the subscribed levels.
 fn update_subscribers<T>(update: impl FnOnce(&mut Vec<MonitorSubscription>) -> T) -> T {
-    let mut subscribers = lock_subscribers();
+    let mut subscribers = SUBSCRIBERS.lock();
     let outcome = update(&mut subscribers);
     let level = subscribers.iter().map(|subscriber| subscriber.level).max();
-    *MAX_SUBSCRIBED_LEVEL
-        .write()
-        .unwrap_or_else(PoisonError::into_inner) = level.into();
+    *MAX_SUBSCRIBED_LEVEL.write() = level.into();
     drop(subscribers);
-    let _rebuilding = CALLSITE_REBUILD_LOCK
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner);
+    let _rebuilding = CALLSITE_REBUILD_LOCK.lock();
     tracing::callsite::rebuild_interest_cache();
     outcome
 }
@@ -199,7 +187,8 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for MonitorLayer {
             fields,
         };
 
-        for subscriber in lock_subscribers()
+        for subscriber in SUBSCRIBERS
+            .lock()
             .iter_mut()
             .filter(|subscriber| line.level <= subscriber.level)
         {

@@ -14,7 +14,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -22,6 +22,7 @@ use std::{
 use metrics::{
     Counter, Gauge, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder, SharedString, Unit,
 };
+use parking_lot::Mutex;
 use strongroom_core::{mounts::ROUTE_METRICS, usage::OVERFLOW};
 
 /// Maximum number of series of each metric type, enough for all that the code can register.
@@ -244,10 +245,6 @@ pub struct MetricsRegistry {
     history: Mutex<VecDeque<MetricsSnapshot>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Returns the metric for `key`, registering it if necessary, or `None` if [`MAX_SERIES`] is
 /// reached.
 fn get_or_register<T: Default>(
@@ -255,7 +252,7 @@ fn get_or_register<T: Default>(
     key: &Key,
 ) -> Option<Arc<T>> {
     let mut series = MetricSeries::from_key(key);
-    let mut metrics = lock(metrics);
+    let mut metrics = metrics.lock();
     if let Some(existing) = metrics.get(&series) {
         return Some(Arc::clone(existing));
     }
@@ -315,9 +312,9 @@ impl MetricsRegistry {
     /// Reads the current values of all metrics.
     pub fn snapshot(&self, now_ms: u64) -> MetricsSnapshot {
         let value = |atomic: &Arc<AtomicU64>| atomic.load(Ordering::Relaxed);
-        let counters = lock(&self.counters);
-        let gauges = lock(&self.gauges);
-        let distributions = lock(&self.distributions);
+        let counters = self.counters.lock();
+        let gauges = self.gauges.lock();
+        let distributions = self.distributions.lock();
         MetricsSnapshot {
             timestamp_ms: now_ms,
             counters: counters
@@ -340,9 +337,9 @@ impl MetricsRegistry {
         let is_in_use = |series: &MetricSeries, buckets: &mut Arc<HistogramBuckets>| {
             !series.is_route() || Arc::strong_count(buckets) > 1
         };
-        lock(&self.distributions).retain(is_in_use);
+        self.distributions.lock().retain(is_in_use);
         let snapshot = self.snapshot(now_ms);
-        let mut history = lock(&self.history);
+        let mut history = self.history.lock();
         // Remove dropped timers from the history too, because a new mount at the same path starts
         // at zero.
         for earlier in &mut *history {
@@ -361,7 +358,7 @@ impl MetricsRegistry {
         &self,
         started_ms: u64,
     ) -> Option<(MetricsSnapshot, MetricsSnapshot)> {
-        let history = lock(&self.history);
+        let history = self.history.lock();
         let end = history.back()?.clone();
         let begin = history.len().checked_sub(2).and_then(|i| history.get(i));
         let begin = begin
@@ -372,16 +369,16 @@ impl MetricsRegistry {
 
     /// The oldest snapshot in the history.
     pub fn oldest_snapshot(&self) -> Option<MetricsSnapshot> {
-        lock(&self.history).front().cloned()
+        self.history.lock().front().cloned()
     }
 
     /// The help text of a metric.
     pub fn help(&self, name: &str) -> Option<String> {
-        lock(&self.help).get(name).cloned()
+        self.help.lock().get(name).cloned()
     }
 
     fn describe(&self, name: &KeyName, text: &SharedString) {
-        let mut help = lock(&self.help);
+        let mut help = self.help.lock();
         if help.len() < MAX_SERIES {
             help.insert(name.as_str().to_owned(), text.to_string());
         }
@@ -415,7 +412,7 @@ impl Recorder for RegistryRecorder {
     fn register_histogram(&self, key: &Key, _metadata: &Metadata<'_>) -> Histogram {
         if key.name().starts_with(ROUTE_METRICS) {
             return Histogram::from_arc(get_or_register_route(
-                &mut lock(&self.0.distributions),
+                &mut self.0.distributions.lock(),
                 key.name(),
             ));
         }

@@ -14,10 +14,11 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
 use openraft::EntryPayload;
+use parking_lot::Mutex;
 use rocksdb::DB;
 
 use crate::{
@@ -38,7 +39,6 @@ use crate::{
             },
         },
     },
-    process::lock,
     types::{
         PeerInfo, StoredMembership,
         command::{Applied, Command},
@@ -205,7 +205,7 @@ impl ApplyView for OnDiskState {
     }
 
     fn idempotency_record(&self, request: &[u8; 16]) -> io::Result<Option<Applied>> {
-        let candidates = lock(&self.idempotency_index).candidates(request)?;
+        let candidates = self.idempotency_index.lock().candidates(request)?;
         idempotency::read_record(&self.db, request, &candidates)
     }
 }

@@ -10,9 +10,11 @@
 use std::{
     collections::BTreeMap,
     io,
-    sync::{Arc, Mutex, mpsc},
+    sync::{Arc, mpsc},
     time::{Duration, Instant},
 };
+
+use parking_lot::Mutex;
 
 use super::{
     IntegrityMonitor, VerifySpeed,
@@ -24,7 +26,7 @@ use crate::{
         IntegrityCheckReply, IntegrityCheckVerdict, PeerReply, PollIntegrityCheckCall,
         StartIntegrityCheckCall,
     },
-    process::{lock, now_ms, runtime, runtime::spawn_blocking},
+    process::{now_ms, runtime, runtime::spawn_blocking},
     types::damage::{Damage, DamageKind, is_damage_detection_enabled},
 };
 
@@ -61,8 +63,8 @@ impl IntegrityMonitor {
             reply: IntegrityCheckReply::default(),
         }));
         {
-            let mut checks = lock(&self.checks.0);
-            checks.retain(|_, check| lock(check).expires_at > Instant::now());
+            let mut checks = self.checks.0.lock();
+            checks.retain(|_, check| check.lock().expires_at > Instant::now());
             if checks.len() >= MAX_CONCURRENT_CHECKS || checks.contains_key(&verification_id) {
                 return PeerReply::Failed("too many verifications are running".to_owned());
             }
@@ -82,7 +84,7 @@ impl IntegrityMonitor {
         spawn_blocking(move || {
             let _running = task_token;
             let is_cancelled =
-                || this.stop.is_cancelled() || lock(&check).expires_at <= Instant::now();
+                || this.stop.is_cancelled() || check.lock().expires_at <= Instant::now();
             let mut throttle = ScrubThrottle::new(this.bytes_per_second(speed), &is_cancelled);
             let digest = this.compute_digest(&digest_point, &mut throttle);
             drop(this.state.digest_requests.remove(&verification_id));
@@ -150,7 +152,7 @@ impl IntegrityMonitor {
             reply.damage = damage.to_string();
         }
 
-        let mut check = lock(check);
+        let mut check = check.lock();
         check.digest = digest.ok();
         check.reply = reply;
     }
@@ -159,7 +161,7 @@ impl IntegrityMonitor {
     pub(crate) fn poll_check(&self, call: PollIntegrityCheckCall) -> PeerReply {
         let verification_id =
             <[u8; 16]>::try_from(call.verification_id.as_slice()).unwrap_or_default();
-        let Some(check) = lock(&self.checks.0).get(&verification_id).cloned() else {
+        let Some(check) = self.checks.0.lock().get(&verification_id).cloned() else {
             return PeerReply::Failed(
                 "the node has restarted, or the verification has expired".to_owned(),
             );
@@ -176,13 +178,13 @@ impl IntegrityMonitor {
             None => self.election_timeouts(CHECK_TTL_ELECTION_TIMEOUTS),
         };
         let (digest, reply) = {
-            let mut check = lock(&check);
+            let mut check = check.lock();
             check.expires_at = Instant::now() + ttl;
             (check.digest.clone(), check.reply.clone())
         };
 
         if let Some(verdict) = call.verdict {
-            lock(&self.checks.0).remove(&verification_id);
+            self.checks.0.lock().remove(&verification_id);
             if let Some(digest) = digest.filter(|digest| digest.index == call.index) {
                 self.apply_verdict(verdict, &digest);
             }
@@ -194,8 +196,8 @@ impl IntegrityMonitor {
     /// all reads until it is repaired.
     fn apply_verdict(&self, verdict: IntegrityCheckVerdict, own_digest: &StateDigest) {
         let index = own_digest.index;
-        *lock(&self.last_comparison_at) = Some(runtime::Instant::now());
-        let mut stats = lock(&self.stats);
+        *self.last_comparison_at.lock() = Some(runtime::Instant::now());
+        let mut stats = self.stats.lock();
         if verdict.undecided {
             stats.digests_undecided = true;
             tracing::error!(
@@ -211,7 +213,7 @@ impl IntegrityMonitor {
         stats.last_comparison_ms = now_ms();
         if verdict.digest != own_digest.sha256 {
             stats.digest_mismatches += 1;
-            *lock(&self.majority_voters) = verdict.voters;
+            *self.majority_voters.lock() = verdict.voters;
             let reason = format!("at log index {index} it differed from a majority of voters");
             own_digest
                 .generation_health

@@ -23,10 +23,7 @@ use crate::{
         IntegrityCheckReply, IntegrityCheckVerdict, PeerCall, PeerCallError, PeerReply,
         PollIntegrityCheckCall, StartIntegrityCheckCall, UNKNOWN_CALL_MESSAGE,
     },
-    process::{
-        lock,
-        runtime::{Instant, random},
-    },
+    process::runtime::{Instant, random},
     types::error::error_chain,
 };
 
@@ -111,9 +108,9 @@ impl IntegrityMonitor {
     /// those that other members coordinate.
     pub(super) async fn compare_periodically(self: Arc<Self>) {
         loop {
-            self.wait_until_due(|| *lock(&self.last_comparison_at))
+            self.wait_until_due(|| *self.last_comparison_at.lock())
                 .await;
-            let previous_comparison = *lock(&self.last_comparison_at);
+            let previous_comparison = *self.last_comparison_at.lock();
             let deadline = Instant::now() + PERIODIC_TIMEOUT;
             let verification = self
                 .verify(VerifyScope::DigestOnly, VerifySpeed::Throttled, deadline)
@@ -121,7 +118,7 @@ impl IntegrityMonitor {
             let index = verification.index;
             let healthy = verification.is_healthy();
             tracing::info!(index, healthy, "digest comparison finished");
-            if *lock(&self.last_comparison_at) == previous_comparison {
+            if *self.last_comparison_at.lock() == previous_comparison {
                 let interval = self.options.borrow().interval;
                 sleep(interval.map_or(RETRY_DELAY, |interval| interval.min(RETRY_DELAY))).await;
             }

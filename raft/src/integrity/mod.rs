@@ -16,11 +16,9 @@ mod report;
 mod scrub;
 mod throttle;
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::{sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -34,7 +32,7 @@ use crate::{
     disk::state::{RaftState, snapshot::run_blocking_io},
     health::vitals::RaftVitals,
     net::{SnapshotReceiver, cluster::ClusterHandle},
-    process::{IS_SIMULATED, lock, runtime::Instant, tasks::TaskSupervisor},
+    process::{IS_SIMULATED, runtime::Instant, tasks::TaskSupervisor},
     types::{
         command::{Applied, Command},
         damage::{Damage, is_damage_detection_enabled},
@@ -124,7 +122,7 @@ impl IntegrityMonitor {
     }
 
     pub(crate) fn stats(&self) -> IntegrityStats {
-        *lock(&self.stats)
+        *self.stats.lock()
     }
 
     /// Polls for damage, and reports it to [`RaftVitals`], which affects leadership, to the server
@@ -139,10 +137,10 @@ impl IntegrityMonitor {
             let recorded = self.recorded_damage.borrow().clone();
             if damage != recorded {
                 if let Some(damage) = &damage {
-                    lock(&self.stats).damage_found += u64::from(recorded.is_none());
+                    self.stats.lock().damage_found += u64::from(recorded.is_none());
                     self.record_damage(damage).await;
                 } else {
-                    lock(&self.stats).repairs += 1;
+                    self.stats.lock().repairs += 1;
                     tracing::info!("the damage is repaired");
                 }
                 self.recorded_damage.send_replace(damage);

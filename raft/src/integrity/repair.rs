@@ -16,7 +16,6 @@ use crate::{
         snapshot::{self, run_blocking_io},
     },
     health::fetch_health,
-    process::lock,
     types::{damage::DamageKind, error::error_chain},
 };
 
@@ -89,7 +88,7 @@ impl IntegrityMonitor {
                 Ok(()) => initial_delay,
                 Err(RepairError::NoSource) => self.election_timeouts(1),
                 Err(RepairError::Copy { .. } | RepairError::Local(_)) => {
-                    lock(&self.stats).repair_failures += 1;
+                    self.stats.lock().repair_failures += 1;
                     delay = (delay * 2).min(MAX_RETRY_DELAY);
                     delay
                 }
@@ -184,7 +183,7 @@ impl IntegrityMonitor {
         });
         others.sort_unstable();
 
-        let majority = lock(&self.majority_voters).clone();
+        let majority = self.majority_voters.lock().clone();
         let is_in_majority = |other: &RepairCandidate| majority.contains(&other.id);
         if kind == DamageKind::Diverged && others.iter().any(is_in_majority) {
             others.retain(is_in_majority);

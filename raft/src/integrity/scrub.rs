@@ -16,7 +16,7 @@ use crate::{
     disk::state::snapshot::run_blocking_io,
     health::vitals::FreeSpace,
     process::{
-        lock, now_ms,
+        now_ms,
         runtime::{Instant, random},
     },
     types::{
@@ -159,14 +159,14 @@ impl IntegrityMonitor {
             bytes += read as u64;
             if throttle.consume(read)? == ThrottleSlice::Ended {
                 let permille = u32::try_from(bytes * 1000 / total.max(bytes).max(1));
-                let mut stats = lock(&self.stats);
+                let mut stats = self.stats.lock();
                 stats.scrub_progress = Some(f64::from(permille.unwrap_or(0)) / 1000.0);
                 stats.scrubbed_bytes += bytes - std::mem::replace(&mut reported_bytes, bytes);
             }
             Ok(())
         };
 
-        lock(&self.stats).scrub_progress = Some(0.0);
+        self.stats.lock().scrub_progress = Some(0.0);
         let state_result = self
             .check_free_space()
             .and_then(|()| state.scrub(&mut on_read));
@@ -183,7 +183,7 @@ impl IntegrityMonitor {
         });
         let damage = self.damage().or(new_damage);
 
-        let mut stats = lock(&self.stats);
+        let mut stats = self.stats.lock();
         stats.scrub_progress = None;
         stats.scrubbed_bytes += bytes - reported_bytes;
         if damage.is_none() {

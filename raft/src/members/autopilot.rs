@@ -9,7 +9,9 @@
 //! - Tracking of each member restarts with each election: openraft's replication metrics exist only
 //!   on the leader.
 
-use std::{collections::BTreeMap, sync::Mutex, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
+
+use parking_lot::Mutex;
 
 use crate::{
     members::plan::{
@@ -17,7 +19,7 @@ use crate::{
         upgrade_status,
     },
     net::role::RaftTimeouts,
-    process::{lock, runtime::Instant},
+    process::runtime::Instant,
     types::{LogId, OpenraftMetrics, PeerInfo, elapsed_since},
 };
 
@@ -106,17 +108,17 @@ pub(crate) struct AutopilotTracker(Mutex<AutopilotTrackerState>);
 impl AutopilotTracker {
     /// Sets the operator's current settings.
     pub(crate) fn set_settings(&self, settings: RaftAutopilotSettings) {
-        lock(&self.0).settings = Some(settings);
+        self.0.lock().settings = Some(settings);
     }
 
     /// Sets the members that report damaged storage.
     pub(crate) fn set_damaged(&self, members: Vec<u64>) {
-        lock(&self.0).damaged_members = members;
+        self.0.lock().damaged_members = members;
     }
 
     /// Records that an operator chose this node as the leader.
     pub(crate) fn mark_chosen_by_operator(&self) {
-        lock(&self.0).operator_choice_until = Some(Instant::now() + OPERATOR_CHOICE_TTL);
+        self.0.lock().operator_choice_until = Some(Instant::now() + OPERATOR_CHOICE_TTL);
     }
 
     /// Starts the cooldown for a leadership transfer that autopilot has planned.
@@ -125,7 +127,7 @@ impl AutopilotTracker {
             TransferAttempt::Started => TRANSFER_COOLDOWN,
             TransferAttempt::Failed => FAILED_TRANSFER_COOLDOWN,
         };
-        lock(&self.0).no_transfer_before = Some(Instant::now() + cooldown);
+        self.0.lock().no_transfer_before = Some(Instant::now() + cooldown);
     }
 
     /// The current view of the cluster; `None` on a node that does not lead.
@@ -134,7 +136,7 @@ impl AutopilotTracker {
         metrics: &OpenraftMetrics,
         timing: RaftTimeouts,
     ) -> Option<AutopilotView> {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         if !metrics.state.is_leader() {
             state.leadership = None;
             state.health.clear();
@@ -244,7 +246,7 @@ impl AutopilotTracker {
         let now = Instant::now();
         // Two sets while the voters change.
         let configs = view.membership.get_joint_config();
-        let state = lock(&self.0);
+        let state = self.0.lock();
 
         let server = |(id, info): (&u64, &PeerInfo)| {
             let is_leader = *id == view.leader;

@@ -19,7 +19,7 @@ use std::{
     collections::VecDeque,
     io,
     pin::Pin,
-    sync::{Arc, Mutex},
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -31,6 +31,7 @@ use openraft::{
     errors::{NetworkError, RPCError, Unreachable},
     raft::StreamAppendError,
 };
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::{Instant, Sleep};
 
@@ -41,7 +42,6 @@ use super::{
 };
 use crate::{
     net::error::PeerError,
-    process::lock,
     types::{AppendRequest, AppendResult, RpcError, ids::LogIndex},
 };
 
@@ -65,12 +65,12 @@ struct Acknowledgment {
 
 impl AckedIndex {
     fn record(&self, term: u64, LogIndex(index): LogIndex) {
-        let mut acked = lock(&self.0);
+        let mut acked = self.0.lock();
         *acked = (*acked).max(Acknowledgment { term, index });
     }
 
     fn covers(&self, term: u64, LogIndex(index): LogIndex) -> bool {
-        let acked = *lock(&self.0);
+        let acked = *self.0.lock();
         acked.term == term && index <= acked.index
     }
 }

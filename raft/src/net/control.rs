@@ -9,14 +9,11 @@
 //!   the oldest call or the last response, the connection is closed. Otherwise calls would be sent
 //!   on a half-open connection, and lost, for minutes.
 
-use std::{
-    io,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{io, sync::Arc, time::Duration};
 
 use futures_sink::Sink;
 use futures_util::{Stream, StreamExt};
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -34,7 +31,7 @@ use crate::{
         error::PeerError,
         role::{RaftRole, dial_leader},
     },
-    process::{IdMap, lock},
+    process::IdMap,
     types::error::{DialError, error_chain},
 };
 
@@ -119,7 +116,7 @@ impl ControlLink {
 
     /// The queue of the connection's task, which is spawned if it is not running.
     fn call_queue(&self) -> mpsc::Sender<PendingCall> {
-        let mut calls = lock(&self.calls);
+        let mut calls = self.calls.lock();
         if let Some(sender) = calls.as_ref().filter(|sender| !sender.is_closed()) {
             return sender.clone();
         }
@@ -171,7 +168,7 @@ impl ControlConnection {
             Ok(connection) => connection,
             Err(error) => {
                 let reason = error_chain(&error);
-                if !std::mem::replace(&mut *lock(&self.last_dial_failed), true) {
+                if !std::mem::replace(&mut *self.last_dial_failed.lock(), true) {
                     tracing::warn!(node = self.peer_id, "no connection to a member: {reason}");
                 }
                 let error = Arc::new(error);
@@ -184,7 +181,7 @@ impl ControlConnection {
             }
         };
 
-        if std::mem::replace(&mut *lock(&self.last_dial_failed), false) {
+        if std::mem::replace(&mut *self.last_dial_failed.lock(), false) {
             tracing::info!(node = self.peer_id, "reconnected to a member");
         }
         if let Err(error) = self.serve(connection, &mut calls).await {

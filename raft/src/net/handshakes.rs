@@ -14,12 +14,13 @@ use std::{
     collections::{BTreeMap, HashMap},
     io,
     net::{IpAddr, Ipv6Addr},
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::{net::error::PeerError, process::lock};
+use crate::net::error::PeerError;
 
 const MAX_IN_FLIGHT_HANDSHAKES: usize = 256;
 
@@ -44,7 +45,7 @@ pub(crate) struct HandshakePermit {
 impl HandshakeLimiter {
     /// Issues a permit for a connection from `address`, evicting another handshake if necessary.
     pub(crate) fn acquire(self: &Arc<Self>, address: IpAddr) -> HandshakePermit {
-        let mut table = lock(&self.0);
+        let mut table = self.0.lock();
         if table.permits.len() >= MAX_IN_FLIGHT_HANDSHAKES
             && let Some(oldest) = table.oldest_of_busiest_source()
             && let Some((_, evicted)) = table.permits.remove(&oldest)
@@ -92,7 +93,7 @@ impl HandshakePermit {
 
 impl Drop for HandshakePermit {
     fn drop(&mut self) {
-        lock(&self.limiter.0).permits.remove(&self.id);
+        self.limiter.0.lock().permits.remove(&self.id);
     }
 }
 
@@ -135,7 +136,7 @@ mod tests {
         assert_eq!(evicted_positions(&others).len(), 15);
         assert!(!late.evicted.is_cancelled());
         drop((members, others, late));
-        assert!(lock(&handshakes.0).permits.is_empty());
+        assert!(handshakes.0.lock().permits.is_empty());
     }
 
     #[test]

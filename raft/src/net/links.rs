@@ -6,12 +6,13 @@
 use std::{
     error::Error,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -24,7 +25,7 @@ use super::{
 };
 use crate::{
     disk::state::snapshot::{SnapshotCounters, increment},
-    process::{IdMap, lock},
+    process::IdMap,
     types::{
         Vote,
         error::error_chain,
@@ -95,7 +96,7 @@ impl PeerLinks {
 
     /// Index of the snapshot that is being sent to member `id`.
     pub(crate) fn snapshots_in_flight(&self, id: RaftId) -> Option<LogIndex> {
-        lock(&self.snapshots_in_flight).get(&id.0).copied()
+        self.snapshots_in_flight.lock().get(&id.0).copied()
     }
 
     pub(super) fn begin_snapshot_send(
@@ -103,7 +104,7 @@ impl PeerLinks {
         id: RaftId,
         index: LogIndex,
     ) -> SnapshotSendGuard {
-        lock(&self.snapshots_in_flight).insert(id.0, index);
+        self.snapshots_in_flight.lock().insert(id.0, index);
         SnapshotSendGuard {
             links: Arc::clone(self),
             id,
@@ -112,7 +113,7 @@ impl PeerLinks {
     }
 
     pub(super) fn acked(&self, id: u64) -> Arc<AckedIndex> {
-        Arc::clone(lock(&self.acked).entry(id).or_default())
+        Arc::clone(self.acked.lock().entry(id).or_default())
     }
 
     /// The link for heartbeats, votes and other small calls to member `id`.
@@ -131,7 +132,7 @@ impl PeerLinks {
         id: u64,
         purpose: ConnectionPurpose,
     ) -> Arc<ControlLink> {
-        let mut links = lock(links);
+        let mut links = links.lock();
         let link = links.entry(id).or_insert_with(|| {
             Arc::new(ControlLink::new(
                 id,
@@ -147,9 +148,9 @@ impl PeerLinks {
 
     /// Drops the links to nodes that are no longer members.
     pub(crate) fn retain_members(&self, directory: &PeerDirectory) {
-        lock(&self.acked).retain(|id, _| directory.contains(*id));
-        lock(&self.control).retain(|id, _| directory.contains(*id));
-        lock(&self.propose).retain(|id, _| directory.contains(*id));
+        self.acked.lock().retain(|id, _| directory.contains(*id));
+        self.control.lock().retain(|id, _| directory.contains(*id));
+        self.propose.lock().retain(|id, _| directory.contains(*id));
     }
 }
 
@@ -169,14 +170,17 @@ impl SnapshotSendGuard {
             Ok(_) => {
                 increment(&counters.sent, 1);
                 tracing::info!(node, index, "sent a snapshot");
-                lock(&self.links.last_snapshot_errors).remove(&node);
+                self.links.last_snapshot_errors.lock().remove(&node);
             }
             Err(error) => {
                 increment(&counters.send_failures, 1);
                 let reason = error_chain(error);
                 // The transfer is retried every second, so a repeated reason is logged only once.
-                let previous_reason =
-                    lock(&self.links.last_snapshot_errors).insert(node, reason.clone());
+                let previous_reason = self
+                    .links
+                    .last_snapshot_errors
+                    .lock()
+                    .insert(node, reason.clone());
                 if previous_reason.as_ref() != Some(&reason) {
                     tracing::warn!(node, index, "failed to send a snapshot; retrying: {reason}");
                 }
@@ -187,6 +191,6 @@ impl SnapshotSendGuard {
 
 impl Drop for SnapshotSendGuard {
     fn drop(&mut self) {
-        lock(&self.links.snapshots_in_flight).remove(&self.id.0);
+        self.links.snapshots_in_flight.lock().remove(&self.id.0);
     }
 }

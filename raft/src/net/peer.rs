@@ -13,13 +13,14 @@ use std::{
     future::poll_fn,
     io,
     pin::Pin,
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use arc_swap::ArcSwap;
 use futures_sink::Sink;
 use futures_util::StreamExt;
+use parking_lot::Mutex;
 use prost::Message;
 use rustls_pki_types::{CertificateDer, ServerName};
 use tokio::time::timeout;
@@ -38,10 +39,7 @@ use crate::{
         log::LogStore,
     },
     net::error::PeerError,
-    process::{
-        lock,
-        runtime::{Instant, Tcp, TcpStream},
-    },
+    process::runtime::{Instant, Tcp, TcpStream},
     types::{PeerInfo, epoch::Epoch, error::DialError},
 };
 
@@ -93,13 +91,15 @@ pub(crate) struct PeerDirectory {
 
 impl PeerDirectory {
     pub(crate) fn replace(&self, members: BTreeMap<u64, PeerInfo>) {
-        lock(&self.pending_members).retain(|id, _| !members.contains_key(id));
+        self.pending_members
+            .lock()
+            .retain(|id, _| !members.contains_key(id));
         self.members.store(Arc::new(members));
     }
 
     pub(crate) fn add_pending(&self, id: u64, info: &PeerInfo) {
         if !self.members.load().contains_key(&id) {
-            lock(&self.pending_members).insert(id, info.clone());
+            self.pending_members.lock().insert(id, info.clone());
         }
     }
 
@@ -116,7 +116,8 @@ impl PeerDirectory {
         if let Some(info) = self.members.load().get(&id) {
             return Some(info.cluster_addr.clone());
         }
-        lock(&self.pending_members)
+        self.pending_members
+            .lock()
             .get(&id)
             .map(|info| info.cluster_addr.clone())
     }
@@ -200,7 +201,7 @@ impl Dialer {
     /// The reports of this node's removal. They are discarded if a leader was in contact after the
     /// first one.
     pub(crate) fn removal_notices(&self, last_leader_contact: Instant) -> Option<RemovalNotices> {
-        let mut removals = lock(&self.removal_notices);
+        let mut removals = self.removal_notices.lock();
         if removals
             .as_ref()
             .is_some_and(|notices| notices.first_at < last_leader_contact)
@@ -212,7 +213,7 @@ impl Dialer {
 
     fn record_removal(&self, reason: &str) {
         let now = Instant::now();
-        let mut removals = lock(&self.removal_notices);
+        let mut removals = self.removal_notices.lock();
         let notices = removals.get_or_insert_with(|| RemovalNotices {
             first_at: now,
             last_at: now,
@@ -222,7 +223,7 @@ impl Dialer {
     }
 
     fn connector(&self, alpn: &'static str) -> TlsConnector {
-        let mut by_alpn = lock(&self.connectors_by_alpn);
+        let mut by_alpn = self.connectors_by_alpn.lock();
         let connector = by_alpn.entry(alpn).or_insert_with(|| {
             let mut config = (*self.client_tls).clone();
             config.alpn_protocols = vec![alpn.as_bytes().to_vec()];

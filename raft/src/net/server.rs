@@ -22,7 +22,7 @@ use std::{
     collections::{HashMap, VecDeque},
     io,
     pin::Pin,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
@@ -31,6 +31,7 @@ use openraft::{
     errors::RaftError,
     raft::{AppendEntriesResponse, StreamAppendError, TransferLeaderRequest},
 };
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::{
     sync::{Semaphore, mpsc},
@@ -58,7 +59,6 @@ use crate::{
     disk::{identity::RaftIdentity, state::OpenraftHandle},
     net::{cluster::ClusterHandle, error::PeerError},
     process::{
-        lock,
         runtime::{Instant, TcpListener, TcpStream},
         tasks::TaskSupervisor,
     },
@@ -251,8 +251,10 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
     /// the previous one is dead, although this node may never notice if its FIN or RST was lost.
     fn replace_connection(&self, from: u64, purpose: ConnectionPurpose) -> CancellationToken {
         let token = CancellationToken::new();
-        let previous =
-            lock(&self.current_connections).insert((from, purpose.to_u32()), token.clone());
+        let previous = self
+            .current_connections
+            .lock()
+            .insert((from, purpose.to_u32()), token.clone());
         previous.inspect(CancellationToken::cancel);
         token
     }
@@ -379,7 +381,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
     fn log_rejection(&self, from: u64, reason: &str) {
         const HOUR: Duration = Duration::from_secs(3600);
         let now = Instant::now();
-        let mut rejections = lock(&self.logged_rejections);
+        let mut rejections = self.logged_rejections.lock();
         rejections.retain(|_, rejection| now.duration_since(rejection.logged_at) < HOUR);
         let already_logged = rejections
             .get(&from)

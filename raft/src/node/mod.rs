@@ -25,7 +25,7 @@ use std::{
     collections::BTreeMap,
     ops::ControlFlow,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -33,6 +33,7 @@ use std::{
 
 use bytes::Bytes;
 use openraft::{async_runtime::WatchReceiver as _, errors::RaftError};
+use parking_lot::Mutex;
 use tokio::{sync::watch, time::timeout_at};
 use tokio_util::task::TaskTracker;
 
@@ -58,7 +59,7 @@ use crate::{
         cluster::{ClusterHandle, known_leader},
         role::{RaftRole, RaftTimeouts, dial_leader},
     },
-    process::{lock, now, runtime::spawn_blocking, tasks::TaskSupervisor},
+    process::{now, runtime::spawn_blocking, tasks::TaskSupervisor},
     reads::{ReadIndexProvider, batcher::ReadIndexError, local::LocalStateReader},
     types::{
         OpenraftMetrics, PeerInfo,
@@ -736,7 +737,7 @@ impl Raft {
         if let Err(error) = closing.await {
             tracing::error!(%error, "closing the stores failed");
         }
-        drop(lock(&self.0.dir_lock).take());
+        drop(self.0.dir_lock.lock().take());
     }
 }
 

@@ -8,13 +8,10 @@
 //! In the options, `pace` holds autopilot's intervals. A *guest* is a peer that is not a member,
 //! such as a DR secondary.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use openraft::SnapshotPolicy;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::TaskTracker;
 

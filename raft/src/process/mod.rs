@@ -1,4 +1,4 @@
-//! How the crate runs in its process: runtime, tasks, metrics, fail points, locks, the wall clock.
+//! How the crate runs in its process: runtime, tasks, metrics, fail points, the wall clock.
 
 pub(crate) mod fail;
 pub(crate) mod gather;
@@ -12,7 +12,6 @@ pub(crate) mod tasks;
 use std::{
     collections::HashMap,
     hash::{BuildHasherDefault, DefaultHasher},
-    sync::{Mutex, PoisonError},
     time::{SystemTime, UNIX_EPOCH},
 };
 
@@ -30,12 +29,6 @@ pub(crate) type IdMap<V> = HashMap<u64, V, BuildHasherDefault<DefaultHasher>>;
 /// The runtime's clock, for comparing with callers' deadlines.
 pub(crate) fn now() -> std::time::Instant {
     runtime::Instant::now().into_std()
-}
-
-/// Locks `mutex`, ignoring poisoning: a panic elsewhere does not make the plain data behind these
-/// locks inconsistent.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Wall time in milliseconds since the Unix epoch, for display only: no replicated data depends on

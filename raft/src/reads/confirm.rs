@@ -31,7 +31,7 @@
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU32, Ordering},
     },
     time::Duration,
@@ -39,6 +39,7 @@ use std::{
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use openraft::async_runtime::WatchReceiver as _;
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -47,7 +48,6 @@ use crate::{
         state::{OpenraftHandle, RaftState},
     },
     net::{PeerCall, PeerLinks, PeerReply},
-    process::lock,
     types::{LeaderId, LogId, proto::VoteProto},
 };
 
@@ -181,7 +181,7 @@ impl LeadershipConfirmer {
         loop {
             if claim.is_proven_by(&confirmed) {
                 if !fastest.is_empty() {
-                    *lock(&self.0.fastest_voters) = fastest;
+                    *self.0.fastest_voters.lock() = fastest;
                 }
                 return true;
             }
@@ -241,7 +241,7 @@ impl LeadershipConfirmer {
     fn voters_fastest_first(&self, claim: &LeadershipClaim) -> Vec<u64> {
         let mut others: BTreeSet<u64> = claim.voters.iter().flatten().copied().collect();
         others.remove(&self.0.raft_id);
-        let fastest = lock(&self.0.fastest_voters).clone();
+        let fastest = self.0.fastest_voters.lock().clone();
         let mut order: Vec<u64> = fastest.into_iter().filter(|id| others.remove(id)).collect();
         order.extend(others);
         order

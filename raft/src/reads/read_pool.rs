@@ -15,19 +15,12 @@
 //! - While a job is queued, either the maximum number of workers is busy, or its caller keeps
 //!   starting more.
 
-use std::{
-    collections::VecDeque,
-    panic::AssertUnwindSafe,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::VecDeque, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::timeout};
 
-use crate::process::{
-    lock,
-    runtime::{Instant, spawn_blocking},
-};
+use crate::process::runtime::{Instant, spawn_blocking};
 
 /// Enough concurrent reads to saturate a disk.
 const MAX_WORKERS: usize = 32;
@@ -130,7 +123,7 @@ impl DiskReadPool {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ReadAbortedError> {
-        let scan_ref = Arc::clone(&lock(&self.0).scan_refcount);
+        let scan_ref = Arc::clone(&self.0.lock().scan_refcount);
         self.run(move || {
             let _scan_ref = scan_ref;
             work()
@@ -139,7 +132,7 @@ impl DiskReadPool {
     }
 
     fn enqueue(&self, work: DiskReadJob) -> QueuedRead<'_> {
-        let mut queue = lock(&self.0);
+        let mut queue = self.0.lock();
         let job_id = queue.next_job_id;
         queue.next_job_id += 1;
         queue.queued_jobs.push_back((job_id, work));
@@ -191,7 +184,7 @@ enum QueuedReadState {
 impl QueuedRead<'_> {
     /// Doubles the number of workers if the job is still queued and none were started recently.
     fn scale_up(&self) -> QueuedReadState {
-        let mut queue = lock(&self.pool.0);
+        let mut queue = self.pool.0.lock();
         if queue.position_of(self.job_id).is_none() {
             return QueuedReadState::WillRun;
         }
@@ -214,7 +207,7 @@ impl QueuedRead<'_> {
 
 impl Drop for QueuedRead<'_> {
     fn drop(&mut self) {
-        let mut queue = lock(&self.pool.0);
+        let mut queue = self.pool.0.lock();
         let position = queue.position_of(self.job_id);
         let cancelled = position.and_then(|position| queue.queued_jobs.remove(position));
         drop(queue);
@@ -244,7 +237,7 @@ impl DiskReadWorker {
     /// Takes the next job, and records the duration of the previous one. If the queue is empty,
     /// this worker stops counting as running under the same lock.
     fn next_job(&mut self, last_duration: Option<Duration>) -> Option<DiskReadJob> {
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         if let Some(last_duration) = last_duration {
             queue.record_duration(last_duration);
         }
@@ -263,7 +256,7 @@ impl DiskReadWorker {
 impl Drop for DiskReadWorker {
     fn drop(&mut self) {
         if self.is_counted {
-            lock(&self.queue).running_workers -= 1;
+            self.queue.lock().running_workers -= 1;
         }
     }
 }
@@ -315,11 +308,11 @@ pub(crate) mod tests {
 
     /// Keeps workers from appearing stalled, however long the test itself is delayed.
     fn prevent_stall_detection(pool: &DiskReadPool) {
-        lock(&pool.0).last_dequeued_at = Instant::now() + Duration::from_secs(60);
+        pool.0.lock().last_dequeued_at = Instant::now() + Duration::from_secs(60);
     }
 
     async fn wait_until_idle(pool: &DiskReadPool) {
-        let running = || lock(&pool.0).running_workers;
+        let running = || pool.0.lock().running_workers;
         for _ in 0..10_000 {
             if running() == 0 {
                 return;
@@ -335,7 +328,7 @@ pub(crate) mod tests {
         let released = Arc::new(Mutex::new(released));
         let work = move || -> DiskReadJob {
             let released = Arc::clone(&released);
-            Box::new(move || assert!(lock(&released).recv().is_err()))
+            Box::new(move || assert!(released.lock().recv().is_err()))
         };
         (work, release)
     }
@@ -351,7 +344,7 @@ pub(crate) mod tests {
         let mut rest = Box::pin(rest);
         assert!((&mut first).now_or_never().is_none());
         assert!((&mut rest).now_or_never().is_none());
-        assert_eq!(lock(&pool.0).running_workers, 1);
+        assert_eq!(pool.0.lock().running_workers, 1);
         drop(release);
         let done = rest.await;
         first.await.unwrap();
@@ -381,11 +374,11 @@ pub(crate) mod tests {
             .map(|_| pool.enqueue(hanging()))
             .collect();
         let last = queued_reads.last().unwrap();
-        let running = || lock(&pool.0).running_workers;
+        let running = || pool.0.lock().running_workers;
         while running() < MAX_WORKERS {
             let before = running();
             let long_ago = Instant::now().checked_sub(SCALE_UP_DELAY).unwrap();
-            lock(&pool.0).last_scaled_up_at = long_ago;
+            pool.0.lock().last_scaled_up_at = long_ago;
             assert!(last.scale_up() == QueuedReadState::Waiting || running() == MAX_WORKERS);
             assert_eq!(running(), MAX_WORKERS.min(2 * before));
         }
@@ -401,11 +394,11 @@ pub(crate) mod tests {
             (SLOW_READ_THRESHOLD, false),
             (2 * SLOW_READ_THRESHOLD, true),
         ] {
-            lock(&pool.0).average_duration = typical;
+            pool.0.lock().average_duration = typical;
             prevent_stall_detection(&pool);
             let (hanging, release) = hanging_jobs();
             let queued_reads: Vec<_> = (0..8).map(|_| pool.enqueue(hanging())).collect();
-            assert_eq!(lock(&pool.0).running_workers == 8, expects_worker_per_job);
+            assert_eq!(pool.0.lock().running_workers == 8, expects_worker_per_job);
             drop(release);
             wait_until_idle(&pool).await;
             drop(queued_reads);
@@ -415,7 +408,7 @@ pub(crate) mod tests {
     #[test]
     fn one_slow_read_does_not_raise_the_average_above_the_threshold() {
         let pool = DiskReadPool::new();
-        let mut queue = lock(&pool.0);
+        let mut queue = pool.0.lock();
         queue.record_duration(Duration::from_secs(30));
         assert!(queue.average_duration <= SLOW_READ_THRESHOLD);
         for _ in 0..9 {
@@ -434,12 +427,12 @@ pub(crate) mod tests {
         let (hanging, release) = hanging_jobs();
         let held = pool.enqueue(hanging());
         let long_ago = Instant::now().checked_sub(SCALE_UP_DELAY).unwrap();
-        while held.scale_up() == QueuedReadState::Waiting || lock(&pool.0).running_workers > 1 {
+        while held.scale_up() == QueuedReadState::Waiting || pool.0.lock().running_workers > 1 {
             tokio::task::yield_now().await;
         }
-        lock(&pool.0).last_dequeued_at = long_ago;
+        pool.0.lock().last_dequeued_at = long_ago;
         let next = pool.enqueue(hanging());
-        assert_eq!(lock(&pool.0).running_workers, 2);
+        assert_eq!(pool.0.lock().running_workers, 2);
         drop(release);
         wait_until_idle(&pool).await;
         drop((held, next));
@@ -451,16 +444,16 @@ pub(crate) mod tests {
         let held = block_all_workers(&pool).await;
         let waits = timeout(Duration::from_millis(20), pool.run(|| 1));
         assert!(waits.await.is_err());
-        assert_eq!(lock(&pool.0).running_workers, MAX_WORKERS);
-        assert_eq!(lock(&pool.0).queued_jobs.len(), 0);
+        assert_eq!(pool.0.lock().running_workers, MAX_WORKERS);
+        assert_eq!(pool.0.lock().queued_jobs.len(), 0);
 
         let mut awaited = Box::pin(pool.run(|| 2));
         let mut cancelled = Box::pin(pool.run(|| 3));
         assert!((&mut awaited).now_or_never().is_none());
         assert!((&mut cancelled).now_or_never().is_none());
-        assert_eq!(lock(&pool.0).queued_jobs.len(), 2);
+        assert_eq!(pool.0.lock().queued_jobs.len(), 2);
         drop(cancelled);
-        assert_eq!(lock(&pool.0).queued_jobs.len(), 1);
+        assert_eq!(pool.0.lock().queued_jobs.len(), 1);
         drop(held);
         assert_eq!(awaited.await.unwrap(), 2);
         wait_until_idle(&pool).await;
@@ -492,7 +485,7 @@ pub(crate) mod tests {
         });
         runtime.shutdown_background();
         drop(release);
-        while lock(&pool.0).running_workers > 0 {
+        while pool.0.lock().running_workers > 0 {
             std::thread::yield_now();
         }
     }

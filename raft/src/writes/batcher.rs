@@ -311,14 +311,13 @@ impl InFlightBatches {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
 
     use bytes::Bytes;
     use openraft::{errors::ForwardToLeader, raft::responder::Responder as _};
+    use parking_lot::Mutex;
     use tokio::sync::Semaphore;
 
     use super::*;
-    use crate::process::lock;
 
     const QUEUE_CAPACITY: usize = 8;
     const PERMITS: usize = 16;
@@ -344,7 +343,7 @@ mod tests {
                     if !raft_accepts {
                         return std::future::ready(Submission::RaftStopped);
                     }
-                    lock(&recorded).push((command, responder));
+                    recorded.lock().push((command, responder));
                     std::future::ready(Submission::Accepted)
                 },
                 progress,
@@ -377,14 +376,15 @@ mod tests {
             for _ in 0..20 {
                 tokio::task::yield_now().await;
             }
-            lock(&self.submitted)
+            self.submitted
+                .lock()
                 .iter()
                 .map(|(c, _)| c.0.clone())
                 .collect()
         }
 
         fn reject_as_not_leader(&self, at: usize) {
-            let (_, responder) = lock(&self.submitted).remove(at);
+            let (_, responder) = self.submitted.lock().remove(at);
             responder.on_complete(Err(ForwardToLeader::empty().into()));
         }
 
@@ -513,7 +513,7 @@ mod tests {
         let waiting = fixture.propose("b");
         fixture.tasks.closing.cancel();
         assert_eq!(waiting.await.unwrap_err(), RaftStoppedError::BeforeSubmit);
-        lock(&fixture.submitted).clear();
+        fixture.submitted.lock().clear();
         assert_eq!(submitted.await.unwrap_err(), RaftStoppedError::AfterSubmit);
         let late = fixture.try_propose("c");
         assert!(matches!(late, Err(ProposalQueueError::Stopped)));

@@ -3,9 +3,10 @@
 //! In `IdentityLookup`, `fill` expands an identity template for an entity, and `inherited` reads a
 //! record from the identity stores of ancestor namespaces.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use strongroom_identity as identity;
 use strongroom_kit::{
     Capabilities, RenewalParams, Request, StorageView, StoredValue, Transaction, ZeroizingVec,

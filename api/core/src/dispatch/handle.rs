@@ -185,7 +185,7 @@ impl<'a> Execution<'a> {
                 let response = table
                     .handle_request(&sys, &transaction, &engine_request)
                     .await?;
-                (response, sys.effects.into_inner().unwrap_or_default())
+                (response, sys.effects.into_inner())
             }
         };
 

@@ -18,7 +18,7 @@ use std::{
     net::IpAddr,
     pin::pin,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     task::Poll,
@@ -26,6 +26,7 @@ use std::{
 };
 
 use metrics::{Counter, counter};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::message::client::client_network;
@@ -90,7 +91,7 @@ impl FairSlotPool {
     pub fn acquire(&self, address: IpAddr) -> Option<FairSlot> {
         let source = client_network(address);
         let evicted = Arc::new(Notify::new());
-        let mut state = self.lock();
+        let mut state = self.0.state.lock();
         if state.in_use >= self.0.capacity {
             self.0.refusals.increment(1);
             self.evict(&mut state)?;
@@ -136,10 +137,6 @@ impl FairSlotPool {
         }
         Some(())
     }
-
-    fn lock(&self) -> MutexGuard<'_, SlotPoolState> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl SlotPoolState {
@@ -183,7 +180,7 @@ impl FairSlot {
         if self.is_protected.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let mut state = self.pool.lock();
+        let mut state = self.pool.0.state.lock();
         // A concurrent call may have protected it before this one got the lock.
         if self.is_protected.load(Ordering::Relaxed) {
             return Ok(());
@@ -199,7 +196,7 @@ impl FairSlot {
     /// its mount. So a group whose requests hang gets half of the pool, the next a quarter, and so
     /// on.
     pub(crate) fn protect_in_group(&self, group: &str) -> Result<(), EvictedError> {
-        let mut state = self.pool.lock();
+        let mut state = self.pool.0.state.lock();
         let remaining = self
             .pool
             .0
@@ -226,7 +223,7 @@ impl FairSlot {
 
 impl Drop for FairSlot {
     fn drop(&mut self) {
-        let mut state = self.pool.lock();
+        let mut state = self.pool.0.state.lock();
         if let Some(group) = self.group.take()
             && let Some(group_count @ 2..) = state.protected_by_group.remove(&group)
         {
@@ -271,7 +268,7 @@ mod tests {
         let newest = pool.acquire(address(1)).unwrap();
         assert!(!is_evicted(&other) && !is_evicted(&newest));
         drop(greedy);
-        assert_eq!(pool.lock().in_use, 2);
+        assert_eq!(pool.0.state.lock().in_use, 2);
     }
 
     #[test]
@@ -317,12 +314,12 @@ mod tests {
                     _ => if let Some(slot) = held.last() { let _ = slot.protect(); }
                 }
                 held.retain(|slot| !is_evicted(slot));
-                let pool_state = pool.lock();
+                let pool_state = pool.0.state.lock();
                 prop_assert_eq!(pool_state.in_use, held.len());
                 prop_assert!(pool_state.in_use <= 8);
             }
             held.clear();
-            prop_assert_eq!(pool.lock().in_use, 0);
+            prop_assert_eq!(pool.0.state.lock().in_use, 0);
         }
     }
 
@@ -337,6 +334,6 @@ mod tests {
         };
         let protected = ["a", "b", "c"].map(flood);
         assert_eq!(protected.map(|protected| protected.len()), [128, 64, 32]);
-        assert!(pool.lock().protected_by_group.is_empty());
+        assert!(pool.0.state.lock().protected_by_group.is_empty());
     }
 }

@@ -4,10 +4,12 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
+
+use parking_lot::Mutex;
 
 use super::request_state::SharedRequestState;
 
@@ -19,28 +21,25 @@ static NEXT_NUMBER: AtomicU64 = AtomicU64::new(1);
 /// Keeps a request registered until it is dropped.
 pub(crate) struct InFlightRequestGuard(u64);
 
-fn lock() -> MutexGuard<'static, BTreeMap<u64, Arc<SharedRequestState>>> {
-    IN_FLIGHT_REQUESTS
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Registers a request as in flight.
 pub(crate) fn register(request: &Arc<SharedRequestState>) -> InFlightRequestGuard {
     let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
-    lock().insert(number, Arc::clone(request));
+    IN_FLIGHT_REQUESTS
+        .lock()
+        .insert(number, Arc::clone(request));
     InFlightRequestGuard(number)
 }
 
 impl Drop for InFlightRequestGuard {
     fn drop(&mut self) {
-        lock().remove(&self.0);
+        IN_FLIGHT_REQUESTS.lock().remove(&self.0);
     }
 }
 
 /// All registered requests, with their sequence numbers.
 pub(crate) fn list_requests() -> Vec<(u64, Arc<SharedRequestState>)> {
-    lock()
+    IN_FLIGHT_REQUESTS
+        .lock()
         .iter()
         .map(|(number, request)| (*number, Arc::clone(request)))
         .collect()

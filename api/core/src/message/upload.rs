@@ -1,6 +1,8 @@
 //! A request body that is streamed instead of decoded.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::ports::BodyStream;
 
@@ -15,7 +17,7 @@ impl UploadBody {
 
     /// Takes the body. Later calls return an empty one.
     pub(crate) fn take(&self) -> BodyStream {
-        let mut body = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut body = self.0.lock();
         body.take().unwrap_or_else(BodyStream::empty)
     }
 }

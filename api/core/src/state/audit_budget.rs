@@ -4,14 +4,10 @@
 //! Each client address (for IPv6, each /64 network) has a budget of its own, so that one address
 //! cannot use up the node's budget and so keep the requests of others from being audited.
 
-use std::{
-    collections::HashMap,
-    net::IpAddr,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, net::IpAddr, time::Duration};
 
 use metrics::{counter, describe_counter};
+use parking_lot::Mutex;
 use strongroom_kit::time::UnixMillis;
 
 use crate::message::client::client_network;
@@ -72,7 +68,7 @@ impl AuditBudget {
     /// of requests suppressed since the last audited one.
     pub(crate) fn try_acquire(&self, address: IpAddr, now: UnixMillis) -> Option<u64> {
         let address = client_network(address);
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         let address_full_at = state
             .full_at_by_address
             .get(&address)

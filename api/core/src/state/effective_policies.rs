@@ -16,9 +16,10 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, LazyLock, OnceLock, PoisonError, RwLock},
+    sync::{Arc, LazyLock, OnceLock},
 };
 
+use parking_lot::RwLock;
 use strongroom_kit::case::{self, Case as _};
 
 use super::{
@@ -187,7 +188,7 @@ impl PolicyCache {
 
         let cache = &self.by_path;
         let cached = {
-            let cache = cache.read().unwrap_or_else(PoisonError::into_inner);
+            let cache = cache.read();
             cache.get(&path).cloned()
         };
         if let Some(CachedPolicy { mod_index, policy }) = cached
@@ -210,7 +211,7 @@ impl PolicyCache {
         };
         let policy = Arc::new(stored.parse(name).map_err(|_| malformed())?);
 
-        let mut cache = cache.write().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = cache.write();
         if cache.len() >= MAX_CACHED_POLICIES {
             cache.clear();
         }

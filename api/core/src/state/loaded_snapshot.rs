@@ -8,10 +8,11 @@
 //! - Of its content, only the mount table is kept in plaintext between requests.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use strongroom_kit::{Failure, time::UnixMillis};
 use uuid::Uuid;
 
@@ -100,7 +101,7 @@ pub(crate) struct SnapshotLoadPermit<'a> {
 impl LoadedSnapshotSlot {
     /// The loaded snapshot. One that may no longer be used is unloaded instead.
     pub(crate) fn current(&self, live: &Storage, now_ms: u64) -> Option<Arc<LoadedSnapshot>> {
-        let snapshot = self.lock().clone()?;
+        let snapshot = self.current.lock().clone()?;
         let Some(reason) = snapshot.unload_reason(live, now_ms) else {
             return Some(snapshot);
         };
@@ -116,7 +117,7 @@ impl LoadedSnapshotSlot {
 
     /// Unloads the snapshot with this ID, if it is loaded. Requests in flight still finish.
     pub(crate) fn unload(&self, id: Uuid, reason: &str) {
-        let unloaded = self.lock().take_if(|snapshot| snapshot.id == id);
+        let unloaded = self.current.lock().take_if(|snapshot| snapshot.id == id);
         if let Some(snapshot) = unloaded {
             tracing::info!(
                 index = snapshot.opened.index,
@@ -147,10 +148,6 @@ impl LoadedSnapshotSlot {
             _guard: guard,
         })
     }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Arc<LoadedSnapshot>>> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl SnapshotLoadPermit<'_> {
@@ -167,6 +164,8 @@ impl SnapshotLoadPermit<'_> {
             )));
         }
         tracing::info!(index = snapshot.opened.index, "loaded a snapshot");
-        Ok(Arc::clone(self.slot.lock().insert(Arc::new(snapshot))))
+        Ok(Arc::clone(
+            self.slot.current.lock().insert(Arc::new(snapshot)),
+        ))
     }
 }

@@ -4,13 +4,11 @@
 //! value's `mod_index`, `withdraw` deletes the provisional lease, and `fill` expands an identity
 //! template.
 
-use std::{
-    collections::HashSet,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::HashSet;
 
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
+use parking_lot::{Mutex, MutexGuard};
 use strongroom_kit::{
     Failure, Feature, Lease, Page, ReadWriteSet, StorageView, StoredValue,
     page::LabelFn,
@@ -75,7 +73,7 @@ impl<'a> MountStorage<'a> {
 
     fn stored_keys(&self) -> Option<MutexGuard<'_, StoredKeyMemo>> {
         let stored_keys = self.stored_keys.as_ref()?;
-        Some(stored_keys.lock().unwrap_or_else(PoisonError::into_inner))
+        Some(stored_keys.lock())
     }
 
     /// Records a read. The reads of a writing transaction become preconditions through

@@ -3,11 +3,9 @@
 //! are listed and compared by their *loose form* (`case_insensitive_key`), which is the same for
 //! both.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::HashMap;
 
+use parking_lot::Mutex;
 use strongroom_kit::case::Case as _;
 
 use crate::storage::{Storage, StorageError};
@@ -35,8 +33,7 @@ impl LegacyPolicyNames {
         loose_name: &str,
         policy_version: u64,
     ) -> Result<Option<String>, StorageError> {
-        let listings = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(listing) = listings().get(folder)
+        if let Some(listing) = self.0.lock().get(folder)
             && listing.policy_version == policy_version
         {
             return Ok(listing.names.get(loose_name).cloned());
@@ -49,7 +46,7 @@ impl LegacyPolicyNames {
             names,
         };
 
-        let mut listings = listings();
+        let mut listings = self.0.lock();
         if listings.len() >= MAX_FOLDERS {
             listings.clear();
         }

@@ -8,7 +8,7 @@
 use std::{
     collections::BTreeMap,
     net::IpAddr,
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -96,7 +96,7 @@ impl Quotas {
         });
         let client = (name.clone(), client_network(address));
         let window = clients.get_with(client, Arc::default);
-        let mut window = window.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut window = window.lock();
         let decision = window.count_request(rate, UnixMillis(now_ms));
         drop(window);
 

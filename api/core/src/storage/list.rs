@@ -3,12 +3,13 @@
 use std::{
     ops::ControlFlow,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::{MAX_LISTED, Storage, StorageError};
 use crate::ports::Timer;
@@ -78,7 +79,7 @@ impl Storage {
             if Arc::strong_count(&shared_state) == 1 {
                 return ControlFlow::Break(());
             }
-            let mut state = lock(&shared_state);
+            let mut state = shared_state.lock();
             let (name, skip_to) = match barrier.child(&folder, key) {
                 Ok(child) if child.is_folder => (child.name + "/", Some(child.skip_to)),
                 Ok(child) => (child.name, None),
@@ -95,7 +96,7 @@ impl Storage {
         };
 
         self.store.walk(&prefix, Box::new(visitor)).await?;
-        let ListingState { names, error } = std::mem::take(&mut *lock(&state));
+        let ListingState { names, error } = std::mem::take(&mut *state.lock());
         error.map_or(Ok(names), Err)
     }
 
@@ -142,8 +143,4 @@ impl Storage {
         let prefix = self.barrier.prefix(folder)?;
         Ok(self.store.keys(&prefix, after, limit).await?)
     }
-}
-
-fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -4,36 +4,19 @@
 //! Such a task stops at the first error, including a loss of leadership. Its request then fails,
 //! and a retry does the remaining work.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError, Weak},
-};
-
-use strongroom_kit::Failure;
-use tokio::sync::{Semaphore, oneshot};
+use strongroom_kit::{Failure, weak_map::WeakMap};
+use tokio::sync::{Mutex, Semaphore, oneshot};
 use tracing::Instrument as _;
 
 use crate::state::core::Core;
 
-type BulkTargetLock = tokio::sync::Mutex<()>;
-
 /// The locks of running or waiting work, by the memory address of its [`Core`] and its target,
 /// which is a text that identifies what the work revokes or deletes.
-static LOCKS: Mutex<BTreeMap<(usize, String), Weak<BulkTargetLock>>> = Mutex::new(BTreeMap::new());
+static LOCKS: WeakMap<(usize, String), Mutex<()>> = WeakMap::empty();
 
 /// Limits concurrent tasks. Beyond the limit, work runs in its request's own task, and is cancelled
 /// with the request.
 static TASK_PERMITS: Semaphore = Semaphore::const_new(64);
-
-fn lock_for_target(core: &Core, target: String) -> Arc<BulkTargetLock> {
-    let mut locks = LOCKS.lock().unwrap_or_else(PoisonError::into_inner);
-    locks.retain(|_, lock| lock.strong_count() > 0);
-    let key = (std::ptr::from_ref(core).addr(), target);
-    let entry = locks.entry(key).or_default();
-    let lock = entry.upgrade().unwrap_or_default();
-    *entry = Arc::downgrade(&lock);
-    lock
-}
 
 /// Runs `work` to completion, even if this future is dropped, unless [`TASK_PERMITS`] are used up.
 /// Each of its steps must have a deadline.
@@ -46,7 +29,8 @@ pub(super) async fn run_to_completion(
     work: impl Future<Output = Result<(), Failure>> + Send + 'static,
 ) -> Result<(), Failure> {
     let work = Box::pin(work);
-    let guard = lock_for_target(core, target).lock_owned().await;
+    let key = (std::ptr::from_ref(core).addr(), target);
+    let guard = LOCKS.get_or_default(key).lock_owned().await;
     let Ok(permit) = TASK_PERMITS.try_acquire() else {
         return work.await;
     };

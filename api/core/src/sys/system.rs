@@ -1,12 +1,10 @@
 //! The request context of the endpoints under `sys/` and `auth/token/`: the node, its core, the
 //! caller, and the effects of the handler.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Instant,
-};
+use std::{sync::Arc, time::Instant};
 
 use http::HeaderValue;
+use parking_lot::Mutex;
 use strongroom_kit::{Cx, Failure, StoredRecord, Transaction, ZeroizingVec, encoding};
 use strongroom_responses::envelope::WrapInfo;
 use zeroize::Zeroizing;
@@ -135,40 +133,36 @@ impl Sys {
         }
     }
 
-    fn effects(&self) -> MutexGuard<'_, HandlerEffects> {
-        self.effects.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds `batch` to the request's final command, which is committed after the handler has
     /// succeeded and before the response is sent.
     pub(crate) fn commit_with_response(&self, batch: Batch) {
-        self.effects().batch.append(batch);
+        self.effects.lock().batch.append(batch);
     }
 
     /// Records that the request changes the capabilities of tokens.
     pub(crate) fn mark_policies_changed(&self) {
-        self.effects().policies_changed = true;
+        self.effects.lock().policies_changed = true;
     }
 
     /// Records that the request issues this token.
     pub(crate) fn set_issued_token(&self, issued: IssuedToken) {
-        self.effects().issued_token = Some(Box::new(issued));
+        self.effects.lock().issued_token = Some(Box::new(issued));
     }
 
     /// Records that the request changes the entry of the token `id`.
     pub(crate) fn set_updated_token(&self, id: &str, entry: &TokenEntry) {
-        self.effects().updated_token = Some((id.to_owned(), Box::new(entry.clone())));
+        self.effects.lock().updated_token = Some((id.to_owned(), Box::new(entry.clone())));
     }
 
     /// Records the mount that originally produced a response that was stored under a wrapping
     /// token.
     pub(crate) fn set_response_origin(&self, origin: ResponseOrigin) {
-        self.effects().response_origin = Some(origin);
+        self.effects.lock().response_origin = Some(origin);
     }
 
     /// Wraps an earlier response again, unchanged, instead of the handler's response.
     pub(crate) fn set_rewrapped(&self, response: ZeroizingVec, path: String, ttl: u64) {
-        self.effects().rewrapped = Some(RewrappedResponse {
+        self.effects.lock().rewrapped = Some(RewrappedResponse {
             response,
             path,
             ttl,
@@ -178,12 +172,12 @@ impl Sys {
     /// Returns `wrap_info` instead of the handler's response. Its token is not a stored wrapping
     /// token.
     pub(crate) fn set_wrap_info(&self, wrap_info: WrapInfo) {
-        self.effects().wrap_info = Some(Box::new(wrap_info));
+        self.effects.lock().wrap_info = Some(Box::new(wrap_info));
     }
 
     /// Returns `response`, whose body is streamed.
     pub(crate) fn set_streamed_response(&self, response: HttpResponse) {
-        self.effects().streamed_response = Some(Box::new(response));
+        self.effects.lock().streamed_response = Some(Box::new(response));
     }
 
     /// Records that the handler has changed something outside the request's final command, so that

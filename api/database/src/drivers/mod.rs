@@ -11,9 +11,10 @@ mod tls;
 
 use std::{
     collections::HashMap,
-    sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, LazyLock},
 };
 
+use parking_lot::Mutex;
 use strongroom_kit::{Cx, Failure};
 
 use self::{mysql::MySqlDriver, postgresql::PostgresqlDriver, redis::RedisDriver};
@@ -54,10 +55,6 @@ struct CachedDriver {
 static DRIVER_CACHE: LazyLock<Mutex<HashMap<(String, String), CachedDriver>>> =
     LazyLock::new(Mutex::default);
 
-fn lock_cache() -> MutexGuard<'static, HashMap<(String, String), CachedDriver>> {
-    DRIVER_CACHE.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn cache_key(cx: Cx<'_>, name: &str) -> (String, String) {
     (cx.request.mount.accessor.to_owned(), name.to_owned())
 }
@@ -69,14 +66,14 @@ pub(crate) fn cached_driver(
     connection: &DatabaseConnection,
 ) -> Result<Arc<dyn DatabaseDriver>, Failure> {
     let key = cache_key(cx, name);
-    if let Some(cached) = lock_cache().get(&key)
+    if let Some(cached) = DRIVER_CACHE.lock().get(&key)
         && cached.revision == connection.revision
     {
         return Ok(Arc::clone(&cached.driver));
     }
 
     let driver = new_driver(cx, connection.kind()?, connection)?;
-    let mut cache = lock_cache();
+    let mut cache = DRIVER_CACHE.lock();
     if cache.len() >= MAX_CACHED_DRIVERS {
         cache.clear();
     }
@@ -90,5 +87,5 @@ pub(crate) fn cached_driver(
 
 /// Removes a driver from the cache. Its connections close once no call is in flight on them.
 pub(crate) fn evict_driver(cx: Cx<'_>, name: &str) {
-    lock_cache().remove(&cache_key(cx, name));
+    DRIVER_CACHE.lock().remove(&cache_key(cx, name));
 }

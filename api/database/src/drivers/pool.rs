@@ -2,12 +2,13 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError, Weak,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use strongroom_kit::Failure;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -95,10 +96,6 @@ impl<C: Send + 'static> DatabasePool<C> {
         })
     }
 
-    fn idle(&self) -> std::sync::MutexGuard<'_, Vec<IdleConnection<C>>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns an idle connection that passes `is_usable`, or else opens one with `connect`. Waits
     /// while all connections are in use.
     pub(crate) async fn acquire(
@@ -110,7 +107,7 @@ impl<C: Send + 'static> DatabasePool<C> {
         let permit = permit.map_err(|_| Failure::Away("the connection was closed".to_owned()))?;
 
         loop {
-            let Some(idle) = self.idle().pop() else {
+            let Some(idle) = self.idle.lock().pop() else {
                 break;
             };
             if is_usable(&idle.conn) && !self.exceeds_lifetime(idle.opened_at) {
@@ -141,7 +138,7 @@ impl<C: Send + 'static> DatabasePool<C> {
         if self.exceeds_lifetime(pooled.opened_at) {
             return;
         }
-        let mut idle = self.idle();
+        let mut idle = self.idle.lock();
         if idle.len() >= self.limits.max_idle {
             return;
         }
@@ -162,7 +159,7 @@ async fn reap_idle_connections<C: Send + 'static>(pool: Weak<DatabasePool<C>>) {
         let Some(pool) = pool.upgrade() else {
             return;
         };
-        let mut idle = pool.idle();
+        let mut idle = pool.idle.lock();
         idle.retain(|idle| idle.last_used_at.elapsed() < IDLE_TIMEOUT);
         if idle.is_empty() {
             pool.is_reaper_running.store(false, Ordering::Relaxed);

@@ -10,9 +10,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
+use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
@@ -322,9 +323,7 @@ impl RsaRotationGuard {
             key_name: name.to_owned(),
             created_ms,
         };
-        let mut rotations = RSA_ROTATIONS_IN_FLIGHT
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut rotations = RSA_ROTATIONS_IN_FLIGHT.lock();
         if rotations.insert(id.clone()) {
             Some(Self(id))
         } else {
@@ -335,9 +334,7 @@ impl RsaRotationGuard {
 
 impl Drop for RsaRotationGuard {
     fn drop(&mut self) {
-        let mut rotations = RSA_ROTATIONS_IN_FLIGHT
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut rotations = RSA_ROTATIONS_IN_FLIGHT.lock();
         rotations.remove(&self.0);
     }
 }

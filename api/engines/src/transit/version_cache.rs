@@ -8,12 +8,9 @@
 //! - A timer removes each entry [`CACHE_TTL`] after it was inserted. Nothing removes it earlier,
 //!   not even deleting the key or sealing the node. There are at most [`MAX_ENTRIES`].
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 const CACHE_TTL: Duration = Duration::from_millis(100);
@@ -44,12 +41,8 @@ impl<K: Send + Sync, V: Send + Sync> KeyVersionCache<K, V> {
         Self(Mutex::new(BTreeMap::new()))
     }
 
-    fn lock_entries(&self) -> MutexGuard<'_, KeyVersionCacheEntries<K, V>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn get(&self, metadata: &Arc<K>, version_number: u32) -> Option<Arc<V>> {
-        let entries = self.lock_entries();
+        let entries = self.0.lock();
         let (_, version) = entries.get(&cache_key(metadata, version_number))?;
         Some(Arc::clone(version))
     }
@@ -57,7 +50,7 @@ impl<K: Send + Sync, V: Send + Sync> KeyVersionCache<K, V> {
     /// Caches a version, which must have been read after `metadata`, unless the cache is full.
     pub(super) fn insert(&'static self, metadata: &Arc<K>, version_number: u32, version: &Arc<V>) {
         let entry_key = cache_key(metadata, version_number);
-        let mut entries = self.lock_entries();
+        let mut entries = self.0.lock();
         // Without a runtime, no task could remove the entry.
         if let Ok(runtime) = Handle::try_current()
             && entries.len() < MAX_ENTRIES
@@ -66,7 +59,7 @@ impl<K: Send + Sync, V: Send + Sync> KeyVersionCache<K, V> {
             entries.insert(entry_key, (Arc::clone(metadata), Arc::clone(version)));
             runtime.spawn(async move {
                 tokio::time::sleep(CACHE_TTL).await;
-                self.lock_entries().remove(&entry_key);
+                self.0.lock().remove(&entry_key);
             });
         }
     }
@@ -83,7 +76,7 @@ mod tests {
         for version_number in (1..).take(MAX_ENTRIES + 1) {
             CACHE.insert(&metadata, version_number, &Arc::new(version_number));
         }
-        assert_eq!(CACHE.lock_entries().len(), MAX_ENTRIES);
+        assert_eq!(CACHE.0.lock().len(), MAX_ENTRIES);
         assert_eq!(CACHE.get(&metadata, 2).as_deref(), Some(&2));
         assert_eq!(CACHE.get(&equal, 2), None);
         tokio::time::sleep(CACHE_TTL).await;

@@ -1,13 +1,9 @@
 //! Lets concurrent requests that rotate the same named key share one newly generated signing key,
 //! the *successor*, instead of each generating its own. Only one of them commits the rotation.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError, Weak},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
-use strongroom_kit::Failure;
+use strongroom_kit::{Failure, weak_map::WeakMap};
 use tokio::{runtime::Handle, sync::OnceCell};
 
 use super::signing::{OidcPrivateKey, OidcPublicKey, OidcSigningAlgorithm, generate_key_pair};
@@ -18,19 +14,7 @@ type SuccessorKeyCell = OnceCell<(OidcPrivateKey, OidcPublicKey)>;
 const RETENTION: Duration = Duration::from_secs(2);
 
 /// Keyed by the ID of the preceding key, which is a random UUID.
-static SUCCESSOR_KEYS: Mutex<BTreeMap<String, Weak<SuccessorKeyCell>>> =
-    Mutex::new(BTreeMap::new());
-
-fn cell_for(predecessor_id: &str) -> Arc<SuccessorKeyCell> {
-    let mut cells = SUCCESSOR_KEYS
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner);
-    cells.retain(|_, cell| cell.strong_count() > 0);
-    let entry = cells.entry(predecessor_id.to_owned()).or_default();
-    let cell = entry.upgrade().unwrap_or_default();
-    *entry = Arc::downgrade(&cell);
-    cell
-}
+static SUCCESSOR_KEYS: WeakMap<String, SuccessorKeyCell> = WeakMap::empty();
 
 /// Returns the key that follows the key `predecessor_id`. Only the first of concurrent callers
 /// generates it.
@@ -38,7 +22,7 @@ pub(super) async fn get_or_generate(
     predecessor_id: &str,
     algorithm: OidcSigningAlgorithm,
 ) -> Result<(OidcPrivateKey, OidcPublicKey), Failure> {
-    let cell = cell_for(predecessor_id);
+    let cell = SUCCESSOR_KEYS.get_or_default(predecessor_id.to_owned());
     let generate = || async {
         let pair = generate_key_pair(algorithm).await?;
         if let Ok(runtime) = Handle::try_current() {

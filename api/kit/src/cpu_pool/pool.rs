@@ -5,13 +5,14 @@
 use std::{
     any::{Any, TypeId},
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Instant,
 };
 
 use metrics::{
     Counter, Gauge, Histogram, counter, describe_gauge, describe_histogram, gauge, histogram,
 };
+use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
 use super::queues::{CpuJob, CpuJobClass, CpuQueueId, CpuScheduler};
@@ -50,7 +51,12 @@ struct QueuedJobGuard<'p> {
 
 impl Drop for QueuedJobGuard<'_> {
     fn drop(&mut self) {
-        let job = self.pool.state().queues.cancel(self.queue_id, self.job_id);
+        let job = self
+            .pool
+            .state
+            .lock()
+            .queues
+            .cancel(self.queue_id, self.job_id);
         if job.is_some() {
             self.pool.queued.decrement(1);
         }
@@ -87,10 +93,6 @@ impl CpuPool {
 
     pub(super) fn threads_per_queue(&self) -> usize {
         self.max_threads - 1
-    }
-
-    fn state(&self) -> MutexGuard<'_, CpuPoolState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) async fn run<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
@@ -134,7 +136,7 @@ impl CpuPool {
         job: CpuJob,
     ) -> Result<QueuedJobGuard<'_>, Failure> {
         self.queued.increment(1);
-        let pushed = self.state().queues.push(queue_id, job, Instant::now());
+        let pushed = self.state.lock().queues.push(queue_id, job, Instant::now());
         let Ok(job_id) = pushed else {
             self.queued.decrement(1);
             self.rejected.increment(1);
@@ -147,7 +149,7 @@ impl CpuPool {
             job_id,
         };
 
-        let mut state = self.state();
+        let mut state = self.state.lock();
         self.start_threads(&mut state)?;
         let can_start = state.queues.can_start();
         drop(state);
@@ -176,11 +178,10 @@ impl CpuPool {
 
     fn run_worker(&self) {
         (self.on_start)();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         loop {
             let Some((queue_id, job)) = state.queues.start_next() else {
-                let woken = self.wakeup.wait(state);
-                state = woken.unwrap_or_else(PoisonError::into_inner);
+                self.wakeup.wait(&mut state);
                 continue;
             };
             drop(state);
@@ -189,7 +190,7 @@ impl CpuPool {
             // If the job panics, the submitter sees its channel closed.
             drop(catch_unwind(AssertUnwindSafe(job)));
             self.running.decrement(1);
-            state = self.state();
+            state = self.state.lock();
             state.queues.finish(queue_id);
         }
     }

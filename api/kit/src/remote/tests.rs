@@ -206,9 +206,8 @@ async fn only_transient_failures_are_retried_and_only_on_request() {
         ([403, 200, 200], Retry::DEFAULT, 403, 1),
     ] {
         let left = Mutex::new(statuses.into_iter());
-        let server = MockHttpServer::start(move |_| {
-            MockResponse::new(left.lock().unwrap().next().unwrap(), "")
-        });
+        let server =
+            MockHttpServer::start(move |_| MockResponse::new(left.lock().next().unwrap(), ""));
         let (server, trust) = (server.await.unwrap(), ServerTrust::default());
         let call = OutboundRequest::post(&server.url, &trust, "text/plain", b"a".to_vec().into());
         assert_eq!(call.with_retry(retry).send().await.unwrap().status, status);

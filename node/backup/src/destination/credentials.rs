@@ -1,11 +1,12 @@
 //! Credentials for a bucket: those in the destination's settings, or else the server's own
 //! (environment, instance metadata), which are obtained as for the cloud KMS seals.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use object_store::{
     CredentialProvider, aws::AwsCredential, azure::AzureCredential, gcp::GcpCredential,
 };
+use parking_lot::Mutex;
 use strongroom_cloud::{
     access_token::AccessToken,
     aws::credentials::{AwsCredentials, CachedAwsCredentials},
@@ -29,12 +30,12 @@ enum CachedCredential {
 
 impl LastCredential {
     fn set(&self, credential: CachedCredential) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(credential);
+        *self.0.lock() = Some(credential);
     }
 
     /// Makes the next request fetch a new credential.
     pub(super) fn invalidate(&self) {
-        match &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &*self.0.lock() {
             Some(CachedCredential::Aws(credentials)) => credentials.invalidate(),
             Some(CachedCredential::Bearer(token)) => token.invalidate(),
             None => {}

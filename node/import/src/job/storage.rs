@@ -3,13 +3,10 @@
 //!
 //! It has no entities, so `fill`, which expands an identity template, returns nothing.
 
-use std::{
-    collections::BTreeMap,
-    ops::Bound,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, ops::Bound};
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use strongroom_kit::{
     Failure, IdentityLookup, Lease, ReadWriteSet, StorageView, StorageWrite, StoredValue,
     ZeroizingVec, feature, password,
@@ -38,19 +35,15 @@ struct ConversionStorageState {
 }
 
 impl ConversionStorage {
-    fn state(&self) -> MutexGuard<'_, ConversionStorageState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Sets whether the following writes are cached.
     pub(super) fn set_write_mode(&self, write_mode: WriteMode) {
-        self.state().write_mode = write_mode;
+        self.0.lock().write_mode = write_mode;
     }
 
     /// Commits a transaction: queues its writes for the job, and caches them if the write mode says
     /// so.
     pub(super) fn apply(&self, changes: ReadWriteSet) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let is_cached = state.write_mode == WriteMode::Cached;
         for write in changes.writes {
             let previous = match &write.value {
@@ -67,12 +60,12 @@ impl ConversionStorage {
     }
 
     pub(super) fn take_unsent_writes(&self) -> Vec<StorageWrite> {
-        std::mem::take(&mut self.state().unsent_writes)
+        std::mem::take(&mut self.0.lock().unsent_writes)
     }
 
     /// Clears the undo log. If the conversion failed, rolls back its cached writes.
     pub(super) fn commit_or_roll_back(&self, succeeded: bool) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let undo = std::mem::take(&mut state.undo_log);
         if succeeded {
             return;
@@ -89,7 +82,7 @@ impl ConversionStorage {
 #[async_trait]
 impl StorageView for ConversionStorage {
     async fn get(&self, path: &str, _wrapped: bool) -> Result<Option<StoredValue>, Failure> {
-        let value = self.state().cached_values.get(path).cloned();
+        let value = self.0.lock().cached_values.get(path).cloned();
         Ok(value.map(|value| StoredValue {
             value,
             // The `mod_index`. Any value will do, because no commit checks it.
@@ -102,7 +95,7 @@ impl StorageView for ConversionStorage {
             "" => String::new(),
             folder => format!("{folder}/"),
         };
-        let state = self.state();
+        let state = self.0.lock();
         let range = (Bound::Included(prefix.as_str()), Bound::Unbounded);
         let paths = state.cached_values.range::<str, _>(range);
         let suffixes = paths.map_while(|(path, _)| path.strip_prefix(&prefix));

@@ -349,7 +349,7 @@ pub(super) fn require_free_space(
 pub(super) fn create_unlinked_file(dir: &Path) -> io::Result<File> {
     use std::os::unix::fs::OpenOptionsExt as _;
     // A restore and a verification may start at the same time, and use the same file name.
-    static FILE_NAME_LOCK: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    static FILE_NAME_LOCK: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
     let _guard = FILE_NAME_LOCK.lock();
     let path = dir.join("restore.upload");
     // Remove a file that an earlier process left between creating and unlinking it.

@@ -17,11 +17,12 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use parking_lot::Mutex;
 use strongroom_base::errors::format_chain;
 use strongroom_core::ports::{JoinAnswerRequest, JoinChallenge, JoinError, JoinGrant};
 use strongroom_seal::{
@@ -58,13 +59,13 @@ impl JoinGate {
         term: u64,
         server_id: &str,
     ) -> Result<JoinChallenge, JoinError> {
-        if let Some(issued) = self.issued().issue(config, term, server_id) {
+        if let Some(issued) = self.issued.lock().issue(config, term, server_id) {
             return issued;
         }
 
         let mut last_failure = self.last_wrap_failure.lock().await;
         // Another request may have created a secret while this one waited for the lock.
-        if let Some(issued) = self.issued().issue(config, term, server_id) {
+        if let Some(issued) = self.issued.lock().issue(config, term, server_id) {
             return issued;
         }
         if let Some((failed_at, reason)) = &*last_failure
@@ -86,7 +87,7 @@ impl JoinGate {
             }
         };
 
-        let mut issued = self.issued();
+        let mut issued = self.issued.lock();
         issued.secrets.push(Arc::new(ChallengeSecret {
             secret,
             wrapped,
@@ -108,11 +109,7 @@ impl JoinGate {
         term: u64,
         request: &JoinAnswerRequest,
     ) -> Result<Arc<ChallengeSecret>, JoinError> {
-        self.issued().verify(term, request)
-    }
-
-    fn issued(&self) -> MutexGuard<'_, IssuedChallenges> {
-        self.issued.lock().unwrap_or_else(PoisonError::into_inner)
+        self.issued.lock().verify(term, request)
     }
 }
 

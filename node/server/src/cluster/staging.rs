@@ -8,11 +8,12 @@
 use std::{
     fs::File,
     io::{self, Seek as _},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use strongroom_backup::snapshot::{
     SEAL_CONFIG,
     archive::{self, ArchiveError, VerifiedArchive},
@@ -111,16 +112,16 @@ impl RestoreCoordinator {
         })
     }
 
-    pub(crate) fn lock_current_restore(&self) -> std::sync::MutexGuard<'_, Option<RestoreId>> {
+    pub(crate) fn lock_current_restore(&self) -> MutexGuard<'_, Option<RestoreId>> {
         self.lock_current_id(RestoreKind::Restore)
     }
 
-    fn lock_current_id(&self, kind: RestoreKind) -> std::sync::MutexGuard<'_, Option<RestoreId>> {
+    fn lock_current_id(&self, kind: RestoreKind) -> MutexGuard<'_, Option<RestoreId>> {
         let slot = match kind {
             RestoreKind::Restore => &self.current_restore,
             RestoreKind::Verification => &self.current_verification,
         };
-        slot.lock().unwrap_or_else(PoisonError::into_inner)
+        slot.lock()
     }
 }
 

@@ -3,11 +3,9 @@
 //!
 //! Invariant: the node keeps using the cluster's current unseal keys until a restore is committed.
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use strongroom_seal::{config::SealConfig, hsm::Hsm, shares};
 use zeroize::Zeroizing;
 
@@ -99,7 +97,7 @@ impl SnapshotUnsealKeys {
     }
 
     fn lock_pending(&self) -> MutexGuard<'_, Option<SnapshotUnsealAttempt>> {
-        let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending = self.0.lock();
         pending.take_if(|pending| pending.requested_at.elapsed() > COLLECTION_TIMEOUT);
         pending
     }

@@ -3,11 +3,9 @@
 //! hyper has one timeout for both the wait between requests and the request headers, and none for
 //! HTTP/2 or for a response that is not read.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use strongroom_config::HttpTimeouts;
 use tokio::time::Instant;
 
@@ -71,13 +69,13 @@ impl ConnectionActivity {
     }
 
     pub(super) fn begin_request(self: &Arc<Self>) -> ActiveRequestGuard {
-        self.state().requests_in_flight += 1;
+        self.state.lock().requests_in_flight += 1;
         ActiveRequestGuard(Arc::clone(self))
     }
 
     /// Bytes were read from the client.
     pub(super) fn on_read(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if self.protocol == HttpProtocol::Http1
             && state.requests_in_flight == 0
             && state.phase == ConnectionPhase::Idle
@@ -88,7 +86,7 @@ impl ConnectionActivity {
 
     /// Bytes were written to the client.
     pub(super) fn on_write(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.blocked_since = None;
         if state.phase == ConnectionPhase::Sending || state.is_closing {
             state.since = Instant::now();
@@ -97,12 +95,15 @@ impl ConnectionActivity {
 
     /// The client accepts no bytes for now.
     pub(super) fn on_blocked(&self) {
-        self.state().blocked_since.get_or_insert_with(Instant::now);
+        self.state
+            .lock()
+            .blocked_since
+            .get_or_insert_with(Instant::now);
     }
 
     /// Nothing is left to write.
     pub(super) fn on_flush(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.blocked_since = None;
         if state.phase == ConnectionPhase::Sending {
             state.enter(ConnectionPhase::Idle);
@@ -111,7 +112,7 @@ impl ConnectionActivity {
 
     /// A graceful shutdown has begun: the connection accepts no further request.
     pub(super) fn on_closing(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.is_closing = true;
         state.since = Instant::now();
     }
@@ -124,7 +125,7 @@ impl ConnectionActivity {
         } = self.timeouts;
         loop {
             let (phase, remaining, is_closing) = {
-                let state = self.state();
+                let state = self.state.lock();
                 let timeout = match state.phase {
                     _ if state.requests_in_flight > 0 => Duration::MAX,
                     ConnectionPhase::Headers => read_header,
@@ -156,10 +157,6 @@ impl ConnectionActivity {
             tokio::time::sleep(remaining.min(read_header).min(shortest)).await;
         }
     }
-
-    fn state(&self) -> MutexGuard<'_, ActivityState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl ActivityState {
@@ -171,7 +168,7 @@ impl ActivityState {
 
 impl Drop for ActiveRequestGuard {
     fn drop(&mut self) {
-        let mut state = self.0.state();
+        let mut state = self.0.state.lock();
         state.requests_in_flight -= 1;
         state.enter(match self.0.protocol {
             HttpProtocol::Http1 => ConnectionPhase::Sending,

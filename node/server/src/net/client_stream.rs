@@ -4,10 +4,11 @@
 use std::{
     io::{self, IoSlice},
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
 };
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncBufRead as _, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 
 use super::activity::ConnectionActivity;
@@ -39,10 +40,6 @@ impl<S> Clone for ClientStream<S> {
 }
 
 impl<S> ClientStream<S> {
-    fn lock(&self) -> MutexGuard<'_, BufReader<S>> {
-        self.stream.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn record_write(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if written.is_ready() {
             self.activity.on_write();
@@ -64,7 +61,7 @@ impl<S: AsyncRead + Unpin> ClientStream<S> {
     /// Ready once everything that the client will send has been read. Call it only from the task
     /// that reads the stream, because it replaces that task's waker.
     pub(super) fn poll_end(&self, context: &mut Context<'_>) -> Poll<StreamEnd> {
-        let mut stream = self.lock();
+        let mut stream = self.stream.lock();
         match Pin::new(&mut *stream).poll_fill_buf(context) {
             Poll::Ready(Ok([])) => Poll::Ready(StreamEnd::Eof),
             // TLS without `close_notify`.
@@ -83,7 +80,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let mut stream = self.lock();
+        let mut stream = self.stream.lock();
         let has_read_ahead = !stream.buffer().is_empty();
         let read = Pin::new(&mut *stream).poll_read(context, buffer);
         if has_read_ahead && buffer.remaining() > 0 {
@@ -104,7 +101,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut *self.lock()).poll_write(context, bytes);
+        let written = Pin::new(&mut *self.stream.lock()).poll_write(context, bytes);
         self.record_write(written)
     }
 
@@ -113,16 +110,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
         context: &mut Context<'_>,
         bytes: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut *self.lock()).poll_write_vectored(context, bytes);
+        let written = Pin::new(&mut *self.stream.lock()).poll_write_vectored(context, bytes);
         self.record_write(written)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.lock().is_write_vectored()
+        self.stream.lock().is_write_vectored()
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let flushed = Pin::new(&mut *self.lock()).poll_flush(context);
+        let flushed = Pin::new(&mut *self.stream.lock()).poll_flush(context);
         if flushed.is_ready() {
             self.activity.on_flush();
         } else {
@@ -132,6 +129,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.lock()).poll_shutdown(context)
+        Pin::new(&mut *self.stream.lock()).poll_shutdown(context)
     }
 }

@@ -12,7 +12,7 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
@@ -30,6 +30,7 @@ use metrics::{
     Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, describe_histogram,
     gauge, histogram,
 };
+use parking_lot::Mutex;
 use strongroom_base::errors::format_chain;
 use strongroom_core::ports::{BodyStream, ForwardError};
 use strongroom_raft::{DialError, PeerStream, Raft, RaftId, RaftRole};
@@ -325,7 +326,7 @@ impl ForwardConnectionPool {
         slot: ConnectionSlot,
         connect: impl Future<Output = Result<RequestSender, ConnectError>> + Send + 'static,
     ) -> SharedConnection {
-        let mut pool = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pool = self.0.lock();
         let is_usable = |existing: &&SharedConnection| match existing.peek() {
             None => true,
             Some(Ok(sender)) => !sender.is_closed(),

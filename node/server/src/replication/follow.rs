@@ -53,7 +53,7 @@ struct Follower<'f> {
 
 impl Drop for Follower<'_> {
     fn drop(&mut self) {
-        *self.dr.links.primary() = LinkToPrimary::default();
+        *self.dr.links.primary.lock() = LinkToPrimary::default();
     }
 }
 
@@ -82,7 +82,7 @@ pub(super) async fn run(dr: Arc<Replication>, upstream: Upstream) {
 impl Follower<'_> {
     /// Records how a session has ended. Returns the maximum delay before the next one.
     fn record(&mut self, ended: &Result<(), ReplicationError>) -> Duration {
-        let mut link = self.dr.links.primary();
+        let mut link = self.dr.links.primary.lock();
         link.is_connected = false;
         link.is_ahead = matches!(ended, Err(ReplicationError::SecondaryAhead));
         let was_copying = link.copied_rows.take().is_some_and(|rows| rows > 0);
@@ -122,7 +122,7 @@ impl Follower<'_> {
         };
 
         Box::pin(verification::load(dr, &active, upstream)).await;
-        let verification = dr.links.primary().verification.clone();
+        let verification = dr.links.primary.lock().verification.clone();
         let mut position = Position::load(&dr.cluster.raft).await?;
         if let Some(Position { point, .. }) = &mut position {
             history::add_hash(&dr.cluster.raft, point)
@@ -137,8 +137,8 @@ impl Follower<'_> {
         };
         self.has_hsm = hello.has_hsm;
         let (mut connection, welcome) = dial::dial(upstream, &hello).await?;
-        dr.links.primary().is_ahead = false;
-        dr.links.primary().node = welcome.node.unwrap_or_default();
+        dr.links.primary.lock().is_ahead = false;
+        dr.links.primary.lock().node = welcome.node.unwrap_or_default();
 
         let mut name = replaced::name_of(position.as_ref(), upstream);
         if verification.needs_full_copy {
@@ -149,17 +149,17 @@ impl Follower<'_> {
         let has_diverged = welcome.has_diverged || verification.needs_full_copy;
         if has_diverged && !replaced::is_saved(&dr.host, &name)? {
             drop(connection);
-            dr.links.primary().copied_rows = Some(0);
+            dr.links.primary.lock().copied_rows = Some(0);
             Box::pin(replaced::save(&dr.snapshots, &name)).await?;
             return Ok(());
         }
 
         if welcome.is_full_copy {
-            dr.links.primary().copied_rows = Some(0);
+            dr.links.primary.lock().copied_rows = Some(0);
             measure::full_copy();
             Box::pin(self.copy(&mut connection)).await?;
             self.wants_full_copy = false;
-            let mut link = dr.links.primary();
+            let mut link = dr.links.primary.lock();
             link.freshness = None;
             link.verification.note_full_copy();
             return Ok(());
@@ -192,7 +192,7 @@ impl Follower<'_> {
                     let clock_offset_ms = changes.clock_offset_ms;
                     let reached = Box::pin(applier.apply_changes(changes)).await?;
                     index = LogIndex(reached.index);
-                    let mut link = self.dr.links.primary();
+                    let mut link = self.dr.links.primary.lock();
                     if !std::mem::take(&mut link.error).is_empty() {
                         tracing::info!("DR replication has resumed");
                     }
@@ -222,7 +222,7 @@ impl Follower<'_> {
     }
 
     fn ack(&self, index: LogIndex) -> Ack {
-        let report = self.dr.links.primary().verification.report.clone();
+        let report = self.dr.links.primary.lock().verification.report.clone();
         Ack {
             index: index.0,
             verification: Some(report),
@@ -245,7 +245,7 @@ impl Follower<'_> {
                 return Err(ProtocolError::UnexpectedMessage.into());
             };
             let staged = Box::pin(copy.stage(rows.rows)).await?;
-            self.dr.links.primary().copied_rows = Some(staged);
+            self.dr.links.primary.lock().copied_rows = Some(staged);
         }
     }
 
@@ -255,7 +255,7 @@ impl Follower<'_> {
         connection: &mut Connection,
         index: LogIndex,
     ) -> Result<PrimaryMessage, ReplicationError> {
-        self.dr.links.primary().waiting_since = Some(Instant::now());
+        self.dr.links.primary.lock().waiting_since = Some(Instant::now());
         loop {
             dial::check_seal(&self.dr.key_store, self.has_hsm)?;
             // Read even if the send fails: a message that has already arrived may say why the
@@ -264,7 +264,7 @@ impl Follower<'_> {
             let envelope: PrimaryEnvelope = wire::receive_large(connection, IDLE_TIMEOUT).await?;
             let is_fenced = envelope.is_fenced;
             let message = envelope.into_result()?;
-            let mut link = self.dr.links.primary();
+            let mut link = self.dr.links.primary.lock();
             link.is_fenced = is_fenced;
             link.is_connected = sent.is_ok();
             link.last_message_at = Some(Moment::now());

@@ -157,7 +157,8 @@ pub(super) async fn update(
     let state = active.keys.replication();
     let certificates: Vec<_> = state.activated().map(|(_, it)| &it.certificate).collect();
     dr.links
-        .secondaries()
+        .secondaries
+        .lock()
         .retain(|certificate, _| certificates.contains(&certificate));
     if state.authority.is_none() {
         return Ok(None);

@@ -4,10 +4,11 @@
 
 use std::{
     collections::HashMap,
-    sync::{Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::OnceLock,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use strongroom_backup::timeline::TimelineId;
 use strongroom_base::clock;
 use strongroom_core::ports::replication::DrSealProtection;
@@ -75,8 +76,8 @@ pub(crate) struct Links {
     pub(super) status_request: tokio::sync::Mutex<()>,
     pub(super) fence: NodeFence,
     /// By the fingerprint of the secondary's certificate.
-    secondaries: Mutex<HashMap<String, LinkToSecondary>>,
-    primary: Mutex<LinkToPrimary>,
+    pub(super) secondaries: Mutex<HashMap<String, LinkToSecondary>>,
+    pub(super) primary: Mutex<LinkToPrimary>,
 }
 
 /// This node's fence.
@@ -235,12 +236,6 @@ impl LinkToPrimary {
 }
 
 impl Links {
-    pub(super) fn secondaries(&self) -> MutexGuard<'_, HashMap<String, LinkToSecondary>> {
-        self.secondaries
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Changes what is known of the secondary with this certificate.
     pub(super) fn secondary<T>(
         &self,
@@ -248,14 +243,11 @@ impl Links {
         change: impl FnOnce(&mut LinkToSecondary) -> T,
     ) -> T {
         change(
-            self.secondaries()
+            self.secondaries
+                .lock()
                 .entry(certificate.to_owned())
                 .or_default(),
         )
-    }
-
-    pub(super) fn primary(&self) -> MutexGuard<'_, LinkToPrimary> {
-        self.primary.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -156,7 +156,7 @@ impl Operation {
             let probe = self.request(&state, Purpose::Probe, PROBE_TIMEOUT).await;
             // Read the link before the position, so that the position includes everything that the
             // link reports as stored.
-            let link = self.dr.links.primary().clone();
+            let link = self.dr.links.primary.lock().clone();
             let state = self.secondary_state(until).await?;
             let position = Position::load(raft).await?;
             let position = position.ok_or(Refusal::Role(RoleError::NoCopy))?;
@@ -240,7 +240,7 @@ impl Operation {
         loop {
             let state = self.active.keys.replication();
             let has_responded = |certificate: &str| {
-                let links = self.dr.links.secondaries();
+                let links = self.dr.links.secondaries.lock();
                 links
                     .get(certificate)
                     .is_some_and(|link| link.has_responded_since(began))

@@ -128,7 +128,7 @@ pub(super) async fn report(
 
     // Read the link before the position, so that the position is at least as new as the reported
     // link state.
-    let link = dr.links.primary().clone();
+    let link = dr.links.primary.lock().clone();
     let stream = link.stream(Instant::now());
     // A new leader, or one with new credentials, has not loaded the last verification's result yet,
     // so read it from storage. `None`: it is unreadable.
@@ -190,7 +190,7 @@ fn secondary_links<'s>(
     dr: &Replication,
     state: &'s ReplicationState,
 ) -> Vec<SecondaryLink<'s>> {
-    let links = dr.links.secondaries();
+    let links = dr.links.secondaries.lock();
     let now = Instant::now();
     let link = |(id, known): (&'s str, &KnownSecondary)| {
         let peer = status.secondaries.iter().find(|peer| peer.node_id == id)?;
@@ -291,7 +291,8 @@ fn add_secondaries(
     for (id, known) in &authority.secondaries {
         let link = dr
             .links
-            .secondaries()
+            .secondaries
+            .lock()
             .get(&known.certificate)
             .cloned()
             .unwrap_or_default();

@@ -240,7 +240,11 @@ impl<'v> SecondaryVerifier<'v> {
         let now = Instant::now();
         let links = &self.dr.links;
         let concluded = comparison.clone();
-        links.primary().verification.conclude(concluded, wall, now);
+        links
+            .primary
+            .lock()
+            .verification
+            .conclude(concluded, wall, now);
         // The next leader verifies again if it finds no recent record.
         if let Err(error) = self.store().await {
             tracing::warn!(%error, "storing the result of a DR verification failed");
@@ -249,7 +253,7 @@ impl<'v> SecondaryVerifier<'v> {
     }
 
     fn request(&self, is_requested: bool) {
-        let mut link = self.dr.links.primary();
+        let mut link = self.dr.links.primary.lock();
         if link.is_demoted || !link.verification.is_supported {
             return;
         }
@@ -262,7 +266,7 @@ impl<'v> SecondaryVerifier<'v> {
     }
 
     async fn store(&self) -> Result<(), StorageError> {
-        let state = self.dr.links.primary().verification.clone();
+        let state = self.dr.links.primary.lock().verification.clone();
         if !state.is_result_known {
             return Ok(());
         }
@@ -284,7 +288,7 @@ impl<'v> SecondaryVerifier<'v> {
 
 impl Drop for SecondaryVerifier<'_> {
     fn drop(&mut self) {
-        self.dr.links.primary().verification.report.request_id = 0;
+        self.dr.links.primary.lock().verification.report.request_id = 0;
     }
 }
 
@@ -312,11 +316,11 @@ pub(super) async fn has_stored_mismatch(
 /// Adopts the result that an earlier leader has stored, unless this leader already knows the
 /// result. A failed read is reported, and makes a verification due; it does not stop replication.
 pub(super) async fn load(dr: &Replication, active: &ActiveCore, upstream: &Upstream) {
-    if dr.links.primary().verification.is_result_known {
+    if dr.links.primary.lock().verification.is_result_known {
         return;
     }
     let stored = read_stored(active, upstream).await;
-    let state = &mut dr.links.primary().verification;
+    let state = &mut dr.links.primary.lock().verification;
     match stored {
         Ok(stored) => {
             state.is_result_known = true;
@@ -341,10 +345,10 @@ pub(super) fn reports(
     state: &ReplicationState,
 ) -> Vec<(String, VerificationReport)> {
     if let Some(upstream) = &state.upstream {
-        let report = dr.links.primary().verification.report.clone();
+        let report = dr.links.primary.lock().verification.report.clone();
         return vec![(upstream.secondary_id.clone(), report)];
     }
-    let links = dr.links.secondaries();
+    let links = dr.links.secondaries.lock();
     let all = state.authority.iter().flat_map(|it| &it.secondaries);
     all.filter(|(_, known)| known.is_active())
         .map(|(id, known)| {
@@ -397,7 +401,7 @@ impl Operation {
         state: &ReplicationState,
     ) -> Result<Vec<String>, VerificationRefusal> {
         if let Some(upstream) = &state.upstream {
-            let mut link = self.dr.links.primary();
+            let mut link = self.dr.links.primary.lock();
             if !link.is_connected || link.copied_rows.is_some() || link.freshness.is_none() {
                 return Err(VerificationRefusal::NotStreaming);
             } else if link.is_demoted {

@@ -3,10 +3,7 @@
 use std::io;
 
 use super::LogStore;
-use crate::{
-    process::lock,
-    types::{LogId, epoch::Epoch},
-};
+use crate::types::{LogId, epoch::Epoch};
 
 impl LogStore {
     /// The epoch that this node has voted in.
@@ -18,7 +15,7 @@ impl LogStore {
     /// then one from before the quorum recovery, so it must neither campaign nor contact those
     /// members.
     pub(crate) fn awaits_recovered_membership(&self) -> bool {
-        let summary = lock(&self.0.writer).summary;
+        let summary = self.0.writer.lock().summary;
         let voted_epoch = Epoch::from_term(summary.vote.map_or(0, |vote| vote.leader_id.term));
         voted_epoch != Epoch::from_term(summary.last.map_or(0, |id| id.leader_id.term))
     }
@@ -40,6 +37,6 @@ impl LogStore {
 
     /// The last entry that is recorded as committed. It may lag behind the actual commit index.
     pub(crate) fn committed(&self) -> Option<LogId> {
-        lock(&self.0.writer).summary.committed
+        self.0.writer.lock().summary.committed
     }
 }

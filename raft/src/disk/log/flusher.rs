@@ -20,21 +20,16 @@
 #[cfg_attr(feature = "simulation", path = "flusher/simulated.rs")]
 mod driver;
 
-use std::{
-    io,
-    sync::{Arc, Mutex},
-    thread::JoinHandle,
-    time::Duration,
-};
+use std::{io, sync::Arc, thread::JoinHandle, time::Duration};
 
 use openraft::storage::IOFlushed;
+use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
 use super::{record::LogSummary, tail::LogTail, witness::Witness};
 use crate::{
     disk::log::sync_times::SyncTimes,
     process::{
-        lock,
         metrics::{count_as_f64, instruments, seconds},
         runtime::Instant,
     },
@@ -128,7 +123,7 @@ impl FlusherShared {
         self.progress
             .send_modify(|progress| progress.failure = Some(reason.to_owned()));
         let queued_waiters = {
-            let mut queue = lock(&self.queue);
+            let mut queue = self.queue.lock();
             queue.is_stopped = true;
             queue.entries = LogTail::default();
             std::mem::take(&mut queue.waiters)
@@ -191,7 +186,7 @@ impl Flusher {
         waiter: Option<FlushWaiter>,
         entries: &[RaftEntry],
     ) -> io::Result<()> {
-        let mut queue = lock(&self.shared.queue);
+        let mut queue = self.shared.queue.lock();
         if queue.is_stopped {
             drop(queue);
             return Err(self.stopped_error());
@@ -233,7 +228,7 @@ impl Flusher {
 
     /// Bytes of the entries that wait for the next round.
     pub(super) fn queued_bytes(&self) -> usize {
-        lock(&self.shared.queue).entries.bytes()
+        self.shared.queue.lock().entries.bytes()
     }
 
     /// Fails the log permanently, for a reason that was detected outside the flusher.
@@ -249,9 +244,9 @@ impl Flusher {
     /// Writes and syncs the queued changes and joins the thread. Blocks; calling it again does
     /// nothing.
     pub(crate) fn stop(&self) {
-        lock(&self.shared.queue).is_stopped = true;
+        self.shared.queue.lock().is_stopped = true;
         self.shared.wake.notify_one();
-        let thread = lock(&self.thread).take();
+        let thread = self.thread.lock().take();
         if let Some(thread) = thread
             && thread.join().is_err()
         {
@@ -393,7 +388,7 @@ mod tests {
         let (flusher, syncs) = flusher(dir.path());
         let first = queue_change(&flusher, 1);
         // The thread has taken the first waiter when the queue is empty.
-        while !lock(&flusher.shared.queue).waiters.is_empty() {
+        while !flusher.shared.queue.lock().waiters.is_empty() {
             tokio::task::yield_now().await;
         }
         let mut later: Vec<_> = (2..10)

@@ -35,15 +35,10 @@ pub(crate) mod sync_times;
 mod tail;
 mod witness;
 
-use std::{
-    collections::VecDeque,
-    io,
-    ops::Range,
-    path::Path,
-    sync::{Arc, Mutex, MutexGuard},
-};
+use std::{collections::VecDeque, io, ops::Range, path::Path, sync::Arc};
 
 use openraft::storage::IOFlushed;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 pub(crate) use self::flusher::FlushProgress;
@@ -63,7 +58,7 @@ use crate::{
         keys::LOST_ENTRIES_MARKER_FILE,
         log::sync_times::SyncTimes,
     },
-    process::{fail, lock, metrics::instruments, runtime::spawn_blocking},
+    process::{fail, metrics::instruments, runtime::spawn_blocking},
     types::{
         LogId, RaftEntry, Vote,
         error::{OpenError, REJOIN_ADVICE},
@@ -218,7 +213,9 @@ impl LogStore {
         if let Some(unused) = unused {
             std::fs::remove_file(segments.path(unused)).map_err(io_error)?;
         }
-        let stored_bytes = lock(&segments.files)
+        let stored_bytes = segments
+            .files
+            .lock()
             .live
             .iter()
             .map(|segment| segment.end_offset)
@@ -284,12 +281,12 @@ impl LogStore {
 
     /// The last entry's id, or the last purged one's.
     pub(crate) fn last_log_id(&self) -> Option<LogId> {
-        lock(&self.0.writer).summary.last
+        self.0.writer.lock().summary.last
     }
 
     /// The last entry that is not in the log any more because a snapshot covers it.
     pub(crate) fn last_purged(&self) -> Option<LogId> {
-        lock(&self.0.writer).summary.purged
+        self.0.writer.lock().summary.purged
     }
 
     /// Waits until all changes queued so far are durable.
@@ -312,7 +309,7 @@ impl LogStore {
     /// Id of the entry at `index`, if the log has it. Blocks.
     pub(crate) fn log_id_at(&self, index: u64) -> io::Result<Option<LogId>> {
         let in_memory = {
-            let writer = lock(&self.0.writer);
+            let writer = self.0.writer.lock();
             if !(writer.first_index..writer.summary.indexes().end).contains(&index) {
                 return Ok(None);
             }
@@ -346,21 +343,21 @@ impl LogStore {
 
     /// Whether there is neither an entry nor a vote.
     pub(crate) fn is_pristine(&self) -> bool {
-        let writer = lock(&self.0.writer);
+        let writer = self.0.writer.lock();
         writer.summary.last.is_none() && writer.summary.vote.is_none()
     }
 
     /// The newest vote, durable or about to be. No other node learns of a vote before it is
     /// recorded here.
     pub(crate) fn vote(&self) -> Option<Vote> {
-        lock(&self.0.writer).summary.vote
+        self.0.writer.lock().summary.vote
     }
 
     /// Locks the writer. Fails if a write or a sync has failed, because no later change could be
     /// relied on to be durable.
     fn writer(&self) -> io::Result<MutexGuard<'_, LogWriter>> {
         self.0.flusher.check_not_failed()?;
-        Ok(lock(&self.0.writer))
+        Ok(self.0.writer.lock())
     }
 
     /// Waits until the flusher's queue is within [`MAX_QUEUED_BYTES`].
@@ -381,7 +378,7 @@ impl LogStore {
     ) -> io::Result<()> {
         // The bytes of record headers and padding are added to the next entry's size, so that
         // `LogWriter::sizes` reflects disk usage.
-        let mut overhead = std::mem::take(&mut lock(&self.0.segments.files).overhead_bytes);
+        let mut overhead = std::mem::take(&mut self.0.segments.files.lock().overhead_bytes);
         let durable_change = self.0.flusher.progress().borrow().durable_change;
 
         let mut writer = self.writer()?;
@@ -418,7 +415,10 @@ impl LogStore {
     /// the disk.
     pub(crate) fn release_memory(&self) {
         let durable_change = self.0.flusher.progress().borrow().durable_change;
-        lock(&self.0.writer).advance_durable(durable_change, LOW_LOAD_TAIL_BYTES);
+        self.0
+            .writer
+            .lock()
+            .advance_durable(durable_change, LOW_LOAD_TAIL_BYTES);
     }
 
     /// Queues a change that appends and removes nothing.
@@ -502,12 +502,12 @@ impl LogStore {
 
     /// Approximate bytes of the entries after `index`.
     pub(crate) fn bytes_after(&self, index: u64) -> u64 {
-        lock(&self.0.writer).sizes.bytes_after(index)
+        self.0.writer.lock().sizes.bytes_after(index)
     }
 
     /// The lowest index after which the log has at most approximately `bytes`.
     pub(crate) fn purge_index_for_size(&self, bytes: u64) -> u64 {
-        lock(&self.0.writer).sizes.purge_index_for_size(bytes)
+        self.0.writer.lock().sizes.purge_index_for_size(bytes)
     }
 
     /// Reads the entries in `range` that the log has: as many as fit in `max_bytes` and come
@@ -522,7 +522,7 @@ impl LogStore {
     ) -> io::Result<Vec<RaftEntry>> {
         loop {
             let (indexes, removals) = {
-                let writer = lock(&self.0.writer);
+                let writer = self.0.writer.lock();
                 let start = range.start.max(writer.first_index);
                 let end = range.end.min(writer.summary.indexes().end);
                 if start >= end {
@@ -545,7 +545,7 @@ impl LogStore {
             let read = read.await.map_err(io::Error::other)?;
 
             // Retry if a concurrent truncation or purge may have caused the error.
-            if read.is_ok() || lock(&self.0.writer).removal_count == removals {
+            if read.is_ok() || self.0.writer.lock().removal_count == removals {
                 return read;
             }
         }
@@ -557,7 +557,7 @@ impl LogStore {
     /// When a sync has failed.
     pub(crate) async fn wait_durable(&self, index: u64) -> io::Result<()> {
         let required_change = {
-            let writer = lock(&self.0.writer);
+            let writer = self.0.writer.lock();
             let append = writer
                 .pending_appends
                 .iter()

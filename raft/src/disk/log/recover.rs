@@ -13,7 +13,9 @@
 //! A *record* is one write to a segment. Its header names the node that owns the log, and has a
 //! *summary* of the log after the write, such as its range of indexes.
 
-use std::{fs, io, path::Path, sync::Mutex};
+use std::{fs, io, path::Path};
+
+use parking_lot::Mutex;
 
 use super::{
     reader::SegmentReader,

@@ -17,7 +17,6 @@ use super::{
 };
 use crate::{
     disk::{keys, throttle::ReadThrottle},
-    process::lock,
     types::{
         Membership,
         damage::{Damage, DamageKind, damage_reason},
@@ -27,7 +26,7 @@ use crate::{
 impl LogStore {
     /// Returns the known damage, if its segment is still in use. Cheap.
     pub(crate) fn damage(&self) -> Option<Damage> {
-        let files = lock(&self.0.segments.files);
+        let files = self.0.segments.files.lock();
         let damaged = files.damaged.as_ref()?;
         let mut live = files.live.iter();
         if !live.any(|segment| segment.number == damaged.number) {
@@ -39,8 +38,8 @@ impl LogStore {
     /// Reads every record from the disk, and marks the log as damaged if a record is bad. Blocks.
     pub(crate) fn scrub(&self, throttle: ReadThrottle<'_>) -> io::Result<()> {
         let segments = &self.0.segments;
-        let live = lock(&segments.files).live.clone();
-        let first = lock(&self.0.writer).first_index;
+        let live = segments.files.lock().live.clone();
+        let first = self.0.writer.lock().first_index;
 
         // Newest first, stopping at the first damage: purging that segment purges all older ones.
         let mut next_segment_first = None;
@@ -61,7 +60,9 @@ impl LogStore {
             if let Err(error) = verified {
                 // A segment that was purged meanwhile may have been recycled, and so may all older
                 // ones.
-                let oldest = lock(&segments.files)
+                let oldest = segments
+                    .files
+                    .lock()
                     .live
                     .first()
                     .map(|oldest_segment| oldest_segment.number);
@@ -79,8 +80,8 @@ impl LogStore {
     /// Marks the log as damaged if `error`, from a read at entry `index`, indicates damage. Returns
     /// whether it does.
     pub(crate) fn record_damage_at(&self, index: u64, error: &io::Error) -> bool {
-        let index = index.max(lock(&self.0.writer).first_index);
-        let live = lock(&self.0.segments.files).live.clone();
+        let index = index.max(self.0.writer.lock().first_index);
+        let live = self.0.segments.files.lock().live.clone();
         let segment = live.iter().rfind(|segment| segment.first_index <= index);
         segment.is_some_and(|segment| self.record_damage(segment.number, error))
     }
@@ -90,7 +91,7 @@ impl LogStore {
         if !is_missing && damage_reason(error).is_none() {
             return false;
         }
-        let damaged = &mut lock(&self.0.segments.files).damaged;
+        let damaged = &mut self.0.segments.files.lock().damaged;
         if damaged
             .as_ref()
             .is_none_or(|damaged| damaged.number < segment)
@@ -107,7 +108,7 @@ impl LogStore {
     /// The newest membership in the entries from `start` on. Call it only before Raft starts.
     /// Blocks.
     pub(crate) fn last_membership(&self, start: u64) -> io::Result<Option<Membership>> {
-        let mut rest = lock(&self.0.writer).summary.indexes();
+        let mut rest = self.0.writer.lock().summary.indexes();
         rest.start = rest.start.max(start);
         let mut newest = None;
         while !rest.is_empty() {

@@ -17,10 +17,11 @@ use std::{
     ops::Range,
     os::unix::fs::FileExt,
     path::PathBuf,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use rustix::{
     fs::{FallocateFlags, OFlags},
     io::Errno,
@@ -32,7 +33,7 @@ use super::{
 };
 use crate::{
     disk::keys,
-    process::{IS_SIMULATED, fail, lock, runtime::Instant},
+    process::{IS_SIMULATED, fail, runtime::Instant},
     types::RaftEntry,
 };
 
@@ -120,7 +121,7 @@ impl Segments {
         mut indexes: Range<u64>,
         max_bytes: usize,
     ) -> io::Result<Vec<RaftEntry>> {
-        let live = lock(&self.files).live.clone();
+        let live = self.files.lock().live.clone();
         for segment in live.iter().rev() {
             if segment.first_index <= indexes.start {
                 return SegmentReader::open(&self.dir, segment.number, ..segment.end_offset)?
@@ -136,7 +137,7 @@ impl Segments {
 
     /// Bytes on the disk, spares included.
     pub(super) fn size_bytes(&self) -> u64 {
-        let files = lock(&self.files);
+        let files = self.files.lock();
         let live = files
             .live
             .iter()
@@ -158,7 +159,7 @@ impl Segments {
     /// Removes spares that are too old or exceed `max_spares`. Blocks.
     pub(super) fn remove_spares(&self, max_spares: usize) -> io::Result<()> {
         let surplus = || {
-            let mut files = lock(&self.files);
+            let mut files = self.files.lock();
             let is_old = files.spare.front()?.since.elapsed() > MAX_SPARE_AGE;
             if is_old || files.spare.len() > max_spares {
                 files.spare.pop_front()
@@ -199,7 +200,7 @@ impl Segments {
     /// Creates segment `number`, recycling a spare if there is one: overwriting changes no
     /// metadata, which a sync would have to wait for.
     fn create(&self, number: u64) -> io::Result<File> {
-        let spare = lock(&self.files).spare.pop_front();
+        let spare = self.files.lock().spare.pop_front();
         if let Some(spare) = spare {
             fs::rename(self.path(spare.number), self.path(number))?;
             fail::point("segment-recycled");
@@ -246,7 +247,10 @@ impl Appender {
 
         // Start a new segment if the current one is full or damaged, or the entries do not continue
         // it.
-        let damaged = lock(&self.segments.files)
+        let damaged = self
+            .segments
+            .files
+            .lock()
             .damaged
             .as_ref()
             .map(|damaged| damaged.number);
@@ -281,7 +285,7 @@ impl Appender {
         let number = self.last_header.segment;
         let first = self.last_header.first;
         let end = self.last_header.end_offset();
-        let mut files = lock(&self.segments.files);
+        let mut files = self.segments.files.lock();
         files.overhead_bytes += overhead;
         match files.live.last_mut() {
             Some(newest) if newest.number == number => newest.end_offset = end,
@@ -298,7 +302,7 @@ impl Appender {
     pub(super) fn sync(&mut self) -> io::Result<()> {
         self.file.as_ref().map_or(Ok(()), File::sync_data)?;
         let first = self.last_header.summary().indexes().start;
-        let SegmentFiles { live, spare, .. } = &mut *lock(&self.segments.files);
+        let SegmentFiles { live, spare, .. } = &mut *self.segments.files.lock();
         if let Some(first_needed @ 1..) = live
             .iter()
             .rposition(|segment| segment.first_index <= first)

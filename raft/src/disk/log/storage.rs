@@ -21,7 +21,7 @@ use super::{
     flusher::{FlushWaiter, closed_error},
 };
 use crate::{
-    process::{lock, runtime::spawn_blocking},
+    process::runtime::spawn_blocking,
     types::{LogId, RaftEntry, TypeConfig, Vote},
 };
 
@@ -109,7 +109,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        let summary = lock(&self.0.writer).summary;
+        let summary = self.0.writer.lock().summary;
         Ok(LogState {
             last_purged_log_id: summary.purged,
             last_log_id: summary.last,
@@ -133,7 +133,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        Ok(lock(&self.0.writer).summary.committed)
+        Ok(self.0.writer.lock().summary.committed)
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>

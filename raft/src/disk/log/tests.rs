@@ -294,7 +294,7 @@ async fn a_disk_that_hangs_fills_memory_up_to_a_bound() {
     log.wait_all_durable().await.unwrap();
     let mut log = log;
     log.blocking_append([entry(60)]).await.unwrap();
-    let kept = lock(&log.0.writer).tail.bytes();
+    let kept = log.0.writer.lock().tail.bytes();
     assert!(kept < TAIL_BYTES + (1 << 20), "{kept}");
     log.close();
     let mut log = open(dir.path()).unwrap();
@@ -314,7 +314,7 @@ async fn entries_that_have_left_memory_are_read_from_the_disk() {
     let mut log = open(dir.path()).unwrap();
     log.blocking_append((0..5000).map(entry)).await.unwrap();
     log.wait_all_durable().await.unwrap();
-    let kept = |log: &LogStore| lock(&log.0.writer).tail.bytes();
+    let kept = |log: &LogStore| log.0.writer.lock().tail.bytes();
     assert!(kept(&log) > LOW_LOAD_TAIL_BYTES);
     log.release_memory();
     assert!(kept(&log) <= LOW_LOAD_TAIL_BYTES);

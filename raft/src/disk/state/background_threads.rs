@@ -6,12 +6,13 @@
 
 use std::{
     io,
-    sync::Mutex,
     thread::JoinHandle,
     time::{Duration, Instant},
 };
 
-use crate::process::{IS_SIMULATED, lock};
+use parking_lot::Mutex;
+
+use crate::process::IS_SIMULATED;
 
 /// Readers of a replaced database may be slow. After this timeout its thread is detached.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,7 +39,7 @@ impl BackgroundThreads {
     /// # Errors
     /// When the thread cannot be spawned.
     pub(super) fn spawn(&self, name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-        let mut threads = lock(&self.threads);
+        let mut threads = self.threads.lock();
         let running = match threads.as_mut() {
             Some(running) if !IS_SIMULATED => running,
             Some(_) | None => {
@@ -58,7 +59,7 @@ impl BackgroundThreads {
 
     /// Joins all threads, waiting at most [`JOIN_TIMEOUT`]. Must not be called from one of them.
     pub(super) fn join_all(&self) {
-        let Some(threads) = lock(&self.threads).take() else {
+        let Some(threads) = self.threads.lock().take() else {
             return;
         };
         let deadline = Instant::now() + JOIN_TIMEOUT;

@@ -12,21 +12,19 @@
 
 use std::{
     io,
-    sync::{Arc, Mutex, atomic::Ordering, mpsc},
+    sync::{Arc, atomic::Ordering, mpsc},
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::{sync::oneshot, time::timeout};
 
 use super::{RaftState, generation::StateGeneration, generation_health::GenerationHealth};
-use crate::{
-    disk::{
-        keys,
-        rocks::{self, cf},
-        throttle::ReadThrottle,
-    },
-    process::lock,
+use crate::disk::{
+    keys,
+    rocks::{self, cf},
+    throttle::ReadThrottle,
 };
 
 /// Longest time that apply waits for the snapshot to be taken.
@@ -41,20 +39,20 @@ impl DigestRequests {
     /// id.
     pub(crate) fn register(&self, request_id: [u8; 16]) -> mpsc::Receiver<DigestPoint> {
         let (sender, receiver) = mpsc::channel();
-        lock(&self.0).push((request_id, sender));
+        self.0.lock().push((request_id, sender));
         receiver
     }
 
     /// Removes the request for `request_id` and returns its sender; `None` if there is none, or
     /// apply has already taken it.
     pub(crate) fn remove(&self, request_id: &[u8; 16]) -> Option<mpsc::Sender<DigestPoint>> {
-        let mut waiting = lock(&self.0);
+        let mut waiting = self.0.lock();
         let position = waiting.iter().position(|(id, _)| id == request_id)?;
         Some(waiting.swap_remove(position).1)
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        lock(&self.0).is_empty()
+        self.0.lock().is_empty()
     }
 }
 

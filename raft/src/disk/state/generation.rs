@@ -7,12 +7,13 @@
 use std::{
     io,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rocksdb::{DB, IteratorMode};
 
 use super::{
@@ -25,7 +26,6 @@ use super::{
 };
 use crate::{
     disk::{keys, rocks::cf},
-    process::lock,
     types::command::Applied,
 };
 
@@ -76,7 +76,7 @@ impl StateGeneration {
 
     /// Adds the request ids in `changes` to the idempotency index. Call it after they are written.
     pub(super) fn index_request_ids(&self, changes: &BatchChanges) -> io::Result<()> {
-        let mut idempotency_index = lock(&self.idempotency_index);
+        let mut idempotency_index = self.idempotency_index.lock();
         for (request_id, applied) in changes.new_idempotency_records() {
             idempotency_index.insert(request_id, applied.index)?;
         }
@@ -86,7 +86,7 @@ impl StateGeneration {
     /// The result to return for a duplicate of the request; the record may already have expired. No
     /// lock is held while the disk is read.
     pub(super) fn idempotency_record(&self, request_id: &[u8; 16]) -> io::Result<Option<Applied>> {
-        let candidates = lock(&self.idempotency_index).candidates(request_id)?;
+        let candidates = self.idempotency_index.lock().candidates(request_id)?;
         idempotency::read_record(&self.db, request_id, &candidates)
     }
 

@@ -12,11 +12,10 @@
 use std::{
     fs, io,
     path::Path,
-    sync::{
-        Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
 };
+
+use parking_lot::Mutex;
 
 use super::{RaftState, directories::generation_dir, stored::without_wal};
 use crate::{
@@ -25,7 +24,6 @@ use crate::{
         keys::{DAMAGED_FILE, DIVERGED_FILE},
         rocks,
     },
-    process::lock,
     types::damage::{Damage, DamageKind, damage_reason, is_damage_detection_enabled},
 };
 
@@ -60,7 +58,7 @@ impl GenerationHealth {
     }
 
     pub(super) fn damage(&self) -> Option<Damage> {
-        lock(&self.damage).clone()
+        self.damage.lock().clone()
     }
 
     /// Marks the generation as damaged if `error` indicates damage. Returns whether it does.
@@ -73,7 +71,9 @@ impl GenerationHealth {
     }
 
     fn mark_damaged(&self, reason: String) {
-        lock(&self.damage).get_or_insert_with(|| Damage::new(DamageKind::State, reason));
+        self.damage
+            .lock()
+            .get_or_insert_with(|| Damage::new(DamageKind::State, reason));
     }
 
     /// Stops applying log entries to the generation.
@@ -86,7 +86,7 @@ impl GenerationHealth {
 
     /// Stops reading from and applying to the generation.
     pub(crate) fn withhold(&self, damage: Damage) {
-        *lock(&self.damage) = Some(damage);
+        *self.damage.lock() = Some(damage);
         self.withheld.store(true, Ordering::SeqCst);
         self.halt_apply();
     }
@@ -198,7 +198,7 @@ impl RaftState {
             Ok(()) | Err(_) => {}
         }
         rocks::set_auto_compaction(&generation.db, true)?;
-        let mut damage = lock(&generation.health.damage);
+        let mut damage = generation.health.damage.lock();
         if generation.health.apply_halted.load(Ordering::SeqCst) {
             return Ok(AfterDamageCleared::Restart);
         }

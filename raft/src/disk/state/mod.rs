@@ -38,13 +38,14 @@ use std::{
     ops::ControlFlow,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prost::Message;
 use rocksdb::{DB, DBRawIterator};
 use tokio::sync::watch;
@@ -78,7 +79,6 @@ use crate::{
         keys::{self, CF_META, FIRST_GENERATION, META_INSTALLED, SNAPSHOT_DIR, STATE_DIR},
         rocks::{self, DatabaseOwnership, cf},
     },
-    process::lock,
     types::{
         LogId,
         command::Applied,
@@ -517,7 +517,7 @@ impl RaftState {
         let live = {
             // Without the lock, a repair that is replacing the generation would open the state
             // again.
-            let _building = lock(&self.snapshot_build_lock);
+            let _building = self.snapshot_build_lock.lock();
             self.live.swap(None)
         };
         let Some(generation) = live else {

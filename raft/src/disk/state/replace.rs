@@ -40,7 +40,6 @@ use crate::{
         keys::{SNAPSHOT_DIR, STATE_DIR},
         rocks,
     },
-    process::lock,
     types::{
         LogId,
         damage::{Damage, DamageKind},
@@ -101,7 +100,7 @@ impl RaftState {
         // The lock moves into the closure, which runs to completion even if the caller is
         // cancelled.
         run_blocking_io(move || {
-            let _building = lock(&state.snapshot_build_lock);
+            let _building = state.snapshot_build_lock.lock();
             let index = meta.last_log_id.map_or(0, |id| id.index);
             let visible_index = state.applied().max(state.readable_index());
             let durable_committed = detached.unwrap_or_else(|| state.applied());

@@ -18,13 +18,11 @@
 use std::{
     array,
     hash::BuildHasher as _,
-    sync::{
-        PoisonError, RwLock, RwLockWriteGuard,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
 };
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use quick_cache::{DefaultHashBuilder, Weighter, unsync};
 
 use super::apply::StateChange;
@@ -177,7 +175,7 @@ impl ValueCache {
         extract: impl FnOnce(&ValueCacheEntry) -> Option<T>,
     ) -> ValueCacheLookup<T> {
         let (_, shard) = self.shard(key);
-        let shard = shard.read().unwrap_or_else(PoisonError::into_inner);
+        let shard = shard.read();
         let is_being_written = !shard.write_sequence.is_multiple_of(2);
         let write_sequence = if is_being_written {
             None
@@ -226,7 +224,7 @@ impl ValueCache {
         };
         let cached = ValueCacheEntry::from_value(versioned, ticket.max_value_bytes);
         let (_, shard) = self.shard(key);
-        let mut shard = lock_for_write(shard);
+        let mut shard = shard.write();
         if shard.write_sequence == write_sequence && is_live() {
             shard.entries.insert(key.into(), cached);
         }
@@ -235,7 +233,7 @@ impl ValueCache {
     /// Keeps only the `mod_index` of `key`, until it is written or its value is read again.
     pub(super) fn evict_value(&self, key: &[u8]) {
         let (_, shard) = self.shard(key);
-        if let Some(mut cached) = lock_for_write(shard).entries.peek_mut(key)
+        if let Some(mut cached) = shard.write().entries.peek_mut(key)
             && let ValueCacheEntry::Value(Some((index, _))) = *cached
         {
             *cached = ValueCacheEntry::IndexOnly(index);
@@ -257,7 +255,7 @@ impl ValueCache {
 
         if restored {
             for shard in &self.shards {
-                let mut shard = lock_for_write(shard);
+                let mut shard = shard.write();
                 shard.write_sequence += 1;
                 shard.entries.clear();
             }
@@ -270,7 +268,7 @@ impl ValueCache {
                 continue;
             };
             let (shard_index, shard) = self.shard(key);
-            let mut shard = lock_for_write(shard);
+            let mut shard = shard.write();
             if batch.touched_shards & (1 << shard_index) == 0 {
                 batch.touched_shards |= 1 << shard_index;
                 shard.write_sequence += 1;
@@ -298,7 +296,7 @@ impl ValueCache {
                 MAX_UNREAD_VALUE_BYTES,
             );
             let (_, shard) = self.shard(key);
-            let mut shard = lock_for_write(shard);
+            let mut shard = shard.write();
             if shard.entries.peek(&key[..]) == Some(&ValueCacheEntry::BeingWritten) {
                 // Unlike `peek_mut`, `replace` evicts other entries if this one has grown, possibly
                 // entries of this batch. A write does not count as a use for the eviction policy.
@@ -309,14 +307,10 @@ impl ValueCache {
 
         for (shard_index, shard) in self.shards.iter().enumerate() {
             if batch.touched_shards & (1 << shard_index) != 0 {
-                lock_for_write(shard).write_sequence += 1;
+                shard.write().write_sequence += 1;
             }
         }
     }
-}
-
-fn lock_for_write(shard: &RwLock<ValueCacheShard>) -> RwLockWriteGuard<'_, ValueCacheShard> {
-    shard.write().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The key that `change` writes in family `live`, and its `mod_index` and value afterwards.

@@ -12,11 +12,13 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Weak},
 };
 
+use parking_lot::Mutex;
+
 use super::{RaftState, apply::StateChange};
-use crate::{process::lock, types::error::StateError};
+use crate::types::error::StateError;
 
 /// Memory limit for the pending changes of one watch.
 const MAX_PENDING_BYTES: usize = 4 << 20;
@@ -55,7 +57,7 @@ pub struct PrefixWatch {
 impl PrefixWatches {
     /// Call after `changes` are written. `live` is the family that was live before them.
     pub(super) fn record(&self, changes: &[StateChange], live: &str) {
-        lock(&self.0).retain(|watched| {
+        self.0.lock().retain(|watched| {
             let watched = watched.upgrade();
             watched.is_some_and(|watched| watched.record(changes, live))
         });
@@ -65,7 +67,7 @@ impl PrefixWatches {
 impl WatchedPrefix {
     /// Returns whether the watch is still complete.
     fn record(&self, changes: &[StateChange], live: &str) -> bool {
-        let mut slot = lock(&self.pending);
+        let mut slot = self.pending.lock();
         let Some(pending) = slot.as_mut() else {
             return false;
         };
@@ -107,7 +109,7 @@ impl RaftState {
             prefix: prefix.to_vec(),
             pending: Mutex::new(Some(PendingKeyChanges::default())),
         });
-        let mut registered = lock(&watches.0);
+        let mut registered = watches.0.lock();
         registered.retain(|other| other.strong_count() > 0);
         registered.push(Arc::downgrade(&watched));
         drop(registered);
@@ -131,7 +133,7 @@ impl PrefixWatch {
             .read_live_family(Some(self.restores), |live, _| {
                 Ok(Arc::ptr_eq(&live.watches, &self.watches))
             })?;
-        let pending = lock(&self.watched.pending).as_mut().map(std::mem::take);
+        let pending = self.watched.pending.lock().as_mut().map(std::mem::take);
         if !is_live {
             return Ok(None);
         }
@@ -172,7 +174,7 @@ mod tests {
         let watches = Arc::clone(&watch.watches);
         drop(watch);
         apply(&stores, vec![put(5, "a1")]).await;
-        assert!(lock(&watches.0).is_empty());
+        assert!(watches.0.lock().is_empty());
         stores.close().await;
     }
 

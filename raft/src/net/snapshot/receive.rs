@@ -16,10 +16,11 @@ use std::{
     fs,
     io::{self, Write},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
@@ -47,7 +48,7 @@ use crate::{
         frame::{Frame, FrameKind},
         peer::PeerConnection,
     },
-    process::{fail, lock, runtime::spawn_file_io},
+    process::{fail, runtime::spawn_file_io},
     types::{Fatal, Vote, damage::damage_reason},
 };
 
@@ -84,7 +85,7 @@ impl IncomingSnapshot {
     ) -> Option<(Arc<OwnedSemaphorePermit>, CancellationToken)> {
         let token = CancellationToken::new();
         {
-            let mut current = lock(&self.current_transfer);
+            let mut current = self.current_transfer.lock();
             if let Some((current_vote, in_flight)) = &*current {
                 if *current_vote > vote && !in_flight.is_cancelled() {
                     return None;
@@ -268,7 +269,7 @@ impl SnapshotReceiver {
         self.receive_files(stream, chunks, writer).await?;
         fail::point("receive-whole");
 
-        lock(&self.incoming.complete_files).clear();
+        self.incoming.complete_files.lock().clear();
         let state = Arc::clone(&self.state);
         let meta = offer.meta.clone();
         let preparing = run_blocking_io(move || {
@@ -333,7 +334,7 @@ impl SnapshotReceiver {
                 .ok()
                 .and_then(|position| offer.files.get(position))
             {
-                lock(&self.incoming.complete_files).remove(&file.name);
+                self.incoming.complete_files.lock().remove(&file.name);
                 fs::remove_file(dir.join(&file.name)).map_err(local_error)?;
             }
         }
@@ -430,7 +431,8 @@ fn find_reusable_files(
     dir: &Path,
 ) -> io::Result<Vec<ExistingFile>> {
     fs::create_dir_all(dir)?;
-    let is_complete = |file: &OfferedFile| lock(complete_files).get(&file.name) == Some(&file.size);
+    let is_complete =
+        |file: &OfferedFile| complete_files.lock().get(&file.name) == Some(&file.size);
     let retained: HashMap<&str, &OfferedFile> = files
         .iter()
         .filter(|file| is_complete(file))
@@ -451,7 +453,7 @@ fn find_reusable_files(
     for (position, file) in (0u32..).zip(files) {
         let path = dir.join(&file.name);
         if !path.exists() {
-            lock(complete_files).remove(&file.name);
+            complete_files.lock().remove(&file.name);
             // Only table files are immutable, and so safe to link.
             if !file.name.ends_with(".sst") || !link_local_file(state, file, &path) {
                 continue;
@@ -461,7 +463,7 @@ fn find_reusable_files(
             existing.push(ExistingFile { position, digest });
         } else {
             // The file may be damaged, so it is received instead.
-            lock(complete_files).remove(&file.name);
+            complete_files.lock().remove(&file.name);
             fs::remove_file(&path)?;
         }
     }
@@ -544,7 +546,7 @@ fn write_files(
         let _receiving = permit;
         for file in files {
             write_file(&dir, &file, &mut rx).await?;
-            lock(&complete_files).insert(file.name, file.size);
+            complete_files.lock().insert(file.name, file.size);
             fail::point("receive-file");
         }
         match rx.recv().await {

@@ -3,9 +3,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, LazyLock, Mutex, PoisonError},
+    sync::{Arc, LazyLock},
 };
 
+use parking_lot::Mutex;
 use serde_json::{Map, Value};
 
 use crate::{
@@ -86,7 +87,6 @@ impl EngineSpec {
     ) -> Result<Arc<Self>, EarlyResponse> {
         static SPEC_CACHE: LazyLock<Mutex<BTreeMap<String, Arc<EngineSpec>>>> =
             LazyLock::new(Mutex::default);
-        let cache = || SPEC_CACHE.lock().unwrap_or_else(PoisonError::into_inner);
 
         // The exception is `sys`, which has more endpoints in the root namespace.
         let is_namespace_sys =
@@ -97,13 +97,13 @@ impl EngineSpec {
             mount_type
         };
 
-        if let Some(spec) = cache().get(mount_type) {
+        if let Some(spec) = SPEC_CACHE.lock().get(mount_type) {
             return Ok(Arc::clone(spec));
         }
 
         let response = user.require_success(user.get_with_query(mount, &[("help", "1")]).await)?;
         let spec = Arc::new(Self::parse(&response.body));
-        let mut cache = cache();
+        let mut cache = SPEC_CACHE.lock();
         if cache.len() < MAX_CACHED_SPECS && !spec.paths.is_empty() {
             cache.insert(mount_type.to_owned(), Arc::clone(&spec));
         }

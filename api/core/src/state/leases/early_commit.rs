@@ -13,13 +13,11 @@
 //!   would have issued it is then not committed.
 
 use std::{
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     time::Instant,
 };
 
+use parking_lot::Mutex;
 use strongroom_kit::{
     Failure, Lease, Response, TtlCalculation, lease::PROVISIONAL_LEASE_TIMEOUT, time::UnixMillis,
 };
@@ -105,7 +103,7 @@ impl<'a> EarlyCommit<'a> {
             let owner = self.owner.as_ref();
             let owner = owner
                 .ok_or_else(|| Failure::Internal("a lease requires a calling token".to_owned()))?;
-            if self.provisional_lease().is_some() {
+            if self.provisional_lease.lock().is_some() {
                 return Err(Failure::Internal(
                     "a request cannot create more than one lease".to_owned(),
                 ));
@@ -147,7 +145,7 @@ impl<'a> EarlyCommit<'a> {
             .commit(batch, &RequestId::random(), self.deadline)
             .await?;
         self.has_committed.store(true, Ordering::Relaxed);
-        *self.provisional_lease() = provisional_lease.map(|(id, entry)| StoredLease {
+        *self.provisional_lease.lock() = provisional_lease.map(|(id, entry)| StoredLease {
             id,
             entry,
             mod_index: index,
@@ -163,7 +161,7 @@ impl<'a> EarlyCommit<'a> {
 
     /// Deletes the provisional lease without revoking it. If that fails, the lease remains.
     pub(crate) async fn delete_provisional_lease(&self) -> Result<(), Failure> {
-        let Some(stored_lease) = self.provisional_lease().clone() else {
+        let Some(stored_lease) = self.provisional_lease.lock().clone() else {
             return Ok(());
         };
         let mut batch = Batch::default();
@@ -171,14 +169,8 @@ impl<'a> EarlyCommit<'a> {
         self.storage
             .commit(batch, &RequestId::random(), self.deadline)
             .await?;
-        *self.provisional_lease() = None;
+        *self.provisional_lease.lock() = None;
         Ok(())
-    }
-
-    fn provisional_lease(&self) -> std::sync::MutexGuard<'_, Option<StoredLease>> {
-        self.provisional_lease
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Adds the lease that `response` issues to `batch`, and sets the response's lease fields.
@@ -193,7 +185,7 @@ impl<'a> EarlyCommit<'a> {
         let issuing = Box::pin(owner.issue_lease(
             self.storage,
             lease,
-            self.provisional_lease().clone(),
+            self.provisional_lease.lock().clone(),
             batch,
         ));
         let issued = issuing.await?;
@@ -208,7 +200,7 @@ impl<'a> EarlyCommit<'a> {
     /// the batch that issues it was committed after all, this one fails its precondition. Returns
     /// whether the expiry sweep may have a new pending revocation to process.
     pub(crate) async fn revoke_provisional_lease(&self) -> bool {
-        let stored_lease = self.provisional_lease().take();
+        let stored_lease = self.provisional_lease.lock().take();
         let (Some(stored_lease), Some(owner)) = (stored_lease, self.owner.as_ref()) else {
             return false;
         };

@@ -4,10 +4,11 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::index::FolderIndex;
@@ -88,14 +89,10 @@ impl RetainedFolderIndex {
 }
 
 impl FolderIndexCache {
-    fn lock_state(&self) -> MutexGuard<'_, FolderIndexCacheState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the slot of a folder, which concurrent requests share. It is dropped when the last
     /// of them finishes, unless it is retained.
     pub(super) fn get_or_create(&self, key: &FolderIndexKey) -> SharedFolderIndexSlot {
-        let mut state = self.lock_state();
+        let mut state = self.0.lock();
         if let Some(slot) = state.live_slots.get(key).and_then(Weak::upgrade) {
             return slot;
         }
@@ -121,7 +118,7 @@ impl FolderIndexCache {
         };
         // Declared before the guard, so that evicted indexes are freed after the lock is released.
         let mut evicted = Vec::new();
-        let mut state = self.lock_state();
+        let mut state = self.0.lock();
         state.retained.insert(key.clone(), retained);
         while let Some(victim) = state.next_to_evict(key) {
             evicted.push(state.retained.remove(&victim));
@@ -155,7 +152,7 @@ async fn evict_idle(cache: Weak<FolderIndexCache>) {
     loop {
         tokio::time::sleep(IDLE_TIMEOUT / 4).await;
         let Some(cache) = cache.upgrade() else { return };
-        let mut state = cache.lock_state();
+        let mut state = cache.0.lock();
         let idle = state
             .retained
             .extract_if(|_, retained| retained.last_used_at.elapsed() >= IDLE_TIMEOUT);
@@ -198,7 +195,7 @@ mod tests {
             retain_slot(&slots, &small.to_string(), 100);
         }
         assert_eq!(
-            (large.strong_count(), slots.lock_state().retained.len()),
+            (large.strong_count(), slots.0.lock().retained.len()),
             (1, MAX_RETAINED_INDEXES)
         );
         let other = retain_slot(&slots, "other", MAX_BYTES / 2);

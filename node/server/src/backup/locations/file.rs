@@ -6,12 +6,9 @@
 //! - Backups continue meanwhile: new locations go to a second file, which is read together with the
 //!   first.
 
-use std::{
-    io,
-    path::Path,
-    sync::{Mutex, PoisonError},
-};
+use std::{io, path::Path};
 
+use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::process::files;
@@ -36,7 +33,7 @@ where
     L: Clone + Default + DeserializeOwned + PartialEq + Serialize,
 {
     static WRITER: Mutex<()> = Mutex::new(());
-    let _guard = WRITER.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = WRITER.lock();
     let (name, mut list) = match read::<L>(data_dir, name) {
         Ok(list) => (name.to_owned(), list),
         Err(error) => {

@@ -16,7 +16,7 @@ pub(super) mod scan;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::Instant,
 };
 
@@ -36,7 +36,7 @@ use super::locations::{LocationKind, SnapshotDirectory};
 #[derive(Default)]
 pub(crate) struct Retained {
     /// The applied index at the start of each snapshot that is being written.
-    writing: std::sync::Mutex<Vec<LogIndex>>,
+    writing: parking_lot::Mutex<Vec<LogIndex>>,
     pub(crate) buckets: RetainedInBuckets,
     cache: Arc<Mutex<NeededSealKeysCache>>,
 }
@@ -50,7 +50,7 @@ pub(crate) struct WritingGuard<'r>(&'r Retained, LogIndex);
 
 impl Drop for WritingGuard<'_> {
     fn drop(&mut self) {
-        let mut writing = self.0.writing();
+        let mut writing = self.0.writing.lock();
         if let Some(at) = writing.iter().position(|index| *index == self.1) {
             writing.swap_remove(at);
         }
@@ -58,21 +58,17 @@ impl Drop for WritingGuard<'_> {
 }
 
 impl Retained {
-    fn writing(&self) -> std::sync::MutexGuard<'_, Vec<LogIndex>> {
-        self.writing.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Call this before the RocksDB checkpoint is taken, and drop the guard once the file is stored
     /// under its final name.
     pub(crate) fn begin_writing(&self, applied: LogIndex) -> WritingGuard<'_> {
-        self.writing().push(applied);
+        self.writing.lock().push(applied);
         WritingGuard(self, applied)
     }
 
     /// Every snapshot that is being written contains all changes through this log index. Call this
     /// before [`Retained::list`].
     pub(crate) fn writing_since(&self) -> Option<LogIndex> {
-        self.writing().iter().copied().min()
+        self.writing.lock().iter().copied().min()
     }
 
     /// Lists the snapshots in the directories of `schedules` and of former schedules. Fails at

@@ -13,10 +13,11 @@
 use std::{
     collections::{HashMap, HashSet},
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use strongroom_backup::{
     chain::store::{BASE_TIMEOUT, with_timeout},
     destination::{DestinationClient, ListedFile},
@@ -49,12 +50,6 @@ struct CachedContents {
     files: HashMap<FileVersion, SnapshotContent>,
     /// The snapshots that were read back intact.
     verified: HashSet<FileVersion>,
-}
-
-impl ContentCache {
-    fn lock(&self) -> MutexGuard<'_, CachedContents> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// Why more than `retain` snapshots may remain.
@@ -152,6 +147,7 @@ impl ScheduleFiles {
             .map(|(_, file)| self.version_of(file))
             .collect();
         self.cache
+            .0
             .lock()
             .verified
             .retain(|version| versions.contains(version));
@@ -246,7 +242,7 @@ impl ScheduleFiles {
     /// Reads the whole snapshot and verifies its checksums. The outer error is the download's.
     async fn verify(&self, file: &ListedFile) -> io::Result<Result<(), ArchiveError>> {
         let version = self.version_of(file);
-        if self.cache.lock().verified.contains(&version) {
+        if self.cache.0.lock().verified.contains(&version) {
             return Ok(Ok(()));
         }
         let download = self
@@ -255,7 +251,7 @@ impl ScheduleFiles {
         if let Err(damage) = with_timeout(BASE_TIMEOUT, Box::pin(download)).await? {
             return Ok(Err(damage));
         }
-        self.cache.lock().verified.insert(version);
+        self.cache.0.lock().verified.insert(version);
         Ok(Ok(()))
     }
 
@@ -265,7 +261,7 @@ impl ScheduleFiles {
 
     /// Reads the metadata of each of the `listed` files. The results are in the same order.
     pub(super) async fn inspect(&self, listed: &[(UnixNanos, ListedFile)]) -> Vec<SnapshotFile> {
-        let mut earlier = std::mem::take(&mut self.cache.lock().files);
+        let mut earlier = std::mem::take(&mut self.cache.0.lock().files);
         let mut files = Vec::new();
         let mut failures = 0;
         for (name_time, file) in listed {
@@ -281,7 +277,7 @@ impl ScheduleFiles {
                 }),
             };
             if !matches!(content, SnapshotContent::Unreadable(_)) {
-                self.cache.lock().files.insert(key, content.clone());
+                self.cache.0.lock().files.insert(key, content.clone());
             }
             files.push(SnapshotFile {
                 name: file.name.clone(),

@@ -3,15 +3,12 @@
 //! A *round* is one group commit: all queued changes, written and synced together. `durable_change`
 //! is the sequence number of the last synced change.
 
-use std::{
-    io,
-    panic::AssertUnwindSafe,
-    sync::{Condvar, PoisonError},
-    thread::JoinHandle,
-};
+use std::{io, panic::AssertUnwindSafe, thread::JoinHandle};
+
+use parking_lot::Condvar;
 
 use super::{FlushRound, FlushWorker, FlusherShared, IDLE_FLUSH_INTERVAL};
-use crate::process::{lock, runtime::Instant};
+use crate::process::runtime::Instant;
 
 pub(super) type Wake = Condvar;
 
@@ -41,18 +38,14 @@ fn run(worker: &mut FlushWorker) {
 
 /// Blocks until a round is due. Returns `None` once the flusher is stopped and the queue is empty.
 fn next_round(shared: &FlusherShared, durable_change: u64) -> Option<FlushRound> {
-    let mut queue = lock(&shared.queue);
+    let mut queue = shared.queue.lock();
     let mut timed_out = false;
     while queue.waiters.is_empty()
         && (queue.summary.change_number == durable_change || !timed_out)
         && !queue.is_stopped
     {
-        let waited = shared
-            .wake
-            .wait_timeout(queue, IDLE_FLUSH_INTERVAL)
-            .unwrap_or_else(PoisonError::into_inner);
-        timed_out = waited.1.timed_out();
-        queue = waited.0;
+        let waited = shared.wake.wait_for(&mut queue, IDLE_FLUSH_INTERVAL);
+        timed_out = waited.timed_out();
     }
     queue.take_round(durable_change)
 }

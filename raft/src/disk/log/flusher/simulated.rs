@@ -9,10 +9,7 @@ use std::{io, thread::JoinHandle};
 use tokio::{sync::Notify, time::timeout};
 
 use super::{FlushWorker, IDLE_FLUSH_INTERVAL, complete_all};
-use crate::process::{
-    lock,
-    simulated::{Bug, Instant, Process},
-};
+use crate::process::simulated::{Bug, Instant, Process};
 
 pub(super) type Wake = Notify;
 
@@ -23,9 +20,9 @@ pub(super) fn start(worker: FlushWorker) -> io::Result<Option<JoinHandle<()>>> {
 }
 
 async fn run(mut worker: FlushWorker, process: Process) {
-    while !lock(&worker.shared.queue).is_stopped {
+    while !worker.shared.queue.lock().is_stopped {
         let _woken_or_idle = timeout(IDLE_FLUSH_INTERVAL, worker.shared.wake.notified()).await;
-        let Some(mut round) = lock(&worker.shared.queue).take_round(worker.durable_change) else {
+        let Some(mut round) = worker.shared.queue.lock().take_round(worker.durable_change) else {
             continue;
         };
         if Bug::AckBeforeSync.is_planted() {
@@ -34,7 +31,7 @@ async fn run(mut worker: FlushWorker, process: Process) {
         let began = Instant::now();
         worker.sync_times.begin();
         process.disk_latency().await;
-        if lock(&worker.shared.queue).is_stopped || !worker.flush(round, began) {
+        if worker.shared.queue.lock().is_stopped || !worker.flush(round, began) {
             return;
         }
     }

@@ -12,15 +12,17 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, OnceLock,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
 };
 
+use parking_lot::Mutex;
+
 use super::{RaftSnapshotMeta, meta, remove_dir, spawn_cleanup, sync_dir};
 use crate::{
     disk::identity::RaftIdentity,
-    process::{fail, lock},
+    process::fail,
     types::{
         LogId,
         damage::{Damage, DamageKind},
@@ -149,16 +151,16 @@ impl LocalSnapshots {
     }
 
     pub(crate) fn newest(&self) -> Option<Arc<LocalSnapshot>> {
-        lock(&self.retained).last().cloned()
+        self.retained.lock().last().cloned()
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<LocalSnapshot>> {
-        lock(&self.retained).clone()
+        self.retained.lock().clone()
     }
 
     /// Removes all snapshots. Call it only while none is in use.
     pub(crate) fn clear(&self) -> io::Result<()> {
-        let retained = std::mem::take(&mut *lock(&self.retained));
+        let retained = std::mem::take(&mut *self.retained.lock());
         retained
             .iter()
             .try_for_each(|retained| remove_dir(&retained.path))
@@ -203,7 +205,7 @@ impl LocalSnapshots {
     }
 
     pub(crate) fn find(&self, id: Option<LogId>) -> Option<Arc<LocalSnapshot>> {
-        let retained = lock(&self.retained);
+        let retained = self.retained.lock();
         retained
             .iter()
             .find(|retained| retained.meta.last_log_id == id)
@@ -211,7 +213,7 @@ impl LocalSnapshots {
     }
 
     fn register(&self, meta: RaftSnapshotMeta, path: PathBuf) {
-        let mut retained = lock(&self.retained);
+        let mut retained = self.retained.lock();
         retained.push(Arc::new(LocalSnapshot::new(meta, path)));
         retained.sort_by_key(|retained| retained.meta.last_log_id);
         while retained.len() > RETAINED_SNAPSHOTS {

@@ -53,7 +53,7 @@ use crate::{
         rocks::{self, cf},
     },
     process::{
-        IS_SIMULATED, fail, lock,
+        IS_SIMULATED, fail,
         runtime::{Instant, spawn_blocking},
     },
     types::{
@@ -191,7 +191,7 @@ pub(crate) async fn run_blocking_io<T: Send + 'static>(
 /// Builds a snapshot of the live state and registers it as the newest, unless one exists at the
 /// applied index. Blocks.
 pub(crate) fn build(state: &RaftState) -> io::Result<Arc<LocalSnapshot>> {
-    let _build_guard = lock(&state.snapshot_build_lock);
+    let _build_guard = state.snapshot_build_lock.lock();
     let applied = state.position.borrow().applied;
     if let Some(existing) = state.snapshots.find(applied) {
         return Ok(existing);

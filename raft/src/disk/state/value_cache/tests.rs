@@ -131,7 +131,7 @@ fn a_released_value_takes_no_room_until_it_is_read_again() {
 fn weight(rows: &ValueCache) -> u64 {
     rows.shards
         .iter()
-        .map(|shard| lock_for_write(shard).entries.weight())
+        .map(|shard| shard.write().entries.weight())
         .sum()
 }
 
