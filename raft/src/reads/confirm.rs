@@ -31,7 +31,7 @@
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU32, Ordering},
     },
     time::Duration,
@@ -39,6 +39,7 @@ use std::{
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use openraft::async_runtime::WatchReceiver as _;
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -47,7 +48,6 @@ use crate::{
         state::{OpenraftHandle, RaftState},
     },
     net::{PeerCall, PeerLinks, PeerReply},
-    process::lock,
     types::{LeaderId, LogId, proto::VoteProto},
 };
 
@@ -56,6 +56,12 @@ use crate::{
 const EXTRA_VOTER_DELAY_DIVISOR: u32 = 8;
 /// Once in this many probes, one more voter than necessary is queried.
 const EXTRA_VOTER_PROBE_INTERVAL: u32 = 256;
+
+/// The result of querying the voter with this Raft ID for its vote.
+enum VoteCheck {
+    Confirmed(u64),
+    Unconfirmed(u64),
+}
 
 /// Confirms with the voters that this node is still the leader.
 #[derive(Clone)]
@@ -175,13 +181,13 @@ impl LeadershipConfirmer {
         let probe = self.0.probe_count.fetch_add(1, Ordering::Relaxed);
         let poll_extra_voter = probe.is_multiple_of(EXTRA_VOTER_PROBE_INTERVAL);
         if poll_extra_voter && let Some(id) = others.next_back() {
-            responses.push(self.is_vote_unchanged(id, claim.vote));
+            responses.push(self.check_vote(id, claim.vote));
         }
 
         loop {
             if claim.is_proven_by(&confirmed) {
                 if !fastest.is_empty() {
-                    *lock(&self.0.fastest_voters) = fastest;
+                    *self.0.fastest_voters.lock() = fastest;
                 }
                 return true;
             }
@@ -190,17 +196,17 @@ impl LeadershipConfirmer {
                 && let Some(id) = others.next()
             {
                 confirmed_or_pending.insert(id);
-                responses.push(self.is_vote_unchanged(id, claim.vote));
+                responses.push(self.check_vote(id, claim.vote));
             }
 
             tokio::select! {
                 biased;
                 response = responses.next() => match response {
-                    Some((id, true)) => {
+                    Some(VoteCheck::Confirmed(id)) => {
                         confirmed.insert(id);
                         fastest.push(id);
                     }
-                    Some((id, false)) => {
+                    Some(VoteCheck::Unconfirmed(id)) => {
                         confirmed_or_pending.remove(&id);
                         not_refused.remove(&id);
                         if !claim.is_proven_by(&not_refused) {
@@ -212,17 +218,17 @@ impl LeadershipConfirmer {
                 () = sleep(self.0.probe_timeout / EXTRA_VOTER_DELAY_DIVISOR), if others.len() > 0 => {
                     if let Some(id) = others.next() {
                         confirmed_or_pending.insert(id);
-                        responses.push(self.is_vote_unchanged(id, claim.vote));
+                        responses.push(self.check_vote(id, claim.vote));
                     }
                 }
             }
         }
     }
 
-    /// Queries whether voter `id` still holds `vote`. Returns `id` with the result.
-    async fn is_vote_unchanged(&self, id: u64, vote: LeaderId) -> (u64, bool) {
+    /// Queries whether voter `id` still holds `vote`.
+    async fn check_vote(&self, id: u64, vote: LeaderId) -> VoteCheck {
         let Some(links) = &self.0.links else {
-            return (id, false);
+            return VoteCheck::Unconfirmed(id);
         };
         let link = links.control_link(id);
         let response = link
@@ -234,14 +240,18 @@ impl LeadershipConfirmer {
             response,
             Ok(PeerReply::CurrentVote(peer_vote)) if LeaderId::from(peer_vote) == vote
         );
-        (id, is_unchanged)
+        if is_unchanged {
+            VoteCheck::Confirmed(id)
+        } else {
+            VoteCheck::Unconfirmed(id)
+        }
     }
 
     /// The other voters, in the order in which to query them.
     fn voters_fastest_first(&self, claim: &LeadershipClaim) -> Vec<u64> {
         let mut others: BTreeSet<u64> = claim.voters.iter().flatten().copied().collect();
         others.remove(&self.0.raft_id);
-        let fastest = lock(&self.0.fastest_voters).clone();
+        let fastest = self.0.fastest_voters.lock().clone();
         let mut order: Vec<u64> = fastest.into_iter().filter(|id| others.remove(id)).collect();
         order.extend(others);
         order
