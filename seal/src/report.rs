@@ -1,11 +1,12 @@
-//! Data for the seal report: the protection shown by a stored value's header, and the key
-//! attributes reported by an HSM.
+//! Data for the seal report: the protection shown by a stored value's header, what an HSM
+//! reports about its token and its keys, and why a value does not decrypt.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     barrier,
     blob::MAX_WHOLE_VALUE_BYTES,
+    capabilities::{KeyStrength, KeyWeakness, TokenIdentity},
     config::{SealKey, seal_type_name},
     direct,
     envelope::{self, EnvelopeSuite, SealBlob},
@@ -141,6 +142,115 @@ pub struct KeyObjectAttributes {
     pub local: Option<bool>,
 }
 
+/// What a node's HSM holds of one seal's part of a key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyInspection {
+    /// The token that was searched. `None` if the connection has ended for lack of the key.
+    pub token: Option<TokenIdentity>,
+    /// The key that decrypts.
+    pub key: KeyPresence,
+    /// The HMAC key, if the part has one.
+    pub hmac: Option<KeyPresence>,
+}
+
+/// The result of searching for one key object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum KeyPresence {
+    /// The key is there, and decrypts its canary.
+    Proved(ProvedKeyObject),
+    /// No key has the label.
+    Missing,
+    /// The key with the label does not decrypt the canary.
+    Replaced,
+    /// The key cannot be proved, because the other key of its part is missing or replaced.
+    Unproved,
+}
+
+impl KeyPresence {
+    /// Returns what the HSM reports about the key, if it is proved.
+    #[must_use]
+    pub fn proved(self) -> Option<ProvedKeyObject> {
+        match self {
+            Self::Proved(object) => Some(object),
+            Self::Missing | Self::Replaced | Self::Unproved => None,
+        }
+    }
+}
+
+/// What an HSM reports about one of the cluster's keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProvedKeyObject {
+    /// Whether the key can leave the HSM, and where it was generated.
+    pub attributes: KeyObjectAttributes,
+    /// The key's size, and whether it needs a login.
+    pub strength: KeyStrength,
+}
+
+/// Returns the weaknesses of `part`, and those of its HMAC key. Without an `inspection`, these are
+/// only the ones that its record shows.
+#[must_use]
+pub fn weaknesses(
+    part: &SealKey,
+    inspection: Option<&KeyInspection>,
+) -> (Vec<KeyWeakness>, Vec<KeyWeakness>) {
+    let strength = |presence: Option<KeyPresence>| {
+        let object = presence.and_then(KeyPresence::proved);
+        object.unwrap_or_default().strength
+    };
+    let key = strength(inspection.map(|found| found.key));
+    let hmac = strength(inspection.and_then(|found| found.hmac));
+    (
+        key.seal_key_weaknesses(part.mechanism, part.hmac_label.as_ref().and(Some(&hmac))),
+        hmac.secret_key_weaknesses(),
+    )
+}
+
+/// Whether `token` describes itself as a software token or a simulator. `false` does not prove that
+/// it is hardware.
+#[must_use]
+pub fn is_software_token(token: &TokenIdentity) -> bool {
+    /// Words in the manufacturer or the model. `soft` is openCryptoki's, and `sw` is swtpm's.
+    #[rustfmt::skip]
+    const WORDS: [&str; 14] = [
+        "softhsm", "mozilla", "nss", "soft", "softtok", "softtoken", "software", "sw", "swtpm",
+        "kryoptic", "bouncyhsm", "keyring", "simulator", "emulator",
+    ];
+    [&token.manufacturer, &token.model]
+        .into_iter()
+        .flat_map(|text| text.split(|character: char| !character.is_ascii_alphanumeric()))
+        .any(|word| WORDS.iter().any(|known| known.eq_ignore_ascii_case(word)))
+}
+
+/// Why a wrapped value does not decrypt, although its seals respond.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum VerificationFailure {
+    /// The value has no wrapped form.
+    #[error("the seal wrap is malformed")]
+    Malformed,
+    /// A seal rejects its slot, or decrypts it to something else than the seals before it.
+    #[error("the seal `{seal}` does not decrypt them: they are damaged or were moved")]
+    Rejected {
+        /// The name of the seal.
+        seal: String,
+    },
+    /// A seal's HSM does not have the key.
+    #[error("the HSM of the seal `{seal}` lacks version {version} of the seal key")]
+    KeyMissing {
+        /// The name of the seal.
+        seal: String,
+        /// The version of the seal key.
+        version: u32,
+    },
+    /// The key is not on record, or none of this node's seals has a slot in the value.
+    #[error("no seal of this node has wrapped them with version {version} of the seal key")]
+    NoSeal {
+        /// The version of the seal key.
+        version: u32,
+    },
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -212,6 +322,26 @@ mod tests {
         for (at, (stored, expected)) in cases.into_iter().enumerate() {
             let found = header(&stored);
             assert_eq!((found.outer, found.version, found.parts), expected, "{at}");
+        }
+    }
+
+    #[test]
+    fn software_tokens_are_recognized_by_whole_words() {
+        for (manufacturer, model, expected) in [
+            ("SoftHSM project", "SoftHSM v2", true),
+            ("Mozilla Foundation", "NSS 3", true),
+            ("IBM", "Soft", true),
+            ("IBM", "SW   TPM", true),
+            ("IBM", "EP11", false),
+            ("Microsoft", "Cloud HSM", false),
+            ("Safenet, Inc.", "LunaSA 7.7.0", false),
+        ] {
+            let token = TokenIdentity {
+                manufacturer: manufacturer.to_owned(),
+                model: model.to_owned(),
+                ..TokenIdentity::default()
+            };
+            assert_eq!(is_software_token(&token), expected, "{model}");
         }
     }
 

@@ -90,6 +90,24 @@ pub(crate) fn parse(bytes: &[u8]) -> Option<SlottedBlob<'_>> {
     })
 }
 
+/// Returns a copy of `stored` in which only the slot of the seal at `index` is filled, or `None` if
+/// that slot is empty. A blob without slots counts as the first seal's slot.
+pub(crate) fn with_only_slot(stored: &[u8], index: usize) -> Option<Vec<u8>> {
+    let Some(slots) = parse(stored) else {
+        return (index == 0).then(|| stored.to_vec());
+    };
+    let slot = slots.seals.get(index).filter(|slot| !slot.is_empty())?;
+    let mut seals = vec![Vec::new(); slots.seals.len()];
+    *seals.get_mut(index)? = slot.to_vec();
+
+    let suite = *stored.get(MAGIC.len() + 1)?;
+    let mut copy = encode(suite, slots.key_version, &seals, &[])?;
+    if let Some(body) = slots.body {
+        copy.extend_from_slice(stored.get(body.prefix.len()..)?);
+    }
+    Some(copy)
+}
+
 /// Returns the seal key version in the header of `stored`, in either format, or `None` if it is not
 /// wrapped.
 #[must_use]

@@ -41,7 +41,9 @@ use crate::{
     datakey::{DataKey, DataKeyPurpose},
     envelope::{self, EnvelopeBody, SealBlob},
     error::{HsmError, misconfigured},
+    report::VerificationFailure,
     seals::Hsm,
+    secret::SecretBytes,
     slots,
     sync::lock,
 };
@@ -209,6 +211,18 @@ impl SealWrapper {
     #[must_use]
     pub fn direct_refusal(&self) -> Option<String> {
         self.hsm.direct_unsupported_reason()
+    }
+
+    /// See [`Hsm::verify`]. Neither reads nor fills the caches.
+    ///
+    /// # Errors
+    /// As [`Hsm::verify`].
+    pub async fn verify(
+        &self,
+        path: &str,
+        stored: &[u8],
+    ) -> Result<Result<SecretBytes, VerificationFailure>, HsmError> {
+        self.hsm.verify(path, stored).await
     }
 
     /// See [`Hsm::lacks_key_for`].

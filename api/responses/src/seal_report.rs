@@ -13,6 +13,20 @@ pub struct SealReportPage {
     pub complete: bool,
     /// The `cursor` of the next page. Null on the last page.
     pub next_cursor: Option<String>,
+    /// The ID of the cluster. Only on the last page.
+    pub cluster_id: Option<String>,
+    /// The name of the cluster. Only on the last page.
+    pub cluster_name: Option<String>,
+    /// The node that responded. Only on the last page.
+    pub node_id: Option<String>,
+    /// The version of the node that responded.
+    pub version: Option<String>,
+    /// When the page was requested, in RFC 3339.
+    pub time: Option<String>,
+    /// How many values this page and those before it have decrypted. Null without `verify`.
+    pub verification: Option<VerificationReport>,
+    /// Every node of the cluster, with its tokens and keys. Only on the last page.
+    pub nodes: Vec<NodeSealReport>,
     /// Protection that is missing. Only a report without a finding on any page shows that every
     /// value has its required encryption layers.
     pub findings: Vec<SealReportFinding>,
@@ -38,11 +52,12 @@ pub struct SealReportPage {
 #[schemars(!default)]
 pub struct SealReportFinding {
     /// `missing_layer`, `missing_seal`, `unknown_key`, `unrecognized`, `converting`,
-    /// `seal_wrap_disabled` or `unsupported_mount`.
+    /// `seal_wrap_disabled`, `unsupported_mount`, `undecryptable`, `weak_key`, `missing_key` or
+    /// `encryption_limit`.
     pub code: String,
-    /// The full path of the mount, or the class of the parameter.
+    /// The full path of the mount, the class of the parameter, or `seal_key`.
     pub subject: String,
-    /// The number of values that are affected. Null if the finding is about the mount as a whole.
+    /// The number of values that are affected. Null if the finding is about a mount or a key.
     pub values: Option<u64>,
     /// What is missing.
     pub message: String,
@@ -75,6 +90,9 @@ pub struct MountReport {
     pub kind: String,
     /// The layer that the mount's secrets should have: `barrier`, `envelope` or `direct`.
     pub required_layer: String,
+    /// The mode behind `required_layer`: `envelope`, `direct` or `direct-uncached`. Null without
+    /// seal wrap.
+    pub seal_wrap_mode: Option<String>,
     /// `converting`, `disabled` (by `disable_sealwrap`) or `removing`. Omitted otherwise.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
@@ -106,6 +124,11 @@ pub struct ProtectionGroup {
     pub barrier_key_term: Option<u32>,
     /// Whether the values have all the protection that they should have.
     pub ok: bool,
+}
+
+impl ProtectionGroup {
+    /// The `contents` of a mount's values that are no secrets, and need only the barrier.
+    pub const OTHER_DATA: &str = "other data";
 }
 
 /// Identifies a seal key.
@@ -144,13 +167,162 @@ pub struct SealReportKey {
     pub usage: String,
     /// The algorithm that the key is used with.
     pub mechanism: String,
-    /// Whether the key is in an HSM. Otherwise it is in the memory of every unsealed node.
+    /// Whether the key belongs to a PKCS#11 seal. Otherwise it is in the memory of every unsealed
+    /// node.
     pub in_hsm: bool,
+    /// Where the responding node finds the key.
+    pub location: KeyLocation,
+    /// The length of the key, or of its RSA modulus. Null if unknown.
+    pub bits: Option<u64>,
+    /// Whether the key is active, or wraps stored values. Null if unknown.
+    pub in_use: Option<bool>,
+    /// The number of AES-GCM encryptions under the key. Null if unknown, or without a limit.
+    pub encryptions: Option<u64>,
+    /// The number of encryptions that the key may make. Null unless it is used with AES-GCM.
+    pub encryption_limit: Option<u64>,
     /// The key's attributes as the HSM reports them. Null for a key that is not in an HSM.
     pub attributes: Option<KeyAttributes>,
     /// Why the HSM could not be asked for the attributes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+}
+
+/// Where a node finds a seal key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum KeyLocation {
+    /// In a PKCS#11 token that is not known to be software.
+    Hsm,
+    /// In a PKCS#11 token that describes itself as software, such as SoftHSM.
+    SoftwareToken,
+    /// In the memory of every unsealed node.
+    Memory,
+    /// The token has no key with the label.
+    Missing,
+    /// The token has another key under the label.
+    Replaced,
+    /// The token could not be asked.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+impl KeyLocation {
+    /// Returns the location in words, for tables.
+    #[must_use]
+    pub fn description(self) -> &'static str {
+        match self {
+            Self::Hsm => "HSM",
+            Self::SoftwareToken => "software token",
+            Self::Memory => "node memory",
+            Self::Missing => "missing",
+            Self::Replaced => "missing (replaced)",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+/// What one node reports about its build and its seals.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+pub struct NodeSealReport {
+    /// The name of the node.
+    pub node_id: String,
+    /// Why the node has not reported. Everything about it is then unknown.
+    pub error: Option<String>,
+    /// The node's version. Null if unknown.
+    pub version: Option<String>,
+    /// Whether the node is the `fips` build. Null if unknown.
+    pub fips: Option<bool>,
+    /// The seals that have or had a part in the seal key.
+    pub seals: Vec<NodeSeal>,
+}
+
+/// One seal, as a node finds it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+pub struct NodeSeal {
+    /// The name of the seal.
+    pub name: String,
+    /// The type of the seal, such as `pkcs11`.
+    #[serde(rename = "type")]
+    pub seal_type: String,
+    /// The token that the node is connected to. Null if unknown, and for other types than `pkcs11`.
+    pub token: Option<TokenReport>,
+    /// The seal's keys.
+    pub keys: Vec<NodeKeyReport>,
+}
+
+/// A PKCS#11 token, as it describes itself.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+pub struct TokenReport {
+    /// The manufacturer.
+    pub manufacturer: String,
+    /// The model.
+    pub model: String,
+    /// The firmware version.
+    pub firmware: String,
+    /// The hardware version.
+    pub hardware: String,
+    /// The serial number.
+    pub serial: String,
+    /// The label.
+    pub label: String,
+    /// Whether the manufacturer or the model names a software token or a simulator. False does not
+    /// prove that the token is hardware.
+    pub known_software: bool,
+}
+
+/// One key of a seal, as a node finds it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+pub struct NodeKeyReport {
+    /// The label of the key.
+    pub label: String,
+    /// The version of the seal key that this key belongs to.
+    pub version: u32,
+    /// `prepared`, `active` or `decrypt-only`.
+    pub state: String,
+    /// `encryption` or `hmac`.
+    pub usage: String,
+    /// The algorithm that the key is used with.
+    pub mechanism: String,
+    /// Where the node finds the key.
+    pub location: KeyLocation,
+    /// The length of the key, or of its RSA modulus. Null if unknown.
+    pub bits: Option<u64>,
+    /// `CKA_PRIVATE`: the key can be used only with the PIN. Null if unknown.
+    pub private: Option<bool>,
+    /// The key's attributes as the token reports them. Null for a key in memory.
+    pub attributes: Option<KeyAttributes>,
+    /// Who generates the IVs: `hsm`, `server`, or `none` for RSA. Null if unknown, and for a key
+    /// that does not encrypt.
+    pub iv_source: Option<String>,
+    /// Whether the server encrypts, with an RSA public key or a key in memory. Null like
+    /// `iv_source`.
+    pub encrypts_in_software: Option<bool>,
+    /// Why the key is not adequate as a seal key.
+    pub weaknesses: Vec<String>,
+    /// Why some of this is unknown.
+    pub error: Option<String>,
+}
+
+/// The result of decrypting the stored values.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+pub struct VerificationReport {
+    /// The number of values whose layers all decrypt, with every seal that has wrapped them.
+    pub verified: u64,
+    /// The number of values that do not. The findings with the code `undecryptable` say why.
+    pub failed: u64,
+    /// The number of responses that are stored for retries, which only a retry can decrypt.
+    pub skipped: u64,
 }
 
 /// The PKCS#11 attributes of a key.

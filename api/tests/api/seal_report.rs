@@ -119,6 +119,7 @@ async fn bad_requests_are_refused() {
     refused("limit=0", "limit must be").await;
     refused("limit=100001", "limit must be").await;
     refused("cursor=x", "cursor is not valid").await;
+    refused(&format!("verify=true&cursor={cursor}"), "same for all").await;
     refused(&format!("cursor=A{cursor}"), "cursor is not valid").await;
     lab.cluster.keys_in_use.lock().unwrap().restores += 1;
     refused(&format!("cursor={cursor}"), "restored").await;
@@ -182,6 +183,48 @@ async fn a_value_with_a_wrong_header_is_a_finding() {
     let expected = ["unrecognized", "missing_layer", "unknown_key"];
     let expected = expected.map(|code| json!([code, "team/wrapped/", 1]));
     assert_eq!(findings(&lab, "").await, json!(expected));
+}
+
+#[tokio::test]
+async fn verification_finds_damage_behind_an_intact_header_and_a_cache() {
+    let lab = filled(2, 6).await;
+    let intact = page(&lab, 0, "verify=true").await;
+    assert_eq!(intact["findings"], json!([]));
+    let values = intact["verification"]["verified"].as_u64().unwrap();
+    assert!(values > 12, "{intact}");
+
+    for at in [0, 5] {
+        let read = format!("GET team/wrapped/data/hidden-name/{at}");
+        assert_eq!(lab.as_root(0, &read).await.code(), 200);
+        let part = format!("versions/hidden-name/{at}");
+        tamper(&lab, &part, |it| it.truncate(4));
+    }
+    assert_eq!(findings(&lab, "").await, json!([]));
+
+    let (mut pages, mut cursor) = (Vec::new(), Some(String::new()));
+    while let Some(at) = cursor {
+        let query = format!("verify=true&limit=2&cursor={at}");
+        let next = page(&lab, pages.len() % 2, &query).await;
+        cursor = next["next_cursor"].as_str().map(str::to_owned);
+        pages.push(next);
+    }
+    let found = pages.iter().flat_map(|page| list(page, "findings"));
+    let found: Value = found
+        .map(|one| json!([one["code"], one["subject"], one["values"]]))
+        .collect();
+    assert_eq!(found, json!([["undecryptable", "team/wrapped/", 2]]));
+    let totals = &pages.last().unwrap()["verification"];
+    assert_eq!(totals["verified"], values - 2);
+    assert_eq!(totals["failed"], 2);
+}
+
+#[tokio::test]
+async fn verification_without_the_hsm_is_an_error() {
+    let lab = filled(1, 1).await;
+    assert!(page(&lab, 0, "").await["verification"].is_null());
+    lab.cluster.hsm_unavailable.store(true, Ordering::SeqCst);
+    let request_line = format!("{GET}?verify=true");
+    assert_eq!(lab.as_root(0, &request_line).await.code(), 503);
 }
 
 #[tokio::test]

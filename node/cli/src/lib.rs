@@ -42,6 +42,7 @@ pub mod replace;
 pub mod response;
 mod seal_keys;
 mod seal_report;
+mod seal_requirements;
 pub mod secrets;
 pub mod server_info;
 pub mod snapshot;

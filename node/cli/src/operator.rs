@@ -48,9 +48,9 @@ pub(crate) enum SealKeyCommand {
     MayDestroy(WithServer<seal_keys::SealMayDestroyCommand>),
     /// Report which layer, mechanism and key protect the stored data.
     ///
-    /// The report covers the cluster's own keys and every mount in every namespace, the attributes
-    /// of the keys in the HSM, and the algorithms that run outside it. The exit code is 0 without
-    /// findings, 3 if a value lacks protection that it should have, and 1 or 2 for an error.
+    /// The report covers the cluster's own keys and every mount in every namespace, each node's
+    /// token and seal keys, and the algorithms that run outside the HSM. The exit code is 0 without
+    /// findings, 3 for a finding or a requirement that is not met, and 1 or 2 for an error.
     #[command(after_help = "Example:\n  $ strongroom operator seal report -format=json")]
     Report(WithServer<WithFormat<seal_report::SealReportCommand>>),
 }

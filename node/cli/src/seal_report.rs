@@ -2,18 +2,21 @@
 
 use clap::Args;
 use http::Method;
-use serde_json::Value;
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+use strongroom_responses::seal_report::{KeyLocation, SealReportPage};
 
 use super::{
     CliError, CommandContext,
     options::RunCommand,
     output::{OutputFormat, display_value, render_table},
     response,
+    seal_requirements::{self, SealRequirement},
 };
 
 const SEAL_REPORT_PATH: &str = "sys/sealwrap/report";
 const ERROR_CONTEXT: &str = "Error reading the seal report";
-/// The exit code for a report with findings. 1 and 2 are errors.
+/// The exit code for a finding, or a requirement that is not met. 1 and 2 are errors.
 const EXIT_FINDINGS: u8 = 3;
 const PROTECTION_COLUMNS: [&str; 5] = ["Values", "Layer", "Required", "Mechanism", "Key"];
 const KEY_ATTRIBUTE_COLUMNS: [(&str, &str); 5] = [
@@ -31,18 +34,37 @@ pub(crate) struct SealReportCommand {
     /// values.
     #[arg(long, value_name = "NUMBER")]
     page_size: Option<u32>,
+    /// Decrypt every value through all its layers, with every seal that has wrapped it.
+    #[arg(long)]
+    verify: bool,
+    /// Exit with 3 unless the report proves these properties on every node. Separate them with
+    /// commas.
+    #[arg(long, value_name = "NAMES", value_enum, value_delimiter = ',')]
+    require: Vec<SealRequirement>,
 }
 
 impl RunCommand for SealReportCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        let report = self.read_all_pages(cx)?;
+        let mut report = self.read_all_pages(cx)?;
+        let mut results = Vec::new();
+        if !self.require.is_empty() {
+            let merged = SealReportPage::deserialize(&report)
+                .map_err(|error| CliError::Remote(format!("{ERROR_CONTEXT}: {error}")))?;
+            for requirement in self.require {
+                results.push(seal_requirements::check(requirement, &merged));
+            }
+        }
+        if let Some(fields) = report.as_object_mut() {
+            fields.insert("requirements".to_owned(), json!(results));
+        }
+
         if cx.format == OutputFormat::Table {
             cx.print(&render_report(&report))?;
         } else {
             response::print_structured(cx, &report)?;
         }
         match array_field(&report, "findings") {
-            [] => Ok(()),
+            [] if results.iter().all(|result| result.met) => Ok(()),
             _ => Err(CliError::ExitCode(EXIT_FINDINGS)),
         }
     }
@@ -57,7 +79,8 @@ impl SealReportCommand {
         let mut cursor = None;
         loop {
             let limit = self.page_size.map(|size| size.to_string());
-            let query = [("cursor", cursor), ("limit", limit)].into_iter();
+            let verify = self.verify.then(|| "true".to_owned());
+            let query = [("cursor", cursor), ("limit", limit), ("verify", verify)].into_iter();
             let query = query.filter_map(|(name, value)| Some((name.to_owned(), value?)));
             let response =
                 api.call_with_query(Method::GET, SEAL_REPORT_PATH, &query.collect::<Vec<_>>());
@@ -71,6 +94,13 @@ impl SealReportCommand {
                      Either it runs version 0.1.0, or the request was sent to a namespace"
                 )));
             };
+
+            if self.verify && !page.get("verification").is_some_and(Value::is_object) {
+                return Err(CliError::Remote(format!(
+                    "{ERROR_CONTEXT}: the node has not verified the values, because it runs an \
+                     older version"
+                )));
+            }
 
             for (name, value) in page {
                 match (report.get_mut(&name), value) {
@@ -146,6 +176,7 @@ fn render_report(report: &Value) -> String {
         _ => "Algorithms outside the HSM (this build has no FIPS module)",
     };
     let mut parts = vec![
+        render_origin(report),
         render_section(
             "Critical security parameters",
             &[&["Parameter"][..], &PROTECTION_COLUMNS].concat(),
@@ -161,10 +192,12 @@ fn render_report(report: &Value) -> String {
             &[
                 &key_columns[..],
                 &KEY_ATTRIBUTE_COLUMNS.map(|(heading, _)| heading),
+                &["Bits", "AES-GCM Encryptions"],
             ]
             .concat(),
             array_field(report, "keys").iter().map(key_row),
         ),
+        render_nodes(array_field(report, "nodes")),
         render_section(
             algorithms_title,
             &["Algorithm", "Used By", "Purpose"],
@@ -190,7 +223,135 @@ fn render_report(report: &Value) -> String {
             }),
         ),
     });
+
+    let requirements = array_field(report, "requirements");
+    if !requirements.is_empty() {
+        parts.push(render_section(
+            "\nRequirements",
+            &["Requirement", "Result", "Reason"],
+            requirements.iter().flat_map(requirement_rows),
+        ));
+    }
     parts.concat()
+}
+
+/// Says who reports on which cluster and when, and how many values were decrypted.
+fn render_origin(report: &Value) -> String {
+    let [name, id, time, node, version] =
+        ["cluster_name", "cluster_id", "time", "node_id", "version"]
+            .map(|name| display_field(report, name));
+    let verification = field_or_null(report, "verification");
+    let verification = if verification.is_object() {
+        let [verified, failed, skipped] =
+            ["verified", "failed", "skipped"].map(|name| display_field(verification, name));
+        format!("{verified} values verified, {failed} failed, {skipped} stored responses skipped")
+    } else {
+        "none, only headers were read (see -verify)".to_owned()
+    };
+    format!(
+        "Cluster       {name} ({id})\n\
+         Time          {time}\n\
+         Reported by   {node}, version {version}\n\
+         Verification  {verification}\n\n"
+    )
+}
+
+/// Renders each node's build and tokens, and then its keys. An older server reports no nodes.
+fn render_nodes(nodes: &[Value]) -> String {
+    if nodes.is_empty() {
+        return String::new();
+    }
+
+    let token_fields = ["manufacturer", "model", "firmware", "serial", "label"];
+    let mut token_rows = Vec::new();
+    let mut key_rows = Vec::new();
+    for node in nodes {
+        let build = ["node_id", "version", "fips"].map(|name| display_field(node, name));
+        let seals = array_field(node, "seals");
+        if seals.is_empty() {
+            let unknown = vec!["unknown".to_owned(); 1 + token_fields.len()];
+            token_rows.push([build.to_vec(), unknown].concat());
+        }
+        for seal in seals {
+            let has_token = field_or_null(seal, "type") == "pkcs11";
+            let mut row = build.to_vec();
+            row.push(display_field(seal, "name"));
+            row.extend(token_fields.map(|name| match has_token {
+                true => display_field(field_or_null(seal, "token"), name),
+                false => "n/a".to_owned(),
+            }));
+            token_rows.push(row);
+
+            for key in array_field(seal, "keys") {
+                let names = vec![display_field(node, "node_id"), display_field(seal, "name")];
+                key_rows.push([names, node_key_row(key)].concat());
+            }
+        }
+    }
+
+    #[rustfmt::skip]
+    let token_columns = [
+        "Node", "Version", "FIPS Build", "Seal", "Manufacturer", "Model", "Firmware", "Serial", "Token",
+    ];
+    #[rustfmt::skip]
+    let key_columns = [
+        "Node", "Seal", "Label", "Version", "Location", "Bits", "Private", "Sensitive", "Extractable", "IVs By", "Encrypts In",
+    ];
+    let tokens = render_section("Nodes", &token_columns, token_rows.into_iter());
+    let keys = render_section("Seal keys by node", &key_columns, key_rows.into_iter());
+    format!("{tokens}{keys}")
+}
+
+fn node_key_row(key: &Value) -> Vec<String> {
+    let attributes = field_or_null(key, "attributes");
+    let mut row = vec![
+        display_field(key, "label"),
+        display_field(key, "version"),
+        location(key).description().to_owned(),
+        display_field(key, "bits"),
+    ];
+    let flags = [
+        (key, "private"),
+        (attributes, "sensitive"),
+        (attributes, "extractable"),
+    ];
+    row.extend(flags.map(|(object, name)| match attributes.is_null() {
+        true => "n/a".to_owned(),
+        false => display_field(object, name),
+    }));
+
+    let encrypts = field_or_null(key, "usage") == "encryption"
+        && field_or_null(key, "state") != "decrypt-only";
+    if encrypts {
+        let place = match field_or_null(key, "encrypts_in_software").as_bool() {
+            Some(true) => "server",
+            Some(false) => "token",
+            None => "unknown",
+        };
+        row.extend([display_field(key, "iv_source"), place.to_owned()]);
+    } else {
+        row.extend(["n/a", "n/a"].map(str::to_owned));
+    }
+    row
+}
+
+fn location(key: &Value) -> KeyLocation {
+    if field_or_null(key, "in_hsm") == false {
+        return KeyLocation::Memory;
+    }
+    KeyLocation::deserialize(field_or_null(key, "location")).unwrap_or_default()
+}
+
+fn requirement_rows(result: &Value) -> Vec<Vec<String>> {
+    let row =
+        |outcome: &str, reason| vec![display_field(result, "name"), outcome.to_owned(), reason];
+    if field_or_null(result, "met") == true {
+        return vec![row("met", String::new())];
+    }
+    let reasons = array_field(result, "reasons").iter();
+    reasons
+        .map(|reason| row("not met", display_value(reason)))
+        .collect()
 }
 
 /// Builds the row for a group of values: its contents, followed by the [`PROTECTION_COLUMNS`].
@@ -223,6 +384,11 @@ fn mount_rows(mount: &Value) -> Vec<Vec<String>> {
         let empty = ["n/a", "0", "n/a", &required, "n/a", "n/a"];
         rows.push(empty.map(str::to_owned).to_vec());
     }
+    if let Some(mode @ "direct-uncached") = field_or_null(mount, "seal_wrap_mode").as_str() {
+        for cell in rows.iter_mut().flatten().filter(|cell| **cell == "direct") {
+            mode.clone_into(cell);
+        }
+    }
     let name = vec![display_field(mount, "path"), display_field(mount, "type")];
     let rows = rows.into_iter();
     rows.map(|row| [name.clone(), row].concat()).collect()
@@ -232,25 +398,37 @@ fn key_row(key: &Value) -> Vec<String> {
     let in_hsm = field_or_null(key, "in_hsm") == true;
     let columns = ["seal", "label", "version", "state", "mechanism"];
     let mut row = columns.map(|name| display_field(key, name)).to_vec();
-    row.push(if in_hsm { "HSM" } else { "node memory" }.to_owned());
+    row.push(location(key).description().to_owned());
     row.extend(KEY_ATTRIBUTE_COLUMNS.map(|(_, name)| match in_hsm {
         true => display_field(field_or_null(key, "attributes"), name),
         false => "n/a".to_owned(),
     }));
+    row.push(display_field(key, "bits"));
+    row.push(match field_or_null(key, "encryption_limit").as_u64() {
+        Some(limit) => format!("{} of {limit}", display_field(key, "encryptions")),
+        None => "n/a".to_owned(),
+    });
     row
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
-    fn an_attribute_that_the_hsm_does_not_report_is_unknown() {
+    fn what_the_hsm_does_not_report_is_unknown() {
         let attributes = json!({ "sensitive": true, "extractable": false, "local": null });
-        let row = key_row(&json!({ "in_hsm": true, "attributes": attributes }));
-        let expected = ["HSM", "true", "unknown", "false", "unknown", "unknown"];
-        assert_eq!(row[5..], expected);
+        let key = json!({ "in_hsm": true, "location": "software-token", "attributes": attributes, "encryption_limit": 9 });
+        assert_eq!(
+            key_row(&key)[5..].join(","),
+            "software token,true,unknown,false,unknown,unknown,unknown,unknown of 9"
+        );
+        assert_eq!(key_row(&json!({ "in_hsm": true }))[5], "unknown");
+    }
+
+    #[test]
+    fn direct_uncached_is_shown_as_such() {
+        let mount = json!({ "required_layer": "direct", "seal_wrap_mode": "direct-uncached" });
+        assert_eq!(mount_rows(&mount)[0][5], "direct-uncached");
     }
 }

@@ -17,7 +17,6 @@ use super::{
     direct_limiter::DirectWrapLimiter,
     helper::client::IsolatedModule,
     keys::{
-        attributes::SealKeyAttributes,
         find::KeySearch,
         provision::{self, SealKeySpec},
     },
@@ -29,6 +28,7 @@ use crate::{
     config::{KeyOrigin, SealConfig, SealKey, SealKeyState},
     entropy,
     error::{HsmError, HsmFault, SealHealth, misconfigured},
+    report::KeyInspection,
     secret::SecretString,
     sync::lock,
 };
@@ -200,10 +200,14 @@ impl Pkcs11Module {
         Ok(Some(intent))
     }
 
-    pub(crate) async fn attributes(&self, version: u32) -> Result<SealKeyAttributes, HsmError> {
+    pub(crate) async fn inspect_key(
+        &self,
+        config: SealConfig,
+        version: u32,
+    ) -> Result<KeyInspection, HsmError> {
         match &self.host {
-            ModuleHost::InProcess(local) => local.attributes(version).await,
-            ModuleHost::Helper(helper) => helper.attributes(version).await,
+            ModuleHost::InProcess(local) => local.inspect_key(config, version).await,
+            ModuleHost::Helper(helper) => helper.inspect_key(&config, version).await,
         }
     }
 

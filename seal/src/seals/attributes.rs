@@ -1,13 +1,39 @@
-//! Queries a seal's HSM for the attributes of its keys.
+//! Queries a seal's HSM for its token and its keys.
 
 use super::Hsm;
 use crate::{
-    config::SealKey,
+    config::{SealConfig, SealKey},
     error::{HsmError, unavailable},
-    report::KeyObjectAttributes,
+    report::{KeyInspection, KeyObjectAttributes, KeyPresence},
 };
 
 impl Hsm {
+    /// Searches this node's HSM for `part`, a key of `config`, proves it by its canary, and reads
+    /// its attributes. A key that is not there is a result, not an error.
+    ///
+    /// # Errors
+    /// If this node has no such HSM, or the HSM is unavailable.
+    pub async fn inspect_key(
+        &self,
+        config: &SealConfig,
+        part: &SealKey,
+    ) -> Result<KeyInspection, HsmError> {
+        let backends = self.backends();
+        let owner = backends.iter().find(|backend| backend.owns(part));
+        let (backend, module) = owner
+            .and_then(|backend| Some((backend, backend.module()?)))
+            .ok_or_else(|| unavailable("this node is not configured for it"))?;
+
+        let seal_keys = config.filter_parts(|other| backend.owns(other));
+        match module.inspect_key(seal_keys, part.version).await {
+            // Without the active key there is no connection, and only the health says why.
+            Err(HsmError::Misconfigured { why }) if module.has_failed_proof() => {
+                absence_stated_in(&why, part).ok_or(HsmError::Misconfigured { why })
+            }
+            outcome => outcome,
+        }
+    }
+
     /// Returns the attributes that the HSM reports for `part`, and for its HMAC key if it has one.
     ///
     /// # Errors
@@ -16,9 +42,42 @@ impl Hsm {
         &self,
         part: &SealKey,
     ) -> Result<(KeyObjectAttributes, Option<KeyObjectAttributes>), HsmError> {
-        let backends = self.backends();
-        let backend = backends.iter().find(|backend| backend.owns(part));
-        let backend = backend.ok_or_else(|| unavailable("this node is not configured for it"))?;
-        backend.module_for(part)?.attributes(part.version).await
+        let unknown = HsmError::KeyUnknown {
+            version: part.version,
+        };
+        let opened = self.opened().ok_or_else(|| unknown.clone())?;
+        let KeyInspection { key, hmac, .. } = self.inspect_key(&opened.config, part).await?;
+        let attributes = |presence: KeyPresence| Some(presence.proved()?.attributes);
+        Ok((attributes(key).ok_or(unknown)?, hmac.and_then(attributes)))
     }
+}
+
+/// What the `reason` for a failed proof says about `part`, if it names one of its keys.
+fn absence_stated_in(reason: &str, part: &SealKey) -> Option<KeyInspection> {
+    let presence = |label: &String| {
+        let missing = HsmError::KeyMissing {
+            label: label.clone(),
+            hint: String::new(),
+        };
+        let foreign = HsmError::KeyForeign {
+            label: label.clone(),
+        };
+        if reason.contains(&missing.to_string()) {
+            KeyPresence::Missing
+        } else if reason.contains(&foreign.to_string()) {
+            KeyPresence::Replaced
+        } else {
+            KeyPresence::Unproved
+        }
+    };
+    let key = presence(&part.label);
+    let hmac = part.hmac_label.as_ref().map(presence);
+    let mut presences = std::iter::once(key).chain(hmac);
+    presences
+        .any(|presence| presence != KeyPresence::Unproved)
+        .then_some(KeyInspection {
+            token: None,
+            key,
+            hmac,
+        })
 }

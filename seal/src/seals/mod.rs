@@ -4,8 +4,8 @@
 //! `backend` is one seal, and the place where a new kind of seal is added. The handle's methods are
 //! in `open` (finding keys, health), `wrapping` and `direct` (using keys), `proof` (a seal that
 //! responds with a wrong key), `change` (new keys), `reload` (replacing seals), `cold` (a
-//! snapshot's keys), `configured` (the keys that the stanzas name), `attributes`, `shared_key`
-//! (unseal and recovery keys) and `break_glass`.
+//! snapshot's keys), `configured` (the keys that the stanzas name), `attributes`, `verify`,
+//! `shared_key` (unseal and recovery keys) and `break_glass`.
 
 mod attributes;
 mod backend;
@@ -26,6 +26,7 @@ pub mod shared_key;
 mod software_tests;
 #[cfg(test)]
 mod tests;
+mod verify;
 mod wrapping;
 
 pub use self::{

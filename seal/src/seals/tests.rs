@@ -183,3 +183,32 @@ async fn the_break_glass_key_is_neither_replaced_on_disk_nor_taken_unasked() {
     assert!(asks.unwrap_core("p", &blob).await.is_err());
     assert_eq!(asks.open(&config).await, Err(HsmError::Locked));
 }
+
+#[tokio::test]
+async fn verification_uses_every_seal_that_has_a_slot() {
+    let server = Arc::<Server>::default();
+    let (hsm, config) = founded(vec![remote(&server), in_file(1)], b"glass").await;
+    let envelope = SealWrapper::new(hsm.clone()).wrap("a", b"value").await;
+    let whole = hsm.wrap_core("a", b"value").await.unwrap();
+    for stored in [&envelope.unwrap(), &whole] {
+        assert_eq!(&*hsm.verify("a", stored).await.unwrap().unwrap(), b"value");
+    }
+
+    // A read is content with the first slot.
+    let slots = crate::slots::parse(&whole).unwrap();
+    let end_of_second_slot = whole.len() - slots.break_glass.len() - 4;
+    let mut damaged = whole.clone();
+    damaged[end_of_second_slot - 1] ^= 1;
+    hsm.unwrap_core("a", &damaged).await.unwrap();
+    let failure = hsm.verify("a", &damaged).await.unwrap().unwrap_err();
+    assert!(failure.to_string().contains("`static` does not decrypt"));
+
+    server.0.store(true, Ordering::SeqCst);
+    let one_away = opened(vec![remote(&server), in_file(1)], &config).await;
+    let in_a_task = tokio::spawn(async move {
+        let part = config.active().unwrap();
+        one_away.inspect_key(&config, part).await.unwrap_err();
+        one_away.verify("a", &whole).await.unwrap_err();
+    });
+    in_a_task.await.unwrap();
+}

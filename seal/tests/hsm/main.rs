@@ -15,4 +15,5 @@ mod keys;
 mod pin_change;
 mod proof;
 mod quirks;
+mod report;
 mod restore;

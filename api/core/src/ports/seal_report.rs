@@ -4,7 +4,9 @@
 
 use schemars::JsonSchema;
 use serde::Serialize;
-pub use strongroom_responses::seal_report::KeyAttributes;
+pub use strongroom_responses::seal_report::{
+    KeyAttributes, KeyLocation, NodeKeyReport, NodeSeal, NodeSealReport, TokenReport,
+};
 
 /// The outermost encryption of a stored value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +55,40 @@ pub struct SealInventory {
     /// Whether the cluster has a break-glass key.
     pub has_break_glass_key: bool,
 }
+
+/// What identifies the cluster, and what each of its nodes reports about its seals.
+#[derive(Clone, Debug)]
+pub struct SealEvidence {
+    /// The ID of the cluster.
+    pub cluster_id: String,
+    /// The name of the cluster.
+    pub cluster_name: String,
+    /// The name of this node.
+    pub node_id: String,
+    /// Every member, including those that have not responded.
+    pub nodes: Vec<NodeSealReport>,
+    /// An entry for each key that is used with AES-GCM.
+    pub encryptions: Vec<SealKeyEncryptions>,
+}
+
+/// The number of AES-GCM encryptions under one key of a seal.
+#[derive(Clone, Debug)]
+pub struct SealKeyEncryptions {
+    /// The name of the seal.
+    pub seal: String,
+    /// The version of the seal key.
+    pub version: u32,
+    /// The count in the whole cluster, or `None` if it is unknown.
+    pub count: Option<u64>,
+    /// The count from which the key should be rotated.
+    pub warning: u64,
+    /// The count that the key must not exceed.
+    pub limit: u64,
+}
+
+/// The class of a core key in the report, such as `root_key`, and the reason if it does not
+/// decrypt.
+pub type CoreKeyVerification = (&'static str, Option<String>);
 
 /// One key of a seal.
 #[derive(Clone, Debug, Default, Serialize, JsonSchema)]

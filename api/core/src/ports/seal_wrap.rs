@@ -41,6 +41,16 @@ pub trait SealWrap: Send + Sync + 'static {
     async fn unwrap_direct(&self, _path: &str, _stored: &[u8]) -> Result<Bytes, BarrierError> {
         Err(BarrierError::Damaged)
     }
+    /// Decrypts a value in any wrapped form with every seal that has wrapped it, without any cache.
+    /// Returns the barrier ciphertext, or why a seal that responds does not decrypt the value.
+    async fn verify(
+        &self,
+        _path: &str,
+        _stored: &[u8],
+    ) -> Result<Result<Bytes, String>, BarrierError> {
+        let reason = "the seal cannot verify values";
+        Err(BarrierError::HsmUnavailable(reason.to_owned()))
+    }
     /// Whether `stored` has the form of [`SealWrap::wrap_direct`]. Does not call the HSM.
     fn is_direct(&self, _stored: &[u8]) -> bool {
         false

@@ -30,6 +30,7 @@ mod pages;
 mod reencrypt;
 mod responses;
 mod snapshot_store;
+mod verify;
 
 use std::{
     sync::{

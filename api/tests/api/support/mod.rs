@@ -827,6 +827,18 @@ impl SealWrap for TestWrap {
         self.unwrap(path, &[b"W", rest].concat()).await
     }
 
+    async fn verify(
+        &self,
+        path: &str,
+        stored: &[u8],
+    ) -> Result<Result<Bytes, String>, BarrierError> {
+        let envelope = [b"W", &stored[1..]].concat();
+        match self.unwrap(path, &envelope).await {
+            Err(BarrierError::Damaged) => Ok(Err("the seal rejects them".to_owned())),
+            outcome => outcome.map(Ok),
+        }
+    }
+
     fn is_direct(&self, stored: &[u8]) -> bool {
         stored.starts_with(b"D")
     }
@@ -1198,6 +1210,12 @@ impl NodeKeyManagement for TestNode {
         _attributes_until: Option<Instant>,
     ) -> Result<strongroom_api::ports::SealInventory, StorageError> {
         Ok(seal_report::inventory(&self.cluster))
+    }
+
+    async fn verify_core_keys(
+        &self,
+    ) -> Result<Vec<strongroom_api::ports::CoreKeyVerification>, StorageError> {
+        Ok(Vec::new())
     }
 
     async fn rotate_barrier_key(

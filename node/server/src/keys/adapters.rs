@@ -516,6 +516,19 @@ impl SealWrap for SealWrapPort {
         self.0.unwrap_direct(path, stored).await.map_err(hsm_error)
     }
 
+    async fn verify(
+        &self,
+        path: &str,
+        stored: &[u8],
+    ) -> Result<Result<Bytes, String>, BarrierError> {
+        Ok(
+            match self.0.verify(path, stored).await.map_err(hsm_error)? {
+                Ok(ciphertext) => Ok(Bytes::copy_from_slice(&ciphertext)),
+                Err(failure) => Err(failure.to_string()),
+            },
+        )
+    }
+
     fn is_direct(&self, stored: &[u8]) -> bool {
         wrap::is_direct(stored)
     }

@@ -7,6 +7,7 @@ use std::{convert::Infallible, sync::Arc};
 
 use futures_util::FutureExt as _;
 
+use super::seal_evidence;
 use crate::{
     net::member_call::{self, MemberCallError, MemberCallHandler},
     replication::{fence, status, takeover},
@@ -48,6 +49,12 @@ async fn route(
         unreadable_value::CALL_NAME => {
             member_call::handle_json(body, |key| {
                 unreadable_value::local_report(&unsealed.raft, &shared.hsm, key)
+            })
+            .await
+        }
+        seal_evidence::CALL_NAME => {
+            member_call::handle_json(body, |timeout_ms| {
+                seal_evidence::respond(&shared.hsm, &unsealed.cluster, timeout_ms)
             })
             .await
         }

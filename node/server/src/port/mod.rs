@@ -9,6 +9,7 @@ mod gauges;
 mod integrity;
 pub(crate) mod member_calls;
 mod replication;
+mod seal_evidence;
 mod seal_report;
 pub(crate) mod unseal;
 mod vitals;
@@ -505,9 +506,22 @@ impl NodeKeyManagement for NodePort {
 
     async fn seal_inventory(
         &self,
-        attributes_until: Option<Instant>,
+        _attributes_until: Option<Instant>,
     ) -> Result<strongroom_core::ports::SealInventory, StorageError> {
-        seal_report::inventory(&self.0, attributes_until).await
+        seal_report::inventory(&self.0)
+    }
+
+    async fn seal_evidence(
+        &self,
+        deadline: Instant,
+    ) -> Result<Option<strongroom_core::ports::SealEvidence>, StorageError> {
+        seal_evidence::collect(&self.0, deadline).await.map(Some)
+    }
+
+    async fn verify_core_keys(
+        &self,
+    ) -> Result<Vec<strongroom_core::ports::CoreKeyVerification>, StorageError> {
+        seal_report::verify_core_keys(&self.0).await
     }
 
     async fn confirm_unreadable(&self, key: &[u8], deadline: Instant) -> Result<(), ClusterError> {

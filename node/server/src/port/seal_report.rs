@@ -1,34 +1,32 @@
-//! The node's part of the seal report: the seal keys with their attributes, and the headers of
-//! stored values.
+//! The node's part of the seal report: the seal keys on record, the headers of stored values, and
+//! the verification of the core keys.
 //!
 //! `Whole` is a value that the seal key encrypted in one call, without a data key. `EnvelopeOnly`
 //! is an envelope that was used because the seal key could not do that, and an `Intent` a seal key
 //! that is about to be created.
 
-use std::time::Instant;
-
-use futures_util::{StreamExt as _, stream};
-use strongroom_base::errors::format_chain;
 use strongroom_core::{
-    ports::{KeyAttributes, OuterEncryption, ReportedKey, SealInventory, StoreError, ValueHeader},
+    ports::{
+        CoreKeyVerification, KeyAttributes, OuterEncryption, ReportedKey, SealInventory,
+        StoreError, ValueHeader,
+    },
     storage::StorageError,
 };
 use strongroom_seal::{
     config::{SealKey, SealKeyState},
-    hsm::{Hsm, HsmError},
-    report::{self, KeyObjectAttributes},
+    report,
 };
 
 use crate::{
     keys::{
-        bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY},
+        adapters::hsm_error,
+        bundle::{KEYRING, OpenKeyringError, RECOVERY_KEY, ROOT_KEY},
         core_parameters::CoreParameters,
     },
     shared::SharedNodeState,
 };
 
-/// Limits concurrent attribute queries, so that a report does not fill the HSM's queue.
-const MAX_CONCURRENT_KEY_QUERIES: usize = 4;
+pub(super) const HMAC_MECHANISM: &str = "CKM_SHA256_HMAC";
 
 pub(super) fn value_header(stored: &[u8]) -> ValueHeader {
     let header = report::header(stored);
@@ -46,10 +44,8 @@ pub(super) fn value_header(stored: &[u8]) -> ValueHeader {
     }
 }
 
-pub(super) async fn inventory(
-    shared: &SharedNodeState,
-    attributes_deadline: Option<Instant>,
-) -> Result<SealInventory, StorageError> {
+/// Lists the keys without their attributes, which `seal_evidence` queries.
+pub(super) fn inventory(shared: &SharedNodeState) -> Result<SealInventory, StorageError> {
     let unsealed = shared.unsealed().ok_or(StoreError::Superseded)?;
     let active_core = unsealed
         .serving
@@ -59,16 +55,8 @@ pub(super) async fn inventory(
     let parameters = CoreParameters::read(&unsealed.raft)?;
     let config = parameters.config()?;
     let stored_header = |name| parameters.require(name).map(value_header);
-
-    let parts = config.parts();
-    let keys: Vec<_> = parts
-        .map(|part| report_keys(&shared.hsm, part, attributes_deadline))
-        .collect();
     Ok(SealInventory {
-        keys: stream::iter(keys)
-            .buffered(MAX_CONCURRENT_KEY_QUERIES)
-            .concat()
-            .await,
+        keys: config.parts().flat_map(report_keys).collect(),
         root_key: stored_header(ROOT_KEY)?,
         keyring: stored_header(KEYRING)?,
         recovery_key: stored_header(RECOVERY_KEY)?,
@@ -77,19 +65,61 @@ pub(super) async fn inventory(
     })
 }
 
-/// Reports the key of one seal, and its HMAC key if it has one. Attributes are queried only if
-/// there is a `deadline`.
-async fn report_keys(hsm: &Hsm, part: &SealKey, deadline: Option<Instant>) -> Vec<ReportedKey> {
-    let in_hsm = !part.is_software_key();
-    let queried = match deadline {
-        Some(deadline) if in_hsm => tokio::time::timeout_at(deadline.into(), hsm.attributes(part))
-            .await
-            .unwrap_or(Err(HsmError::Timeout)),
-        Some(_) | None => Ok(Default::default()),
-    };
-    let error = queried.as_ref().err().map(|error| format_chain(error));
-    let (key_attributes, hmac_attributes) = queried.unwrap_or_default();
+/// See [`strongroom_core::ports::NodeKeyManagement::verify_core_keys`].
+pub(super) async fn verify_core_keys(
+    shared: &SharedNodeState,
+) -> Result<Vec<CoreKeyVerification>, StorageError> {
+    let unsealed = shared.unsealed().ok_or(StoreError::Superseded)?;
+    let active_core = unsealed.serving.active_core();
+    let active_core = active_core.ok_or(StoreError::Superseded)?;
+    let parameters = CoreParameters::read(&unsealed.raft)?;
+    // The seal key that wraps them may have just been rotated.
+    active_core.keys.catch_up().await?;
 
+    let root_key = seal_failure(shared, &parameters, ROOT_KEY).await?;
+    let recovery_key = seal_failure(shared, &parameters, RECOVERY_KEY).await?;
+    let mut keyring = seal_failure(shared, &parameters, KEYRING).await?;
+    if keyring.is_none() && root_key.is_some() {
+        keyring = Some("the root key, which encrypts the keyring, does not decrypt".to_owned());
+    } else if keyring.is_none() {
+        let bundle = parameters.bundle()?;
+        keyring = match bundle.verify_decrypts(&shared.hsm).await {
+            Ok(()) => None,
+            Err(OpenKeyringError::Hsm(error)) => return Err(hsm_error(error).into()),
+            Err(error @ (OpenKeyringError::Keyring(_) | OpenKeyringError::Damaged(_))) => {
+                Some(error.to_string())
+            }
+        };
+    }
+    Ok(vec![
+        ("root_key", root_key),
+        ("recovery_key", recovery_key),
+        ("keyring", keyring),
+    ])
+}
+
+/// Why a seal does not decrypt the core parameter `name`, or `None` if all of them do.
+async fn seal_failure(
+    shared: &SharedNodeState,
+    parameters: &CoreParameters,
+    name: &'static str,
+) -> Result<Option<String>, StorageError> {
+    let stored = parameters.require(name)?;
+    let outcome = shared.hsm.verify(name, stored).await.map_err(hsm_error)?;
+    Ok(outcome.err().map(|failure| failure.to_string()))
+}
+
+pub(super) fn state_name(state: SealKeyState) -> &'static str {
+    match state {
+        SealKeyState::Intent | SealKeyState::Prepared => "prepared",
+        SealKeyState::Active => "active",
+        SealKeyState::DecryptOnly => "decrypt-only",
+    }
+}
+
+/// Reports the key of one seal, and its HMAC key if it has one.
+fn report_keys(part: &SealKey) -> Vec<ReportedKey> {
+    let in_hsm = !part.is_software_key();
     let key = ReportedKey {
         seal: part.seal_name().to_owned(),
         seal_type: report::seal_type(part),
@@ -99,35 +129,20 @@ async fn report_keys(hsm: &Hsm, part: &SealKey, deadline: Option<Instant>) -> Ve
             None => part.cka_id.clone(),
         },
         version: part.version,
-        state: match part.state {
-            SealKeyState::Intent | SealKeyState::Prepared => "prepared",
-            SealKeyState::Active => "active",
-            SealKeyState::DecryptOnly => "decrypt-only",
-        },
+        state: state_name(part.state),
         usage: ReportedKey::ENCRYPTION,
         mechanism: report::mechanism(part),
         in_hsm,
-        attributes: in_hsm.then(|| to_key_attributes(key_attributes)),
-        error,
+        attributes: in_hsm.then(KeyAttributes::default),
+        error: None,
     };
 
     let hmac_key = part.hmac_label.clone().map(|label| ReportedKey {
         label,
         id: part.hmac_id.clone().unwrap_or_default(),
         usage: ReportedKey::HMAC,
-        mechanism: "CKM_SHA256_HMAC",
-        attributes: Some(to_key_attributes(hmac_attributes.unwrap_or_default())),
+        mechanism: HMAC_MECHANISM,
         ..key.clone()
     });
     [key].into_iter().chain(hmac_key).collect()
-}
-
-fn to_key_attributes(reported: KeyObjectAttributes) -> KeyAttributes {
-    KeyAttributes {
-        sensitive: reported.sensitive,
-        always_sensitive: reported.always_sensitive,
-        extractable: reported.extractable,
-        never_extractable: reported.never_extractable,
-        local: reported.local,
-    }
 }

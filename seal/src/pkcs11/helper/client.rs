@@ -27,7 +27,6 @@ use crate::{
     pkcs11::{
         config::{HsmConfig, HsmHelperConfig},
         keys::{
-            attributes::SealKeyAttributes,
             crypto::{self, SealKeyDescriptor},
             find::KeySearch,
             managed::operation::ManagedKeyOperation,
@@ -36,6 +35,7 @@ use crate::{
         },
         supervisor::{local::QUEUE_CAPACITY, shared::wait_until_connected},
     },
+    report::KeyInspection,
     secret::{SecretBytes, SecretString},
 };
 
@@ -200,14 +200,17 @@ impl IsolatedModule {
         .await
     }
 
-    pub(crate) async fn attributes(&self, version: u32) -> Result<SealKeyAttributes, HsmError> {
-        let HelperResponse::Attributes(attributes) = self
-            .send_request(1, HelperRequest::Attributes(version))
-            .await?
-        else {
+    pub(crate) async fn inspect_key(
+        &self,
+        config: &SealConfig,
+        version: u32,
+    ) -> Result<KeyInspection, HsmError> {
+        let keys = ModuleKeyRecords::from_config(config);
+        let request = HelperRequest::Inspect { keys, version };
+        let HelperResponse::Inspection(inspection) = self.send_request(1, request).await? else {
             return Err(unexpected_response());
         };
-        Ok(attributes)
+        Ok(*inspection)
     }
 
     pub(crate) async fn reinitialize_on_next_open(&self) -> Result<(), HsmError> {

@@ -150,8 +150,9 @@ async fn handle_request(
             module.open(&keys.clone().into_config(), search).await?;
             HelperResponse::Opened(keys)
         }
-        HelperRequest::Attributes(version) => {
-            HelperResponse::Attributes(module.attributes(version).await?)
+        HelperRequest::Inspect { keys, version } => {
+            let inspection = module.inspect_key(keys.into_config(), version).await?;
+            HelperResponse::Inspection(Box::new(inspection))
         }
         HelperRequest::ReinitializeOnNextOpen => {
             module.reinitialize_on_next_open();

@@ -15,9 +15,9 @@ use crate::{
     envelope::SealCiphertext,
     error::{HsmError, SealHealth},
     pkcs11::keys::{
-        attributes::SealKeyAttributes, crypto::SealKeyDescriptor,
-        managed::operation::ManagedKeyOperation, provision::SealKeySpec,
+        crypto::SealKeyDescriptor, managed::operation::ManagedKeyOperation, provision::SealKeySpec,
     },
+    report::KeyInspection,
     secret::SecretBytes,
 };
 
@@ -69,8 +69,11 @@ pub(super) enum HelperRequest {
     },
     /// Makes the next `Open` call C_Finalize and C_Initialize first.
     ReinitializeOnNextOpen,
-    /// Reads the attributes of the pinned key with this version.
-    Attributes(u32),
+    /// See [`Hsm::inspect_key`](crate::hsm::Hsm::inspect_key).
+    Inspect {
+        keys: ModuleKeyRecords,
+        version: u32,
+    },
     /// Locates a key that is not pinned, and checks its canary.
     Find {
         keys: ModuleKeyRecords,
@@ -100,7 +103,7 @@ pub(super) enum HelperResponse {
     /// The keys that are now pinned, which a replacement helper must also prove.
     Opened(ModuleKeyRecords),
     Done,
-    Attributes(SealKeyAttributes),
+    Inspection(Box<KeyInspection>),
     /// The result of `Encrypt`.
     Encrypted(SealCiphertext),
     /// The frame's secret is the output.

@@ -1,22 +1,81 @@
-//! Reads the attributes of a seal key, for the seal report.
+//! Searches for a seal key and reads its attributes, for the seal report.
 //!
-//! Invariant: an error makes an attribute unknown and is not a fault, so an attribute that the
-//! module does not support causes no reconnect or login.
+//! Invariant: an error while reading an attribute makes it unknown and is not a fault, so an
+//! attribute that the module does not support causes no reconnect or login.
 
 use cryptoki::{
     object::{Attribute, AttributeType, ObjectHandle},
     session::Session,
 };
 
-use super::crypto::KeyHandles;
-use crate::{capabilities::KeyStrength, report::KeyObjectAttributes};
+use super::{
+    conn::HsmConnection,
+    find::{self, KeySearchResult, SearchById},
+};
+use crate::{
+    capabilities::KeyStrength,
+    config::SealConfig,
+    error::{HsmError, HsmFault},
+    pkcs11::config::HsmConfig,
+    report::{KeyInspection, KeyObjectAttributes, KeyPresence, ProvedKeyObject},
+};
 
-/// The attributes of the decryption key, and of its HMAC key if it has one.
-pub(crate) type SealKeyAttributes = (KeyObjectAttributes, Option<KeyObjectAttributes>);
+/// Searches for the key of `version` anew, because a pinned handle outlives a destroyed key.
+pub(crate) fn inspect(
+    conn: &HsmConnection,
+    session: &Session,
+    config: &SealConfig,
+    version: u32,
+    hsm_config: &HsmConfig,
+) -> Result<KeyInspection, HsmFault> {
+    let record = config.key(version);
+    let record = record.ok_or(HsmError::KeyUnknown { version })?;
+    let inspection = |key, hmac| KeyInspection {
+        token: Some(conn.token.clone()),
+        key,
+        hmac: record.hmac_label.as_ref().and(hmac),
+    };
+    let proved = |object| {
+        KeyPresence::Proved(ProvedKeyObject {
+            attributes: read_object_attributes(session, object),
+            strength: read_strength(session, object),
+        })
+    };
 
-pub(crate) fn read(session: &Session, key: &KeyHandles) -> SealKeyAttributes {
-    let read_object = |object| read_object_attributes(session, object);
-    (read_object(key.decrypt), key.hmac.map(read_object))
+    let (key, hmac) = match find::resolve_key(conn, config, record, hsm_config) {
+        Ok(key) => {
+            let handles = key.handles;
+            return Ok(inspection(
+                proved(handles.decrypt),
+                handles.hmac.map(proved),
+            ));
+        }
+        Err(HsmFault::Classified(HsmError::KeyForeign { .. })) => {
+            (KeyPresence::Replaced, KeyPresence::Unproved)
+        }
+        Err(missing @ HsmFault::Classified(HsmError::KeyMissing { .. })) => {
+            let siblings = config.keys().iter().filter(|key| key.version != version);
+            let siblings: Vec<_> = siblings.collect();
+            let by_id = SearchById::from_config(hsm_config);
+            let KeySearchResult::Incomplete { has_key, has_hmac } =
+                find::locate(session, record, by_id, &siblings)?
+            else {
+                return Err(missing);
+            };
+            let presence = |is_found| match is_found {
+                true => KeyPresence::Unproved,
+                false => KeyPresence::Missing,
+            };
+            (presence(has_key), presence(has_hmac))
+        }
+        Err(fault) => return Err(fault),
+    };
+
+    // A module that has lost its token or its login may find no key at all.
+    if let Some(active) = conn.active_key() {
+        find::resolve_key(conn, config, &active.record, hsm_config)?;
+    }
+    Ok(inspection(key, Some(hmac)))
 }
 
 pub(crate) fn read_object_attributes(
@@ -35,13 +94,16 @@ pub(crate) fn read_object_attributes(
 
 /// Reads the strength of a secret key, or of the private half of an RSA key.
 pub(crate) fn read_strength(session: &Session, object: ObjectHandle) -> KeyStrength {
-    let bits = |attribute_type| match read_one(session, object, attribute_type)? {
-        Attribute::ValueLen(bytes) => u64::from(bytes).checked_mul(8),
-        Attribute::Modulus(modulus) => {
-            let significant = modulus.iter().skip_while(|byte| **byte == 0).count();
-            u64::try_from(significant).ok()?.checked_mul(8)
+    let bits = |attribute_type| {
+        let attribute = read_one(session, object, attribute_type)?;
+        if let Attribute::ValueLen(bytes) = attribute {
+            return u64::from(bytes).checked_mul(8);
         }
-        _ => None,
+        let Attribute::Modulus(modulus) = attribute else {
+            return None;
+        };
+        let significant = modulus.iter().skip_while(|byte| **byte == 0).count();
+        u64::try_from(significant).ok()?.checked_mul(8)
     };
     let size_attributes = [AttributeType::ValueLen, AttributeType::Modulus];
 

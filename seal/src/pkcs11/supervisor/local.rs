@@ -29,7 +29,7 @@ use crate::{
     pkcs11::{
         config::HsmConfig,
         keys::{
-            attributes::{self, SealKeyAttributes},
+            attributes,
             conn::HsmConnection,
             crypto::SealKeyDescriptor,
             find::{self, KeySearch},
@@ -39,6 +39,7 @@ use crate::{
             trial,
         },
     },
+    report::KeyInspection,
     secret::{SecretBytes, SecretString},
 };
 
@@ -193,10 +194,14 @@ impl InProcessModule {
         .await
     }
 
-    pub(crate) async fn attributes(&self, version: u32) -> Result<SealKeyAttributes, HsmError> {
+    pub(crate) async fn inspect_key(
+        &self,
+        config: SealConfig,
+        version: u32,
+    ) -> Result<KeyInspection, HsmError> {
+        let hsm_config = Arc::clone(&self.shared.config);
         self.call(1, None, move |conn, session| {
-            let key = conn.key(version).ok_or(HsmError::KeyUnknown { version })?;
-            Ok(attributes::read(session, &key.handles))
+            attributes::inspect(conn, session, &config, version, &hsm_config)
         })
         .await
     }

@@ -1,11 +1,11 @@
 //! The seal report: which layer and key protect every stored value, and where protection is
 //! missing.
 //!
-//! It is built from the mount table, the headers of stored values and the seal keys. It is returned
-//! in pages, whose lists the client concatenates.
+//! It is built from the mount table, the headers of stored values, the seal keys and what each node
+//! reports about them. It is returned in pages, whose lists the client concatenates.
 //!
 //! Invariants
-//! - No secret is decrypted, and no name below a mount is reported.
+//! - No name below a mount is reported. A secret is decrypted only to verify it, and is discarded.
 //! - A mount is in exactly one page, with its complete counts.
 //! - A value's required layer follows from its path and its mount's settings, never from
 //!   `disable_sealwrap`. Its header decides only where nothing else records the layer: for a
@@ -13,16 +13,18 @@
 //!   A root token, the root key, the keyring or the recovery key may be in an envelope
 //!   (`EnvelopeOnly`) if the seal key cannot encrypt it in one call.
 
+mod evidence;
 mod protection;
 mod scan;
 mod secrets;
+mod verification;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use strongroom_kit::fips;
 use strongroom_responses::seal_report::{
-    AlgorithmReport, MountReport, SealReportFinding, SealReportKey, SealReportPage,
-    SecurityParameterReport,
+    AlgorithmReport, MountReport, ProtectionGroup, SealReportFinding, SealReportKey,
+    SealReportPage, SecurityParameterReport, VerificationReport,
 };
 
 pub(crate) use self::scan::{SealReportBudget, SealReportPosition};
@@ -30,13 +32,19 @@ use self::{
     protection::{ProtectionChecker, layer_name},
     scan::{HeaderCounts, STORED_RESPONSES_FOLDER, StoredValueClass},
     secrets::MountSecretPaths,
+    verification::VerificationProgress,
 };
-use super::mounts::{
-    Mount, MountTable,
-    seal_wrap::{SealWrapConfig, SealWrapMode},
+use super::{
+    mounts::{
+        Mount, MountTable,
+        seal_wrap::{SealWrapConfig, SealWrapMode},
+    },
+    rewrap::ValueCounts,
 };
 use crate::{
-    ports::{OuterEncryption, ReportedKey, SealInventory, ValueHeader},
+    ports::{
+        CoreKeyVerification, OuterEncryption, ReportedKey, SealEvidence, SealInventory, ValueHeader,
+    },
     storage::{Layer, Storage, StorageError},
 };
 
@@ -55,12 +63,56 @@ pub(crate) struct SealReportCounts<'t> {
     finished: Vec<(Option<&'t Mount>, HeaderCounts)>,
     next: Option<SealReportPosition>,
     default_mode: SealWrapMode,
+    is_first: bool,
+    /// The totals since the first page, if the report decrypts the values.
+    verification: Option<VerificationReport>,
+    /// The findings about values of the finished folders that do not decrypt.
+    undecryptable: Vec<SealReportFinding>,
 }
 
 impl SealReportCounts<'_> {
     pub(crate) fn is_last(&self) -> bool {
         self.next.is_none()
     }
+
+    /// Adds the verification of the keys that are stored outside every folder.
+    pub(crate) fn add_verified_core_keys(&mut self, outcomes: Vec<CoreKeyVerification>) {
+        let mut progress = VerificationProgress {
+            totals: self.verification.unwrap_or_default(),
+            ..VerificationProgress::default()
+        };
+        for (class, failure) in outcomes {
+            progress.record(failure);
+            self.undecryptable.extend(progress.take_findings(class));
+        }
+        self.verification = Some(progress.totals);
+    }
+
+    /// Whether `key` is active or wraps stored values. `None` if neither this page nor the last
+    /// rewrap shows that.
+    fn is_in_use(&self, key: &ReportedKey, rewrapped: Option<&ValueCounts>) -> Option<bool> {
+        let mut groups = self.finished.iter().flat_map(|(_, counts)| counts.keys());
+        let wraps_values = groups.any(|(class, header)| {
+            *class != StoredValueClass::StoredResponse
+                && header.outer > OuterEncryption::Barrier
+                && header.version == key.version
+        });
+        if key.state == "active" || wraps_values {
+            Some(true)
+        } else if self.is_first || key.state == "prepared" {
+            Some(false)
+        } else {
+            Some(rewrapped?.of_version(key.version)? > 0)
+        }
+    }
+}
+
+/// What is known about the seal keys. Only the last page needs more than `inventory`.
+pub(crate) struct SealKeyFacts {
+    pub(crate) inventory: SealInventory,
+    pub(crate) evidence: Option<SealEvidence>,
+    /// The counts of the last rewrap.
+    pub(crate) rewrapped: Option<ValueCounts>,
 }
 
 /// Counts the values for one page, beginning at `start`. Goes in the order of the storage folders,
@@ -86,14 +138,25 @@ pub(crate) async fn count_page<'t>(
         folders.insert(folder, Some(&**mount));
     }
 
+    let is_first = start.folder.is_empty();
+    let mut verification = start.verification.take();
+    if let Some(progress) = &mut verification
+        && !folders.contains_key(&start.folder)
+    {
+        // Their mount was removed.
+        progress.failures.clear();
+    }
+
     let mut finished = Vec::new();
-    let mut next = None;
+    let mut undecryptable = Vec::new();
+    let mut next: Option<SealReportPosition> = None;
     for (folder, mount) in folders.split_off(&start.folder) {
         let mut position = if folder == start.folder {
             std::mem::take(&mut start)
         } else {
             SealReportPosition::start_of(folder)
         };
+        position.verification = verification.take();
         let has_room = finished.is_empty() || (finished.len() < MOUNTS_PER_PAGE && budget.spend());
         let is_folder_finished = has_room
             && position
@@ -103,25 +166,44 @@ pub(crate) async fn count_page<'t>(
             next = Some(position);
             break;
         }
+
+        verification = position.verification;
+        if let Some(progress) = &mut verification {
+            let subject = mount.map_or("settings", |mount| mount.path.as_str());
+            undecryptable.extend(progress.take_findings(subject));
+        }
         finished.push((mount, position.counts));
     }
 
+    let unfinished = next.as_ref().and_then(|next| next.verification.as_ref());
+    let progress = unfinished.or(verification.as_ref());
+    let totals = progress.map(|progress| progress.totals);
     Ok(SealReportCounts {
         finished,
         next,
+        is_first,
+        verification: totals,
+        undecryptable,
         default_mode: SealWrapConfig::load(storage).await?.default_mode,
     })
 }
 
-/// Builds a page. `seals` must have been read after `counts`, so that it has every key that a
+/// Builds a page. `facts` must have been read after `counts`, so that it has every key that a
 /// value refers to.
 pub(crate) fn build_page(
     storage: &Storage,
     table: &MountTable,
     counts: SealReportCounts<'_>,
-    seals: &SealInventory,
+    facts: SealKeyFacts,
 ) -> SealReportPage {
+    let mut inventory = facts.inventory;
+    if let Some(evidence) = &facts.evidence {
+        evidence::add_attributes(&mut inventory.keys, evidence);
+    }
+    let seals = &inventory;
+
     let mut page = SealReportPage {
+        verification: counts.verification,
         next_cursor: counts.next.as_ref().map(|next| next.to_cursor(storage)),
         fips: fips::ENABLED,
         ..SealReportPage::default()
@@ -133,7 +215,10 @@ pub(crate) fn build_page(
 
     if counts.is_last() {
         add_core_keys(&mut page, &mut checker, seals);
-        page.keys = seals.keys.iter().map(describe_key).collect();
+        for key in &seals.keys {
+            let in_use = counts.is_in_use(key, facts.rewrapped.as_ref());
+            page.keys.push(describe_key(key, in_use));
+        }
         page.algorithms = algorithms_outside_fips_module(table, &seals.keys);
         page.notes = notes(seals);
     }
@@ -152,6 +237,10 @@ pub(crate) fn build_page(
     page.mounts
         .sort_by(|left, right| left.path.cmp(&right.path));
     page.findings = checker.findings;
+    page.findings.extend(counts.undecryptable);
+    if let Some(evidence) = facts.evidence {
+        evidence::add_to_page(&mut page, evidence);
+    }
     page
 }
 
@@ -205,7 +294,7 @@ fn add_folder(
             StoredValueClass::Token => (Some("tokens"), "other tokens", Layer::Barrier),
             StoredValueClass::Secret => (None, secrets.name(), required),
             StoredValueClass::Other | StoredValueClass::UndecryptableName => {
-                (None, "other data", Layer::Barrier)
+                (None, ProtectionGroup::OTHER_DATA, Layer::Barrier)
             }
             StoredValueClass::WrappedBarrier => (None, WRAPPED_RESPONSES, Layer::Barrier),
             StoredValueClass::WrappedEnvelope => (None, WRAPPED_RESPONSES, Layer::SealWrapped),
@@ -251,12 +340,23 @@ fn add_folder(
         namespace: mount.namespace.path().to_owned(),
         kind: mount.kind.clone(),
         required_layer: layer_name(required).to_owned(),
+        seal_wrap_mode: mode_name(required).map(str::to_owned),
         state: state.map(str::to_owned),
         groups,
     });
 }
 
-fn describe_key(key: &ReportedKey) -> SealReportKey {
+fn mode_name(required: Layer) -> Option<&'static str> {
+    match required {
+        Layer::Barrier => None,
+        Layer::Direct { cached: false } => Some("direct-uncached"),
+        Layer::SealWrapped | Layer::HsmSealed | Layer::Direct { cached: true } => {
+            Some(layer_name(required))
+        }
+    }
+}
+
+fn describe_key(key: &ReportedKey, in_use: Option<bool>) -> SealReportKey {
     SealReportKey {
         seal: key.seal.clone(),
         seal_type: key.seal_type.to_owned(),
@@ -269,6 +369,8 @@ fn describe_key(key: &ReportedKey) -> SealReportKey {
         in_hsm: key.in_hsm,
         attributes: key.attributes,
         error: key.error.clone(),
+        in_use,
+        ..SealReportKey::default()
     }
 }
 

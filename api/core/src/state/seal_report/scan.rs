@@ -1,5 +1,5 @@
-//! Counts the headers of the values in one folder, and encodes the cursor with which another
-//! request continues the count.
+//! Counts the headers of the values in one folder, verifies the values on request, and encodes the
+//! cursor with which another request continues.
 //!
 //! It serves the seal report, which shows the layer and key of every stored value. `Whole` is a
 //! value that the seal key has encrypted in one call, and `EnvelopeOnly` one that it could not.
@@ -9,7 +9,10 @@ use std::{collections::BTreeMap, time::Instant};
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use strongroom_kit::Failure;
 
-use super::secrets::{MountSecretPaths, is_in_folder};
+use super::{
+    secrets::{MountSecretPaths, is_in_folder},
+    verification::{EncodedProgress, VerificationProgress},
+};
 use crate::{
     ports::{OuterEncryption, ValueHeader},
     state::{
@@ -73,12 +76,27 @@ pub(crate) struct SealReportPosition {
     /// folder. In [`STORED_RESPONSES_FOLDER`], a log index in decimal.
     pub(super) after: Vec<u8>,
     pub(super) counts: HeaderCounts,
+    /// Set if the report decrypts the values.
+    pub(super) verification: Option<VerificationProgress>,
 }
 
 /// Class, outer layer, version, parts and count.
 type EncodedHeaderCount = (usize, usize, u32, u8, u64);
 
 impl SealReportPosition {
+    /// The start of a report, which decrypts every value if `verifies`.
+    pub(crate) fn start(verifies: bool) -> Self {
+        Self {
+            verification: verifies.then(VerificationProgress::default),
+            ..Self::default()
+        }
+    }
+
+    /// Whether the report decrypts the values.
+    pub(crate) fn verifies(&self) -> bool {
+        self.verification.is_some()
+    }
+
     pub(super) fn start_of(folder: String) -> Self {
         Self {
             folder,
@@ -110,6 +128,13 @@ impl SealReportPosition {
             for key in &keys {
                 if let Some(value) = storage.stored_value(key).await? {
                     let path = storage.barrier().path(key).ok().flatten();
+                    if let Some(verification) = &mut self.verification {
+                        let failure = match &path {
+                            Some(path) => storage.verification_failure(path, &value).await?,
+                            None => Some("their names are damaged".to_owned()),
+                        };
+                        verification.record(failure);
+                    }
                     let class = match (path, cubbyhole) {
                         (None, _) => StoredValueClass::UndecryptableName,
                         (Some(path), None) => self.classify(&path, secrets),
@@ -152,6 +177,10 @@ impl SealReportPosition {
                         .counts
                         .entry((StoredValueClass::StoredResponse, parse_header(stored)))
                         .or_default() += 1;
+                    // A response is bound to its request ID, which only a retry supplies.
+                    if let Some(verification) = &mut self.verification {
+                        verification.totals.skipped += 1;
+                    }
                     if !budget.spend() {
                         return Ok(false);
                     }
@@ -185,7 +214,12 @@ impl SealReportPosition {
             (*class as usize, outer, header.version, header.parts, *count)
         });
         let tally: Vec<EncodedHeaderCount> = tally.collect();
-        let json = serde_json::json!([self.folder, tally]).to_string();
+        // Version 0.2.0 continues the first form. It rejects the second, as it cannot verify.
+        let json = match &self.verification {
+            None => serde_json::json!([self.folder, tally]),
+            Some(progress) => serde_json::json!([self.folder, tally, progress.to_tuple()]),
+        };
+        let json = json.to_string();
         let [json, after] =
             [json.as_bytes(), &self.after].map(|bytes| BASE64_URL_SAFE_NO_PAD.encode(bytes));
         let body = format!("{json}.{after}");
@@ -217,8 +251,12 @@ impl SealReportPosition {
         let outers = [O::Unrecognized, O::Barrier, O::Envelope, O::EnvelopeOnly, O::Whole, O::Direct];
         let (json, after) = body.split_once('.')?;
         let json = BASE64_URL_SAFE_NO_PAD.decode(json).ok()?;
-        let (folder, encoded_counts): (String, Vec<EncodedHeaderCount>) =
-            serde_json::from_slice(&json).ok()?;
+        let verifying: Option<(String, Vec<EncodedHeaderCount>, EncodedProgress)> =
+            serde_json::from_slice(&json).ok();
+        let ((folder, encoded_counts), progress) = match verifying {
+            Some((folder, counts, progress)) => ((folder, counts), Some(progress)),
+            None => (serde_json::from_slice(&json).ok()?, None),
+        };
 
         let mut tally = HeaderCounts::new();
         for (class, outer, version, parts, count) in encoded_counts {
@@ -239,6 +277,7 @@ impl SealReportPosition {
             folder,
             after: BASE64_URL_SAFE_NO_PAD.decode(after).ok()?,
             counts: tally,
+            verification: progress.map(VerificationProgress::from_tuple),
         })
     }
 }

@@ -6,8 +6,8 @@ use async_trait::async_trait;
 
 use crate::{
     ports::{
-        ClusterError, ClusterKeys, OuterEncryption, RequestId, SealInventory, StoreError,
-        ValueHeader,
+        ClusterError, ClusterKeys, CoreKeyVerification, OuterEncryption, RequestId, SealEvidence,
+        SealInventory, StoreError, ValueHeader,
     },
     state::{
         rewrap::ValueCounts,
@@ -61,12 +61,27 @@ pub trait NodeKeyManagement: Send + Sync {
         }
     }
     /// The seal keys, for the seal report (which keys and layers protect the stored values).
-    /// Queries the HSMs for key attributes only if `attributes_until` gives a deadline.
+    /// Queries the HSMs for key attributes only if `attributes_until` gives a deadline, which it
+    /// never does for a node that has [`NodeKeyManagement::seal_evidence`].
     async fn seal_inventory(
         &self,
         _attributes_until: Option<Instant>,
     ) -> Result<SealInventory, StorageError> {
         let reason = "this node cannot report on its seals";
+        Err(StoreError::Fatal(reason.to_owned()).into())
+    }
+    /// Asks every member about its tokens and seal keys, for the seal report. What is not reported
+    /// by `deadline` is unknown. `None` if this node cannot ask.
+    async fn seal_evidence(
+        &self,
+        _deadline: Instant,
+    ) -> Result<Option<SealEvidence>, StorageError> {
+        Ok(None)
+    }
+    /// Decrypts the root key, the recovery key and the keyring with every seal that has wrapped
+    /// them. Fails if one of those seals is unavailable.
+    async fn verify_core_keys(&self) -> Result<Vec<CoreKeyVerification>, StorageError> {
+        let reason = "this node cannot verify its keys";
         Err(StoreError::Fatal(reason.to_owned()).into())
     }
     /// For a value that this node cannot decrypt, fails if another member may be able to. `key` is

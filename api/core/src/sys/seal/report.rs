@@ -5,17 +5,22 @@ use std::time::{Duration, Instant};
 
 use schemars::JsonSchema;
 use serde::Deserialize;
-use strongroom_kit::{Data, Endpoint, Failure, read};
+use strongroom_kit::{Data, Endpoint, Failure, read, time};
 use strongroom_responses::seal_report::SealReportPage;
 
 use crate::{
-    state::seal_report::{self, SealReportBudget, SealReportPosition},
+    state::{
+        rewrap,
+        seal_report::{self, SealKeyFacts, SealReportBudget, SealReportPosition},
+    },
     sys::{Sys, SysContext},
 };
 
 const MAX_VALUES: usize = 100_000;
 /// The maximum time that one request spends counting values.
 const MAX_COUNT_DURATION: Duration = Duration::from_secs(2);
+/// The maximum time that the last page waits for the other nodes and for the HSMs.
+const MAX_EVIDENCE_DURATION: Duration = Duration::from_secs(8);
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
@@ -36,6 +41,10 @@ struct SealReportRequest {
     #[serde(default)]
     #[schemars(extend("default" = 100_000))]
     limit: Option<usize>,
+    /// Whether to decrypt every value through all its layers, with every seal that has wrapped it.
+    /// Must be the same for all pages.
+    #[serde(default)]
+    verify: bool,
 }
 
 async fn read_seal_report(
@@ -52,9 +61,14 @@ async fn read_seal_report(
     // Wait for a read index even if the client accepts stale reads.
     storage.linearize(sys.deadline).await?;
     let start_position = match params.cursor.as_str() {
-        "" => SealReportPosition::default(),
+        "" => SealReportPosition::start(params.verify),
         cursor => SealReportPosition::from_cursor(storage, cursor)?,
     };
+    if start_position.verifies() != params.verify {
+        return Err(Failure::bad_request(
+            "verify must be the same for all pages of a report",
+        ));
+    }
 
     let table = sys.mounts().await?;
     let now = Instant::now();
@@ -71,17 +85,31 @@ async fn read_seal_report(
             deadline: count_deadline,
         },
     );
-    let counted = counting.await?;
+    let mut counted = counting.await?;
 
-    // Only the last page queries the HSM for its keys' PKCS#11 attributes. If the HSM hangs, they
-    // are reported as unknown instead of failing the request.
-    let attributes_until = counted.is_last().then(|| count_deadline + remaining / 4);
-    let seals = sys
-        .node
-        .key_management()
-        .seal_inventory(attributes_until)
-        .await?;
-    let mut page = seal_report::build_page(storage, &table, counted, &seals);
+    // Only the last page queries the nodes and their HSMs. What they do not report in time is
+    // unknown, instead of failing the request.
+    let key_management = sys.node.key_management();
+    let (mut evidence, mut rewrapped, mut attributes_until) = (None, None, None);
+    if counted.is_last() {
+        if params.verify {
+            counted.add_verified_core_keys(key_management.verify_core_keys().await?);
+        }
+        let deadline = Instant::now() + MAX_EVIDENCE_DURATION.min(remaining / 4);
+        evidence = key_management.seal_evidence(deadline).await?;
+        attributes_until = evidence.is_none().then_some(deadline);
+        // A damaged record of the rewrap must not prevent the report that would show it.
+        rewrapped = rewrap::value_counts(storage).await.ok();
+    }
+    let facts = SealKeyFacts {
+        inventory: key_management.seal_inventory(attributes_until).await?,
+        evidence,
+        rewrapped,
+    };
+
+    let mut page = seal_report::build_page(storage, &table, counted, facts);
+    page.version = Some(env!("CARGO_PKG_VERSION").to_owned());
+    page.time = time::checked_rfc3339(cx.request.now_ms);
     page.complete = params.cursor.is_empty() && page.next_cursor.is_none();
     Ok(Data(page))
 }
