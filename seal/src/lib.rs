@@ -54,6 +54,7 @@ pub mod shares;
 mod slots;
 mod software;
 mod sync;
+pub mod usage;
 pub mod wrap;
 
 use subtle::ConstantTimeEq;

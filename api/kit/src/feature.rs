@@ -66,6 +66,8 @@ pub enum Feature {
     StrictPolicies,
     /// Names are stored in Vault's lower case: see [`case`](crate::case).
     FoldedNames,
+    /// The cluster stores the number of AES-GCM encryptions with each seal key.
+    SealKeyUsage,
     /// A restore leaves the cluster paused, as an import does.
     PausedRestore,
     /// Snapshots are loaded for reading and recovering secrets, and policies have the `recover`
@@ -95,6 +97,7 @@ impl Feature {
             | Self::SealWrappedResponses
             | Self::StrictPolicies
             | Self::FoldedNames
+            | Self::SealKeyUsage
             | Self::PausedRestore
             | Self::LoadedSnapshots => 3,
         }
@@ -118,6 +121,7 @@ impl Feature {
             Self::SealWrappedResponses => "seal-wrapping stored responses",
             Self::FoldedNames => "storing names in Vault's lower case",
             Self::StrictPolicies => "strict policies",
+            Self::SealKeyUsage => "counting the encryptions of seal keys",
             Self::PausedRestore => "restoring into the paused state",
             Self::LoadedSnapshots => "recovering secrets from a snapshot",
             Self::ConsoleSessions => "storing console sessions",

@@ -220,6 +220,7 @@ pub(crate) const EXTRA_ENCODINGS: &[&str] = &[
     "seal EnvelopeSuite::from_u8",
     "seal associated_data",
     "seal core_key",
+    "seal counter_name",
     "seal encode_dek",
     "seal encode_whole",
 ];

@@ -196,6 +196,7 @@ fn build_shared_state(
         config: Arc::clone(config),
         seals: watch::Sender::new(config.seals()),
         hsm,
+        seal_key_usage: Arc::default(),
         phase: ArcSwap::from_pointee(initial_phase(config)),
         lifecycle_requests,
         restore_coordinator: Arc::default(),

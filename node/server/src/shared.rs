@@ -15,7 +15,7 @@ use strongroom_core::{
     restore::{RestoreRequest, SnapshotReport},
 };
 use strongroom_seal::{
-    config::SealConfig,
+    config::{SealConfig, SealKey},
     hsm::{Hsm, SealHealth},
 };
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -29,7 +29,11 @@ use crate::{
         staging::{RestoreCoordinator, RestoreId, RestoreKind},
     },
     handles::HostHandle,
-    keys::{snapshot_keys::ShareProgress, unseal_attempt::SharedUnsealAttempt},
+    keys::{
+        snapshot_keys::ShareProgress,
+        unseal_attempt::SharedUnsealAttempt,
+        usage::{SealKeyEncryptions, SealKeyUsage},
+    },
     restore::{
         key_proof::KeyProver,
         retryable_error,
@@ -131,6 +135,7 @@ pub(crate) struct SharedNodeState {
     /// The `seal` stanzas of `config`, or those of the latest reload.
     pub(crate) seals: watch::Sender<SealStanzas>,
     pub(crate) hsm: Hsm,
+    pub(crate) seal_key_usage: Arc<SealKeyUsage>,
     pub(crate) phase: ArcSwap<NodePhase>,
     pub(crate) lifecycle_requests: mpsc::Sender<LifecycleRequest>,
     /// The unseal keys that operators have provided so far.
@@ -303,6 +308,13 @@ impl SharedNodeState {
         self.unsealed()?.key_store.seal_proof_failure()
     }
 
+    /// The cluster's encryptions with `part`, or `None` if it is not an AES-GCM key or the count is
+    /// unknown.
+    pub(crate) fn seal_key_encryptions(&self, part: &SealKey) -> Option<SealKeyEncryptions> {
+        let bundle = self.unsealed()?.key_store.bundle.load_full();
+        self.seal_key_usage.encryptions(&bundle.config, part)
+    }
+
     /// The warnings for `sys/seal-status`: what keeps the node from serving, and the state of its
     /// seals.
     pub(crate) fn warnings(&self, phase: &NodePhase) -> Vec<String> {
@@ -332,6 +344,7 @@ impl SharedNodeState {
         }
         if let NodePhase::Unsealed(unsealed) = phase {
             let bundle = unsealed.key_store.bundle.load();
+            warnings.extend(self.seal_key_usage.warnings(&bundle.config));
             let unavailable_seals = self.hsm.unavailable_seals(&bundle.config).into_iter();
             warnings.extend(unavailable_seals.map(|name| {
                 format!(

@@ -8,7 +8,9 @@ use std::{
 use strongroom_base::errors::format_chain;
 use strongroom_raft::{NextLeader, Raft};
 
-use crate::{cluster::leave, shared::SharedNodeState, unsealed_node::UnsealedNode};
+use crate::{
+    cluster::leave, shared::SharedNodeState, tasks::seal_key_usage, unsealed_node::UnsealedNode,
+};
 
 /// Closing the stores takes longer than this only on a hung disk.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -88,6 +90,12 @@ fn has_other_voters(unsealed: &UnsealedNode) -> bool {
 /// Stops Raft and closes the HSM, after the listeners have drained.
 pub(crate) async fn close(shared: &SharedNodeState) {
     if let Some(unsealed) = shared.unsealed() {
+        seal_key_usage::finish(
+            &shared.seal_key_usage,
+            &unsealed.key_store,
+            &unsealed.serving,
+        )
+        .await;
         shut_down_raft(&unsealed).await;
     }
     if tokio::time::timeout(CLOSE_TIMEOUT, shared.hsm.shutdown())

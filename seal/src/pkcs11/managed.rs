@@ -26,6 +26,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use metrics::{Counter, counter, describe_counter};
 use sha2::{Digest as _, Sha256};
 
 pub use super::{
@@ -218,6 +219,7 @@ impl ManagedKeyPool {
         associated_data: &[u8],
     ) -> Result<Vec<u8>, HsmError> {
         let aad = aes::associated_data(associated_data);
+        encryption_counter(token, &name.label).increment(1);
         let operation = ManagedKeyOperation::Encrypt { name, public, aad };
         Ok(self.run(token, pin, operation, plaintext).await?.to_vec())
     }
@@ -236,8 +238,14 @@ impl ManagedKeyPool {
         associated_data: &[u8],
     ) -> Result<SecretBytes, HsmError> {
         let aad = aes::associated_data(associated_data);
+        let label = name.label.clone();
         let operation = ManagedKeyOperation::Decrypt { name, public, aad };
-        self.run(token, pin, operation, encrypted).await
+        let plaintext = self.run(token, pin, operation, encrypted).await;
+        // The key encrypts a test value before a ciphertext is rejected.
+        if matches!(plaintext, Err(HsmError::Rejected)) {
+            encryption_counter(token, &label).increment(1);
+        }
+        plaintext
     }
 
     async fn run(
@@ -394,6 +402,19 @@ impl ManagedKeyPool {
         };
         IsolatedModule::start(Arc::new(config), pin.into(), self.helper.clone())
     }
+}
+
+/// Returns the metric of this node's encryptions with the AES key `label`.
+fn encryption_counter(token: &ManagedKeyToken, label: &str) -> Counter {
+    describe_counter!(
+        "strongroom.managed_key_encryptions_total",
+        "AES-GCM encryptions with a managed key on this node; one key allows 4294967296 in all"
+    );
+    counter!(
+        "strongroom.managed_key_encryptions_total",
+        "library" => token.library.clone(),
+        "key_label" => label.to_owned(),
+    )
 }
 
 /// Calls [`guard::reset`] for all PIN guards of `library`, and clears the node's record of rejected

@@ -11,18 +11,24 @@ use crate::{
     nonce::NonceGenerator,
     primitives::Aes256Gcm,
     secret::SecretBytes,
+    usage::KeyUsage,
 };
 
 /// A software key with its version in the seal configuration. Wiped when the last clone is dropped.
 #[derive(Clone)]
 pub(crate) struct SoftwareKey {
     pub(crate) version: u32,
+    pub(super) usage: KeyUsage,
     key: Arc<Zeroizing<[u8; 32]>>,
 }
 
 impl SoftwareKey {
     pub(crate) fn new(version: u32, key: Arc<Zeroizing<[u8; 32]>>) -> Self {
-        Self { version, key }
+        Self {
+            version,
+            usage: KeyUsage::default(),
+            key,
+        }
     }
 
     pub(crate) fn from_bytes(version: u32, bytes: &[u8]) -> Result<Self, HsmError> {
@@ -53,6 +59,7 @@ impl SealCipher for SoftwareKey {
     }
 
     fn encrypt(&self, aad: &[u8], plaintext: &[u8]) -> Result<SealCiphertext, HsmFault> {
+        self.usage.count_encryption();
         let nonce = || NonceGenerator::for_key(self.bytes()).generate(&[aad, plaintext]);
         let encrypted = self.cipher().encrypt(&[], nonce, aad, plaintext);
         let parts = encrypted

@@ -21,6 +21,7 @@ use crate::{
     physical::UNSEAL_KEY_LABEL,
     secret::random_array,
     sync::{read_lock, write_lock},
+    usage::KeyUsage,
 };
 
 /// The decrypted keys, each with the fingerprint of its record.
@@ -66,7 +67,8 @@ impl SoftwareKeys {
     }
 
     /// Adds `key`, which must have decrypted the canary of `record`.
-    pub(crate) fn add(&self, record: &SealKey, key: SoftwareKey) {
+    pub(crate) fn add(&self, record: &SealKey, mut key: SoftwareKey) {
+        key.usage = KeyUsage::of(record);
         let mut opened = write_lock(&self.0);
         opened.push((record.fingerprint.clone(), key));
     }
@@ -170,7 +172,10 @@ pub(crate) async fn establish(protector: &KeyProtector, version: u32) -> Result<
         record.label.clone_from(&protected.id);
     }
     record.kept = Some(protected);
-    blob::activate_with_canary(&key, &record).map_err(into_hsm_error)
+    let record = blob::activate_with_canary(&key, &record).map_err(into_hsm_error)?;
+    // The canary, before which the key had no name to be counted under.
+    KeyUsage::of(&record).count_encryption();
+    Ok(record)
 }
 
 /// Decrypts the key of `record` with `protector`, bypassing the keys in memory, and proves it by

@@ -25,6 +25,7 @@ pub(crate) mod snapshot_keys;
 pub(crate) mod transit;
 pub(crate) mod trial;
 pub(crate) mod unseal_attempt;
+pub(crate) mod usage;
 
 use std::{sync::Arc, time::Duration};
 

@@ -52,7 +52,7 @@ use crate::{
     tasks::{
         audit_failover, autopilot, feature_level,
         readiness::{self, Readiness},
-        seal_failover,
+        seal_failover, seal_key_usage,
         serving::{self, CoreSupervisor},
         sweep, unseal_trial, usage_metrics,
     },
@@ -256,6 +256,10 @@ fn spawn_key_tasks(
     tasks.spawn(
         "seal failover",
         seal_failover::run(cluster(), key_store(), Arc::clone(&unsealed.seal_failover)),
+    );
+    tasks.spawn(
+        "seal key usage",
+        seal_key_usage::run(Arc::clone(&shared.seal_key_usage), key_store(), serving()),
     );
     tasks.spawn(
         "seal recovery",

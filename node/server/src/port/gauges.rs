@@ -202,6 +202,30 @@ fn add_seal_gauges(
         "1 while the HSM is available",
     );
 
+    if let Some(unsealed) = unsealed {
+        let bundle = unsealed.key_store.bundle.load();
+        for part in bundle.config.active_parts() {
+            let Some(encryptions) = shared.seal_key_encryptions(part) else {
+                continue;
+            };
+            let version = part.version.to_string();
+            let labels = [("seal", part.seal_name()), ("version", version.as_str())];
+            gauges.add(
+                "strongroom.seal_key_encryptions",
+                &labels,
+                to_f64(encryptions.count),
+                "Encryptions with the seal's active AES-GCM key in the whole cluster; one key \
+                 allows 4294967296",
+            );
+            gauges.add(
+                "strongroom.seal_key_counted_since_seconds",
+                &labels,
+                to_f64(encryptions.since_ms / 1000),
+                "Unix time from which the encryptions with the seal's active key are counted",
+            );
+        }
+    }
+
     if let Some(trial) = unsealed.and_then(|unsealed| unsealed.unseal_trial.load_full()) {
         gauges.add(
             "strongroom.could_unseal",

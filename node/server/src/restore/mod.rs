@@ -21,7 +21,8 @@
 //!   seal configuration has changed.
 //! - The cluster keeps its members, cluster ID, CA and DR replication state. Everything else comes
 //!   from the snapshot: tokens, mounts, secrets, the seal configuration and the recovery key. Only
-//!   CRL numbers and the paused state are amended, in the same step.
+//!   CRL numbers, the count of seal key encryptions and the paused state are amended, in the same
+//!   step.
 //! - A cluster that a restore has paused stays paused through every later restore.
 //! - Memory use does not grow with the snapshot.
 

@@ -4,7 +4,7 @@
 //! because the restore may be needed to recover from that very failure.
 //!
 //! *Amendments* are values that the restore writes on top of the snapshot's: higher CRL numbers
-//! (the *counters*) and the paused state.
+//! (the *counters*), the count of seal key encryptions, and the paused state.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,7 +26,10 @@ use crate::{
         snapshot_error::{bad_snapshot, spool_error, unavailable},
         staging,
     },
-    keys::adapters::{BarrierPort, SealWrapPort},
+    keys::{
+        adapters::{BarrierPort, SealWrapPort},
+        usage,
+    },
 };
 
 /// How long the comparison may delay a restore.
@@ -130,6 +133,9 @@ pub(crate) async fn prepare(
         plan.warnings.push(CRL_NUMBERS_WARNING.to_owned());
     }
     candidate.amendments = counters.unwrap_or_default().rows;
+    let replaced = core.map(Core::storage);
+    let counts = usage::restore_amendment(replaced, &candidate.bundle.config, &barrier).await;
+    candidate.amendments.extend(counts);
     if request.paused {
         let pause = snapshot.pause(&candidate.verified_archive.meta.id);
         let pause = pause.map_err(|error| pause_error(&error))?;

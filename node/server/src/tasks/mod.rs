@@ -6,6 +6,7 @@ pub(crate) mod feature_level;
 mod keyring;
 pub(crate) mod readiness;
 pub(crate) mod seal_failover;
+pub(crate) mod seal_key_usage;
 pub(crate) mod serving;
 pub(crate) mod startup_files;
 pub(crate) mod sweep;

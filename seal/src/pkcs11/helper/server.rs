@@ -103,7 +103,7 @@ impl NodeSocket {
     /// one.
     fn send(&self, build_message: impl FnOnce() -> HelperMessage, secret: &[u8]) {
         let mut socket = lock(&self.0);
-        let frame = wire::encode(&build_message(), secret);
+        let frame = wire::encode_message(&build_message(), secret);
         if let Err(error) = frame.and_then(|frame| socket.write_all(&frame)) {
             tracing::debug!(%error, "the node closed the connection to the helper process");
             // Makes `serve` return. Fails if the socket is already closed.

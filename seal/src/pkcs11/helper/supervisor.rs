@@ -219,7 +219,7 @@ impl HelperLink {
     /// Handles messages until the helper must be replaced. Returns the reason.
     fn read_messages(&self, socket: &UnixStream) -> String {
         let error = loop {
-            match wire::receive(socket) {
+            match wire::receive_message(socket) {
                 Ok((
                     HelperMessage::Status {
                         health,

@@ -18,6 +18,7 @@ use crate::{
         managed::operation::ManagedKeyOperation, provision::SealKeySpec,
     },
     secret::SecretBytes,
+    usage,
 };
 
 /// Applies to each of the two parts. The largest seal configuration fits.
@@ -122,6 +123,18 @@ pub(super) enum HelperMessage {
     Seed,
     /// The helper must be replaced, for the given reason.
     RestartRequired(String),
+}
+
+/// Encodes a frame from the helper, with the encryptions that it has counted since its last one.
+pub(super) fn encode_message(message: &HelperMessage, secret: &[u8]) -> io::Result<SecretBytes> {
+    encode(&(usage::take(), message), secret)
+}
+
+/// Receives a frame from the helper, and counts its encryptions in this process.
+pub(super) fn receive_message(reader: impl Read) -> io::Result<(HelperMessage, SecretBytes)> {
+    let ((encryptions, message), secret) = receive(reader)?;
+    usage::add(encryptions);
+    Ok((message, secret))
 }
 
 pub(super) fn encode(message: &impl Serialize, secret: &[u8]) -> io::Result<SecretBytes> {

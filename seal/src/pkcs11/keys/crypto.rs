@@ -34,6 +34,7 @@ use crate::{
     mechanism::{Mechanism, OaepHash},
     nonce::NonceGenerator,
     secret::SecretBytes,
+    usage::KeyUsage,
 };
 
 const TAG_BITS: u64 = 128;
@@ -45,6 +46,7 @@ const IV_GENERATOR_KEY: &[u8] = b"strongroom-hsm-iv/1";
 #[derive(Clone, Debug)]
 pub(crate) struct KeyHandles {
     pub(crate) version: u32,
+    pub(crate) usage: KeyUsage,
     pub(crate) mechanism: Mechanism,
     pub(crate) oaep_hash: OaepHash,
     /// The secret key, or the public half.
@@ -156,6 +158,7 @@ fn encrypt(
     aad: &[u8],
     plaintext: &[u8],
 ) -> Result<SealCiphertext, HsmFault> {
+    key.usage.count_encryption();
     match key.mechanism {
         Mechanism::AesGcm => encrypt_gcm(session, key, aad, plaintext),
         Mechanism::AesCbcPadHmac => {

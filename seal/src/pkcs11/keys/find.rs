@@ -23,6 +23,7 @@ use crate::{
     error::{HsmError, HsmFault, into_hsm_error, misconfigured_fault},
     mechanism::Mechanism,
     pkcs11::config::HsmConfig,
+    usage::KeyUsage,
 };
 
 /// Further objects with the same label are ignored.
@@ -206,6 +207,7 @@ pub(crate) fn locate(
     Ok(match (encrypt, decrypt) {
         (Some(encrypt), Some(decrypt)) if has_hmac => KeySearchResult::Complete(KeyHandles {
             version: key.version,
+            usage: KeyUsage::of(key),
             mechanism: key.mechanism,
             oaep_hash: key.oaep_hash.unwrap_or_default(),
             encrypt: encrypt.handle,

@@ -32,6 +32,7 @@ use crate::{
         crypto::KeyHandles,
     },
     secret::SecretBytes,
+    usage::KeyUsage,
 };
 
 /// Changing this makes all existing ciphertexts undecryptable.
@@ -207,6 +208,7 @@ fn fingerprint(session: &Session, key: ObjectHandle) -> Result<Vec<u8>, HsmFault
 fn gcm_handles(key: ObjectHandle) -> KeyHandles {
     KeyHandles {
         version: 0,
+        usage: KeyUsage::default(),
         mechanism: mechanism::Mechanism::AesGcm,
         oaep_hash: OaepHash::Sha256,
         encrypt: key,
