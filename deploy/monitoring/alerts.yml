@@ -192,6 +192,12 @@ groups:
         annotations:
           summary: "The barrier key was not rotated automatically"
           description: "Writes are rejected at 4,294,967,296 encryptions. Run `strongroom operator rotate`, and see docs/operations/key-rotation.md."
+      - alert: StrongroomSealKeyNotRotated
+        expr: max by (site, seal) (strongroom_seal_key_encryptions) >= 2147483648
+        labels: { severity: ticket }
+        annotations:
+          summary: "The key of the seal {{ $labels.seal }} has made half of the encryptions that AES-GCM allows"
+          description: "Replace it with `strongroom operator seal rotate` before 4,294,967,296 encryptions: nothing enforces that limit. See docs/operations/key-rotation.md."
       - alert: StrongroomLeadershipMoves
         expr: sum by (site) (increase(strongroom_role_changes_total{job="strongroom"}[1h])) > 12
         labels: { severity: ticket }

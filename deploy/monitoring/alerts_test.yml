@@ -185,3 +185,20 @@ tests:
         exp_samples:
           - { labels: '{alertname="StrongroomReplicationTwoPrimaries"}', value: 1 }
           - { labels: '{alertname="StrongroomNoLeader",site="north"}', value: 1 }
+  - name: one of two seal keys reaches half of its limit, and is rotated
+    interval: 1m
+    input_series:
+      - { series: 'strongroom_seal_key_encryptions{site="east",instance="a",seal="x",version="1"}', values: "2147483647x2 2147483648x2 stale" }
+      - { series: 'strongroom_seal_key_encryptions{site="east",instance="a",seal="x",version="2"}', values: "_x6 16384x4" }
+      - { series: 'strongroom_seal_key_encryptions{site="east",instance="a",seal="y",version="1"}', values: "2000000000x5 stale" }
+      - { series: 'strongroom_seal_key_encryptions{site="east",instance="b",seal="y",version="1"}', values: "2000000000x5 stale" }
+    promql_expr_test:
+      - expr: count by (alertname, seal) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples: []
+      - expr: count by (alertname, seal) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: [{ labels: '{alertname="StrongroomSealKeyNotRotated",seal="x"}', value: 1 }]
+      - expr: count by (alertname, seal) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples: []

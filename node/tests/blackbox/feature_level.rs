@@ -62,7 +62,11 @@ fn metric(cluster: &Cluster, node: usize) -> f64 {
     )
 }
 
-fn snapshot(cluster: &Cluster, action: &str, file: &str) -> strongroom_jepsen_tests::cli::Output {
+pub(crate) fn snapshot(
+    cluster: &Cluster,
+    action: &str,
+    file: &str,
+) -> strongroom_jepsen_tests::cli::Output {
     let file = cluster.dir().join(file);
     let command = [
         "operator",

@@ -59,6 +59,7 @@ mod restore_memory;
 mod restore_proof;
 mod retention;
 mod rotation;
+mod seal_key_usage;
 mod seal_keys;
 mod seal_proof;
 mod seal_report;

@@ -183,3 +183,17 @@ async fn a_seal_key_rewrapped_by_another_static_key_decrypts_old_values() {
         assert_eq!(hsm.prove_any_seal(&after).await.is_ok(), could_restart);
     }
 }
+
+#[tokio::test]
+async fn each_software_key_has_its_own_count_of_encryptions() {
+    let count = |config: &SealConfig| {
+        let name = crate::usage::counter_name(config.active().unwrap()).unwrap();
+        crate::usage::process_counts()[&name]
+    };
+    let (hsm, used) = initialized(vec![key("a", 1)]).await;
+    let (_, unused) = initialized(vec![key("a", 1)]).await;
+    hsm.wrap_core("core/x", b"value").await.unwrap();
+    SealWrapper::new(hsm).wrap("p", b"value").await.unwrap();
+    // Both have encrypted their canary.
+    assert_eq!((count(&used), count(&unused)), (3, 1));
+}

@@ -2,12 +2,12 @@
 
 use std::{fs, time::Duration};
 
-use crate::common::{Token, block_on, establish, isolated, until};
-use strongroom_seal::entropy;
+use crate::common::{Token, block_on, establish, eventually, isolated, until};
 use strongroom_seal::hsm::{
     Hsm, HsmConfig, HsmError, Mechanism, SealHealth,
     helper::{self, HsmHelperConfig},
 };
+use strongroom_seal::{entropy, usage, wrap::SealWrapper};
 
 /// Among the arguments of this program when it is the helper; no test has this name.
 const AS_HELPER: &str = "as-helper";
@@ -196,4 +196,36 @@ fn entropy_comes_before_the_first_call_and_again() {
             hsm.shutdown().await;
         });
     });
+}
+
+#[test]
+fn every_gcm_encryption_is_counted_under_its_physical_key() {
+    isolated(
+        "every_gcm_encryption_is_counted_under_its_physical_key",
+        |token| {
+            block_on(async {
+                let counted = || usage::process_counts().into_values().sum::<u64>();
+                let attempted = || token.calls("C_EncryptInit") as u64;
+                // The second round adopts the key that the first one has generated.
+                for config in [config(&token), token.chaos_config()] {
+                    let before = attempted();
+                    let (hsm, _) = opened(config).await;
+                    let wrapper = SealWrapper::new(hsm.clone());
+                    wrapper.wrap("p", b"value").await.unwrap();
+                    wrapper.wrap_direct("p", &[7; 20_000]).await.unwrap();
+                    assert!(attempted() > before + 5);
+                    // A probe may be in flight.
+                    eventually(async || match (counted(), attempted()) {
+                        (counted, attempted) if counted == attempted => Ok(()),
+                        (counted, attempted) => {
+                            Err(format!("{counted} of {attempted} are counted"))
+                        }
+                    })
+                    .await;
+                    hsm.shutdown().await;
+                }
+                assert_eq!(usage::process_counts().len(), 1);
+            });
+        },
+    );
 }

@@ -361,7 +361,9 @@ impl BootstrapNode {
             }
         };
 
-        hsm.establish_key(&intent).await.map_err(hsm_error)
+        let mut key = hsm.establish_key(&intent).await.map_err(hsm_error)?;
+        key.created_ms = Some(clock::now_ms());
+        Ok(key)
     }
 
     /// Returns the initial data (mounts, root token, cluster name), encrypted under the new

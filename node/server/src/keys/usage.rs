@@ -143,18 +143,20 @@ impl Ledger {
         let of = |counts: &EncryptionCounts| counts.get(&name).copied().unwrap_or_default();
         let pending = of(own).saturating_sub(of(&self.added));
 
-        // A later version that keeps a key records it as adopted.
+        // A later version that keeps a key records it as adopted. Only the first part of a version
+        // has its time.
         let was_counted_from_creation = |version: &SealKey| {
             let is_timely =
                 |created_ms| stored.since_ms.saturating_sub(created_ms) <= COUNT_START_TOLERANCE_MS;
-            version.origin == KeyOrigin::Generated
-                && counter_name(version).as_ref() == Some(&name)
-                && version.created_ms.is_some_and(is_timely)
+            let is_its_creation = |part: &SealKey| {
+                part.origin == KeyOrigin::Generated && counter_name(part).as_ref() == Some(&name)
+            };
+            version.created_ms.is_some_and(is_timely) && version.parts().any(is_its_creation)
         };
         Some(SealKeyEncryptions {
             count: stored.encryptions.saturating_add(pending),
             since_ms: stored.since_ms,
-            is_lower_bound: !config.parts().any(was_counted_from_creation),
+            is_lower_bound: !config.keys().iter().any(was_counted_from_creation),
         })
     }
 }
