@@ -406,6 +406,12 @@ impl SharedNodeState {
     }
 }
 
+/// The count of [`SharedNodeState::seal_key_encryptions`], which also tells since when it runs and
+/// whether it is only a lower bound.
+pub(crate) fn encryption_count(shared: &SharedNodeState, part: &SealKey) -> Option<u64> {
+    Some(shared.seal_key_encryptions(part)?.count)
+}
+
 /// How long after startup requests may be held for a node that is about to serve. A load balancer
 /// that has not noticed the restart still sends requests. A client with a shorter timeout gives up
 /// before the hold ends.

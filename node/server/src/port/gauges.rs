@@ -3,9 +3,13 @@
 use std::{path::Path, sync::atomic::Ordering};
 
 use strongroom_core::usage::{Tally, UsageCounts};
+use strongroom_seal::config::SealKey;
 use strongroom_telemetry::{GaugeSample, MetricSeries, process_start_ms};
 
-use crate::{shared::SharedNodeState, unsealed_node::UnsealedNode};
+use crate::{
+    shared::{SharedNodeState, encryption_count},
+    unsealed_node::UnsealedNode,
+};
 
 /// Linux counts CPU time in hundredths of a second on every platform that this server runs on.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -205,24 +209,7 @@ fn add_seal_gauges(
     if let Some(unsealed) = unsealed {
         let bundle = unsealed.key_store.bundle.load();
         for part in bundle.config.active_parts() {
-            let Some(encryptions) = shared.seal_key_encryptions(part) else {
-                continue;
-            };
-            let version = part.version.to_string();
-            let labels = [("seal", part.seal_name()), ("version", version.as_str())];
-            gauges.add(
-                "strongroom.seal_key_encryptions",
-                &labels,
-                to_f64(encryptions.count),
-                "Encryptions with the seal's active AES-GCM key in the whole cluster; one key \
-                 allows 4294967296",
-            );
-            gauges.add(
-                "strongroom.seal_key_counted_since_seconds",
-                &labels,
-                to_f64(encryptions.since_ms / 1000),
-                "Unix time from which the encryptions with the seal's active key are counted",
-            );
+            add_seal_key_gauges(gauges, shared, part);
         }
     }
 
@@ -242,6 +229,28 @@ fn add_seal_gauges(
                 "1 while the seal is available",
             );
         }
+    }
+}
+
+fn add_seal_key_gauges(gauges: &mut GaugeCollector, shared: &SharedNodeState, part: &SealKey) {
+    let version = part.version.to_string();
+    let labels = [("seal", part.seal_name()), ("version", version.as_str())];
+    if let Some(count) = encryption_count(shared, part) {
+        gauges.add(
+            "strongroom.seal_key_encryptions",
+            &labels,
+            to_f64(count),
+            "Encryptions with the seal's active AES-GCM key in the whole cluster; one key allows \
+             4294967296",
+        );
+    }
+    if let Some(encryptions) = shared.seal_key_encryptions(part) {
+        gauges.add(
+            "strongroom.seal_key_counted_since_seconds",
+            &labels,
+            to_f64(encryptions.since_ms / 1000),
+            "Unix time from which the encryptions with the seal's active key are counted",
+        );
     }
 }
 
