@@ -161,7 +161,7 @@ impl Ledger {
     }
 }
 
-/// This process's share in the counts. It outlives sealing and restores, as [`process_counts`] does.
+/// This process's ledger. Like [`process_counts`], it outlives sealing and restores.
 #[derive(Default)]
 pub(crate) struct SealKeyUsage(Mutex<Ledger>);
 
