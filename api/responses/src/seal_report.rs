@@ -178,6 +178,9 @@ pub struct SealReportKey {
     pub in_use: Option<bool>,
     /// The number of AES-GCM encryptions under the key. Null if unknown, or without a limit.
     pub encryptions: Option<u64>,
+    /// When counting began, in RFC 3339, if the key may have been used before. `encryptions` is
+    /// then a lower bound.
+    pub uncounted_before: Option<String>,
     /// The number of encryptions that the key may make. Null unless it is used with AES-GCM.
     pub encryption_limit: Option<u64>,
     /// The key's attributes as the HSM reports them. Null for a key that is not in an HSM.

@@ -404,8 +404,11 @@ fn key_row(key: &Value) -> Vec<String> {
         false => "n/a".to_owned(),
     }));
     row.push(display_field(key, "bits"));
+    let count = display_field(key, "encryptions");
+    let is_lower_bound = field_or_null(key, "uncounted_before").is_string();
     row.push(match field_or_null(key, "encryption_limit").as_u64() {
-        Some(limit) => format!("{} of {limit}", display_field(key, "encryptions")),
+        Some(limit) if is_lower_bound => format!("at least {count} of {limit}"),
+        Some(limit) => format!("{count} of {limit}"),
         None => "n/a".to_owned(),
     });
     row

@@ -20,6 +20,11 @@ fn report(cluster: &Cluster, code: i32) -> Value {
     cluster.strongroom(1, &command).expect(code).json()
 }
 
+fn report_with(cluster: &Cluster, flag: &str, code: i32) -> Value {
+    let command = [&COMMAND[..], &["-format=json", "-page-size=3", flag]].concat();
+    cluster.strongroom(1, &command).expect(code).json()
+}
+
 fn find<'v>(report: &'v Value, list: &str, field: &str, value: &str) -> &'v Value {
     let mut all = report[list].as_array().unwrap().iter();
     all.find(|one| one[field] == value)
@@ -78,6 +83,9 @@ fn the_report_shows_each_seal_and_a_value_that_one_has_not_wrapped() {
         protected
     );
 
+    let verified = report_with(&cluster, "-verify", 0);
+    assert!(verified["verification"]["verified"].as_u64().unwrap() >= 10);
+
     second.iter().for_each(Token::take_away);
     wait_for("a value that one seal has not wrapped", TIMEOUT, || {
         write(&cluster.client(1), "kv/partial", "v");
@@ -89,9 +97,37 @@ fn the_report_shows_each_seal_and_a_value_that_one_has_not_wrapped() {
         json!({ "code": "missing_seal", "subject": "kv/", "values": 1, "message": message });
     assert_eq!(partial["findings"], json!([finding]));
     assert!(find(&partial, "keys", "seal", "second")["attributes"]["local"].is_null());
+    let verify = [&COMMAND[..], &["-verify"]].concat();
+    let _ = cluster.strongroom(1, &verify).expect(2);
     second.iter().for_each(Token::give_back);
     wait_fully_wrapped(&cluster, 2);
     report(&cluster, 0);
+}
+
+#[test]
+fn every_node_is_asked_and_one_that_is_down_meets_no_requirement() {
+    let mut cluster = Cluster::initialized(3, BINARY);
+    let proved = report_with(&cluster, "-require=aes-256,non-extractable", 0);
+    assert_eq!(proved["cluster_id"], cluster.seal_status(1)["cluster_id"]);
+    for number in 1..=3 {
+        let node = find(&proved, "nodes", "node_id", cluster.name(number));
+        assert_eq!(node["version"], proved["version"]);
+        let seal = &node["seals"][0];
+        assert_eq!(seal["token"]["model"], "SoftHSM v2");
+        assert_eq!(seal["keys"][0]["location"], "software-token");
+        assert_eq!(seal["keys"][0]["iv_source"], "server");
+    }
+    let software = report_with(&cluster, "-require=hsm", 3);
+    assert_eq!(software["findings"], json!([]));
+    let mistyped = [&COMMAND[..], &["-require=aes-257"]].concat();
+    let _ = cluster.strongroom(1, &mistyped).expect(1);
+
+    let stopped = if cluster.leader() == 3 { 2 } else { 3 };
+    cluster.kill9(stopped);
+    let unproved = report_with(&cluster, "-require=aes-256", 3);
+    assert_eq!(unproved["requirements"][0]["met"], false);
+    let node = find(&unproved, "nodes", "node_id", cluster.name(stopped));
+    assert!(node["error"].is_string() && node["version"].is_null());
 }
 
 pub(crate) fn stored_responses_have_the_layer_of_their_mount_and_are_counted(
@@ -108,6 +144,8 @@ pub(crate) fn stored_responses_have_the_layer_of_their_mount_and_are_counted(
     let wrapped = cluster.strongroom(1, &read).ok().json();
 
     let report = report(cluster, 0);
+    let mode = &find(&report, "mounts", "path", "totp/")["seal_wrap_mode"];
+    assert_eq!(mode, "direct-uncached");
     let group = &find(&report, "mounts", "path", "cubbyhole/")["groups"][0];
     let counted = json!([group["contents"], group["layer"], group["values"]]);
     assert_eq!(counted, json!(["wrapped responses", "direct", 1]));

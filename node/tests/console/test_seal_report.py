@@ -15,7 +15,9 @@ def test_the_report_shows_layers_keys_and_attributes_but_no_names(admin, server)
     assert any("root tokens" in row and "direct" in row for row in page.texts("#parameters tbody tr"))
     assert page.texts("#seal-keys tbody td")[3] == "Yes" and "AES-SIV" in page.text
     assert "hidden-" not in page.source
+    assert "software token" in page.texts("#seal-keys tbody td") and "SoftHSM v2" in page.texts("#nodes tbody td")
     page.inspect("seal-report")
+    admin.finds("/ui/cluster/seal-report?verify=true", "Failed: 0.")
 
 
 def test_an_assessor_needs_only_the_report(browser, server):

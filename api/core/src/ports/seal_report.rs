@@ -68,18 +68,21 @@ pub struct SealEvidence {
     /// Every member, including those that have not responded.
     pub nodes: Vec<NodeSealReport>,
     /// An entry for each key that is used with AES-GCM.
-    pub encryptions: Vec<SealKeyEncryptions>,
+    pub encryptions: Vec<SealKeyEncryptionCount>,
 }
 
 /// The number of AES-GCM encryptions under one key of a seal.
 #[derive(Clone, Debug)]
-pub struct SealKeyEncryptions {
+pub struct SealKeyEncryptionCount {
     /// The name of the seal.
     pub seal: String,
     /// The version of the seal key.
     pub version: u32,
     /// The count in the whole cluster, or `None` if it is unknown.
     pub count: Option<u64>,
+    /// When counting began, in milliseconds since the Unix epoch, if the key may have been used
+    /// before.
+    pub uncounted_before_ms: Option<u64>,
     /// The count from which the key should be rotated.
     pub warning: u64,
     /// The count that the key must not exceed.

@@ -15,7 +15,7 @@ use strongroom_base::{VERSION, errors::format_chain};
 use strongroom_core::{
     ports::{
         KeyAttributes, KeyLocation, NodeKeyReport, NodeSeal, NodeSealReport, ReportedKey,
-        SealEvidence, SealKeyEncryptions, StoreError, TokenReport,
+        SealEvidence, SealKeyEncryptionCount, StoreError, TokenReport,
     },
     storage::StorageError,
 };
@@ -31,11 +31,8 @@ use tokio::time::timeout_at;
 
 use super::seal_report::{HMAC_MECHANISM, state_name};
 use crate::{
-    handles::NodeClusterHandle,
-    keys::{core_parameters::CoreParameters, usage::encryption_count},
-    net::member_call,
-    process::options::cluster_uuid,
-    shared::SharedNodeState,
+    handles::NodeClusterHandle, keys::core_parameters::CoreParameters, net::member_call,
+    process::options::cluster_uuid, shared::SharedNodeState,
 };
 
 /// The name of the call between members. Its request is a timeout in milliseconds.
@@ -87,12 +84,17 @@ pub(super) async fn collect(
     let encryptions = config
         .parts()
         .filter(|part| part.mechanism == Mechanism::AesGcm)
-        .map(|part| SealKeyEncryptions {
-            seal: part.seal_name().to_owned(),
-            version: part.version,
-            count: encryption_count(shared, part),
-            warning: GCM_ENCRYPTION_WARNING,
-            limit: GCM_ENCRYPTION_LIMIT,
+        .map(|part| {
+            let counted = shared.seal_key_encryptions(part);
+            let incomplete = counted.filter(|counted| counted.is_lower_bound);
+            SealKeyEncryptionCount {
+                seal: part.seal_name().to_owned(),
+                version: part.version,
+                count: counted.map(|counted| counted.count),
+                uncounted_before_ms: incomplete.map(|counted| counted.since_ms),
+                warning: GCM_ENCRYPTION_WARNING,
+                limit: GCM_ENCRYPTION_LIMIT,
+            }
         })
         .collect();
     Ok(SealEvidence {

@@ -1,10 +1,12 @@
-//! The seal report: which layer and key protect the cluster's keys and each mount's values.
+//! The seal report: which layer and key protect the cluster's keys and each mount's values, and
+//! each node's tokens.
 
 use std::time::{Duration, Instant};
 
 use maud::{Markup, html};
 use strongroom_responses::seal_report::{
-    KeyAttributes, MountReport, ProtectionGroup, SealReportKey, SealReportPage,
+    KeyAttributes, KeyLocation, MountReport, NodeKeyReport, NodeSealReport, ProtectionGroup,
+    SealReportKey, SealReportPage,
 };
 
 use crate::{
@@ -14,6 +16,7 @@ use crate::{
     },
     request::{
         page_result::{EarlyResponse, PageResult},
+        params::QueryParams,
         user::ConsoleUser,
     },
 };
@@ -23,6 +26,7 @@ pub(super) const TITLE: &str = "Seal report";
 /// Under a minute, after which load balancers commonly end a request.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(50);
 const PROTECTION_COLUMNS: [&str; 4] = ["Values", "Layer", "Mechanism", "Key"];
+const KEY_FACTS: [&str; 3] = ["Location", "Bits", "AES-GCM encryptions"];
 type KeyAttributeGetter = fn(&KeyAttributes) -> Option<bool>;
 const KEY_ATTRIBUTES: [(&str, KeyAttributeGetter); 5] = [
     ("Sensitive", |key| key.sensitive),
@@ -33,8 +37,12 @@ const KEY_ATTRIBUTES: [(&str, KeyAttributeGetter); 5] = [
 ];
 
 /// `/ui/cluster/seal-report`
-pub(crate) async fn show_seal_report(user: ConsoleUser) -> PageResult {
-    let pages = fetch_report_pages(&user).await?;
+pub(crate) async fn show_seal_report(
+    user: ConsoleUser,
+    QueryParams(query): QueryParams,
+) -> PageResult {
+    let verifies = query.get("verify") == "true";
+    let pages = fetch_report_pages(&user, verifies).await?;
     let content = html! {
         (super::render_cluster_tabs(&user, TITLE))
         @if let Some(pages) = pages {
@@ -43,8 +51,8 @@ pub(crate) async fn show_seal_report(user: ConsoleUser) -> PageResult {
             h1 { "The report is not complete." }
             p.gap-above {
                 (page::inline_code(
-                    "The cluster has more values than this page can count in time. Run `strongroom \
-                     operator seal report`.",
+                    "The cluster has more values than this page can examine in time. Run \
+                     `strongroom operator seal report`, with `-verify` to decrypt them.",
                 ))
             }
         }
@@ -55,13 +63,17 @@ pub(crate) async fn show_seal_report(user: ConsoleUser) -> PageResult {
 /// Reads all pages of the report; `None` if [`REPORT_TIMEOUT`] passes before the last one.
 async fn fetch_report_pages(
     user: &ConsoleUser,
+    verifies: bool,
 ) -> Result<Option<Vec<SealReportPage>>, EarlyResponse> {
     let started = Instant::now();
     let mut pages = Vec::new();
     let mut cursor = String::new();
     while started.elapsed() < REPORT_TIMEOUT {
-        let response =
-            user.require_success(user.get_with_query(PATH, &[("cursor", &cursor)]).await)?;
+        let mut query = vec![("cursor", cursor.as_str())];
+        if verifies {
+            query.push(("verify", "true"));
+        }
+        let response = user.require_success(user.get_with_query(PATH, &query).await)?;
         let mut page: SealReportPage = response.parse_data()?;
         let next_cursor = page.next_cursor.take();
         pages.push(page);
@@ -114,10 +126,12 @@ fn render_report(pages: &[SealReportPage]) -> Markup {
                         "."
                     }
                 }
+                @if let Some(last) = pages.last() { (render_origin(last)) }
                 p {
                     "Counted from the headers of the stored values. The barrier encrypts every \
                      value of a mount beneath its layer."
                 }
+                (render_verification(pages))
             }
         }
         @for note in pages.iter().flat_map(|page| &page.notes) {
@@ -150,11 +164,14 @@ fn render_report(pages: &[SealReportPage]) -> Markup {
         (render_table(
             "seal-keys",
             "Seal keys",
-            &[&["Key", "State", "Mechanism"], &KEY_ATTRIBUTES.map(|(heading, _)| heading)],
+            &[&["Key", "State", "Mechanism"], &KEY_ATTRIBUTES.map(|(heading, _)| heading), &KEY_FACTS],
             &html! {
                 @for key in pages.iter().flat_map(|page| &page.keys) { (render_key_row(key)) }
             },
         ))
+        @if let Some(last) = pages.last().filter(|last| !last.nodes.is_empty()) {
+            (render_nodes(&last.nodes))
+        }
         (render_table(
             "algorithms",
             algorithms_title,
@@ -175,6 +192,136 @@ fn render_report(pages: &[SealReportPage]) -> Markup {
                 }
             },
         ))
+    }
+}
+
+/// Says who reports on which cluster, and when. An older node does not.
+fn render_origin(last: &SealReportPage) -> Markup {
+    html! {
+        @if let (Some(name), Some(id)) = (&last.cluster_name, &last.cluster_id) {
+            p {
+                "Cluster " (name) " (" span.mono { (id) } "), reported by "
+                (render_known(last.node_id.as_deref()))
+                ", version " (render_known(last.version.as_deref()))
+                @if let Some(time) = &last.time { ", at " (text::render_time(time)) }
+                "."
+            }
+        }
+    }
+}
+
+/// Claims a verification only if every page has one, which an older node's lacks.
+fn render_verification(pages: &[SealReportPage]) -> Markup {
+    let is_complete = pages.iter().all(|page| page.verification.is_some());
+    let totals = pages.last().and_then(|page| page.verification);
+    html! {
+        p id="verification" {
+            @if let Some(totals) = totals.filter(|_| is_complete) {
+                "Values verified: " (text::format_number(totals.verified))
+                ". Failed: " (text::format_number(totals.failed))
+                ". Stored responses skipped: " (text::format_number(totals.skipped)) "."
+            } @else {
+                "The values are not verified. "
+                a href="/ui/cluster/seal-report?verify=true" { "Decrypt every value" }
+            }
+        }
+    }
+}
+
+fn render_known(value: Option<impl maud::Render>) -> Markup {
+    html! {
+        @if let Some(value) = value { (value) } @else { span.muted { "unknown" } }
+    }
+}
+
+fn render_flag(flag: Option<bool>) -> Markup {
+    render_known(flag.map(|flag| if flag { "Yes" } else { "No" }))
+}
+
+fn render_location(location: KeyLocation) -> Markup {
+    let description = location.description();
+    match location {
+        KeyLocation::Hsm => html! { (description) },
+        KeyLocation::Unknown => html! { span.muted { (description) } },
+        KeyLocation::SoftwareToken
+        | KeyLocation::Memory
+        | KeyLocation::Missing
+        | KeyLocation::Replaced => html! { b.warning { (description) } },
+    }
+}
+
+/// Each node's build and tokens, and then its keys.
+fn render_nodes(nodes: &[NodeSealReport]) -> Markup {
+    let tokens = html! {
+        @for node in nodes {
+            @if node.seals.is_empty() {
+                tr { td.mono { (node.node_id) } td.muted colspan="8" { "unknown" } }
+            }
+            @for seal in &node.seals {
+                tr {
+                    td.mono { (node.node_id) }
+                    td { (render_known(node.version.as_deref())) }
+                    td { (render_flag(node.fips)) }
+                    td { (seal.name) }
+                    @if let Some(token) = &seal.token {
+                        td { (token.manufacturer) }
+                        td { (token.model) }
+                        td { (token.firmware) }
+                        td.mono { (token.serial) }
+                        td.mono { (token.label) }
+                    } @else if seal.seal_type == "pkcs11" {
+                        td.muted colspan="5" { "unknown" }
+                    } @else {
+                        td.muted colspan="5" { "no token" }
+                    }
+                }
+            }
+        }
+    };
+    let keys = html! {
+        @for node in nodes {
+            @for seal in &node.seals {
+                @for key in &seal.keys { (render_node_key_row(&node.node_id, &seal.name, key)) }
+            }
+        }
+    };
+
+    #[rustfmt::skip]
+    let token_columns = [
+        "Node", "Version", "FIPS build", "Seal", "Manufacturer", "Model", "Firmware", "Serial", "Token",
+    ];
+    #[rustfmt::skip]
+    let key_columns = [
+        "Node", "Key", "Location", "Bits", "Private", "Sensitive", "Extractable", "IVs by", "Encrypts in software",
+    ];
+    html! {
+        (render_table("nodes", "Nodes", &[&token_columns], &tokens))
+        (render_table("node-keys", "Seal keys by node", &[&key_columns], &keys))
+    }
+}
+
+fn render_node_key_row(node: &str, seal: &str, key: &NodeKeyReport) -> Markup {
+    let encrypts = key.usage == "encryption" && key.state != "decrypt-only";
+    html! {
+        tr {
+            td.mono { (node) }
+            td { (render_key_name(seal, &key.label, key.version)) }
+            td { (render_location(key.location)) }
+            td { (render_known(key.bits)) }
+            @if let Some(attributes) = key.attributes {
+                td { (render_flag(key.private)) }
+                td { (render_flag(attributes.sensitive)) }
+                td { (render_flag(attributes.extractable)) }
+            } @else {
+                td.muted colspan="3" { "n/a" }
+            }
+            @if encrypts {
+                td { (render_known(key.iv_source.as_deref())) }
+                td { (render_flag(key.encrypts_in_software)) }
+            } @else {
+                td.muted colspan="2" { "n/a" }
+            }
+        }
     }
 }
 
@@ -219,6 +366,9 @@ fn render_mount_rows(mount: &MountReport) -> Markup {
     let name = html! {
         th scope="row" rowspan=(groups.len().max(1)) {
             span.mono { (mount.path) } " " span.muted { (mount.kind) }
+            @if mount.seal_wrap_mode.as_deref() == Some("direct-uncached") {
+                div.muted { "direct-uncached" }
+            }
             @if let Some(state) = &mount.state { div { b.warning { (state) } } }
         }
     };
@@ -238,16 +388,21 @@ fn render_key_row(key: &SealReportKey) -> Markup {
             td { (key.mechanism) }
             @if key.in_hsm {
                 @for (_, read_attribute) in KEY_ATTRIBUTES {
-                    td {
-                        @match read_attribute(&key.attributes.unwrap_or_default()) {
-                            Some(true) => "Yes",
-                            Some(false) => "No",
-                            None => span.muted { "unknown" },
-                        }
-                    }
+                    td { (render_flag(read_attribute(&key.attributes.unwrap_or_default()))) }
                 }
             } @else {
                 td colspan="5" { b.warning { "No HSM: the key is in the nodes’ memory" } }
+            }
+            td { (render_location(key.location)) }
+            td { (render_known(key.bits)) }
+            td {
+                @if let Some(limit) = key.encryption_limit {
+                    @if key.uncounted_before.is_some() { "at least " }
+                    (render_known(key.encryptions.map(text::format_number)))
+                    " of " (text::format_number(limit))
+                } @else {
+                    span.muted { "n/a" }
+                }
             }
         }
     }

@@ -5,11 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use strongroom_kit::time;
 use strongroom_responses::seal_report::{
     KeyLocation, NodeKeyReport, NodeSealReport, SealReportFinding, SealReportKey, SealReportPage,
 };
 
-use crate::ports::{ReportedKey, SealEvidence, SealKeyEncryptions};
+use crate::ports::{ReportedKey, SealEvidence, SealKeyEncryptionCount};
 
 /// The subject of the findings about keys.
 const SUBJECT: &str = "seal_key";
@@ -43,6 +44,7 @@ pub(super) fn add_to_page(page: &mut SealReportPage, evidence: SealEvidence) {
         });
         if let Some(encryptions) = encryptions {
             key.encryptions = encryptions.count;
+            key.uncounted_before = encryptions.uncounted_before_ms.map(time::rfc3339);
             key.encryption_limit = Some(encryptions.limit);
             page.findings.extend(encryption_finding(key, encryptions));
         }
@@ -91,7 +93,7 @@ fn finding(code: &str, message: String) -> SealReportFinding {
 /// A key that no longer encrypts gets no finding, because nothing could remove it.
 fn encryption_finding(
     key: &SealReportKey,
-    encryptions: &SealKeyEncryptions,
+    encryptions: &SealKeyEncryptionCount,
 ) -> Option<SealReportFinding> {
     let count = encryptions.count?;
     (key.state == "active" && count >= encryptions.warning).then(|| {
@@ -206,10 +208,11 @@ mod tests {
             cluster_name: "name".to_owned(),
             node_id: "n1".to_owned(),
             nodes: serde_json::from_value(nodes).unwrap(),
-            encryptions: vec![SealKeyEncryptions {
+            encryptions: vec![SealKeyEncryptionCount {
                 seal: "s".to_owned(),
                 version: 1,
                 count,
+                uncounted_before_ms: None,
                 warning: 10,
                 limit: 20,
             }],
