@@ -17,5 +17,6 @@ mod pin_change;
 mod profiles;
 mod proof;
 mod quirks;
+mod report;
 mod restore;
 mod scenario;

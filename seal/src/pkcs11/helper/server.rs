@@ -115,7 +115,7 @@ impl NodeSocket {
     /// one.
     fn send(&self, build_message: impl FnOnce() -> HelperMessage, secret: &[u8]) {
         let mut socket = lock(&self.socket);
-        let frame = wire::encode(&build_message(), secret);
+        let frame = wire::encode_message(&build_message(), secret);
         if let Err(error) = frame.and_then(|frame| socket.write_all(&frame)) {
             tracing::debug!(%error, "the node closed the connection to the helper process");
             // Makes `serve` return. Fails if the socket is already closed.
@@ -175,8 +175,9 @@ async fn handle_request(
             module.open(&keys.clone().into_config(), search).await?;
             HelperResponse::Opened(keys)
         }
-        HelperRequest::Attributes(version) => {
-            HelperResponse::Attributes(module.attributes(version).await?)
+        HelperRequest::Inspect { keys, version } => {
+            let inspection = module.inspect_key(keys.into_config(), version).await?;
+            HelperResponse::Inspection(Box::new(inspection))
         }
         HelperRequest::ReinitializeOnNextOpen => {
             module.reinitialize_on_next_open();

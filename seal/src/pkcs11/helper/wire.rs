@@ -15,11 +15,12 @@ use crate::{
     envelope::SealCiphertext,
     error::{HsmError, SealHealth},
     pkcs11::keys::{
-        attributes::SealKeyAttributes, crypto::SealKeyDescriptor,
-        managed::operation::ManagedKeyOperation, provision::SealKeySpec,
+        crypto::SealKeyDescriptor, managed::operation::ManagedKeyOperation, provision::SealKeySpec,
     },
     pkcs11::supervisor::encryption_probe::EncryptionFailure,
+    report::KeyInspection,
     secret::SecretBytes,
+    usage,
 };
 
 /// Applies to each of the two parts. The largest seal configuration fits.
@@ -70,8 +71,11 @@ pub(super) enum HelperRequest {
     },
     /// Makes the next `Open` call C_Finalize and C_Initialize first.
     ReinitializeOnNextOpen,
-    /// Reads the attributes of the pinned key with this version.
-    Attributes(u32),
+    /// See [`Hsm::inspect_key`](crate::hsm::Hsm::inspect_key).
+    Inspect {
+        keys: ModuleKeyRecords,
+        version: u32,
+    },
     /// Locates a key that is not pinned, and checks its canary.
     Find {
         keys: ModuleKeyRecords,
@@ -104,7 +108,7 @@ pub(super) enum HelperResponse {
     /// The keys that are now pinned, which a replacement helper must also prove.
     Opened(ModuleKeyRecords),
     Done,
-    Attributes(SealKeyAttributes),
+    Inspection(Box<KeyInspection>),
     /// The result of `Encrypt`.
     Encrypted(SealCiphertext),
     /// The frame's secret is the output.
@@ -133,6 +137,18 @@ pub(super) enum HelperMessage {
     Seed,
     /// The helper must be replaced, for the given reason.
     RestartRequired(String),
+}
+
+/// Encodes a frame from the helper, with the encryptions that it has counted since its last one.
+pub(super) fn encode_message(message: &HelperMessage, secret: &[u8]) -> io::Result<SecretBytes> {
+    encode(&(usage::take(), message), secret)
+}
+
+/// Receives a frame from the helper, and counts its encryptions in this process.
+pub(super) fn receive_message(reader: impl Read) -> io::Result<(HelperMessage, SecretBytes)> {
+    let ((encryptions, message), secret) = receive(reader)?;
+    usage::add(encryptions);
+    Ok((message, secret))
 }
 
 pub(super) fn encode(message: &impl Serialize, secret: &[u8]) -> io::Result<SecretBytes> {
