@@ -25,9 +25,11 @@ use crate::{
 };
 
 const CANARY_PATH: &str = "core/seal-canary";
-/// The HSM encrypts values up to this length in one call. Some modules accept at most 16 KiB at
-/// once.
+/// The most that the HSM encrypts in one call, and the longest core parameter that it encrypts
+/// without a data key. Some modules accept at most 16 KiB at once.
 pub(crate) const MAX_WHOLE_VALUE_BYTES: usize = 8 * 1024;
+/// An AES seal key must accept at least this much in one call.
+pub(crate) const MIN_INPUT_BYTES: usize = 256;
 /// The length of the associated data with which a key's largest input is measured.
 pub(crate) const MEASURED_AAD_BYTES: usize = 64;
 /// A sanity limit, far above the size of any core parameter.
@@ -59,7 +61,7 @@ pub(crate) trait SealCipher {
 
 /// Returns the suite for encrypting a core parameter of `len` bytes directly, or `None` if it needs
 /// a data key.
-fn suite_without_dek_for_len(key: &dyn SealCipher, len: usize) -> Option<EnvelopeSuite> {
+pub(crate) fn suite_without_dek_for_len(key: &dyn SealCipher, len: usize) -> Option<EnvelopeSuite> {
     if len > MAX_WHOLE_VALUE_BYTES {
         return None;
     }
@@ -140,6 +142,8 @@ pub(crate) fn decrypt_core_parameter(
                 whole.encrypted,
             )
         }
+        // Only `chunked` decrypts these.
+        SealBlob::Chunked(_) => Err(HsmFault::Classified(HsmError::Rejected)),
         SealBlob::Enveloped(enveloped)
             if suite_without_dek_for_len(key, enveloped.body.ciphertext.len()).is_some() =>
         {

@@ -12,12 +12,18 @@
 //!   rejects when it joins or restores.
 //! - A key is identified by its canary, never by its label alone.
 
-use std::{collections::BTreeSet, ops::RangeInclusive};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use serde::{Deserialize, Serialize};
 
-use crate::mechanism::{Mechanism, OaepHash};
+use crate::{
+    capabilities::KeyCapabilities,
+    mechanism::{Mechanism, OaepHash},
+};
 
 #[doc(hidden)]
 #[allow(deprecated)]
@@ -28,6 +34,8 @@ const FORMAT: u32 = 1;
 const FORMAT_WITH_LEVEL: u32 = 2;
 /// The feature levels whose keys and envelopes this build understands.
 pub const FEATURE_LEVELS: RangeInclusive<u32> = 1..=3;
+/// The feature level from which a key's capabilities are recorded, and chunks follow them.
+pub(crate) const CAPABILITIES_LEVEL: u32 = 3;
 /// Maximum number of seals that a cluster can have at once.
 pub const MAX_SEALS: usize = 3;
 /// This and the following limits bound a configuration received from a peer.
@@ -223,6 +231,17 @@ pub struct SealKey {
     /// these *parts* wraps every value independently.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<SealKey>,
+}
+
+/// A seal key that exists and has passed its trial.
+#[derive(Clone, Debug)]
+pub struct EstablishedKey {
+    /// The record to store.
+    pub key: SealKey,
+    /// Every fallback and weakness, for operators. They have been logged.
+    pub warnings: Vec<String>,
+    /// By the fingerprint of each part in an HSM; see [`SealConfig::with_capabilities`].
+    pub(crate) capabilities: BTreeMap<String, KeyCapabilities>,
 }
 
 /// The stored record of the break-glass key.
@@ -451,6 +470,9 @@ pub struct SealConfig {
     /// `None` at level 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     level: Option<u32>,
+    /// What each HSM key could do when it was created, by its fingerprint. Empty below level 3.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    capabilities: BTreeMap<String, KeyCapabilities>,
 }
 
 /// A [`SealConfig`] as parsed, before validation.
@@ -463,6 +485,8 @@ struct UnvalidatedSealConfig {
     rekeys: Option<u32>,
     break_glass: Option<Box<BreakGlass>>,
     level: Option<u32>,
+    #[serde(default)]
+    capabilities: BTreeMap<String, KeyCapabilities>,
 }
 
 /// Checks that `format` and `level` are supported and consistent with each other.
@@ -491,6 +515,7 @@ impl TryFrom<UnvalidatedSealConfig> for SealConfig {
             level: raw.level,
             rekeys: raw.rekeys,
             break_glass: raw.break_glass,
+            capabilities: raw.capabilities,
             ..Self::new(raw.recovery, raw.keys)
         };
         config.validate()?;
@@ -510,6 +535,7 @@ impl SealConfig {
             rekeys: None,
             break_glass: None,
             level: None,
+            capabilities: BTreeMap::new(),
         }
     }
 
@@ -522,12 +548,31 @@ impl SealConfig {
     /// Returns a copy at another feature level.
     #[must_use]
     pub fn at_level(&self, level: u32) -> Self {
-        let level = Some(level).filter(|level| *level != 1);
-        Self {
-            format: level.map_or(FORMAT, |_| FORMAT_WITH_LEVEL),
-            level,
-            ..self.clone()
+        let mut config = self.clone();
+        if level < CAPABILITIES_LEVEL {
+            config.capabilities.clear();
         }
+        config.level = Some(level).filter(|level| *level != 1);
+        config.format = config.level.map_or(FORMAT, |_| FORMAT_WITH_LEVEL);
+        config
+    }
+
+    /// Returns what `part` could do when it was created. `None` for a software key, and for a key
+    /// that was created below feature level 3.
+    #[must_use]
+    pub fn capabilities(&self, part: &SealKey) -> Option<KeyCapabilities> {
+        self.capabilities.get(part.fingerprint.as_ref()?).copied()
+    }
+
+    /// Returns a copy that records what was measured for `established`, whose key it must already
+    /// have. Records nothing below feature level 3.
+    #[must_use]
+    pub fn with_capabilities(&self, established: &EstablishedKey) -> Self {
+        let mut config = self.clone();
+        if self.level() >= CAPABILITIES_LEVEL {
+            config.capabilities.extend(established.capabilities.clone());
+        }
+        config
     }
 
     /// Returns a copy that reflects a rekey, in which operators received shares of a new key.
@@ -764,6 +809,13 @@ impl SealConfig {
 
         if self.keys.len() > MAX_KEYS {
             return invalid("it has too many keys");
+        }
+        if !self.capabilities.is_empty() && self.level() < CAPABILITIES_LEVEL {
+            return invalid("the capabilities of a key need feature level 3");
+        }
+        let recorded = self.parts().filter_map(|part| self.capabilities(part));
+        if recorded.count() < self.capabilities.len() {
+            return invalid("it has the capabilities of an unknown key");
         }
         for (index, key) in self.keys.iter().enumerate() {
             key.validate()?;

@@ -137,7 +137,7 @@ mod tests {
     ) -> Option<Vec<u8>> {
         match envelope::parse(blob)? {
             SealBlob::Enveloped(e) => key.decrypt(&e.body, purpose, path).map(|p| p.to_vec()),
-            SealBlob::WithoutDataKey(_) => None,
+            SealBlob::WithoutDataKey(_) | SealBlob::Chunked(_) => None,
         }
     }
 

@@ -7,6 +7,9 @@
 //!   dek_id 16 | iv_len u8 | iv | wdek_len u16 BE | wrapped data key | [mac 32] | nonce 12 | ciphertext | tag 16
 //! suites 4-5 (the data went through the HSM whole):
 //!   iv_len u8 | iv | [mac 32] | ciphertext (suite 4: with its tag)
+//! from feature level 3, with the same header, and suite 4 or 5:
+//!   ver = 3, a *hashed chunk* (`direct`), which is never stored by itself:  as above
+//!   ver = 4, a core parameter in chunks (`chunked`):  id 16 | (len u16 BE | hashed chunk) × count
 //! ```
 //!
 //! `suite` selects the algorithms ([`EnvelopeSuite`]). `key` and `hkey` are the versions of the
@@ -22,6 +25,8 @@
 /// The first bytes of every blob.
 pub(crate) const MAGIC: &[u8; 3] = b"SRW";
 const VERSION: u8 = 1;
+pub(crate) const HASHED_CHUNK_VERSION: u8 = 3;
+pub(crate) const CHUNKED_VERSION: u8 = 4;
 pub(crate) const NONCE_LEN: usize = 12;
 pub(crate) const TAG_LEN: usize = 16;
 pub(crate) const MAC_LEN: usize = 32;
@@ -131,10 +136,19 @@ impl BlobHeader {
         out
     }
 
-    fn parse(bytes: &[u8]) -> Option<(Self, &[u8])> {
+    /// Like [`BlobHeader::encode`], but with another `ver`.
+    pub(crate) fn encode_with_version(self, version: u8) -> Vec<u8> {
+        let mut out = self.encode();
+        if let Some(byte) = out.get_mut(MAGIC.len()) {
+            *byte = version;
+        }
+        out
+    }
+
+    fn parse(bytes: &[u8], expected_version: u8) -> Option<(Self, &[u8])> {
         let rest = bytes.strip_prefix(MAGIC)?;
         let (&[version, suite], rest) = rest.split_first_chunk()?;
-        if version != VERSION {
+        if version != expected_version {
             return None;
         }
         let suite = EnvelopeSuite::from_u8(suite)?;
@@ -241,11 +255,20 @@ impl<'a> EnvelopeBody<'a> {
     }
 }
 
+/// A core parameter that the seal key encrypted in chunks.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ChunkedBlob<'a> {
+    pub(crate) header: BlobHeader,
+    /// The ID and the chunks, which `direct::parse` splits and checks.
+    pub(crate) slot: &'a [u8],
+}
+
 /// A parsed blob.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum SealBlob<'a> {
     WithoutDataKey(WholeBlob<'a>),
     Enveloped(EnvelopedBlob<'a>),
+    Chunked(ChunkedBlob<'a>),
 }
 
 impl SealBlob<'_> {
@@ -253,6 +276,7 @@ impl SealBlob<'_> {
         match self {
             Self::WithoutDataKey(whole) => whole.header,
             Self::Enveloped(enveloped) => enveloped.header,
+            Self::Chunked(chunked) => chunked.header,
         }
     }
 }
@@ -295,12 +319,22 @@ fn push_mac(out: &mut Vec<u8>, mac: Option<&[u8; MAC_LEN]>) {
 
 /// Parses a blob. Returns `None` unless all of `bytes` is a well-formed blob of this version.
 pub(crate) fn parse(bytes: &[u8]) -> Option<SealBlob<'_>> {
-    let (header, rest) = BlobHeader::parse(bytes)?;
+    if let Some((header, slot)) = BlobHeader::parse(bytes, CHUNKED_VERSION) {
+        let is_valid = !header.suite.has_dek() && !slot.is_empty();
+        return is_valid.then_some(SealBlob::Chunked(ChunkedBlob { header, slot }));
+    }
+    let (header, rest) = BlobHeader::parse(bytes, VERSION)?;
     if header.suite.has_dek() {
         parse_enveloped(bytes, header, rest).map(SealBlob::Enveloped)
     } else {
         parse_whole(bytes, header, rest).map(SealBlob::WithoutDataKey)
     }
+}
+
+/// Parses a hashed chunk. Returns `None` unless all of `bytes` is one.
+pub(crate) fn parse_hashed_chunk(bytes: &[u8]) -> Option<WholeBlob<'_>> {
+    let (header, rest) = BlobHeader::parse(bytes, HASHED_CHUNK_VERSION)?;
+    parse_whole(bytes, header, rest).filter(|_| !header.suite.has_dek())
 }
 
 fn parse_whole<'a>(bytes: &'a [u8], header: BlobHeader, rest: &'a [u8]) -> Option<WholeBlob<'a>> {
@@ -417,6 +451,7 @@ mod tests {
             assert_eq!(parsed.header(), BlobHeader::new(suite, 7));
             let back = match &parsed {
                 SealBlob::WithoutDataKey(w) => w.encrypted.to_owned(),
+                SealBlob::Chunked(_) => panic!("{suite:?}"),
                 SealBlob::Enveloped(e) => {
                     assert_eq!(e.dek_id, &[9; DEK_ID_LEN]);
                     assert_eq!(e.body.ciphertext.len(), 5);
@@ -459,6 +494,7 @@ mod tests {
             let min_len = match parse(&bytes).unwrap() {
                 SealBlob::WithoutDataKey(w) => bytes.len() - w.encrypted.ciphertext.len() + 16,
                 SealBlob::Enveloped(e) => e.body.prefix.len() + NONCE_LEN + TAG_LEN,
+                SealBlob::Chunked(_) => panic!("{suite:?}"),
             };
             for at in 0..min_len {
                 assert!(parse(&bytes[..at]).is_none(), "{suite:?} truncated at {at}");
@@ -480,7 +516,7 @@ mod tests {
             bytes.extend_from_slice(&[VERSION, suite]);
             bytes.extend_from_slice(&tail);
             match parse(&bytes) {
-                None => {}
+                None | Some(SealBlob::Chunked(_)) => {}
                 Some(SealBlob::WithoutDataKey(w)) => {
                     prop_assert_eq!(encode_whole(w.aad_prefix, &w.encrypted.to_owned()).unwrap(), bytes.clone());
                     prop_assert_eq!(w.header.encode(), w.aad_prefix);

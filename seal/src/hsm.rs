@@ -12,7 +12,7 @@ pub use crate::{
         login::guard,
         managed,
     },
-    seals::{Hsm, NamedSeal, Seal, SealKeyFailure, shared_key},
+    seals::{Hsm, KeyAttempt, KeyPolicy, NamedSeal, Seal, SealKeyFailure, shared_key},
     software::protector::{RemoteCiphertext, RemoteKey, StaticKey},
 };
 

@@ -3,7 +3,7 @@
 //! In: stored bytes. Out: the encryption layer, lengths, and the key term or seal key version.
 
 use crate::{
-    barrier, direct,
+    barrier, chunked, direct,
     envelope::{self, DEK_ID_LEN, SealBlob},
     slots,
 };
@@ -34,7 +34,7 @@ pub enum ValueLayer {
         /// is barrier ciphertext.
         inner_len: usize,
     },
-    /// Encrypted in the HSM as a whole.
+    /// A core parameter that the HSM encrypted itself, in one call or in chunks.
     HsmWhole {
         /// Number of the suite, the combination of algorithms: 4 or 5 in `envelope`.
         suite: u8,
@@ -119,6 +119,14 @@ pub fn describe(value: &[u8]) -> ValueLayer {
                 suite: whole.header.suite as u8,
                 key_version: whole.header.key_version,
                 ciphertext_len: whole.encrypted.ciphertext.len(),
+            },
+            Some(SealBlob::Chunked(blob)) => match chunked::ciphertext_len(&blob) {
+                Some(ciphertext_len) => ValueLayer::HsmWhole {
+                    suite: blob.header.suite as u8,
+                    key_version: blob.header.key_version,
+                    ciphertext_len,
+                },
+                None => ValueLayer::UnknownWrapped,
             },
             None => ValueLayer::UnknownWrapped,
         };

@@ -31,6 +31,7 @@
 pub mod barrier;
 mod blob;
 pub mod capabilities;
+mod chunked;
 mod compat;
 pub mod config;
 mod datakey;

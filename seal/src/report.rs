@@ -96,6 +96,10 @@ fn filled_slot_mask(slots: &[&[u8]]) -> u8 {
 fn outermost_layer(blob: &SealBlob<'_>) -> OutermostLayer {
     match blob {
         SealBlob::WithoutDataKey(_) => OutermostLayer::Whole,
+        SealBlob::Chunked(chunked) if direct::parse(chunked.slot).is_some() => {
+            OutermostLayer::Whole
+        }
+        SealBlob::Chunked(_) => OutermostLayer::Unrecognized,
         SealBlob::Enveloped(enveloped)
             if matches!(
                 enveloped.header.suite,

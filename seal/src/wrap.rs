@@ -288,7 +288,7 @@ pub fn is_direct(stored: &[u8]) -> bool {
 fn parse_body(stored: &[u8]) -> Option<EnvelopeBody<'_>> {
     match envelope::parse(stored) {
         Some(SealBlob::Enveloped(enveloped)) => Some(enveloped.body),
-        Some(SealBlob::WithoutDataKey(_)) => None,
+        Some(SealBlob::WithoutDataKey(_) | SealBlob::Chunked(_)) => None,
         None => slots::parse(stored)?.body,
     }
 }

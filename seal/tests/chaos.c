@@ -25,6 +25,8 @@
  *                 "stale 0x40"            C_Decrypt answers 0x40 until the next C_Initialize
  *                 "tag 0x40"              C_Decrypt answers 0x40 where the real module reports an error
  *                 "longer 100"            C_Decrypt answers CKR_ENCRYPTED_DATA_INVALID for more than 100 bytes
+ *                 "hidden 500"            searches find nothing for 500 ms after a secret key was generated
+ *                 "plain pairs"           C_GenerateKeyPair answers CKR_GENERAL_ERROR if the private key denies CKA_SIGN or CKA_DECRYPT, as a TPM
  * CHAOS_LOG     file that gets one line per call: the function's name
  *
  * All parameters of PKCS#11 2.40 functions are integers or pointers of machine words at most, so one wrapper with eight
@@ -234,6 +236,14 @@ static word pass_on(int at, word a, word b, word c, word d, word e, word f, word
     if (at == AT_C_CloseSession) return 0;
   }
   if (encrypts || at == AT_C_DecryptInit || at == AT_C_SignInit || at == AT_C_VerifyInit) c = swapped(order, at, a, c);
+  static _Atomic long hidden_until_ms;
+  long hidden_ms;
+  if (at == AT_C_GenerateKey && sscanf(order, "hidden %ld", &hidden_ms) == 1) hidden_until_ms = now_ms() + hidden_ms;
+  if (at == AT_C_FindObjects && !strncmp(order, "hidden", 6) && now_ms() < hidden_until_ms) return *(word *)d = 0;
+  for (word i = 0; at == AT_C_GenerateKeyPair && !strcmp(order, "plain pairs") && i < f; i++) {
+    struct typed *attribute = (struct typed *)e + i;
+    if ((attribute->type == 0x105 || attribute->type == 0x108) && !*(char *)attribute->value) return 0x5;
+  }
   word longest;
   if (at == AT_C_Decrypt && sscanf(order, "longer %lu", &longest) == 1 && c > longest) return 0x40;
   word answer = profile_answer(at, real->entries[at](a, b, c, d, e, f, g, h), a, b, c, d, e, h);

@@ -126,4 +126,7 @@ pub struct InitResponse {
     /// The initial root token. If `root_token_pgp_key` was set, it is encrypted with that key and
     /// base64-encoded.
     pub root_token: Secret,
+    /// The fallbacks and weaknesses of the seal key. Present only if there are any.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }

@@ -134,6 +134,7 @@ impl RunCommand for OperatorInitCommand {
             .call(Method::PUT, "sys/init", Some(&body))
             .map_err(|error| error.with_context("Error initializing"))?
             .unwrap_or_default();
+        response::print_warnings(cx, &response);
 
         if cx.format == OutputFormat::Table {
             return cx.print(&render_init_response(

@@ -183,7 +183,8 @@ impl RunCommand for SealRotateCommand {
             .map_err(|error| error.with_context("Error rotating the seal key"))?
             .unwrap_or_default();
         response::print_warnings(cx, &response);
-        let is_pending = response.get("warnings").is_some_and(Value::is_array);
+        let is_pending = response.get("warnings").is_some_and(Value::is_array)
+            && response.pointer("/data/active") != Some(&Value::Bool(true));
         cx.print(if is_pending {
             "The new seal key is not active yet. See: strongroom read sys/sealwrap/rewrap\n"
         } else {

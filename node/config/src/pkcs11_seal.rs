@@ -68,6 +68,7 @@ pub(super) fn parse_stanza(
     let rsa_encrypt_local = take_rsa_encrypt_local(&mut reader);
 
     let generate_key = reader.take_bool_or_default(GENERATE_KEY);
+    let strict = reader.take_bool_or_default(STRICT);
     let force_rw_session = reader.take_bool_or_default(FORCE_RW_SESSION);
     let ignore_pin_flags = reader.take_bool_or_default(IGNORE_PIN_FLAGS);
     let helper_max_memory_bytes = take_helper_memory_limit(&mut reader);
@@ -102,6 +103,7 @@ pub(super) fn parse_stanza(
         rsa_oaep_hash,
         rsa_encrypt_local,
         generate_key,
+        strict,
         force_rw_session,
         max_parallel: usize::try_from(max_parallel).unwrap_or(usize::MAX),
         call_deadline,

@@ -49,6 +49,8 @@ settings! {
     /// Allow the server to generate seal keys in the HSM, as `operator init` and
     /// `operator seal rotate` do
     GENERATE_KEY: bool = Setting::new("generate_key", false).env("HSM_GENERATE_KEY");
+    /// Refuse a new seal key that is [weak, or needs a fallback](../hsm/setup.md#fallbacks-and-weak-keys)
+    STRICT: bool = Setting::new("strict", false).env("HSM_STRICT");
     /// Open read-write sessions, for modules that require them
     FORCE_RW_SESSION: bool = Setting::new("force_rw_session", false).env("HSM_FORCE_RW_SESSION");
     /// Maximum number of concurrent HSM calls, 1 to 64

@@ -60,6 +60,14 @@ impl SealStanzas {
         self.iter_named().map(|named| &named.seal)
     }
 
+    /// Returns the names of the HSM seals that have `strict` set.
+    pub fn strict_names(&self) -> Vec<String> {
+        self.iter_named()
+            .filter(|named| named.seal.hsm().is_some_and(|hsm| hsm.strict))
+            .map(|named| named.name.clone())
+            .collect()
+    }
+
     /// Fails if a cluster at feature level `level` cannot use the enabled seals.
     pub fn require_feature_level(&self, level: u32) -> Result<(), String> {
         let mut enabled = self.iter_named().filter(|named| !named.disabled);

@@ -112,6 +112,7 @@ pub(crate) const NOT_STORED: &[&str] = &[
     "seal/src/mechanism.rs",
     "seal/src/pkcs11/config.rs",
     "seal/src/pkcs11/keys/crypto.rs",
+    "seal/src/pkcs11/keys/establish.rs",
     "seal/src/pkcs11/keys/provision.rs",
     "seal/src/pkcs11/keys/managed/",
 ];

@@ -201,6 +201,7 @@ fn build_shared_state(
         restore_coordinator: Arc::default(),
         unseal_attempt: SharedUnsealAttempt::default(),
         init_attempt_id: ArcSwapOption::empty(),
+        init_warnings: ArcSwapOption::empty(),
         has_joined: AtomicBool::new(false),
         shutting_down: AtomicBool::new(false),
         stop: stop.clone(),

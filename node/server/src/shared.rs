@@ -140,6 +140,8 @@ pub(crate) struct SharedNodeState {
     /// Identifies this node's attempt to initialize a cluster, while it runs and after it has
     /// succeeded.
     pub(crate) init_attempt_id: ArcSwapOption<String>,
+    /// The fallbacks and weaknesses of the seal key with which this process initialized a cluster.
+    pub(crate) init_warnings: ArcSwapOption<Vec<String>>,
     /// Whether this process has joined a cluster, as opposed to having started as a member.
     pub(crate) has_joined: AtomicBool,
     /// Set after a stop was requested, if the cluster has other voters: the node still serves, but

@@ -124,6 +124,8 @@ impl UnsealedNode {
             reporter: Arc::clone(&reporter),
             wakeup: Arc::default(),
             blocked_reason: ArcSwapOption::empty(),
+            last_prepared: ArcSwapOption::empty(),
+            failed_generation: ArcSwapOption::empty(),
         });
 
         let replication = Arc::new(Replication {

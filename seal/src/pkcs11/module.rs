@@ -10,6 +10,10 @@
 
 use std::sync::{Arc, Mutex};
 
+use futures_util::{
+    FutureExt as _,
+    future::{BoxFuture, Shared},
+};
 use tokio::sync::watch;
 
 use super::{
@@ -18,13 +22,14 @@ use super::{
     helper::client::IsolatedModule,
     keys::{
         attributes::SealKeyAttributes,
+        establish::{EstablishRequest, EstablishedPart},
         find::KeySearch,
         provision::{self, SealKeySpec},
     },
     supervisor::local::InProcessModule,
 };
 use crate::{
-    blob::{SealCipher, SealKeyUse},
+    blob::{MAX_WHOLE_VALUE_BYTES, SealCipher, SealKeyUse},
     capabilities::KeyCapabilities,
     config::{KeyOrigin, SealConfig, SealKey, SealKeyState},
     entropy,
@@ -32,6 +37,9 @@ use crate::{
     secret::SecretString,
     sync::lock,
 };
+
+/// How many labels a requested rotation tries.
+const MAX_SUCCESSOR_LABELS: usize = 256;
 
 /// A handle to one module. [`crate::hsm::Hsm`] documents the methods.
 #[derive(Clone)]
@@ -42,6 +50,17 @@ pub(crate) struct Pkcs11Module {
     direct_limiter: Arc<DirectWrapLimiter>,
     /// Set if this handle shares the connection of another handle, and pins no keys in it.
     unpinned_view: Option<Arc<UnpinnedKeyView>>,
+    /// See [`Pkcs11Module::max_input_bytes`].
+    measurement: Arc<Mutex<Option<KeyMeasurement>>>,
+}
+
+/// The measurement of the key that encrypted last. Callers share it while it runs, and it outlasts
+/// one that stops waiting.
+struct KeyMeasurement {
+    fingerprint: Option<String>,
+    /// Changes when the connection does.
+    health: watch::Receiver<SealHealth>,
+    outcome: Shared<BoxFuture<'static, Result<KeyCapabilities, HsmError>>>,
 }
 
 /// The circumstances in which the successor of a seal key is planned.
@@ -60,6 +79,15 @@ pub(crate) struct SuccessorOptions {
 enum ModuleHost {
     InProcess(InProcessModule),
     Helper(Arc<IsolatedModule>),
+}
+
+impl ModuleHost {
+    async fn capabilities(self, version: u32) -> Result<KeyCapabilities, HsmError> {
+        match self {
+            Self::InProcess(local) => local.capabilities(version).await,
+            Self::Helper(helper) => helper.capabilities(version).await,
+        }
+    }
 }
 
 impl Pkcs11Module {
@@ -85,6 +113,7 @@ impl Pkcs11Module {
             config,
             host,
             unpinned_view: None,
+            measurement: Arc::default(),
         })
     }
 
@@ -166,10 +195,12 @@ impl Pkcs11Module {
             .iter()
             .any(|key| key.label == config.key_label);
         let is_label_in_use = had_label && !is_migration && !reuses_former_key;
-        let spec = match (is_requested, is_label_in_use) {
+        let intent = match (is_requested, is_label_in_use) {
             (false, true) => return Ok(None),
-            (_, false) => SealKeySpec::from_config(config, version),
-            (true, true) if config.generate_key => SealKeySpec::successor(config, version),
+            (_, false) => self.plan(SealKeySpec::from_config(config, version)).await?,
+            (true, true) if config.generate_key => {
+                self.plan_successor(seal_config, version).await?
+            }
             (true, true) => {
                 return Err(misconfigured(
                     "this server is not allowed to generate keys in the HSM (generate_key); create \
@@ -178,13 +209,6 @@ impl Pkcs11Module {
             }
         };
 
-        let mut intent = self.plan(spec).await?;
-        // An earlier rotation that a restore has undone may have generated the key. Record it as
-        // generated, not adopted, so that it counts as a successor of the key with the configured
-        // label.
-        if is_requested && is_label_in_use && !intent.cka_id.is_empty() {
-            intent.origin = KeyOrigin::Generated;
-        }
         if !(is_requested || is_migration) && intent.origin == KeyOrigin::Generated {
             // A changed label in the configuration may be a mistake, and no operator has requested
             // a new key.
@@ -198,6 +222,36 @@ impl Pkcs11Module {
             provision::require_rotatable_key(key)?;
         }
         Ok(Some(intent))
+    }
+
+    /// Plans a new key, labeled `LABEL-N`, for the first version `N` from `version` whose label is
+    /// free. After a restore, the HSM may have keys of rotations that the data does not record.
+    /// Skipping their versions keeps the label and the version in step, by which every release
+    /// recognizes a successor.
+    async fn plan_successor(
+        &self,
+        seal_config: &SealConfig,
+        version: u32,
+    ) -> Result<SealKey, HsmError> {
+        for version in (version..=u32::MAX).take(MAX_SUCCESSOR_LABELS) {
+            let spec = SealKeySpec::successor(&self.config, version);
+            if seal_config
+                .keys()
+                .iter()
+                .any(|key| key.label == spec.label())
+            {
+                continue;
+            }
+            match self.plan(spec).await {
+                Err(HsmError::KeyDuplicate { .. }) => {}
+                outcome => return outcome,
+            }
+        }
+        Err(misconfigured(format!(
+            "the HSM has keys with the {MAX_SUCCESSOR_LABELS} labels from `{}-{version}`; set \
+             key_label to a new label",
+            self.config.key_label
+        )))
     }
 
     pub(crate) async fn attributes(&self, version: u32) -> Result<SealKeyAttributes, HsmError> {
@@ -220,16 +274,71 @@ impl Pkcs11Module {
     }
 
     pub(crate) async fn capabilities(&self, version: u32) -> Result<KeyCapabilities, HsmError> {
+        // The connection's key of that version may be another one.
+        if self.unpinned_view.is_some() {
+            return Err(HsmError::KeyUnknown { version });
+        }
+        self.host.clone().capabilities(version).await
+    }
+
+    /// Returns the largest input of `part` on this connection. It is measured again after a
+    /// reconnect or a failed encryption. An unpinned key is not measured.
+    pub(crate) async fn max_input_bytes(&self, part: &SealKey) -> Result<usize, HsmError> {
+        if self.unpinned_view.is_some() {
+            return Ok(MAX_WHOLE_VALUE_BYTES);
+        }
+        let outcome = {
+            let mut measurement = lock(&self.measurement);
+            measurement.take_if(|last| {
+                last.fingerprint != part.fingerprint
+                    || last.health.has_changed().unwrap_or(true)
+                    || last.outcome.peek().is_some_and(Result::is_err)
+            });
+            let measurement = measurement.get_or_insert_with(|| KeyMeasurement {
+                fingerprint: part.fingerprint.clone(),
+                health: self.subscribe(),
+                outcome: self
+                    .host
+                    .clone()
+                    .capabilities(part.version)
+                    .boxed()
+                    .shared(),
+            });
+            measurement.outcome.clone()
+        };
+        // A slow measurement must not delay a write for longer than one call could.
+        let outcome = tokio::time::timeout(self.config.call_deadline, outcome).await;
+        Ok(outcome.map_err(|_| HsmError::Timeout)??.max_input_bytes)
+    }
+
+    pub(crate) async fn weaknesses(&self, version: u32) -> Result<Vec<String>, HsmError> {
+        if self.unpinned_view.is_some() {
+            return Err(HsmError::KeyUnknown { version });
+        }
         match &self.host {
-            ModuleHost::InProcess(local) => local.capabilities(version).await,
-            ModuleHost::Helper(helper) => helper.capabilities(version).await,
+            ModuleHost::InProcess(local) => local.weaknesses(version).await,
+            ModuleHost::Helper(helper) => helper.weaknesses(version).await,
         }
     }
 
-    pub(crate) async fn establish_key(&self, intent: &SealKey) -> Result<SealKey, HsmError> {
+    pub(crate) async fn establish(
+        &self,
+        request: EstablishRequest,
+    ) -> Result<EstablishedPart, HsmError> {
         match &self.host {
-            ModuleHost::InProcess(local) => local.establish_key(intent).await,
-            ModuleHost::Helper(helper) => helper.establish_key(intent).await,
+            ModuleHost::InProcess(local) => local.establish(request).await,
+            ModuleHost::Helper(helper) => helper.establish(request).await,
+        }
+    }
+
+    pub(crate) async fn remove_unused_keys(
+        &self,
+        attempt: u64,
+        kept: Option<SealKey>,
+    ) -> Result<Vec<String>, HsmError> {
+        match &self.host {
+            ModuleHost::InProcess(local) => local.remove_unused_keys(attempt, kept).await,
+            ModuleHost::Helper(helper) => helper.remove_unused_keys(attempt, kept).await,
         }
     }
 
@@ -260,10 +369,17 @@ impl Pkcs11Module {
                 .ok_or_else(|| key_use.unknown_key_error())?;
             return self.with_unpinned_key(config, key_use, work).await;
         }
-        match &self.host {
+        let outcome = match &self.host {
             ModuleHost::InProcess(local) => local.with_key(key_use, work).await,
             ModuleHost::Helper(helper) => helper.with_key(key_use, work).await,
+        };
+        // A module may fail over to a device with a smaller limit without a reconnect.
+        if !key_use.is_decrypt()
+            && let Err(HsmError::Unavailable { .. } | HsmError::Misconfigured { .. }) = outcome
+        {
+            *lock(&self.measurement) = None;
         }
+        outcome
     }
 
     /// Runs `work` with one of the keys of `config`, regardless of which keys are pinned.

@@ -1,8 +1,8 @@
-//! Creates seal keys: a cluster's first key, its successors, and the keys with which it adds,
+//! Plans seal keys: a cluster's first key, its successors, and the keys with which it adds,
 //! removes or replaces a seal.
 //!
-//! In: the cluster's seal configuration. Out: records for the caller to commit: first an *intent*,
-//! which names a key that may not exist yet, then the finished key.
+//! In: the cluster's seal configuration. Out: an *intent* for the caller to commit, which names a key
+//! that may not exist yet. `establish` finishes it.
 //!
 //! Invariants
 //! - A new key has one part in each enabled seal. The seals of a version never change.
@@ -62,46 +62,6 @@ impl Hsm {
         combine_parts(&enabled, parts)
     }
 
-    /// Ensures that the key of `intent` exists and works. Returns the record to store, with its
-    /// canary.
-    ///
-    /// Safe to retry: a key that an earlier attempt generated is found by its label and ID. The
-    /// record may differ from the intent, because a mechanism that does not work falls back to the
-    /// next one, and a first key follows a configuration that was corrected meanwhile.
-    ///
-    /// # Errors
-    /// `KeyDuplicate` when another key has the label, `KeyMissing` when the key to adopt no longer
-    /// exists, `Misconfigured` when the HSM lacks a required capability or the intent is for other
-    /// seals, or as any HSM call.
-    pub async fn establish_key(&self, intent: &SealKey) -> Result<SealKey, HsmError> {
-        intent.validate()?;
-        let enabled = self.enabled_backends();
-        let is_planned = |backend: &SealBackend| intent.part_for_seal(&backend.name).is_some();
-        let has_same_seals =
-            enabled.iter().all(is_planned) && enabled.len() == intent.parts().count();
-        if !has_same_seals && intent.version != provision::FIRST_KEY_VERSION {
-            return Err(misconfigured(
-                "the new seal key was planned by a node whose seals differ from this node's",
-            ));
-        }
-
-        let mut parts = Vec::new();
-        for backend in &enabled {
-            let part = match intent.part_for_seal(&backend.name) {
-                Some(part) => part,
-                // The configuration was changed after an unfinished initialization.
-                None => plan_first_part(backend).await?,
-            };
-            parts.push(match &backend.location {
-                SealKeyLocation::Hsm(module) => module.establish_key(&part).await?,
-                SealKeyLocation::Software(protector) => {
-                    soft::establish(protector, part.version).await?
-                }
-            });
-        }
-        combine_parts(&enabled, parts)
-    }
-
     /// Plans the successor of the active key of `config`, as an intent for [`Hsm::establish_key`].
     /// Changes nothing in the HSM.
     ///
@@ -121,7 +81,21 @@ impl Hsm {
         } else {
             RotationTrigger::NodeConfig
         };
-        self.plan(config, trigger).await
+
+        // A seal skips the versions whose labels are in use, and all parts need the same one.
+        let mut version = config.next_version();
+        loop {
+            let Some((enabled, parts)) = self.plan(config, trigger, version).await? else {
+                return Ok(None);
+            };
+            version = parts
+                .iter()
+                .map(|part| part.version)
+                .fold(version, u32::max);
+            if parts.iter().all(|part| part.version == version) {
+                return combine_parts(&enabled, parts).map(Some);
+            }
+        }
     }
 
     /// Like [`Hsm::plan_next`], but also plans a successor if the configuration names a key that
@@ -133,20 +107,23 @@ impl Hsm {
     /// # Errors
     /// As [`Hsm::plan_next`].
     pub async fn plan_configured(&self, config: &SealConfig) -> Result<Option<SealKey>, HsmError> {
-        self.plan(config, RotationTrigger::SharedConfig).await
+        let planned = self.plan(config, RotationTrigger::SharedConfig, config.next_version());
+        let combine = |(enabled, parts): (Vec<_>, _)| combine_parts(&enabled, parts);
+        planned.await?.map(combine).transpose()
     }
 
+    /// Returns the enabled seals and their parts of the next key, each of at least `version`.
     async fn plan(
         &self,
         config: &SealConfig,
         trigger: RotationTrigger,
-    ) -> Result<Option<SealKey>, HsmError> {
+        version: u32,
+    ) -> Result<Option<(Vec<SealBackend>, Vec<SealKey>)>, HsmError> {
         let is_requested = trigger == RotationTrigger::Request;
         // The lock keeps a reload from replacing the seals between the reads of the seals and of
         // the operators' consent to a migration.
         let guard = self.0.pinning_lock.lock().await;
         let enabled = self.enabled_backends();
-        let version = config.next_version();
         let is_migration = self.is_migration(config);
         if is_migration && !self.is_migration_allowed() {
             return Ok(None);
@@ -185,10 +162,7 @@ impl Hsm {
             }
         }
 
-        if !needs_new_key {
-            return Ok(None);
-        }
-        combine_parts(&enabled, parts).map(Some)
+        Ok(needs_new_key.then_some((enabled, parts)))
     }
 
     /// Returns this node's enabled seals, in the format of [`SealKey::seals`].
@@ -327,7 +301,10 @@ impl Hsm {
 }
 
 /// Combines `parts`, one for each of the `enabled` seals and in the same order, into one key.
-fn combine_parts(enabled: &[SealBackend], parts: Vec<SealKey>) -> Result<SealKey, HsmError> {
+pub(super) fn combine_parts(
+    enabled: &[SealBackend],
+    parts: Vec<SealKey>,
+) -> Result<SealKey, HsmError> {
     let mut named = enabled.iter().zip(parts).map(|(backend, part)| SealKey {
         seal: backend.name.clone(),
         ..part
@@ -343,7 +320,7 @@ fn combine_parts(enabled: &[SealBackend], parts: Vec<SealKey>) -> Result<SealKey
     Ok(key)
 }
 
-async fn plan_first_part(backend: &SealBackend) -> Result<SealKey, HsmError> {
+pub(super) async fn plan_first_part(backend: &SealBackend) -> Result<SealKey, HsmError> {
     match &backend.location {
         SealKeyLocation::Hsm(module) => module.plan_key().await,
         SealKeyLocation::Software(protector) => soft::plan(protector, provision::FIRST_KEY_VERSION),

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     blob::{SealCipher, SealKeyUse},
     config::{SealConfig, SealKey},
-    direct::{self, ChunkPosition, ID_LEN},
+    direct::{self, ChunkLayout, ChunkPosition, ID_LEN},
     error::{HsmError, HsmFault, misconfigured, unavailable},
     mechanism::Mechanism,
     secret::random_array,
@@ -85,9 +85,11 @@ impl Hsm {
         self.require_passed_unseal_trial(&opened.config)?;
 
         let id = *random_array::<ID_LEN>()?;
-        let chunks = direct::split_into_chunks(value);
+        let chunks = ChunkLayout::Fixed.split(value);
         let encrypt_slot = async |part| {
-            let encrypted = self.encrypt_chunks(part, (path, id), &chunks);
+            let layout = self.chunk_layout(&opened.config, part, value.len()).await?;
+            let chunks = layout.split(value);
+            let encrypted = self.encrypt_chunks(part, (path, id), &chunks, layout);
             direct::encode(&id, &encrypted.await?).ok_or_else(value_too_long)
         };
         let attempts = key.parts().map(|part| encrypt_slot(part).boxed()).collect();
@@ -153,6 +155,7 @@ impl Hsm {
         part: &SealKey,
         value: (&str, [u8; ID_LEN]),
         chunks: &[&[u8]],
+        layout: ChunkLayout,
     ) -> Result<Vec<Vec<u8>>, HsmError> {
         let backend = self.backend_for(part)?;
         let health = backend.module_for(part)?.subscribe();
@@ -161,7 +164,7 @@ impl Hsm {
             SealKeyUse::EncryptChunk,
             value,
             chunks,
-            direct::encrypt_chunk,
+            layout.encrypt_chunk(),
         );
         let encrypted = encrypted.await?;
 

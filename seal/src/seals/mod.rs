@@ -3,7 +3,8 @@
 //!
 //! `backend` is one seal, and the place where a new kind of seal is added. The handle's methods are
 //! in `open` (finding keys, health), `wrapping` and `direct` (using keys), `proof` (a seal that
-//! responds with a wrong key), `change` (new keys), `reload` (replacing seals), `cold` (a
+//! responds with a wrong key), `change` and `establish` (new keys), `capabilities`,
+//! `reload` (replacing seals), `cold` (a
 //! snapshot's keys), `configured` (the keys that the stanzas name), `attributes`, `shared_key`
 //! (unseal and recovery keys) and `break_glass`.
 
@@ -15,6 +16,7 @@ mod change;
 mod cold;
 mod configured;
 mod direct;
+mod establish;
 mod handle;
 mod measure;
 mod open;
@@ -31,5 +33,6 @@ mod wrapping;
 pub use self::{
     backend::{NamedSeal, Seal},
     cold::SealKeyFailure,
+    establish::{KeyAttempt, KeyPolicy},
     handle::Hsm,
 };

@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{
     blob::{self, SealCipher, SealKeyUse},
+    chunked,
     config::{SealConfig, SealKey},
     datakey::DataKey,
     envelope::{self, SealBlob},
@@ -207,7 +208,8 @@ impl Hsm {
             )
             .await
         } else {
-            self.wrap_with_part(key, path, plaintext).await
+            self.wrap_with_part(&opened.config, key, path, plaintext)
+                .await
         }
     }
 
@@ -220,7 +222,7 @@ impl Hsm {
     ) -> Result<Vec<u8>, HsmError> {
         let attempts = key
             .parts()
-            .map(|part| self.wrap_with_part(part, path, plaintext))
+            .map(|part| self.wrap_with_part(&opened.config, part, path, plaintext))
             .collect();
         let outcomes = race::collect_outcomes(attempts, GraceStart::AfterSuccess, |_| {
             required == WrapRequirement::Any
@@ -299,15 +301,20 @@ impl Hsm {
 
     fn wrap_with_part<'a>(
         &'a self,
+        config: &'a SealConfig,
         part: &'a SealKey,
         path: &str,
         plaintext: &[u8],
     ) -> race::SealAttempt<'a, Vec<u8>> {
         let path = path.to_owned();
         let plaintext = SecretBytes::from(plaintext.to_vec());
-        self.with_key(part, SealKeyUse::Encrypt, move |key| {
-            blob::encrypt_core_parameter(key, &path, &plaintext)
-        })
+        async move {
+            let layout = self.chunk_layout(config, part, plaintext.len()).await?;
+            self.with_key(part, SealKeyUse::Encrypt, move |key| {
+                chunked::encrypt_core_parameter(key, layout, &path, &plaintext)
+            })
+            .await
+        }
         .boxed()
     }
 
@@ -321,7 +328,7 @@ impl Hsm {
         let blob = blob.to_vec();
         self.with_key(part, SealKeyUse::Decrypt, move |key| {
             let parsed = envelope::parse(&blob).ok_or(HsmError::Rejected)?;
-            blob::decrypt_core_parameter(key, &path, &parsed)
+            chunked::decrypt_core_parameter(key, &path, &parsed)
         })
         .boxed()
     }

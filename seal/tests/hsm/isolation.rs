@@ -20,7 +20,7 @@ fn helper_process() {
     }
 }
 
-fn config(token: &Token) -> HsmConfig {
+pub(crate) fn config(token: &Token) -> HsmConfig {
     HsmConfig {
         helper: Some(HsmHelperConfig {
             program: std::env::current_exe().unwrap(),

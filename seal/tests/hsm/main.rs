@@ -9,6 +9,7 @@
 
 mod common;
 mod direct;
+mod establish;
 mod faults;
 mod isolation;
 mod keys;

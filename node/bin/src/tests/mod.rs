@@ -385,6 +385,11 @@ fn cluster() {
         (204, "", "Success! The new seal key is active.\n"),
         (
             200,
+            r#"{"data":{"active":true},"warnings":["it falls back"]}"#,
+            "Success! The new seal key is active.\n",
+        ),
+        (
+            200,
             r#"{"warnings":["it waits for node-3"]}"#,
             "The new seal key is not active yet. See: strongroom read sys/sealwrap/rewrap\n",
         ),

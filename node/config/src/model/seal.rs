@@ -94,6 +94,8 @@ pub struct HsmSeal {
     pub rsa_encrypt_local: Option<bool>,
     /// Generate the key at initialization if it does not exist.
     pub generate_key: bool,
+    /// Refuse a new seal key that is weak, or needs a fallback to another mechanism.
+    pub strict: bool,
     /// Always open read-write sessions.
     pub force_rw_session: bool,
     /// Maximum number of concurrent HSM calls, 1 to 64.

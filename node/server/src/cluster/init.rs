@@ -8,7 +8,8 @@
 //!
 //! Invariants
 //! - Before step 5 the node is not initialized, and a later init continues from the recorded
-//!   intent, so no second HSM key is generated.
+//!   intent, so no second HSM key is generated. If step 4 fails, it removes the keys that it has
+//!   generated.
 //! - Step 5 is skipped if the client no longer waits for the response, because the recovery shares
 //!   and the root token are returned only once.
 //!
@@ -30,8 +31,8 @@ use strongroom_kit::feature::{MAX_LEVEL, MIN_LEVEL};
 use strongroom_raft::{Command, KeyPrecondition, Op, Raft, RaftIdentity, RaftOptions, Stores};
 use strongroom_seal::{
     barrier::{Barrier, core_key},
-    config::{SealConfig, SealKey, ShareConfig},
-    hsm::Hsm,
+    config::{EstablishedKey, SealConfig, ShareConfig},
+    hsm::{Hsm, KeyPolicy},
     keyring::{Keyring, RootKey},
     secret::SecretBytes,
     shares,
@@ -257,26 +258,29 @@ impl BootstrapNode {
 
     /// Runs steps 3 to 5. `root_token` is a fixed value for the root token; without it, one is
     /// generated. Nothing is initialized unless `is_client_waiting` returns `true` just before the
-    /// commit.
+    /// commit. Also returns the warnings about the seal key.
     pub(crate) async fn initialize(
         &self,
         hsm: &Hsm,
         params: InitParameters,
+        strict_seals: Vec<String>,
         root_token: Option<Zeroizing<String>>,
         is_client_waiting: impl Fn() -> bool,
-    ) -> Result<(InitResult, SealBundle), InitError> {
+    ) -> Result<(InitResult, Vec<String>, SealBundle), InitError> {
         let recovery_key = SecretBytes::random(RECOVERY_KEY_LEN)
             .map_err(|error| InitError::Failed(format_chain(&error)))?;
         hsm.set_unseal_key(&recovery_key);
-        let key = self.establish_seal_key(hsm).await?;
+        let policy = KeyPolicy::new(params.feature_level, strict_seals);
+        let established = self.establish_seal_key(hsm, &policy).await?;
         let seal_config = SealConfig::new(
             ShareConfig {
                 shares: params.shares,
                 threshold: params.threshold,
             },
-            vec![key],
+            vec![established.key.clone()],
         )
-        .at_level(params.feature_level);
+        .at_level(params.feature_level)
+        .with_capabilities(&established);
         hsm.open(&seal_config).await.map_err(hsm_error)?;
         let (seal_config, break_glass_keys) = match params.break_glass {
             Some(sharing) => add_break_glass(hsm, &seal_config, sharing).await?,
@@ -327,11 +331,15 @@ impl BootstrapNode {
             break_glass_keys,
             root_token,
         };
-        Ok((result, bundle))
+        Ok((result, established.warnings, bundle))
     }
 
     /// Steps 3 and 4: records which HSM key will be used, then makes sure that it exists and works.
-    async fn establish_seal_key(&self, hsm: &Hsm) -> Result<SealKey, InitError> {
+    async fn establish_seal_key(
+        &self,
+        hsm: &Hsm,
+        policy: &KeyPolicy,
+    ) -> Result<EstablishedKey, InitError> {
         let failed = |error: &dyn std::error::Error| InitError::Failed(format_chain(error));
         let key = core_key(bundle::SEAL_INTENT);
         let recorded = self.raft.state().get(&key).map_err(|e| failed(&e))?;
@@ -361,7 +369,8 @@ impl BootstrapNode {
             }
         };
 
-        hsm.establish_key(&intent).await.map_err(hsm_error)
+        let attempt = hsm.establish(&intent, policy).await;
+        attempt.outcome.map_err(hsm_error)
     }
 
     /// Returns the initial data (mounts, root token, cluster name), encrypted under the new

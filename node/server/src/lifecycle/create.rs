@@ -61,9 +61,14 @@ pub(crate) async fn initialize(
         if existing_bundle.is_some() {
             return Err(InitError::AlreadyInitialized);
         }
-        bootstrap_node
-            .initialize(&shared.hsm, params, root_token, || !reply.is_closed())
-            .await
+        let strict_seals = shared.seals.borrow().strict_names();
+        let (result, warnings, bundle) = bootstrap_node
+            .initialize(&shared.hsm, params, strict_seals, root_token, || {
+                !reply.is_closed()
+            })
+            .await?;
+        shared.init_warnings.store(Some(Arc::new(warnings)));
+        Ok((result, bundle))
     };
     let created = create_cluster(shared, retry_join, populate, |error| error).await;
 

@@ -467,6 +467,13 @@ impl NodeKeyManagement for NodePort {
         seal_key::request_rotation(&unsealed.seal_key_rotation, request, deadline).await
     }
 
+    fn new_seal_key_warnings(&self) -> Vec<String> {
+        let unsealed = self.0.unsealed();
+        unsealed
+            .and_then(|unsealed| seal_key::new_key_warnings(&unsealed.seal_key_rotation))
+            .unwrap_or_default()
+    }
+
     async fn rotate_cluster_ca(
         &self,
         request: &RequestId,
@@ -557,6 +564,11 @@ impl NodeLifecycle for NodePort {
 
     async fn init(&self, request: InitRequest) -> Result<InitResult, InitError> {
         self.0.init(request, None).await
+    }
+
+    fn init_warnings(&self) -> Vec<String> {
+        let warnings = self.0.init_warnings.load_full();
+        warnings.as_deref().cloned().unwrap_or_default()
     }
 
     /// An unsealed node may still accept unseal keys: the new ones after a rekey, or those of a

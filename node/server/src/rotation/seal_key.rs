@@ -23,7 +23,8 @@
 //!   and new configurations take turns leading during a rollout.
 //! - Nothing is wrapped with a key until every member has recorded that its HSM has it.
 //! - Old keys stay in the seal configuration, and decrypt old values and snapshots for as long as
-//!   the HSM has them. Keys in the HSM are never deleted.
+//!   the HSM has them. A key is deleted only if this node has just generated it, and the log has
+//!   recorded that it is not used.
 
 use std::{
     sync::Arc,
@@ -37,8 +38,8 @@ use strongroom_core::{
 };
 use strongroom_raft::{Raft, fail_point};
 use strongroom_seal::{
-    config::{SealConfig, SealKey},
-    hsm::{Hsm, HsmError},
+    config::{KeyOrigin, SealConfig, SealKey},
+    hsm::{HsmError, KeyPolicy},
     keyring::RootKey,
     physical::{ConfiguredKey, enabled},
     wrap::is_partial,
@@ -75,6 +76,9 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a rotation request waits for the new key to become active.
 const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a change that the configuration calls for waits after its generated key was rejected, so
+/// that the HSM does not create and delete a key at every poll.
+const GENERATION_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Why activation is waiting after a rekey.
 const NEEDS_UNSEAL_KEYS: &str = "the new seal key becomes active when every node has received the \
     current unseal keys (`operator unseal`, even if the node is unsealed)";
@@ -86,6 +90,7 @@ pub(crate) async fn run(rotation: Arc<SealKeyRotation>) {
     let mut failure_log = FailureLog::default();
     let mut last_key_search = Instant::now();
     let mut prepared_key_may_be_inherited = true;
+    let mut checked_parts = Vec::new();
     loop {
         tokio::select! {
             () = rotation.wakeup.notified() => {}
@@ -128,6 +133,31 @@ pub(crate) async fn run(rotation: Arc<SealKeyRotation>) {
             tracing::info!("rotating the seal key: {reason}");
         }
         last_reason = reason;
+        warn_of_weak_keys(&rotation, &mut checked_parts).await;
+    }
+}
+
+/// Logs, once for each key, the weaknesses of the active key in seals that have `strict` set. That
+/// setting refuses only new keys. `checked` holds the fingerprints of the parts that are done.
+async fn warn_of_weak_keys(rotation: &SealKeyRotation, checked: &mut Vec<Option<String>>) {
+    let strict_seals = rotation.host.seals.borrow().strict_names();
+    let bundle = rotation.key_store.bundle.load_full();
+    for part in bundle.config.active_parts() {
+        let is_strict = strict_seals.iter().any(|name| name == part.seal_name());
+        if !is_strict || part.is_software_key() || checked.contains(&part.fingerprint) {
+            continue;
+        }
+        // The seal's health reports an error, and the next poll tries again.
+        let Ok(weaknesses) = rotation.host.hsm.describe_weaknesses(part).await else {
+            continue;
+        };
+        for weakness in weaknesses {
+            tracing::warn!(
+                seal = part.seal_name(),
+                "strict is set, but {weakness}; the key stays in use until it is replaced"
+            );
+        }
+        checked.push(part.fingerprint.clone());
     }
 }
 
@@ -180,6 +210,12 @@ async fn run_next_step(
         };
         return match step {
             Some(KeyChangeStep::Intent(intent)) => {
+                if let Some(failure) = rotation.failed_generation.load_full()
+                    && failure.0.elapsed() < GENERATION_RETRY_DELAY
+                    && generates_in_hsm(&intent)
+                {
+                    return Ok(Some(failure.1.clone()));
+                }
                 record_intent(
                     &rotation.cluster.raft,
                     &parameters,
@@ -217,14 +253,7 @@ async fn run_next_step(
             rotation.host.config.storage.node_id
         )));
     }
-    prepare_key(
-        &rotation.cluster.raft,
-        &rotation.host.hsm,
-        &parameters,
-        &config,
-        &intent,
-    )
-    .await?;
+    prepare_key(rotation, &parameters, &config, &intent).await?;
     fail_point("seal-prepared");
     *prepared_key_may_be_inherited = false;
     // Wake this task, so that this node records the prepared key at once.
@@ -384,8 +413,7 @@ async fn record_intent(
 /// Step 2: creates or finds the intent's key, and records it as prepared. A permanent failure drops
 /// the intent.
 async fn prepare_key(
-    raft: &Raft,
-    hsm: &Hsm,
+    rotation: &SealKeyRotation,
     parameters: &CoreParameters,
     config: &SealConfig,
     intent: &SealKey,
@@ -395,33 +423,74 @@ async fn prepare_key(
         puts: Vec::new(),
         deletes: vec![SEAL_INTENT],
     };
-    let established = hsm.establish_key(intent).await;
-    let outcome = match established {
-        Ok(key) => {
+    let hsm = &rotation.host.hsm;
+    let strict_seals = rotation.host.seals.borrow().strict_names();
+    let policy = KeyPolicy::new(config.level(), strict_seals);
+    let attempt = hsm.establish(intent, &policy).await;
+    match &attempt.outcome {
+        Ok(established) => {
             fail_point("seal-key-made");
             tracing::info!(
-                version = key.version,
-                label = key.label,
+                version = established.key.version,
+                label = established.key.label,
                 "prepared a new seal key"
             );
             let key = SealKey {
                 created_ms: Some(clock::now_ms()),
-                ..key
+                ..established.key.clone()
             };
-            let config = config.with_prepared_key(key).to_json()?;
-            change.puts.push((SEAL_CONFIG, config));
-            Ok(())
+            let config = config.with_prepared_key(key).with_capabilities(established);
+            change.puts.push((SEAL_CONFIG, config.to_json()?));
         }
         // The key may have been created; keep the intent, so that the next attempt finds it.
-        Err(error) if is_retryable(&error) => return Err(error.into()),
-        Err(error) => Err(error),
-    };
+        Err(error) if is_retryable(error) => return Err(error.clone().into()),
+        Err(error) => {
+            // A waiting request reads the reason as soon as the intent is gone.
+            let reason = format_chain(error);
+            rotation
+                .blocked_reason
+                .store(Some(Arc::new(reason.clone())));
+            if generates_in_hsm(intent) {
+                rotation
+                    .failed_generation
+                    .store(Some(Arc::new((Instant::now(), reason))));
+            }
+        }
+    }
 
+    let raft = &rotation.cluster.raft;
     let committed = parameters
         .commit(raft, change, &RequestId::random(), COMMIT_TIMEOUT)
         .await;
-    outcome?;
+    // Without the commit, another leader may finish the intent with any of the generated keys.
+    let remaining_keys = if committed.is_ok() {
+        hsm.remove_unused_keys(&attempt).await
+    } else {
+        Vec::new()
+    };
+
+    let mut established = attempt.outcome?;
+    established.warnings.extend(remaining_keys);
+    rotation.last_prepared.store(Some(Arc::new(established)));
     Ok(committed?)
+}
+
+/// Whether establishing `intent` generates a key in an HSM. Only such keys have an ID.
+fn generates_in_hsm(intent: &SealKey) -> bool {
+    intent
+        .parts()
+        .any(|part| part.origin == KeyOrigin::Generated && !part.cka_id.is_empty())
+}
+
+/// Returns the warnings about the newest seal key, if this node has prepared it.
+pub(crate) fn new_key_warnings(rotation: &SealKeyRotation) -> Option<Vec<String>> {
+    let last_prepared = rotation.last_prepared.load_full()?;
+    let parameters = CoreParameters::read(&rotation.cluster.raft).ok()?;
+    let config = parameters.config().ok()?;
+    let newest = config.prepared().or(config.active())?;
+    let is_newest =
+        newest.fingerprint == last_prepared.key.fingerprint && parameters.intent().ok()?.is_none();
+    is_newest.then(|| last_prepared.warnings.clone())
 }
 
 /// Whether the HSM operation may succeed if it is retried later.

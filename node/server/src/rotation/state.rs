@@ -2,9 +2,10 @@
 //!
 //! The *reporter* asks the members which seal keys their configuration and `seal.json` use.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 use arc_swap::ArcSwapOption;
+use strongroom_seal::config::EstablishedKey;
 use tokio::sync::Notify;
 
 use super::key_report::KeyReporter;
@@ -21,4 +22,8 @@ pub(crate) struct SealKeyRotation {
     pub(crate) wakeup: Arc<Notify>,
     /// What the change is waiting for, or why its last step failed.
     pub(crate) blocked_reason: ArcSwapOption<String>,
+    /// The key that this node prepared last, with its warnings.
+    pub(crate) last_prepared: ArcSwapOption<EstablishedKey>,
+    /// When and why the last key that was to be generated in an HSM was rejected.
+    pub(crate) failed_generation: ArcSwapOption<(Instant, String)>,
 }

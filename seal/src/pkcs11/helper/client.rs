@@ -29,6 +29,7 @@ use crate::{
         keys::{
             attributes::SealKeyAttributes,
             crypto::{self, SealKeyDescriptor},
+            establish::{EstablishRequest, EstablishedPart},
             find::KeySearch,
             managed::operation::ManagedKeyOperation,
             provision::{KEYGEN_DEADLINE_FACTOR, SealKeySpec},
@@ -116,9 +117,34 @@ impl IsolatedModule {
         Ok(capabilities)
     }
 
-    pub(crate) async fn establish_key(&self, intent: &SealKey) -> Result<SealKey, HsmError> {
-        let request = HelperRequest::Establish(Box::new(intent.clone()));
-        expect_key(self.send_request(KEYGEN_DEADLINE_FACTOR, request).await?)
+    pub(crate) async fn weaknesses(&self, version: u32) -> Result<Vec<String>, HsmError> {
+        expect_warnings(
+            self.send_request(1, HelperRequest::Weaknesses(version))
+                .await?,
+        )
+    }
+
+    pub(crate) async fn establish(
+        &self,
+        request: EstablishRequest,
+    ) -> Result<EstablishedPart, HsmError> {
+        let request = HelperRequest::Establish(Box::new(request));
+        let response = self.send_request(KEYGEN_DEADLINE_FACTOR, request).await?;
+        let HelperResponse::Established(part) = response else {
+            return Err(unexpected_response());
+        };
+        part.key.validate()?;
+        Ok(*part)
+    }
+
+    pub(crate) async fn remove_unused_keys(
+        &self,
+        attempt: u64,
+        kept: Option<SealKey>,
+    ) -> Result<Vec<String>, HsmError> {
+        let kept = kept.map(Box::new);
+        let request = HelperRequest::RemoveUnusedKeys { attempt, kept };
+        expect_warnings(self.send_request(1, request).await?)
     }
 
     pub(crate) async fn open(
@@ -358,6 +384,13 @@ fn expect_key(response: HelperResponse) -> Result<SealKey, HsmError> {
     };
     key.validate()?;
     Ok(*key)
+}
+
+fn expect_warnings(response: HelperResponse) -> Result<Vec<String>, HsmError> {
+    let HelperResponse::Warnings(warnings) = response else {
+        return Err(unexpected_response());
+    };
+    Ok(warnings)
 }
 
 fn unexpected_response() -> HsmError {

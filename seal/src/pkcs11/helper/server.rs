@@ -128,8 +128,15 @@ async fn handle_request(
 ) -> Result<(HelperResponse, Option<SecretBytes>), HsmError> {
     let response = match request {
         HelperRequest::Plan(spec) => HelperResponse::Key(Box::new(module.plan(spec).await?)),
-        HelperRequest::Establish(intent) => {
-            HelperResponse::Key(Box::new(module.establish_key(&intent).await?))
+        HelperRequest::Establish(request) => {
+            HelperResponse::Established(Box::new(module.establish(*request).await?))
+        }
+        HelperRequest::RemoveUnusedKeys { attempt, kept } => {
+            let kept = kept.map(|key| *key);
+            HelperResponse::Warnings(module.remove_unused_keys(attempt, kept).await?)
+        }
+        HelperRequest::Weaknesses(version) => {
+            HelperResponse::Warnings(module.weaknesses(version).await?)
         }
         HelperRequest::Capabilities(version) => {
             HelperResponse::Capabilities(module.capabilities(version).await?)

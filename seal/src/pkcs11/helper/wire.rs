@@ -15,8 +15,11 @@ use crate::{
     envelope::SealCiphertext,
     error::{HsmError, SealHealth},
     pkcs11::keys::{
-        attributes::SealKeyAttributes, crypto::SealKeyDescriptor,
-        managed::operation::ManagedKeyOperation, provision::SealKeySpec,
+        attributes::SealKeyAttributes,
+        crypto::SealKeyDescriptor,
+        establish::{EstablishRequest, EstablishedPart},
+        managed::operation::ManagedKeyOperation,
+        provision::SealKeySpec,
     },
     secret::SecretBytes,
 };
@@ -59,8 +62,15 @@ pub(super) enum HelperRequest {
     /// Uses a managed key. The frame's secret is the input.
     Managed(ManagedKeyOperation),
     /// Generates or adopts a planned key; see
-    /// [`Hsm::establish_key`](crate::hsm::Hsm::establish_key).
-    Establish(Box<SealKey>),
+    /// [`Hsm::establish`](crate::hsm::Hsm::establish).
+    Establish(Box<EstablishRequest>),
+    /// See [`Hsm::remove_unused_keys`](crate::hsm::Hsm::remove_unused_keys).
+    RemoveUnusedKeys {
+        attempt: u64,
+        kept: Option<Box<SealKey>>,
+    },
+    /// Describes the weaknesses of the pinned key with this version.
+    Weaknesses(u32),
     /// Finds the keys, checks their canaries, and *pins* them: every later connection repeats that.
     Open {
         keys: ModuleKeyRecords,
@@ -97,6 +107,8 @@ pub(super) enum HelperRequest {
 pub(super) enum HelperResponse {
     Key(Box<SealKey>),
     Capabilities(KeyCapabilities),
+    Established(Box<EstablishedPart>),
+    Warnings(Vec<String>),
     /// The keys that are now pinned, which a replacement helper must also prove.
     Opened(ModuleKeyRecords),
     Done,

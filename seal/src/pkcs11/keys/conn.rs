@@ -1,11 +1,17 @@
 //! A logged-in PKCS#11 context (the library's state from C_Initialize to C_Finalize) with the
 //! cluster's keys.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard},
+};
 
-use cryptoki::{context::Pkcs11, error::Error as Pkcs11Error, session::Session, slot::Slot};
+use cryptoki::{
+    context::Pkcs11, error::Error as Pkcs11Error, object::ObjectHandle, session::Session,
+    slot::Slot,
+};
 
-use super::crypto::KeyHandles;
+use super::crypto::{EncryptMethod, KeyHandles};
 use crate::{
     capabilities::TokenIdentity,
     config::{SealKey, SealKeyState},
@@ -30,8 +36,9 @@ pub(crate) struct HsmConnection {
     pub(crate) has_low_session_limit: bool,
     pub(crate) keys: Vec<ResolvedSealKey>,
     /// Held while a key's [encryption method is detected](super::trial), because the token's
-    /// session limit may allow only one session beyond those of the login and the workers.
-    pub(crate) method_detection_lock: Mutex<()>,
+    /// session limit may allow only one session beyond those of the login and the workers. Holds
+    /// the methods of managed keys, whose handles are not kept between calls.
+    pub(crate) method_detection_lock: Mutex<HashMap<ObjectHandle, EncryptMethod>>,
 }
 
 /// What a session must be allowed to do.

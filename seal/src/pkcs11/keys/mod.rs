@@ -4,8 +4,12 @@
 pub(crate) mod attributes;
 pub(crate) mod conn;
 pub(crate) mod crypto;
+pub(crate) mod establish;
 pub(crate) mod find;
+pub(crate) mod generate;
+pub(crate) mod generated;
 pub(crate) mod managed;
 pub(crate) mod proof;
 pub(crate) mod provision;
 pub(crate) mod trial;
+pub(crate) mod wait;

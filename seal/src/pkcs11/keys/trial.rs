@@ -1,8 +1,8 @@
 //! Tests what a module actually supports for a key by trial encryptions, because its mechanism list
 //! can claim more than it implements. Unrelated to the server's periodic unseal trial.
 //!
-//! In: a key's handles. Out: the [`EncryptMethod`] that works for it, and whether it qualifies as a
-//! seal key.
+//! In: the handles of a seal key or a managed AES key. Out: the [`EncryptMethod`] that works for it,
+//! and its [`KeyCapabilities`].
 //!
 //! Invariants
 //! - Only random values are encrypted here, and no result is stored, so an attempt with an all-zero
@@ -13,8 +13,9 @@
 //!   still unseal.
 
 use cryptoki::{
+    context::Function,
     error::{Error as Pkcs11Error, RvError},
-    mechanism::MechanismType,
+    mechanism::{Mechanism as Pkcs11Mechanism, MechanismType},
     object::{Attribute, AttributeType},
 };
 
@@ -38,6 +39,8 @@ use crate::{
 
 const AAD: &[u8; MEASURED_AAD_BYTES] =
     b"strongroom-trial/2..............................................";
+/// A path of 4,096 bytes, and the rest of a chunk's associated data.
+const LONGEST_UNHASHED_AAD_BYTES: usize = 4096 + MEASURED_AAD_BYTES;
 /// How often the search for the largest input is repeated if its result cannot be confirmed.
 const MAX_SEARCHES: usize = 3;
 /// The deadline for [`measure`], as a multiple of the call deadline.
@@ -190,7 +193,7 @@ pub(crate) fn detect_encrypt_method(
         (Mechanism::RsaOaep, Some(false)) => attempt(EncryptMethod::SingleCall),
         (Mechanism::RsaOaep, Some(true)) => try_local(),
         (Mechanism::RsaOaep, None) => {
-            fall_back_if_unsupported(attempt(EncryptMethod::SingleCall), try_local)
+            fall_back_if_unsupported(|| attempt(EncryptMethod::SingleCall), try_local)
         }
     }?;
 
@@ -204,7 +207,7 @@ pub(crate) fn detect_encrypt_method(
         };
         tracing::info!(
             version = key.version,
-            "the seal key encrypts with {} by {description}",
+            "the key encrypts with {} by {description}",
             key.mechanism.name()
         );
         method
@@ -219,31 +222,40 @@ fn detect_gcm_method(conn: &HsmConnection, key: &KeyHandles) -> Result<EncryptMe
     let info = conn
         .pkcs11
         .get_mechanism_info(conn.slot, MechanismType::AES_GCM)?;
-    if info.message_encrypt() {
-        match attempt(EncryptMethod::MessageApi) {
-            Ok(method) => return Ok(method),
-            // If the cause was an outage, the next attempt reports it too.
-            Err(fault) => tracing::debug!(
-                ?fault,
-                "the token offers C_EncryptMessage, but the call failed"
-            ),
-        }
+    let single_call = || {
+        let zeroed_or_none =
+            || attempt(EncryptMethod::ZeroedIv).or_else(|_| attempt(EncryptMethod::NoIv));
+        fall_back_if_unsupported(|| attempt(EncryptMethod::SingleCall), zeroed_or_none)
+    };
+    if !info.message_encrypt() {
+        return single_call();
     }
-    let result = fall_back_if_unsupported(attempt(EncryptMethod::SingleCall), || {
-        attempt(EncryptMethod::ZeroedIv)
-    });
-    fall_back_if_unsupported(result, || attempt(EncryptMethod::NoIv))
+
+    attempt(EncryptMethod::MessageApi).or_else(|fault| {
+        tracing::debug!(
+            ?fault,
+            "the token offers C_EncryptMessage, but the call failed"
+        );
+        // If the cause was an outage, this attempt reports it too.
+        let method = single_call()?;
+        // The key works now, so the error may have been temporary.
+        attempt(EncryptMethod::MessageApi).or(Ok(method))
+    })
 }
 
 /// Tries `second` if `first` is unsupported. If both fail, returns the first error, because modules
 /// reject the unusual methods with arbitrary codes (NSS returns `CKR_HOST_MEMORY` for a missing
 /// IV).
 fn fall_back_if_unsupported(
-    first: Result<EncryptMethod, HsmFault>,
+    first: impl Fn() -> Result<EncryptMethod, HsmFault>,
     second: impl FnOnce() -> Result<EncryptMethod, HsmFault>,
 ) -> Result<EncryptMethod, HsmFault> {
-    match first {
-        Err(fault) if unsupported_reason(&fault).is_some() => second().or(Err(fault)),
+    match first() {
+        Err(fault) if unsupported_reason(&fault).is_some() => {
+            let method = second().or(Err(fault))?;
+            // The key works now, so the error may have been temporary.
+            first().or(Ok(method))
+        }
         result => result,
     }
 }
@@ -275,11 +287,20 @@ fn round_trip(
     key: &KeyHandles,
     len: usize,
 ) -> Result<SealCiphertext, HsmFault> {
+    round_trip_with_aad(conn, key, AAD, len)
+}
+
+fn round_trip_with_aad(
+    conn: &HsmConnection,
+    key: &KeyHandles,
+    aad: &[u8],
+    len: usize,
+) -> Result<SealCiphertext, HsmFault> {
     let session = conn.open_session(SessionAccess::ReadOnly)?;
     let key = key.in_session(&session);
     let value = SecretBytes::random(len)?;
-    let encrypted = key.encrypt(AAD, &value)?;
-    if !constant_time_eq(&key.decrypt(AAD, encrypted.as_ref())?, &value) {
+    let encrypted = key.encrypt(aad, &value)?;
+    if !constant_time_eq(&key.decrypt(aad, encrypted.as_ref())?, &value) {
         return Err(misconfigured_fault(
             "the HSM's decryption does not return the data that it encrypted".to_owned(),
         ));
@@ -318,35 +339,120 @@ fn local_public_key_method(
     })
 }
 
-/// Checks a key before a cluster depends on it: it must handle the longest value that it will ever
-/// get, and reject one with other associated data.
-pub(crate) fn check_suitable_as_seal_key(
-    conn: &HsmConnection,
-    key: &KeyHandles,
-) -> Result<(), HsmFault> {
+/// Checks that `key` decrypts its own ciphertext, and rejects it with other associated data.
+pub(crate) fn check_authentication(conn: &HsmConnection, key: &KeyHandles) -> Result<(), HsmFault> {
     detect_encrypt_method(conn, key)?;
-    let is_rsa = key.mechanism == Mechanism::RsaOaep;
-    let len = if is_rsa {
-        SHORT_VALUE_BYTES
-    } else {
-        MAX_WHOLE_VALUE_BYTES
-    };
-    let encrypted = round_trip(conn, key, len)?;
+    let encrypted = round_trip(conn, key, SHORT_VALUE_BYTES)?;
 
     // OAEP without an HMAC key authenticates nothing.
-    if is_rsa && key.hmac.is_none() {
+    if key.mechanism == Mechanism::RsaOaep && key.hmac.is_none() {
         return Ok(());
     }
-    let session = conn.open_session(SessionAccess::ReadOnly)?;
-    // Any error counts as a rejection, because modules use many different codes.
-    if key
-        .in_session(&session)
-        .decrypt(b"elsewhere", encrypted.as_ref())
-        .is_ok()
-    {
-        return Err(misconfigured_fault(
-            "the HSM does not authenticate associated data".to_owned(),
-        ));
+    let decrypt = |aad: &[u8]| {
+        let session = conn.open_session(SessionAccess::ReadOnly)?;
+        key.in_session(&session).decrypt(aad, encrypted.as_ref())
+    };
+    // Any error counts as a rejection, because modules use many different codes. So it must recur,
+    // between decryptions that succeed.
+    for _ in 0..2 {
+        if decrypt(b"elsewhere").is_ok() {
+            return Err(misconfigured_fault(
+                "the HSM does not authenticate associated data".to_owned(),
+            ));
+        }
+        decrypt(AAD)?;
     }
     Ok(())
+}
+
+/// Whether the AES key `key` accepts a full chunk with the longest path as associated data, which
+/// direct seal wrap sends below feature level 3.
+pub(crate) fn accepts_long_paths(conn: &HsmConnection, key: &KeyHandles) -> Result<bool, HsmFault> {
+    let aad = [b'.'; LONGEST_UNHASHED_AAD_BYTES];
+    let attempt =
+        || succeeds(round_trip_with_aad(conn, key, &aad, MAX_WHOLE_VALUE_BYTES).map(drop));
+    Ok(attempt()? || attempt()?)
+}
+
+/// Whether `fault` shows that the token does not support the mechanism with `key`: its code says
+/// so, and the key responds to another mechanism. A key that is still being replicated may fail
+/// with the same codes.
+pub(crate) fn is_mechanism_refused(
+    conn: &HsmConnection,
+    key: &KeyHandles,
+    fault: &HsmFault,
+) -> bool {
+    use Function::{Decrypt, DecryptInit, Encrypt, EncryptInit};
+    use RvError::{
+        ArgumentsBad, BufferTooSmall, FunctionNotSupported, MechanismInvalid, MechanismParamInvalid,
+    };
+    if !matches!(
+        fault,
+        HsmFault::Module(Pkcs11Error::Pkcs11(
+            MechanismInvalid
+                | MechanismParamInvalid
+                | ArgumentsBad
+                | FunctionNotSupported
+                | BufferTooSmall,
+            EncryptInit | Encrypt | DecryptInit | Decrypt
+        ))
+    ) {
+        return false;
+    }
+
+    let responds = |mechanism: &Pkcs11Mechanism<'_>| -> Result<(), HsmFault> {
+        let session = conn.open_session(SessionAccess::ReadOnly)?;
+        let value = SecretBytes::random(SHORT_VALUE_BYTES)?;
+        let encrypted = session.encrypt(mechanism, key.encrypt, &value)?;
+        session.decrypt(mechanism, key.decrypt, &encrypted)?;
+        Ok(())
+    };
+    let others: &[_] = match key.mechanism {
+        Mechanism::RsaOaep => &[Pkcs11Mechanism::RsaPkcs],
+        Mechanism::AesGcm | Mechanism::AesCbcPadHmac => {
+            &[Pkcs11Mechanism::AesCbcPad([0; 16]), Pkcs11Mechanism::AesEcb]
+        }
+    };
+    others.iter().any(|other| responds(other).is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn failure(code: RvError) -> HsmFault {
+        Pkcs11Error::Pkcs11(code, Function::Encrypt).into()
+    }
+
+    #[test]
+    fn a_temporary_error_is_not_taken_for_a_limit() {
+        for limit in [32, 2000, 8191, 8192] {
+            for (first, count) in (0..24).flat_map(|first| (0..5).map(move |count| (first, count)))
+            {
+                let mut calls = 0..;
+                let found = largest_input(8192, |len| {
+                    if (first..first + count).contains(&calls.next().unwrap()) {
+                        Err(failure(RvError::GeneralError))
+                    } else if len > limit {
+                        Err(failure(RvError::DeviceMemory))
+                    } else {
+                        Ok(())
+                    }
+                });
+                match found {
+                    Ok(found) => assert_eq!(found, limit, "{first} {count}"),
+                    Err(_) => assert!(count > 0),
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_lost_session_is_not_taken_for_a_limit() {
+        let found = largest_input(8192, |len| match len {
+            ..100 => Ok(()),
+            _ => Err(failure(RvError::SessionClosed)),
+        });
+        assert!(found.is_err());
+    }
 }

@@ -6,7 +6,7 @@
 //! augmentation.
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, Mutex, atomic::Ordering},
     time::{Duration, Instant},
 };
 
@@ -32,7 +32,9 @@ use crate::{
             attributes::{self, SealKeyAttributes},
             conn::HsmConnection,
             crypto::SealKeyDescriptor,
+            establish::{self, EstablishRequest, EstablishedPart, Establisher},
             find::{self, KeySearch},
+            generated::{self, GeneratedKeys},
             managed::operation::ManagedKeyOperation,
             proof::ProvingCipher,
             provision::{self, KEYGEN_DEADLINE_FACTOR, SealKeySpec},
@@ -50,6 +52,7 @@ pub(crate) const QUEUE_CAPACITY: usize = 256;
 pub(crate) struct InProcessModule {
     shared: Arc<SupervisorState>,
     queue: async_channel::Sender<HsmJob>,
+    generated: Arc<Mutex<GeneratedKeys>>,
 }
 
 impl InProcessModule {
@@ -82,7 +85,11 @@ impl InProcessModule {
             .name("hsm-connector".to_owned())
             .spawn(move || connector.run())
             .map_err(spawn_error)?;
-        Ok(Self { shared, queue })
+        Ok(Self {
+            shared,
+            queue,
+            generated: Arc::default(),
+        })
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<SealHealth> {
@@ -120,15 +127,57 @@ impl InProcessModule {
         .await
     }
 
-    pub(crate) async fn establish_key(&self, intent: &SealKey) -> Result<SealKey, HsmError> {
+    pub(crate) async fn weaknesses(&self, version: u32) -> Result<Vec<String>, HsmError> {
+        let config = Arc::clone(&self.shared.config);
+        self.call(1, None, move |conn, session| {
+            let key = conn.key(version).ok_or(HsmError::KeyUnknown { version })?;
+            Ok(establish::describe_weaknesses(
+                session,
+                &config,
+                &key.record,
+                &key.handles,
+            ))
+        })
+        .await
+    }
+
+    pub(crate) async fn establish(
+        &self,
+        request: EstablishRequest,
+    ) -> Result<EstablishedPart, HsmError> {
         let shared = Arc::clone(&self.shared);
-        let intent = intent.clone();
+        let generated = Arc::clone(&self.generated);
+        let started = Instant::now();
         self.call(KEYGEN_DEADLINE_FACTOR, None, move |conn, session| {
-            let key = provision::establish(session, conn, &shared.config, &intent)?;
+            let establisher = Establisher {
+                session,
+                conn,
+                config: &shared.config,
+                request: &request,
+                generated: &mut *generated::lock(&generated)?,
+                started,
+            };
+            let part = establisher.run()?;
+            let key = &part.key;
             if key.version == provision::FIRST_KEY_VERSION && key.origin == KeyOrigin::Generated {
                 shared.first_key_generated.store(true, Ordering::Relaxed);
             }
-            Ok(key)
+            Ok(part)
+        })
+        .await
+    }
+
+    pub(crate) async fn remove_unused_keys(
+        &self,
+        attempt: u64,
+        kept: Option<SealKey>,
+    ) -> Result<Vec<String>, HsmError> {
+        if !generated::lock(&self.generated)?.has_unused(attempt, kept.as_ref()) {
+            return Ok(Vec::new());
+        }
+        let generated = Arc::clone(&self.generated);
+        self.call(1, None, move |conn, _| {
+            generated::lock(&generated)?.remove_unused(conn, attempt, kept.as_ref())
         })
         .await
     }

@@ -34,6 +34,10 @@ pub trait NodeKeyManagement: Send + Sync {
         request: &RequestId,
         deadline: Instant,
     ) -> Result<Option<String>, ClusterError>;
+    /// The fallbacks and weaknesses of the newest seal key, if this node has prepared it.
+    fn new_seal_key_warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
     /// Starts a stepwise background rotation of the CA that authenticates nodes to each other.
     /// Succeeds only on the leader, and is idempotent per `request`.
     async fn rotate_cluster_ca(

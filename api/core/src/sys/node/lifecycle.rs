@@ -16,6 +16,10 @@ pub trait NodeLifecycle: Send + Sync {
     async fn is_initialized(&self) -> Option<bool>;
     /// Initializes a new cluster, for `sys/init`.
     async fn init(&self, request: InitRequest) -> Result<InitResult, InitError>;
+    /// The fallbacks and weaknesses of the seal key that [`NodeLifecycle::init`] has established.
+    fn init_warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
     /// Whether this node accepts unseal keys although it is unsealed: after a rekey, it needs the
     /// new unseal keys to decrypt the new seal key; or a restore is waiting for the unseal keys of
     /// its snapshot.

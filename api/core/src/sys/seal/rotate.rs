@@ -127,10 +127,16 @@ async fn rotate_seal_key(cx: SysContext<'_>, _: UntypedParams) -> Result<Respons
         .rotate_seal_key(&sys.request_id, sys.deadline)
         .await?;
     sys.mark_changed_outside_command();
-    Ok(Response {
-        warnings: not_active_reason.into_iter().collect(),
-        ..Response::default()
-    })
+
+    let key_warnings = sys.node.key_management().new_seal_key_warnings();
+    // Without `active`, a warning means that the key is not active yet.
+    let mut response = if key_warnings.is_empty() {
+        Response::default()
+    } else {
+        Response::from_data(&json!({ "active": not_active_reason.is_none() }))?
+    };
+    response.warnings = not_active_reason.into_iter().chain(key_warnings).collect();
+    Ok(response)
 }
 
 async fn cancel_seal_key_change(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {

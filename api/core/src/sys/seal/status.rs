@@ -260,6 +260,7 @@ async fn init(cx: SysContext<'_>, params: InitRequest) -> Result<PlainJson<InitR
     let break_glass_pgp_keys = PgpKey::from_texts(break_glass_pgp_keys, now_ms).await?;
 
     let result = node.lifecycle().init(params).await?;
+    let warnings = node.lifecycle().init_warnings();
     let root_token = match root_token_pgp_key {
         Some(key) => BASE64
             .encode(key.encrypt(result.root_token.as_bytes())?)
@@ -285,6 +286,7 @@ async fn init(cx: SysContext<'_>, params: InitRequest) -> Result<PlainJson<InitR
             recovery_keys_base64: None,
             break_glass_keys_base64,
             root_token,
+            warnings,
         }
     } else {
         InitResponse {
@@ -294,6 +296,7 @@ async fn init(cx: SysContext<'_>, params: InitRequest) -> Result<PlainJson<InitR
             recovery_keys_base64: Some(base64),
             break_glass_keys_base64,
             root_token,
+            warnings,
         }
     }))
 }

@@ -21,7 +21,7 @@ use cryptoki::{
 };
 use sha2::{Digest as _, Sha256};
 
-use super::key::{HsmKeyType, ManagedKeyLabel, ManagedPublicKey, unusable_key};
+use super::key::{HsmKeyType, ManagedKeyLabel, ManagedPublicKey, await_new_key, unusable_key};
 use crate::{
     blob::SealCipher as _,
     envelope::{SealCiphertextRef, TAG_LEN},
@@ -30,8 +30,11 @@ use crate::{
     pkcs11::keys::{
         conn::{HsmConnection, SessionAccess},
         crypto::KeyHandles,
+        generate::{self, SecretKeyKind},
+        trial,
     },
     secret::SecretBytes,
+    sync::lock,
 };
 
 /// Changing this makes all existing ciphertexts undecryptable.
@@ -55,27 +58,31 @@ pub(super) fn find_or_generate(
     name: &ManagedKeyLabel,
     generate: bool,
 ) -> Result<ManagedPublicKey, HsmFault> {
+    let find = || find_and_test(conn, session, name);
+    if !generate || !name.find_all(session, ObjectClass::SECRET_KEY)?.is_empty() {
+        return find();
+    }
+    generate::secret_key(
+        &conn.open_session(SessionAccess::ReadWrite)?,
+        SecretKeyKind::Aes,
+        &name.unused_name_attributes(session)?,
+    )?;
+    let is_refused = |fault: &HsmFault| {
+        let key = name.find_one(session, ObjectClass::SECRET_KEY);
+        key.is_ok_and(|key| trial::is_mechanism_refused(conn, &gcm_handles(key), fault))
+    };
+    await_new_key(conn, session, is_refused, find)
+}
+
+fn find_and_test(
+    conn: &HsmConnection,
+    session: &Session,
+    name: &ManagedKeyLabel,
+) -> Result<ManagedPublicKey, HsmFault> {
     let aes256_attributes = [
         Attribute::KeyType(object::KeyType::AES),
         Attribute::ValueLen(32.into()),
     ];
-    if generate && name.find_all(session, ObjectClass::SECRET_KEY)?.is_empty() {
-        let mut template = vec![
-            Attribute::Token(true),
-            Attribute::Private(true),
-            Attribute::Sensitive(true),
-            Attribute::Extractable(false),
-            Attribute::Encrypt(true),
-            Attribute::Decrypt(true),
-            Attribute::Wrap(false),
-            Attribute::Unwrap(false),
-        ];
-        template.extend_from_slice(&aes256_attributes);
-        template.extend(name.unused_name_attributes(session)?);
-        conn.open_session(SessionAccess::ReadWrite)?
-            .generate_key(&Mechanism::AesKeyGen, &template)?;
-    }
-
     let key = name.find_one(session, ObjectClass::SECRET_KEY)?;
     if session.get_attributes(key, &[AttributeType::KeyType, AttributeType::ValueLen])?
         != aes256_attributes
@@ -83,17 +90,10 @@ pub(super) fn find_or_generate(
         return Err(unusable_key("the key in the HSM is not a 256-bit AES key"));
     }
 
-    // The key must decrypt its own output, and reject it under other associated data.
-    let encrypted = encrypt(session, key, AAD_PREFIX, CHECK_BLOCK)?;
-    if *decrypt(session, key, AAD_PREFIX, &encrypted)? != *CHECK_BLOCK
-        || decrypt(session, key, &associated_data(&[]), &encrypted).is_ok()
-    {
-        return Err(unusable_key("the HSM failed the AES-GCM self-test"));
-    }
-
+    trial::check_authentication(conn, &gcm_handles(key))?;
     Ok(ManagedPublicKey {
         key_type: HsmKeyType::Aes,
-        der: fingerprint(session, key)?,
+        der: fingerprint(&conn.open_session(SessionAccess::ReadOnly)?, key)?,
     })
 }
 
@@ -110,15 +110,37 @@ fn find_registered_key(
 
 /// Encrypts with the registered key, whose fingerprint is verified before and after.
 pub(super) fn encrypt_with_registered_key(
+    conn: &HsmConnection,
     session: &Session,
     (name, public): (&ManagedKeyLabel, &ManagedPublicKey),
     aad: &[u8],
     plaintext: &[u8],
 ) -> Result<Vec<u8>, HsmFault> {
     let key = find_registered_key(session, name, public)?;
-    let encrypted = encrypt(session, key, aad, plaintext)?;
-    verify_fingerprint(session, key, public)?;
-    Ok(encrypted)
+    let fault = match encrypt_with(&detected_handles(conn, key)?, session, aad, plaintext) {
+        Ok(encrypted) => return verify_fingerprint(session, key, public).map(|()| encrypted),
+        Err(fault) => fault,
+    };
+
+    // The module may have begun to demand its own IV, or the plaintext is too long for it. A
+    // client's input must not break the shared connection.
+    lock(&conn.method_detection_lock).remove(&key);
+    let padded_len = plaintext.len() + 1;
+    match trial::measure(conn, &gcm_handles(key), padded_len) {
+        Ok(measured) if measured.max_input_bytes < padded_len => Err(unusable_key(&format!(
+            "the plaintext is too long: this HSM encrypts about {} bytes at most",
+            measured.max_input_bytes.saturating_sub(1)
+        ))),
+        Ok(_) => {
+            let handles = detected_handles(conn, key)?;
+            // The failed operation may still be active in the old session.
+            let session = &conn.open_session(SessionAccess::ReadOnly)?;
+            verify_fingerprint(session, key, public)?;
+            let encrypted = encrypt_with(&handles, session, aad, plaintext)?;
+            verify_fingerprint(session, key, public).map(|()| encrypted)
+        }
+        Err(_) => Err(fault),
+    }
 }
 
 /// Decrypts with the registered key. If the HSM fails to decrypt, the ciphertext is reported as
@@ -140,10 +162,11 @@ pub(super) fn decrypt_with_registered_key(
                 Pkcs11ErrorClass::Data | Pkcs11ErrorClass::Ambiguous
             ) =>
         {
+            let handles = detected_handles(conn, key)?;
             // The failed operation may still be active in the old session.
             let session = &conn.open_session(SessionAccess::ReadOnly)?;
             verify_fingerprint(session, key, public)?;
-            let check_ciphertext = encrypt(session, key, AAD_PREFIX, CHECK_BLOCK)?;
+            let check_ciphertext = encrypt_with(&handles, session, AAD_PREFIX, CHECK_BLOCK)?;
             decrypt(session, key, AAD_PREFIX, &check_ciphertext)?;
             Err(HsmError::Rejected.into())
         }
@@ -164,14 +187,29 @@ fn verify_fingerprint(
     Ok(())
 }
 
-fn encrypt(
+/// Returns the handles of `key` with its encryption method, which is detected once on each
+/// connection.
+fn detected_handles(conn: &HsmConnection, key: ObjectHandle) -> Result<KeyHandles, HsmFault> {
+    let mut handles = gcm_handles(key);
+    let known = lock(&conn.method_detection_lock).get(&key).cloned();
+    if let Some(method) = known {
+        handles.method = method.into();
+        return Ok(handles);
+    }
+    trial::detect_encrypt_method(conn, &handles)?;
+    let detected = handles.method.get().map(|method| (key, method.clone()));
+    lock(&conn.method_detection_lock).extend(detected);
+    Ok(handles)
+}
+
+fn encrypt_with(
+    key: &KeyHandles,
     session: &Session,
-    key: ObjectHandle,
     aad: &[u8],
     plaintext: &[u8],
 ) -> Result<Vec<u8>, HsmFault> {
     let padded = SecretBytes::from([&[0], plaintext].concat());
-    let encrypted = gcm_handles(key).in_session(session).encrypt(aad, &padded)?;
+    let encrypted = key.in_session(session).encrypt(aad, &padded)?;
     let len =
         u8::try_from(encrypted.iv.len()).map_err(|_| unusable_key("the HSM's IV is too long"))?;
     Ok([vec![len], encrypted.iv, encrypted.ciphertext].concat())

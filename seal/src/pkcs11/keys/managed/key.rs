@@ -1,5 +1,7 @@
 //! Name, type and public part of a managed key, and the search for its objects.
 
+use std::time::{Duration, Instant};
+
 use cryptoki::{
     object::{Attribute, ObjectClass, ObjectHandle},
     session::Session,
@@ -8,11 +10,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     error::{HsmError, HsmFault, misconfigured},
+    pkcs11::keys::{conn::HsmConnection, wait::retry_until},
     secret::random_array,
 };
 
 /// Further objects that match a search are not counted.
 const MAX_SEARCH_RESULTS: usize = 16;
+/// How long a generated key may take to become usable.
+const NEW_KEY_WAIT: Duration = Duration::from_secs(20);
 
 /// The label and ID that identify a managed key, or both halves of a key pair.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -114,6 +119,21 @@ fn find_objects(session: &Session, template: &[Attribute]) -> Result<Vec<ObjectH
         .iter_objects(template)?
         .take(MAX_SEARCH_RESULTS)
         .collect::<Result<_, _>>()?)
+}
+
+/// Repeats `test` until a key that was just generated passes it. Gives up early on a fault that
+/// `is_final`, or that is about the key's properties.
+pub(super) fn await_new_key<T>(
+    conn: &HsmConnection,
+    session: &Session,
+    is_final: impl Fn(&HsmFault) -> bool,
+    test: impl FnMut() -> Result<T, HsmFault>,
+) -> Result<T, HsmFault> {
+    let is_final = |fault: &HsmFault| match fault {
+        HsmFault::Classified(error) => !matches!(error, HsmError::KeyMissing { .. }),
+        HsmFault::Module(_) => is_final(fault),
+    };
+    retry_until(conn, session, Instant::now() + NEW_KEY_WAIT, is_final, test)?
 }
 
 pub(super) fn unusable_key(reason: &str) -> HsmFault {

@@ -88,7 +88,7 @@ impl ManagedKeyOperation {
                 sign(session, key, public, digest, *pss)?.into()
             }
             Self::Encrypt { name, public, aad } => {
-                aes::encrypt_with_registered_key(session, (name, public), aad, input)?.into()
+                aes::encrypt_with_registered_key(conn, session, (name, public), aad, input)?.into()
             }
             Self::Decrypt { name, public, aad } => {
                 aes::decrypt_with_registered_key(conn, session, (name, public), aad, input)?

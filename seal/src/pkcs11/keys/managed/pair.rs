@@ -22,10 +22,13 @@ use cryptoki::{
 };
 use yasna::models::ObjectIdentifier;
 
-use super::key::{HsmKeyType, ManagedKeyLabel, ManagedPublicKey, unusable_key};
+use super::key::{HsmKeyType, ManagedKeyLabel, ManagedPublicKey, await_new_key, unusable_key};
 use crate::{
     error::HsmFault,
-    pkcs11::keys::conn::{HsmConnection, SessionAccess},
+    pkcs11::keys::{
+        conn::{HsmConnection, SessionAccess},
+        generate::{self, KeyPairKind, KeyPairUse},
+    },
 };
 
 const RSA_ENCRYPTION_OID: &[u64] = &[1, 2, 840, 113_549, 1, 1, 1];
@@ -135,63 +138,44 @@ pub(super) fn find_or_generate_pair(
     name: &ManagedKeyLabel,
     generate: Option<HsmKeyType>,
 ) -> Result<ManagedPublicKey, HsmFault> {
-    if let Some(key_type) = generate
-        && name.find_all(session, ObjectClass::PRIVATE_KEY)?.is_empty()
-    {
-        generate_pair(
-            &conn.open_session(SessionAccess::ReadWrite)?,
-            name,
-            key_type,
-        )?;
-    }
-    name.find_one(session, ObjectClass::PRIVATE_KEY)?;
-    read_public_key(session, name.find_one(session, ObjectClass::PUBLIC_KEY)?)
+    let find = || {
+        let private = name.find_one(session, ObjectClass::PRIVATE_KEY)?;
+        let public = read_public_key(session, name.find_one(session, ObjectClass::PUBLIC_KEY)?)?;
+        Ok((private, public))
+    };
+    let kind = match generate {
+        Some(key_type) if name.find_all(session, ObjectClass::PRIVATE_KEY)?.is_empty() => {
+            pair_kind(key_type)?
+        }
+        Some(_) | None => return find().map(|(_, public)| public),
+    };
+    generate::key_pair(
+        &conn.open_session(SessionAccess::ReadWrite)?,
+        kind,
+        KeyPairUse::Sign,
+        &name.unused_name_attributes(session)?,
+    )?;
+
+    // An RSA key may be limited to either padding.
+    let signs = || {
+        let (private, public) = find()?;
+        let attempt = |pss| {
+            let session = conn.open_session(SessionAccess::ReadOnly)?;
+            sign(&session, private, &public, &[1; 32], pss)
+        };
+        attempt(false).or_else(|_| attempt(true)).map(|_| public)
+    };
+    await_new_key(conn, session, |_| false, signs)
 }
 
-fn generate_pair(
-    session: &Session,
-    name: &ManagedKeyLabel,
-    key_type: HsmKeyType,
-) -> Result<(), HsmFault> {
-    let name_attributes = name.unused_name_attributes(session)?;
-    let (mechanism, mut public) = match key_type {
-        HsmKeyType::Rsa(bits) if SUPPORTED_RSA_BITS.contains(&bits) => (
-            Mechanism::RsaPkcsKeyPairGen,
-            vec![
-                Attribute::ModulusBits(u64::from(bits).into()),
-                Attribute::PublicExponent(vec![1, 0, 1]),
-            ],
-        ),
-        HsmKeyType::Rsa(_) | HsmKeyType::Aes => return Err(unsupported_key_type()),
-        HsmKeyType::Ec(bits) => (
-            Mechanism::EccKeyPairGen,
-            vec![Attribute::EcParams(der_oid(
-                ManagedKeyCurve::from_bits(bits)?.oid,
-            ))],
-        ),
-    };
-
-    public.extend([
-        Attribute::Token(true),
-        Attribute::Verify(true),
-        Attribute::Encrypt(false),
-        Attribute::Wrap(false),
-    ]);
-    public.extend_from_slice(&name_attributes);
-
-    let mut private = vec![
-        Attribute::Token(true),
-        Attribute::Private(true),
-        Attribute::Sensitive(true),
-        Attribute::Extractable(false),
-        Attribute::Sign(true),
-        Attribute::Decrypt(false),
-        Attribute::Unwrap(false),
-    ];
-    private.extend(name_attributes);
-
-    session.generate_key_pair(&mechanism, &public, &private)?;
-    Ok(())
+fn pair_kind(key_type: HsmKeyType) -> Result<KeyPairKind, HsmFault> {
+    match key_type {
+        HsmKeyType::Rsa(bits) if SUPPORTED_RSA_BITS.contains(&bits) => Ok(KeyPairKind::Rsa(bits)),
+        HsmKeyType::Rsa(_) | HsmKeyType::Aes => Err(unsupported_key_type()),
+        HsmKeyType::Ec(bits) => Ok(KeyPairKind::Ec(der_oid(
+            ManagedKeyCurve::from_bits(bits)?.oid,
+        ))),
+    }
 }
 
 fn read_public_key(session: &Session, handle: ObjectHandle) -> Result<ManagedPublicKey, HsmFault> {
