@@ -1,10 +1,7 @@
 //! A logged-in PKCS#11 context (the library's state from C_Initialize to C_Finalize) with the
 //! cluster's keys.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard},
-};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use cryptoki::{
     context::Pkcs11, error::Error as Pkcs11Error, object::ObjectHandle, session::Session,
@@ -38,7 +35,7 @@ pub(crate) struct HsmConnection {
     /// Held while a key's [encryption method is detected](super::trial), because the token's
     /// session limit may allow only one session beyond those of the login and the workers. Holds
     /// the methods of managed keys, whose handles are not kept between calls.
-    pub(crate) method_detection_lock: Mutex<HashMap<ObjectHandle, EncryptMethod>>,
+    pub(crate) method_detection_lock: Mutex<Vec<(ObjectHandle, EncryptMethod)>>,
 }
 
 /// What a session must be allowed to do.

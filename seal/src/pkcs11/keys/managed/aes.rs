@@ -124,7 +124,7 @@ pub(super) fn encrypt_with_registered_key(
 
     // The module may have begun to demand its own IV, or the plaintext is too long for it. A
     // client's input must not break the shared connection.
-    lock(&conn.method_detection_lock).remove(&key);
+    lock(&conn.method_detection_lock).retain(|(handle, _)| *handle != key);
     let padded_len = plaintext.len() + 1;
     match trial::measure(conn, &gcm_handles(key), padded_len) {
         Ok(measured) if measured.max_input_bytes < padded_len => Err(unusable_key(&format!(
@@ -191,8 +191,12 @@ fn verify_fingerprint(
 /// connection.
 fn detected_handles(conn: &HsmConnection, key: ObjectHandle) -> Result<KeyHandles, HsmFault> {
     let mut handles = gcm_handles(key);
-    let known = lock(&conn.method_detection_lock).get(&key).cloned();
-    if let Some(method) = known {
+    let is_key = |(handle, _): &&(ObjectHandle, _)| *handle == key;
+    let known = lock(&conn.method_detection_lock)
+        .iter()
+        .find(is_key)
+        .cloned();
+    if let Some((_, method)) = known {
         handles.method = method.into();
         return Ok(handles);
     }
