@@ -13,6 +13,7 @@
  *                 "flags 0x40000"         the token has these flags, too
  *                 "flags 0x40 bad clock"  it has a clock, which tells the time as opencryptoki 3.8 does
  *                 "cut"                   every call answers CKR_DEVICE_ERROR; afterwards old sessions stay dead
+ *                 "close"                 all sessions are closed once, which ends the login
  *                 "gcm written"           AES-GCM takes an IV of zeros only, and writes its own over it
  *                 "gcm replaced"          AES-GCM takes any IV, and writes its own over it
  *                 "gcm appended 16"       AES-GCM takes no IV, and appends its own of 16 bytes
@@ -27,6 +28,7 @@
  *                 "longer 100"            C_Decrypt answers CKR_ENCRYPTED_DATA_INVALID for more than 100 bytes
  *                 "hidden 500"            searches find nothing for 500 ms after a secret key was generated
  *                 "plain pairs"           C_GenerateKeyPair answers CKR_GENERAL_ERROR if the private key denies CKA_SIGN or CKA_DECRYPT, as a TPM
+ *                 "roomy 500"             C_Encrypt and C_Decrypt want a buffer of 500 bytes more than the input
  * CHAOS_LOG     file that gets one line per call: the function's name
  *
  * All parameters of PKCS#11 2.40 functions are integers or pointers of machine words at most, so one wrapper with eight
@@ -88,6 +90,7 @@ static char last_order[256];
 static long calls_left;
 static int dead;
 static int initialized_since_order;
+static int closed_since_order;
 static long open_sessions;
 
 #include "chaos_profile.h"
@@ -121,7 +124,7 @@ static int disturb(int at, word *answer) {
   pthread_mutex_lock(&lock);
   if (strcmp(order, last_order)) {
     strcpy(last_order, order);
-    initialized_since_order = 0;
+    initialized_since_order = closed_since_order = 0;
     calls_left = sscanf(order, "rv %li %63s %ld", (long *)&code, name, &count) == 3 ? count : -1;
   }
   pthread_mutex_unlock(&lock);
@@ -207,6 +210,10 @@ static word pass_on(int at, word a, word b, word c, word d, word e, word f, word
   static const unsigned char zeros[16];
   char order[256];
   read_order(order, sizeof order);
+  static word slot;
+  if (at == AT_C_OpenSession) slot = a;
+  if (!strncmp(order, "close", 5) && !__atomic_exchange_n(&closed_since_order, 1, __ATOMIC_SEQ_CST))
+    real->entries[AT_C_CloseAllSessions](slot, 0, 0, 0, 0, 0, 0, 0);
   word refusal = profile_refusal(at, a, b, c);
   if (refusal) return refusal;
   struct typed *mechanism = (struct typed *)b;
@@ -246,6 +253,8 @@ static word pass_on(int at, word a, word b, word c, word d, word e, word f, word
   }
   word longest;
   if (at == AT_C_Decrypt && sscanf(order, "longer %lu", &longest) == 1 && c > longest) return 0x40;
+  word room;
+  if ((at == AT_C_Encrypt || at == AT_C_Decrypt) && sscanf(order, "roomy %lu", &room) == 1 && d && *(word *)e < c + room) return 0x150;
   word answer = profile_answer(at, real->entries[at](a, b, c, d, e, f, g, h), a, b, c, d, e, h);
   if (answer != 0 && at == AT_C_Decrypt) sscanf(order, "tag %li", (long *)&answer);
   if (answer == 0 && at == AT_C_Encrypt) {
@@ -282,5 +291,49 @@ word C_GetFunctionList(struct list **out) {
     if (!get || get(&real)) return 5;
   }
   *out = &ours;
+  return 0;
+}
+
+/* The message API of PKCS#11 3.0, on top of C_Encrypt, for a profile whose device generates its IVs there. */
+struct gcm_message { unsigned char *iv; word iv_len, iv_fixed_bits, generator; unsigned char *tag; word tag_bits; };
+
+static __thread word message_key;
+
+static word message_encrypt_init(word session, word mechanism, word key) {
+  message_key = key;
+  return 0;
+}
+
+static word encrypt_message(word session, struct gcm_message *message, word size, void *aad, word aad_len, word input, word input_len, void *output,
+                            word *output_len) {
+  *output_len = input_len;
+  if (!output) return 0;
+  if (getentropy(message->iv, message->iv_len)) abort();
+  struct gcm gcm = {message->iv, message->iv_len, 8 * message->iv_len, aad, aad_len, 8 * GCM_TAG_BYTES};
+  struct typed mechanism = {CKM_AES_GCM, &gcm, sizeof gcm};
+  word sealed_len = input_len + GCM_TAG_BYTES;
+  unsigned char *sealed = malloc(sealed_len);
+  word answer = wrapped_C_EncryptInit(session, (word)&mechanism, message_key, 0, 0, 0, 0, 0);
+  if (answer == 0) answer = wrapped_C_Encrypt(session, input, input_len, (word)sealed, (word)&sealed_len, 0, 0, 0);
+  if (answer == 0) memcpy(output, sealed, input_len), memcpy(message->tag, sealed + input_len, GCM_TAG_BYTES);
+  free(sealed);
+  return answer;
+}
+
+static word message_encrypt_final(word session) { return 0; }
+
+struct interface { const char *name; struct list *list; word flags; };
+
+/* Offers version 3.0 only if the profile needs it when the module is loaded. */
+word C_GetInterface(const char *name, const void *version, struct interface **out, word flags) {
+  static struct { struct list list; void *entries[24]; } version_3 = {.entries = {[4] = message_encrypt_init, encrypt_message, [8] = message_encrypt_final}};
+  static struct interface interface = {"PKCS 11"};
+  if (C_GetFunctionList(&interface.list) || !load_profile()) return CKR_GENERAL_ERROR;
+  if (has_message_api()) {
+    version_3.list = ours;
+    memcpy(version_3.list.version, "\3\0", 2);
+    interface.list = &version_3.list;
+  }
+  *out = &interface;
   return 0;
 }

@@ -124,15 +124,31 @@ impl Token {
         assert!(output.status.success(), "{output:?}");
     }
 
+    /// Erases the token and gives it another label. It stays in its slot.
+    pub fn reinitialize_as(&self, label: &str) {
+        let output = self
+            .command("softhsm2-util")
+            .args(["--init-token", "--token", TOKEN, "--label", label])
+            .args(["--so-pin", SO_PIN, "--pin", PIN])
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+
     /// Runs pkcs11-tool, logged in, in a process of its own.
     pub fn tool(&self, arguments: &[&str]) -> String {
+        self.tool_on(TOKEN, arguments)
+    }
+
+    /// As [`Token::tool`], for the token with `label`.
+    pub fn tool_on(&self, label: &str, arguments: &[&str]) -> String {
         let output = self
             .command("pkcs11-tool")
             .args([
                 "--module",
                 MODULE,
                 "--token-label",
-                TOKEN,
+                label,
                 "--login",
                 "--pin",
                 PIN,

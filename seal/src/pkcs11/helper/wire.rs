@@ -21,6 +21,7 @@ use crate::{
         managed::operation::ManagedKeyOperation,
         provision::SealKeySpec,
     },
+    pkcs11::supervisor::encryption_probe::EncryptionFailure,
     secret::SecretBytes,
 };
 
@@ -98,6 +99,9 @@ pub(super) enum HelperRequest {
     Decrypt {
         unpinned: Option<ModuleKeyRecords>,
         version: u32,
+        /// Whether other calls overtake this one.
+        #[serde(default)]
+        is_chunk: bool,
         aad: Vec<u8>,
         encrypted: SealCiphertext,
     },
@@ -131,6 +135,9 @@ pub(super) enum HelperMessage {
         /// Whether the HSM responded with a key that is missing or not the cluster's, and has not
         /// been connected since.
         failed_proof: bool,
+        encryption_failure: Option<EncryptionFailure>,
+        /// Whether the connection was replaced since the last status, without a change of health.
+        was_interrupted: bool,
     },
     /// The response to the request with this ID.
     Response(u64, Result<HelperResponse, HsmError>),

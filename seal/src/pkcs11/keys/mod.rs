@@ -11,5 +11,6 @@ pub(crate) mod generated;
 pub(crate) mod managed;
 pub(crate) mod proof;
 pub(crate) mod provision;
+mod single_part;
 pub(crate) mod trial;
 pub(crate) mod wait;

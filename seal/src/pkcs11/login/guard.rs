@@ -38,7 +38,7 @@ use cryptoki::{
 
 use super::{
     guard_file::{LoginLock, PinGuardFile, acquire_login_lock, parent_dir},
-    rejected,
+    rejected, slot_record,
 };
 use crate::{
     error::{
@@ -200,6 +200,7 @@ pub fn reset(path: &Path) -> io::Result<bool> {
 
     let _lock = acquire_login_lock(path, LOCK_TIMEOUT)?;
     rejected::clear(parent_dir(path))?;
+    slot_record::clear(path)?;
     // Overwrite the file without reading it, so that an operator can also recover from an
     // unparsable one.
     let mut file = PinGuardFile::new()?;
@@ -496,8 +497,9 @@ impl PinGuard {
                  the token; verify the PIN on the HSM, then {reset_hint}"
             ),
             LoginBlockReason::PinRejected => format!(
-                "the token rejected it{code}; correct it in the configuration and reload or \
-                 restart, or, if the PIN is correct and the HSM has been fixed, {reset_hint}"
+                "the token rejected it{code}; correct the PIN and restart the node (a reload does \
+                 not renew systemd credentials or environment variables), or, if the PIN is \
+                 correct and the HSM has been fixed, {reset_hint}"
             ),
         };
         HsmError::PinRefused { why: message }
