@@ -7,7 +7,9 @@ use std::{
 
 use serde_json::{Value, json};
 use strongroom_jepsen_tests::{
-    Cluster, Options, Response, cluster,
+    Cluster, Options, Response,
+    chaos::Chaos,
+    cluster,
     hsm::KEY_LABEL,
     logs::{NODES_AWAY, STARTING},
     machine::wait_for,
@@ -409,4 +411,53 @@ fn refused_while_the_hsm_does_not_fit() {
     let answer: Value = client.put("sys/init", &request).expect(200).json();
     cluster.keep_init(&answer);
     cluster.wait_unsealed(1);
+}
+
+#[test]
+fn a_fallback_is_a_warning_and_strict_refuses_it_without_sealing() {
+    let mut cluster = Cluster::prepare(&Options {
+        binary: BINARY.into(),
+        nodes: 1,
+        key_made_before: false,
+    });
+    let hsm = Chaos::make(cluster.dir());
+    hsm.order("gcm constant");
+    cluster.configure(1, |config| hsm.configure(config));
+    cluster.start_node(1);
+
+    let printed = cluster
+        .strongroom(1, &["operator", "init", "-format=json"])
+        .ok();
+    assert!(
+        printed.all().contains("CKM_AES_CBC_PAD"),
+        "{}",
+        printed.all()
+    );
+    cluster.keep_init(&printed.json());
+    cluster.wait_all();
+    let printed = cluster
+        .strongroom(1, &["operator", "seal", "rotate"])
+        .ok()
+        .all();
+    assert!(
+        printed.contains("CKM_AES_CBC_PAD") && printed.contains("Success!"),
+        "{printed}"
+    );
+
+    cluster.terminate(1);
+    cluster.configure(1, |config| {
+        config.seal = Some(config.hsm_seal("strict = true"))
+    });
+    cluster.start_node(1);
+    cluster.wait_all();
+    let refused = cluster
+        .client(1)
+        .put("sys/rotate/seal", &json!({}))
+        .expect(400);
+    assert!(refused.text().contains("strict forbids the fallback"));
+    wait_for(
+        "the removal of the refused key",
+        Duration::from_secs(30),
+        || (cluster.token(1).count_keys(&format!("{KEY_LABEL}-3")) == 0).then_some(()),
+    );
 }

@@ -363,7 +363,7 @@ fn a_rotation_takes_a_free_label_and_removes_keys_only_when_asked() {
                 assert_eq!(hsm.plan_configured(&config).await, Ok(None));
 
                 // A later attempt may have adopted the keys of an earlier one.
-                token.order("gcm unbound");
+                token.order("gcm constant");
                 for (is_superseded, remaining) in [(false, 3), (true, 4)] {
                     let intent = hsm.plan_next(&config, true).await.unwrap().unwrap();
                     let failed = hsm.establish(&intent, &policy(3, true)).await;
