@@ -161,6 +161,14 @@ impl Pkcs11Module {
         }
     }
 
+    /// Returns why the last connection attempt failed, unless it succeeded.
+    pub(crate) fn connection_error(&self) -> Option<HsmError> {
+        match &self.host {
+            ModuleHost::InProcess(local) => lock(&local.shared().connection_error).clone(),
+            ModuleHost::Helper(helper) => helper.connection_error(),
+        }
+    }
+
     /// Returns why `key` did not encrypt in the last probe, which tests only the active key.
     pub(crate) fn encryption_failure(&self, key: &SealKey) -> Option<String> {
         let failure = match &self.host {

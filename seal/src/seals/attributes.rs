@@ -26,10 +26,11 @@ impl Hsm {
 
         let seal_keys = config.filter_parts(|other| backend.owns(other));
         match module.inspect_key(seal_keys, part.version).await {
-            // Without the active key there is no connection, and only the health says why.
-            Err(HsmError::Misconfigured { why }) if module.has_failed_proof() => {
-                absence_stated_in(&why, part).ok_or(HsmError::Misconfigured { why })
-            }
+            // Without the active key there is no connection.
+            Err(error @ HsmError::Misconfigured { .. }) if module.has_failed_proof() => module
+                .connection_error()
+                .and_then(|cause| absence_shown_by(&cause, part))
+                .ok_or(error),
             outcome => outcome,
         }
     }
@@ -52,19 +53,12 @@ impl Hsm {
     }
 }
 
-/// What the `reason` for a failed proof says about `part`, if it names one of its keys.
-fn absence_stated_in(reason: &str, part: &SealKey) -> Option<KeyInspection> {
-    let presence = |label: &String| {
-        let missing = HsmError::KeyMissing {
-            label: label.clone(),
-            hint: String::new(),
-        };
-        let foreign = HsmError::KeyForeign {
-            label: label.clone(),
-        };
-        if reason.contains(&missing.to_string()) {
+/// What the `cause` of a failed connection shows about `part`, if it names one of its keys.
+fn absence_shown_by(cause: &HsmError, part: &SealKey) -> Option<KeyInspection> {
+    let presence = |own: &String| {
+        if matches!(cause, HsmError::KeyMissing { label, .. } if label == own) {
             KeyPresence::Missing
-        } else if reason.contains(&foreign.to_string()) {
+        } else if matches!(cause, HsmError::KeyForeign { label } if label == own) {
             KeyPresence::Replaced
         } else {
             KeyPresence::Unproved

@@ -111,6 +111,10 @@ impl IsolatedModule {
         self.link.has_failed_proof()
     }
 
+    pub(crate) fn connection_error(&self) -> Option<HsmError> {
+        self.link.connection_error()
+    }
+
     pub(crate) fn encryption_failure(&self) -> Option<EncryptionFailure> {
         self.link.encryption_failure()
     }

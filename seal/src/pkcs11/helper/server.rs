@@ -134,6 +134,7 @@ impl NodeSocket {
                 health: shared.health(),
                 keys: module.keys(),
                 failed_proof: shared.has_failed_proof(),
+                connection_error: lock(&shared.connection_error).clone(),
                 encryption_failure: shared.encryption_probe.failure(),
                 was_interrupted: reported != interruptions,
             }

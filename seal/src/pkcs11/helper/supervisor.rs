@@ -71,6 +71,7 @@ struct HelperLinkState {
     /// Whether the HSM responded with a key that is missing or not the cluster's, and has not been
     /// healthy since.
     has_failed_proof: bool,
+    connection_error: Option<HsmError>,
     encryption_failure: Option<EncryptionFailure>,
     is_stopping: bool,
 }
@@ -91,6 +92,10 @@ impl HelperLink {
 
     pub(super) fn has_failed_proof(&self) -> bool {
         lock(&self.state).has_failed_proof
+    }
+
+    pub(super) fn connection_error(&self) -> Option<HsmError> {
+        lock(&self.state).connection_error.clone()
     }
 
     pub(super) fn encryption_failure(&self) -> Option<EncryptionFailure> {
@@ -231,11 +236,13 @@ impl HelperLink {
                         health,
                         keys,
                         failed_proof,
+                        connection_error,
                         encryption_failure,
                         was_interrupted,
                     },
                     _,
                 )) => {
+                    lock(&self.state).connection_error = connection_error;
                     lock(&self.state).encryption_failure = encryption_failure;
                     if was_interrupted {
                         self.health.send_modify(|_| {});

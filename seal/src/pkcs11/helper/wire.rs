@@ -139,6 +139,7 @@ pub(super) enum HelperMessage {
         /// Whether the HSM responded with a key that is missing or not the cluster's, and has not
         /// been connected since.
         failed_proof: bool,
+        connection_error: Option<HsmError>,
         encryption_failure: Option<EncryptionFailure>,
         /// Whether the connection was replaced since the last status, without a change of health.
         was_interrupted: bool,

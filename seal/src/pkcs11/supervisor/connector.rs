@@ -218,6 +218,7 @@ impl HsmConnector {
                 Recovery::Context => self.reinitialize(),
             };
             self.shared.set_connector_in_module(false);
+            *lock(&self.shared.connection_error) = outcome.clone().err();
             match outcome {
                 Ok(()) => return WaitOutcome::Continue,
                 // Calls keep waiting for one attempt in a new context, which a restarted HSM needs.

@@ -144,6 +144,8 @@ pub(crate) struct SupervisorState {
     /// The HSM responded with a key that is missing or not the cluster's, and no connection has
     /// been installed since.
     pub(crate) failed_proof: AtomicBool,
+    /// Why the last connection attempt failed, unless it succeeded.
+    pub(crate) connection_error: Mutex<Option<HsmError>>,
     /// When the last probe started, or the last connection was installed.
     pub(crate) last_probe: Mutex<Instant>,
     pub(crate) encryption_probe: Arc<EncryptionProbe>,
@@ -181,6 +183,7 @@ impl SupervisorState {
             first_key_generated: AtomicBool::new(false),
             needs_reinitialization: AtomicBool::new(false),
             failed_proof: AtomicBool::new(false),
+            connection_error: Mutex::default(),
             last_probe: Mutex::new(Instant::now()),
             started: Instant::now(),
             last_success_ms: AtomicU64::new(0),
