@@ -86,7 +86,7 @@ impl Hsm {
             }
             (Some(slots), _) => slots.body,
             (None, Some(SealBlob::Enveloped(enveloped))) => Some(enveloped.body),
-            (None, Some(SealBlob::WithoutDataKey(_)) | None) => None,
+            (None, Some(SealBlob::WithoutDataKey(_) | SealBlob::Chunked(_)) | None) => None,
         };
 
         // The header of an envelope does not say whether it holds a core parameter.
