@@ -444,7 +444,7 @@ fn a_fallback_is_a_warning_and_strict_refuses_it_without_sealing() {
         "{printed}"
     );
 
-    cluster.terminate(1);
+    assert!(cluster.terminate(1).success());
     cluster.configure(1, |config| {
         config.seal = Some(config.hsm_seal("strict = true"))
     });
