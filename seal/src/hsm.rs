@@ -10,7 +10,7 @@ pub use crate::{
         config::{HsmConfig, TokenFilter},
         helper,
         login::guard,
-        managed,
+        managed, qualify,
     },
     seals::{Hsm, NamedSeal, Seal, SealKeyFailure, shared_key},
     software::protector::{RemoteCiphertext, RemoteKey, StaticKey},

@@ -84,6 +84,8 @@ pub(crate) const EXCLUDED_PATHS: &[&str] = &[
     "node/import/",
     // The protocol between a server and its own HSM helper process.
     "seal/src/pkcs11/helper/",
+    // The output of `operator hsm qualify`.
+    "seal/src/pkcs11/qualify/",
 ];
 
 /// Types that derive only one of `Serialize` and `Deserialize`, and are stored or sent between

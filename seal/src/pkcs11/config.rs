@@ -87,7 +87,7 @@ impl ProtectedSealToken {
 }
 
 /// The upper limit of [`HsmConfig::max_parallel`].
-const MAX_THREADS: usize = 64;
+pub(super) const MAX_THREADS: usize = 64;
 
 /// Where the HSM is and how to use it.
 #[derive(Debug, Serialize, Deserialize)]

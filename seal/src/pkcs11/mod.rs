@@ -27,4 +27,5 @@ pub(crate) mod keys;
 pub(crate) mod login;
 pub mod managed;
 pub(crate) mod module;
+pub mod qualify;
 mod supervisor;

@@ -14,5 +14,6 @@ mod isolation;
 mod keys;
 mod pin_change;
 mod proof;
+mod qualify;
 mod quirks;
 mod restore;

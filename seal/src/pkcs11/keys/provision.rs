@@ -243,7 +243,7 @@ fn choose_mechanism(
 
 /// Queries each mechanism separately, because the full list may contain types that cryptoki does
 /// not know, for which it logs an error.
-fn supports_mechanisms(
+pub(crate) fn supports_mechanisms(
     conn: &HsmConnection,
     mechanisms: &[MechanismType],
 ) -> Result<bool, HsmFault> {

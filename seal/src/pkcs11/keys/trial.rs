@@ -96,7 +96,7 @@ pub(crate) fn measure(
 ///
 /// Modules report a long input with almost any code. So a limit counts only if one more byte fails
 /// again, twice, each time between two attempts that succeed.
-fn largest_input(
+pub(crate) fn largest_input(
     up_to_bytes: usize,
     mut attempt: impl FnMut(usize) -> Result<(), HsmFault>,
 ) -> Result<usize, HsmFault> {

@@ -61,7 +61,7 @@ pub(crate) fn find(
 }
 
 /// Calls C_GetTokenInfo, and tolerates a token whose clock does not parse.
-pub(super) fn token_info(
+pub(crate) fn token_info(
     pkcs11: &Pkcs11,
     lib: &Path,
     slot: Slot,

@@ -1,0 +1,34 @@
+//! What a caller can choose about a run.
+
+use std::{
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
+
+/// Receives a line at each step of a run.
+pub type Progress<'a> = &'a mut dyn FnMut(&str);
+
+/// The options of a run.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Test the configured key and generate none, even with `generate_key`.
+    pub use_existing_key: bool,
+    /// How long each throughput measurement lasts.
+    pub sample_duration: Duration,
+    /// Once this is set, the run finishes its current step, removes its keys and returns.
+    pub stop: Arc<AtomicBool>,
+    /// Names and values of settings that the recommended stanza keeps, and that
+    /// [`HsmConfig`](crate::hsm::HsmConfig) does not have.
+    pub kept_settings: Vec<(&'static str, String)>,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            use_existing_key: false,
+            sample_duration: Duration::from_millis(500),
+            stop: Arc::default(),
+            kept_settings: Vec::new(),
+        }
+    }
+}

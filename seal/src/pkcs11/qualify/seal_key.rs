@@ -1,0 +1,216 @@
+//! Obtains a seal key as initialization does: a new one, or the configured one.
+
+use std::sync::Arc;
+
+use cryptoki::session::Session;
+
+use super::{
+    report::{KeyReport, KeyRole, MechanismTrial},
+    scratch::ScratchKeys,
+    token::{StepError, Token, copy_settings},
+};
+use crate::{
+    config::{KeyOrigin, SealConfig, SealKey, ShareConfig},
+    error::{HsmError, HsmFault, misconfigured},
+    mechanism::{Mechanism, OaepHash},
+    pkcs11::{
+        config::HsmConfig,
+        keys::{
+            attributes,
+            conn::{HsmConnection, ResolvedSealKey},
+            find,
+            provision::{self, FIRST_KEY_VERSION, SealKeySpec},
+        },
+    },
+};
+
+/// A key that initialization accepts, and the settings with which it does.
+#[derive(Clone)]
+pub(super) struct TestedKey {
+    pub(super) record: SealKey,
+    pub(super) config: Arc<HsmConfig>,
+}
+
+impl TestedKey {
+    /// Returns the seal configuration of a cluster with this key.
+    pub(super) fn seal_config(&self) -> SealConfig {
+        let recovery = ShareConfig {
+            shares: 1,
+            threshold: 1,
+        };
+        SealConfig::new(recovery, vec![self.record.clone()])
+    }
+
+    /// Finds and proves the key, as a node does when it starts.
+    pub(super) fn resolve(&self, conn: &HsmConnection) -> Result<ResolvedSealKey, HsmFault> {
+        find::resolve_key(conn, &self.seal_config(), &self.record, &self.config)
+    }
+
+    pub(super) fn is_generated(&self) -> bool {
+        self.record.origin == KeyOrigin::Generated
+    }
+
+    /// Describes the key and its HMAC key.
+    pub(super) fn describe(
+        &self,
+        conn: &HsmConnection,
+        session: &Session,
+    ) -> Result<Vec<KeyReport>, HsmFault> {
+        let handles = self.resolve(conn)?.handles;
+        let describe = |role, object| {
+            let strength = attributes::read_strength(session, object);
+            KeyReport {
+                role,
+                mechanism: handles.mechanism,
+                generated: self.is_generated(),
+                attributes: attributes::read_object_attributes(session, object),
+                strength,
+                weaknesses: strength.secret_key_weaknesses(),
+            }
+        };
+        let hmac = handles.hmac.map(|hmac| describe(KeyRole::Hmac, hmac));
+        let mut key = describe(KeyRole::Seal, handles.decrypt);
+        let hmac_strength = hmac.as_ref().map(|hmac| &hmac.strength);
+        key.weaknesses = key
+            .strength
+            .seal_key_weaknesses(handles.mechanism, hmac_strength);
+        Ok(std::iter::once(key).chain(hmac).collect())
+    }
+}
+
+/// Returns the key of the first mechanism that works: the configured one, then those that
+/// initialization prefers. With `scratch` the key is generated; otherwise it is the configured key.
+pub(super) async fn select(
+    token: &Token,
+    mut scratch: Option<&mut ScratchKeys>,
+    trials: &mut Vec<MechanismTrial>,
+) -> Result<TestedKey, StepError> {
+    let configured = token.config.mechanism;
+    let others = Mechanism::PREFERENCE_ORDER.into_iter();
+    let others = others.filter(|mechanism| Some(*mechanism) != configured);
+
+    let mut errors = Vec::new();
+    for mechanism in configured.into_iter().chain(others) {
+        match try_mechanism(token, scratch.as_deref_mut(), mechanism, trials).await {
+            Err(StepError::Unsupported(error)) => errors.push((mechanism, error)),
+            outcome => return outcome,
+        }
+    }
+    Err(StepError::Unsupported(summarize(errors)))
+}
+
+/// Explains why no mechanism works. A missing key is mentioned only if no other key was tested.
+fn summarize(errors: Vec<(Mechanism, HsmError)>) -> HsmError {
+    let (missing, others): (Vec<_>, Vec<_>) = errors
+        .into_iter()
+        .partition(|(_, error)| matches!(error, HsmError::KeyMissing { .. }));
+    let was_key_tested = !others.is_empty() && missing.len() < 2;
+    let shown = match missing.into_iter().next() {
+        Some((_, error)) if others.is_empty() => return error,
+        Some(missing) if !was_key_tested => std::iter::once(missing).chain(others).collect(),
+        Some(_) | None => others,
+    };
+    let reasons = shown.into_iter().map(|(mechanism, error)| {
+        let reason = StepError::Unsupported(error).reason();
+        format!("{}: {reason}", mechanism.name())
+    });
+    misconfigured(reasons.collect::<Vec<_>>().join(". "))
+}
+
+/// Obtains a key for `mechanism`, and adds a conclusive outcome to `trials`.
+pub(super) async fn try_mechanism(
+    token: &Token,
+    mut scratch: Option<&mut ScratchKeys>,
+    mechanism: Mechanism,
+    trials: &mut Vec<MechanismTrial>,
+) -> Result<TestedKey, StepError> {
+    let configured_hash = token.config.rsa_oaep_hash;
+    let mut outcome = obtain(token, scratch.as_deref_mut(), mechanism, configured_hash).await;
+    for hash in [OaepHash::Sha256, OaepHash::Sha1] {
+        if mechanism == Mechanism::RsaOaep
+            && hash != configured_hash
+            && matches!(outcome, Err(StepError::Unsupported(_)))
+        {
+            outcome = match obtain(token, scratch.as_deref_mut(), mechanism, hash).await {
+                Err(StepError::Unsupported(_)) => outcome,
+                other => other,
+            };
+        }
+    }
+
+    let problem = match &outcome {
+        Ok(_) => None,
+        Err(error @ StepError::Unsupported(_)) => Some(error.reason()),
+        Err(StepError::Inconclusive(_) | StepError::Interrupted) => return outcome,
+    };
+    trials.push(MechanismTrial { mechanism, problem });
+    outcome
+}
+
+async fn obtain(
+    token: &Token,
+    scratch: Option<&mut ScratchKeys>,
+    mechanism: Mechanism,
+    rsa_oaep_hash: OaepHash,
+) -> Result<TestedKey, StepError> {
+    let mut config = HsmConfig {
+        mechanism: Some(mechanism),
+        rsa_oaep_hash,
+        generate_key: scratch.is_some(),
+        ..copy_settings(&token.config)
+    };
+    if let Some(scratch) = &scratch {
+        config.key_label = scratch.next_label();
+        (config.key_id, config.hmac_key_label, config.hmac_key_id) = (None, None, None);
+    }
+    let spec = SealKeySpec::from_config(&config, FIRST_KEY_VERSION);
+    establish(token, scratch, Arc::new(config), spec).await
+}
+
+/// Generates the successor of `key`, as a rotation does.
+pub(super) async fn generate_successor(
+    token: &Token,
+    scratch: &mut ScratchKeys,
+    key: &TestedKey,
+) -> Result<TestedKey, StepError> {
+    let spec = SealKeySpec::successor(&key.config, key.record.version + 1);
+    establish(token, Some(scratch), Arc::clone(&key.config), spec).await
+}
+
+async fn establish(
+    token: &Token,
+    scratch: Option<&mut ScratchKeys>,
+    config: Arc<HsmConfig>,
+    spec: SealKeySpec,
+) -> Result<TestedKey, StepError> {
+    let intent = plan(token, Arc::clone(&config), spec).await?;
+    if let Some(scratch) = scratch {
+        if intent.origin != KeyOrigin::Generated {
+            // Using the key would make it look like this run's own.
+            let reason = "the module returns a key for a label that none can have";
+            return Err(StepError::Unsupported(misconfigured(reason)));
+        }
+        scratch.record(&intent.label, intent.id_bytes().map_err(HsmError::from)?);
+        if let Some(label) = &intent.hmac_label {
+            // The ID may be that of an existing key, if the module ignores the label in a search.
+            scratch.record(label, Vec::new());
+        }
+    }
+
+    let settings = Arc::clone(&config);
+    let record = token
+        .step(move |conn, session| provision::establish(session, conn, &settings, &intent))
+        .await?;
+    Ok(TestedKey { record, config })
+}
+
+/// Selects a key without changing the token.
+pub(super) async fn plan(
+    token: &Token,
+    config: Arc<HsmConfig>,
+    spec: SealKeySpec,
+) -> Result<SealKey, StepError> {
+    token
+        .step(move |conn, session| provision::plan(session, conn, &config, &spec))
+        .await
+}

@@ -1,0 +1,204 @@
+//! The connection of a run, and what a failed step says about the token.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use cryptoki::session::Session;
+
+use crate::{
+    error::{HsmError, HsmFault, Pkcs11ErrorClass, SealHealth, classify, into_hsm_error},
+    pkcs11::{
+        config::HsmConfig,
+        keys::{conn::HsmConnection, provision::KEYGEN_DEADLINE_FACTOR},
+        supervisor::local::InProcessModule,
+    },
+    secret::SecretString,
+};
+
+/// The pause before a step is repeated after an error that may be temporary.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Why a step has no result.
+#[derive(Clone, Debug)]
+pub(super) enum StepError {
+    /// The token responds, and cannot do this.
+    Unsupported(HsmError),
+    /// The error may be temporary.
+    Inconclusive(HsmError),
+    /// The operator has stopped the run.
+    Interrupted,
+}
+
+impl StepError {
+    pub(super) fn reason(&self) -> String {
+        match self {
+            Self::Unsupported(HsmError::Misconfigured { why })
+            | Self::Inconclusive(HsmError::Unavailable { why }) => why.clone(),
+            Self::Unsupported(error) | Self::Inconclusive(error) => error.to_string(),
+            Self::Interrupted => "the run was interrupted".to_owned(),
+        }
+    }
+
+    /// Whether it comes from C_GenerateKey, C_GenerateKeyPair or a write-protected token.
+    pub(super) fn is_failed_generation(&self) -> bool {
+        let reason = self.reason();
+        reason.contains("@GenerateKey") || reason.contains("TokenWriteProtected@")
+    }
+}
+
+impl From<HsmError> for StepError {
+    fn from(error: HsmError) -> Self {
+        match error {
+            HsmError::Misconfigured { .. }
+            | HsmError::KeyMissing { .. }
+            | HsmError::KeyDuplicate { .. }
+            | HsmError::KeyForeign { .. }
+            | HsmError::Rejected => Self::Unsupported(error),
+            HsmError::Unavailable { .. }
+            | HsmError::Timeout
+            | HsmError::Overloaded
+            | HsmError::PinRefused { .. }
+            | HsmError::KeyServer { .. }
+            | HsmError::Locked
+            | HsmError::KeyUnknown { .. } => Self::Inconclusive(error),
+        }
+    }
+}
+
+/// A token that is logged in.
+pub(super) struct Token {
+    pub(super) module: InProcessModule,
+    /// The operator's configuration, without the PIN.
+    pub(super) config: HsmConfig,
+    stop: Arc<AtomicBool>,
+    /// Each step holds a clone until it has returned or was discarded.
+    running_steps: Arc<()>,
+}
+
+impl Token {
+    /// Logs in. A request to stop waits for this, because the PIN guard counts an abandoned login
+    /// as one with an unknown outcome.
+    pub(super) async fn connect(
+        mut config: HsmConfig,
+        stop: Arc<AtomicBool>,
+    ) -> Result<Self, HsmError> {
+        config.validate()?;
+        let pin = std::mem::take(&mut config.pin);
+        let one_worker = HsmConfig {
+            max_parallel: 1,
+            ..copy_settings(&config)
+        };
+        let module = InProcessModule::start(Arc::new(one_worker), pin, None, Arc::new(|_| ()))?;
+
+        let mut health = module.subscribe();
+        let settled = health.wait_for(|health| *health != SealHealth::Connecting);
+        let error = match settled.await.as_deref() {
+            Ok(SealHealth::Stuck) | Err(_) => Some(HsmError::Timeout),
+            Ok(health) => health.call_error(),
+        };
+        if let Some(error) = error {
+            // Otherwise the supervisor would keep reconnecting.
+            module.shutdown().await;
+            return Err(error);
+        }
+        Ok(Self {
+            module,
+            config,
+            stop,
+            running_steps: Arc::default(),
+        })
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        self.stop.load(Ordering::Relaxed)
+    }
+
+    /// Whether a step that has timed out may still change the token.
+    pub(super) fn has_running_step(&self) -> bool {
+        Arc::strong_count(&self.running_steps) > 1
+    }
+
+    /// Runs `work` on the worker, and once more after an error that may be temporary.
+    pub(super) async fn step<T, F>(&self, work: F) -> Result<T, StepError>
+    where
+        T: Send + 'static,
+        F: Fn(&HsmConnection, &Session) -> Result<T, HsmFault> + Send + Sync + 'static,
+    {
+        let work = Arc::new(work);
+        let outcome = self.attempt(Arc::clone(&work)).await;
+        let Err(StepError::Inconclusive(first @ HsmError::Unavailable { .. })) = outcome else {
+            return outcome;
+        };
+
+        tokio::time::sleep(RETRY_DELAY).await;
+        match self.attempt(work).await {
+            // The first attempt may have caused this, by leaving half of a key.
+            Err(StepError::Unsupported(_)) => Err(StepError::Inconclusive(first)),
+            outcome => outcome,
+        }
+    }
+
+    async fn attempt<T, F>(&self, work: Arc<F>) -> Result<T, StepError>
+    where
+        T: Send + 'static,
+        F: Fn(&HsmConnection, &Session) -> Result<T, HsmFault> + Send + Sync + 'static,
+    {
+        if self.is_stopped() {
+            return Err(StepError::Interrupted);
+        }
+        let running = Arc::clone(&self.running_steps);
+        let call = self
+            .module
+            .call(KEYGEN_DEADLINE_FACTOR, None, move |conn, session| {
+                let _running = &running;
+                // The worker does not reconnect, and so log in again, for a classified fault.
+                work(conn, session).map_err(|fault| classify_fault(fault).into())
+            });
+        call.await
+            .map_err(|error| match self.module.shared().health() {
+                SealHealth::Ok => error.into(),
+                // The error describes the connection, not the step.
+                SealHealth::Connecting
+                | SealHealth::Locked
+                | SealHealth::Down { .. }
+                | SealHealth::PinRefused { .. }
+                | SealHealth::Misconfigured { .. }
+                | SealHealth::Stuck => StepError::Inconclusive(error),
+            })
+    }
+}
+
+/// Only a code that blames the request shows that the token cannot do something.
+fn classify_fault(fault: HsmFault) -> HsmError {
+    let is_refused_data =
+        matches!(&fault, HsmFault::Module(error) if classify(error) == Pkcs11ErrorClass::Data);
+    match into_hsm_error(fault) {
+        HsmError::Unavailable { why } if is_refused_data => HsmError::Misconfigured { why },
+        error => error,
+    }
+}
+
+/// Copies the settings that apply to a run. The PIN is not among them.
+pub(super) fn copy_settings(config: &HsmConfig) -> HsmConfig {
+    HsmConfig {
+        lib: config.lib.clone(),
+        module_parameters: config.module_parameters.clone(),
+        token_label: config.token_label.clone(),
+        token_filter: config.token_filter.clone(),
+        key_label: config.key_label.clone(),
+        key_id: config.key_id.clone(),
+        hmac_key_label: config.hmac_key_label.clone(),
+        hmac_key_id: config.hmac_key_id.clone(),
+        pin_guard: config.pin_guard.clone(),
+        pin: SecretString::default(),
+        client_pin: None,
+        gives_entropy: false,
+        helper: None,
+        ..*config
+    }
+}
