@@ -97,6 +97,57 @@ fn with_seal(settings: &str) -> String {
 }
 
 #[test]
+fn the_files_and_other_settings_are_found_although_the_pin_is_unreadable() {
+    let files = Files::new();
+    let text = GOOD.replace("1234", "file:///dev/null/pin")
+        + "entropy \"seal\" {\nmode = \"augmentation\"\n}";
+    let paths = [files.write("c.hcl", &text)];
+    let from_variables = [
+        ("VAULT_HSM_PIN", "file:///dev/null/other"),
+        ("VAULT_HSM_LIB", "/dev/null/none.so"),
+    ];
+    for (variables, path, is_in_configuration) in [
+        (&from_variables[..0], "/dev/null/pin", true),
+        (&from_variables[..], "/dev/null/other", false),
+    ] {
+        let environment = Environment::from_pairs(variables);
+        assert!(load(&paths, &environment).is_err());
+        let found = find_node_files(&paths, &environment);
+        let secret = SecretFile {
+            path: path.into(),
+            is_in_configuration,
+        };
+        assert_eq!(found.secrets, [secret]);
+        let config = load_without_seals(&paths, &environment).unwrap();
+        assert_eq!(found.data_dir, Some(config.storage.path));
+    }
+}
+
+#[test]
+fn kms_libraries_of_all_files_are_combined_by_name() {
+    let stanza = |name: &str, path: &str| {
+        format!("kms_library \"pkcs11\" {{\nname = \"{name}\"\nlibrary = \"{path}\"\n}}\n")
+    };
+    let files = Files::new();
+    let first = [
+        GOOD.to_owned(),
+        stanza("a", "/a.so"),
+        stanza("b", "/old.so"),
+    ]
+    .concat();
+    files.write("1.hcl", &first);
+    files.write("2.hcl", &stanza("B", "/b.so"));
+    files.write("3.hcl", &stanza("c", "/c.so"));
+    let loaded = load(&[files.path().to_owned()], &Environment::empty()).unwrap();
+    let libraries = loaded.config.kms_libraries.iter();
+    let paths: Vec<_> = libraries.map(|library| library.path.clone()).collect();
+    assert_eq!(paths, ["/a.so", "/b.so", "/c.so"].map(PathBuf::from));
+
+    let twice = [first, stanza("a", "/other.so")].concat();
+    assert!(problems(&twice)[0].contains("another kms_library has this name"));
+}
+
+#[test]
 fn a_pkcs11_uri_stands_for_settings() {
     let uri = "pkcs11:model=M;manufacturer=A%20B;serial=07;object=k%3b;id=%00%ff;type=secret-key?module-path=/dev/null/x.so";
     let files = Files::new();

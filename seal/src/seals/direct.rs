@@ -23,6 +23,9 @@ use crate::{
 /// that time.
 const MAX_CHUNKS_WITH_GRACE: usize = 16;
 
+/// How often a value is encrypted if the connection is replaced each time.
+const MAX_ENCRYPT_ATTEMPTS: usize = 3;
+
 impl SealKey {
     /// Returns why this key cannot be used for direct seal wrap, or `None` if it can.
     #[must_use]
@@ -132,7 +135,7 @@ impl Hsm {
                 let (id, chunks) = direct::parse(slot).ok_or(HsmError::Rejected)?;
                 let decrypted = self.map_chunks(
                     part,
-                    SealKeyUse::Decrypt,
+                    SealKeyUse::DecryptChunk,
                     (path, id),
                     &chunks,
                     direct::decrypt_chunk,
@@ -155,24 +158,27 @@ impl Hsm {
         chunks: &[&[u8]],
     ) -> Result<Vec<Vec<u8>>, HsmError> {
         let backend = self.backend_for(part)?;
-        let health = backend.module_for(part)?.subscribe();
-        let encrypted = self.map_chunks(
-            part,
-            SealKeyUse::EncryptChunk,
-            value,
-            chunks,
-            direct::encrypt_chunk,
-        );
-        let encrypted = encrypted.await?;
+        for _ in 0..MAX_ENCRYPT_ATTEMPTS {
+            let health = backend.module_for(part)?.subscribe();
+            let encrypted = self.map_chunks(
+                part,
+                SealKeyUse::EncryptChunk,
+                value,
+                chunks,
+                direct::encrypt_chunk,
+            );
+            let encrypted = encrypted.await?;
 
-        backend.prove_coalesced(part).await?;
-        // A proof on a new connection says nothing about chunks that were encrypted on the old one.
-        if health.has_changed().unwrap_or(true) {
-            return Err(unavailable(
-                "the connection was interrupted while the value was encrypted",
-            ));
+            backend.prove_coalesced(part).await?;
+            // A proof on a new connection says nothing about chunks that were encrypted on the old
+            // one.
+            if !health.has_changed().unwrap_or(true) {
+                return Ok(encrypted);
+            }
         }
-        Ok(encrypted)
+        Err(unavailable(
+            "the connection was interrupted while the value was encrypted",
+        ))
     }
 
     /// Runs `work` on all `chunks` with one seal's key. Returns the results in chunk order.

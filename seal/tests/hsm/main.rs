@@ -10,10 +10,13 @@
 mod common;
 mod direct;
 mod faults;
+mod health;
 mod isolation;
 mod keys;
 mod pin_change;
+mod profiles;
 mod proof;
 mod qualify;
 mod quirks;
 mod restore;
+mod scenario;

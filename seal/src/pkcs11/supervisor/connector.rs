@@ -23,12 +23,15 @@ use cryptoki::{
     session::Session,
     slot::{Limit, Slot, TokenInfo},
 };
+use strongroom_seal_ffi::SinglePartFunctions;
 use zeroize::Zeroizing;
 
 use super::{
     gate::WhileClosed,
     job::{self, HsmJob, ProbeTask},
-    shared::{ConnectionFailure, ConnectorCommand, ConnectorInbox, SeedSink, SupervisorState},
+    shared::{
+        ConnectionFailure, ConnectorCommand, ConnectorInbox, Recovery, SeedSink, SupervisorState,
+    },
 };
 use crate::{
     capabilities::TokenIdentity,
@@ -81,6 +84,7 @@ pub(crate) struct HsmConnector {
     initialized: bool,
     /// The session that holds the context's login.
     login_session: Option<Session>,
+    single_part: Option<SinglePartFunctions>,
     /// The keys that every new connection searches for. It must find and prove the active one.
     /// `None` until keys are opened.
     pinned_config: Option<SealConfig>,
@@ -137,6 +141,7 @@ impl HsmConnector {
             lib: PathBuf::new(),
             initialized: false,
             login_session: None,
+            single_part: None,
             pinned_config: pinned,
             generation: 0,
             context_id: 0,
@@ -191,13 +196,13 @@ impl HsmConnector {
     fn reconnect(&mut self, failure: Option<ConnectionFailure>) -> WaitOutcome {
         let started = Instant::now();
         self.failures = 0;
-        let mut can_keep_context = failure.is_some_and(|failure| failure.can_keep_context);
+        let mut next_recovery = failure.map_or(Recovery::Context, |failure| failure.recovery);
         if failure.is_some_and(|failure| failure.is_login_lost) {
             self.lost_logins.push_back(started);
         }
         loop {
             if let Some(wait) = self.login_delay() {
-                self.shared.set_health(SealHealth::Down {
+                self.shared.reject_calls(SealHealth::Down {
                     since: started,
                     why: "the HSM drops the login repeatedly; waiting a minute".to_owned(),
                 });
@@ -206,15 +211,19 @@ impl HsmConnector {
                 }
             }
 
-            let outcome = if std::mem::take(&mut can_keep_context) {
-                self.log_in_again()
-            } else {
-                self.reinitialize()
+            let recovery = std::mem::replace(&mut next_recovery, Recovery::Context);
+            let outcome = match recovery {
+                Recovery::Keys => self.find_keys_again(),
+                Recovery::Login => self.log_in_again(),
+                Recovery::Context => self.reinitialize(),
             };
             self.shared.set_connector_in_module(false);
             match outcome {
                 Ok(()) => return WaitOutcome::Continue,
-                Err(error) => self.shared.set_health(health_for_error(error, started)),
+                // Calls keep waiting for one attempt in a new context, which a restarted HSM needs.
+                Err(HsmError::Unavailable { .. } | HsmError::KeyMissing { .. })
+                    if recovery != Recovery::Context => {}
+                Err(error) => self.shared.reject_calls(health_for_error(error, started)),
             }
 
             let backoff = self.next_backoff(started);
@@ -273,6 +282,15 @@ impl HsmConnector {
         }
     }
 
+    /// Replaces the connection by one with the same login, on which nothing is known about how the
+    /// keys encrypt.
+    fn find_keys_again(&mut self) -> Result<(), HsmError> {
+        let config = self.pinned_config.as_ref();
+        let conn = self.connection_with_keys(config.ok_or_else(|| self.shared.call_error())?)?;
+        self.install_connection(conn);
+        Ok(())
+    }
+
     /// Recovery level B. The old login session is discarded without closing it, because closing it
     /// could end the login.
     fn log_in_again(&mut self) -> Result<(), HsmError> {
@@ -293,13 +311,14 @@ impl HsmConnector {
 
     /// Recovery level C.
     fn reinitialize(&mut self) -> Result<(), HsmError> {
-        self.finalize(WhileClosed::RejectCalls)?;
+        self.finalize()?;
         let module = match &self.module {
             Some(module) => module.clone(),
             None => {
                 self.restart_hang_timer();
                 self.lib = library::checked_path(&self.shared.config.lib)?;
                 let module = library::load(&self.lib)?;
+                self.single_part = SinglePartFunctions::find(&self.lib);
                 self.module = Some(module.clone());
                 module
             }
@@ -362,6 +381,7 @@ impl HsmConnector {
             generation: self.generation + 1,
             context_id: self.context_id,
             pkcs11: module.clone(),
+            single_part: self.single_part,
             slot: token.slot,
             token: token.identity,
             force_rw_session: self.shared.config.force_rw_session,
@@ -430,9 +450,8 @@ impl HsmConnector {
         self.shared.set_health(SealHealth::Ok);
     }
 
-    /// Finalizes the context once no call is in flight.
-    fn finalize(&mut self, while_closed: WhileClosed) -> Result<(), HsmError> {
-        self.shared.gate.close(while_closed);
+    /// Finalizes the context once no call is in flight. The gate must be closed.
+    fn finalize(&mut self) -> Result<(), HsmError> {
         let timeout = self.shared.config.call_deadline.saturating_mul(2);
         if !self.shared.gate.wait_until_drained(timeout) {
             self.shared.set_health(SealHealth::Stuck);
@@ -563,7 +582,7 @@ impl HsmConnector {
         let current = self
             .shared
             .gate
-            .current_connection()
+            .latest_connection()
             .ok_or_else(|| self.shared.call_error())?;
         self.restart_hang_timer();
         let _guard = current.acquire_call_lock();
@@ -571,6 +590,7 @@ impl HsmConnector {
             generation: self.generation + 1,
             context_id: current.context_id,
             pkcs11: current.pkcs11.clone(),
+            single_part: current.single_part,
             slot: current.slot,
             token: current.token.clone(),
             force_rw_session: current.force_rw_session,
@@ -585,25 +605,26 @@ impl HsmConnector {
 
     /// Runs recovery level C deliberately, on a healthy connection.
     fn restart_context(&mut self) -> Result<(), HsmError> {
-        let restarted = self
-            .finalize(WhileClosed::HoldCalls)
-            .and_then(|()| self.reinitialize());
-        restarted.inspect_err(|error| self.mark_connection_lost(error.clone()))
+        self.shared.hold_calls();
+        self.reinitialize()
+            .inspect_err(|error| self.mark_connection_lost(error.clone()))
     }
 
     fn mark_connection_lost(&self, error: HsmError) {
-        self.shared.gate.close(WhileClosed::RejectCalls);
         self.shared
-            .set_health(health_for_error(error, Instant::now()));
+            .reject_calls(health_for_error(error, Instant::now()));
     }
 
-    /// Queues a probe (a decryption of the canary) for an idle or stuck HSM. Busy workers run due
+    /// Queues the probes for an idle or stuck HSM. Busy workers run due
     /// probes themselves.
     fn queue_probe_if_idle(&self) {
         let is_idle =
             self.shared.gate.current_connection().is_some() && self.shared.jobs.is_empty();
         if is_idle && (self.shared.claim_probe() || self.shared.health() == SealHealth::Stuck) {
             self.submit(ProbeTask);
+        }
+        if is_idle && let Some(probe) = self.shared.claim_encryption_probe() {
+            self.submit_job(probe);
         }
     }
 
@@ -653,10 +674,13 @@ impl HsmConnector {
 
     /// Queues a background job that no caller waits for.
     fn submit(&self, task: impl job::HsmTask + 'static) {
+        self.submit_job(HsmJob::background(task, self.shared.config.call_deadline));
+    }
+
+    fn submit_job(&self, job: HsmJob) {
         let Some(sender) = self.job_sender.upgrade() else {
             return;
         };
-        let job = HsmJob::background(task, self.shared.config.call_deadline);
         // A full queue holds more urgent work, and this job is submitted again later.
         let _ = sender.try_send(job);
     }
@@ -675,7 +699,7 @@ impl HsmConnector {
         self.shared.gate.close(WhileClosed::RejectCalls);
         let timeout = self.shared.config.call_deadline.min(Duration::from_secs(1));
         if self.shared.gate.wait_until_drained(timeout) {
-            if let Err(error) = self.finalize(WhileClosed::RejectCalls) {
+            if let Err(error) = self.finalize() {
                 tracing::debug!(%error, "failed to finalize the PKCS#11 module");
             }
         } else {

@@ -8,6 +8,8 @@
 //! - If the module fails to decrypt a blob with one of the connection's keys, the blob is reported
 //!   as damaged only after a retry, and only if the canary of its key still decrypts. Whatever the
 //!   return code, the cause could also be a different key or a broken HSM.
+//! - A job that finds the sessions or the login lost, or the encryption method changed, runs once
+//!   more on the next connection.
 //! - A probe (the periodic decryption of the canary) that is due runs before queued jobs, so that
 //!   load cannot delay it.
 //!
@@ -26,14 +28,15 @@ use cryptoki::{error::Error as Pkcs11Error, session::Session};
 use super::{
     job::{HsmJob, ProbeTask},
     metrics,
-    shared::{ConnectionFailure, SupervisorState},
+    shared::{ConnectionFailure, Recovery, SupervisorState},
 };
 use crate::{
     blob::{self, SealKeyUse},
     error::{
-        HsmError, HsmFault, Pkcs11ErrorClass, classify, describe_pkcs11_error, misconfigured,
-        unavailable,
+        HsmError, HsmFault, Pkcs11ErrorClass, classify, describe_pkcs11_error, into_hsm_error,
+        misconfigured, unavailable,
     },
+    mechanism::Mechanism,
     pkcs11::keys::{
         conn::HsmConnection,
         proof::{ProvingCipher, check_key, is_failed_decryption},
@@ -79,6 +82,8 @@ struct CachedSession {
 /// The result of executing one job.
 struct JobResult {
     outcome: Result<(), HsmError>,
+    /// Whether the job should run once more, on the next connection.
+    may_run_again: bool,
     /// Whether the watcher abandoned the worker during the job, so that it must exit.
     is_worker_abandoned: bool,
 }
@@ -94,7 +99,23 @@ struct SessionProof {
 /// How a worker proceeds after a failed call.
 enum HsmRetryDecision {
     Retry,
-    Fail(HsmError),
+    Fail(HsmJobFailure),
+}
+
+/// Why a job failed on one connection.
+struct HsmJobFailure {
+    error: HsmError,
+    /// See [`JobResult::may_run_again`].
+    may_run_again: bool,
+}
+
+impl From<HsmError> for HsmJobFailure {
+    fn from(error: HsmError) -> Self {
+        Self {
+            error,
+            may_run_again: false,
+        }
+    }
 }
 
 impl Drop for HsmWorker {
@@ -105,19 +126,15 @@ impl Drop for HsmWorker {
 
 impl HsmWorker {
     fn serve(mut self) {
-        let shared = Arc::clone(&self.shared);
         while let Some(mut job) = self.next_job() {
             if job.task.is_abandoned() || job.deadline <= Instant::now() {
                 job.task.finish(Err(HsmError::Timeout));
                 continue;
             }
-            let Some(permit) = shared.gate.enter(job.deadline) else {
-                job.task.finish(Err(shared.call_error()));
-                continue;
-            };
-            shared.record_call_start(self.id, job.hang_timeout);
-            let result = self.run_with_permit(&permit.conn, &mut job);
-            drop(permit);
+            let mut result = self.run_in_gate(&mut job);
+            if result.may_run_again && !result.is_worker_abandoned {
+                result = self.run_in_gate(&mut job);
+            }
             job.task.finish(result.outcome);
             if result.is_worker_abandoned {
                 return;
@@ -133,18 +150,38 @@ impl HsmWorker {
                 self.shared.config.call_deadline,
             ));
         }
-        self.shared.jobs.recv_blocking().ok()
+        let probe = self.shared.claim_encryption_probe();
+        probe.or_else(|| self.shared.chunks.next_job(&self.shared.jobs))
+    }
+
+    /// Executes `job` on the current connection, or on the next one if calls are held.
+    fn run_in_gate(&mut self, job: &mut HsmJob) -> JobResult {
+        let shared = Arc::clone(&self.shared);
+        let Some(permit) = shared.gate.enter(job.deadline) else {
+            return JobResult {
+                outcome: Err(shared.call_error()),
+                may_run_again: false,
+                is_worker_abandoned: false,
+            };
+        };
+
+        shared.record_call_start(self.id, job.hang_timeout);
+        self.run_with_permit(&permit.conn, job)
     }
 
     /// Executes `job`. The caller must hold a permit from the gate.
     fn run_with_permit(&mut self, conn: &HsmConnection, job: &mut HsmJob) -> JobResult {
         let call_guard = conn.acquire_call_lock();
+        let mut may_run_again = false;
         let outcome = if job.deadline <= Instant::now() {
             // The deadline passed while the job waited for the call lock.
             Err(HsmError::Timeout)
         } else {
             let started = Instant::now();
-            let outcome = self.run_with_retry(conn, job);
+            let outcome = self.run_with_retry(conn, job).map_err(|failure| {
+                may_run_again = failure.may_run_again;
+                failure.error
+            });
             metrics::record_call(started.elapsed(), &outcome);
             outcome
         };
@@ -155,11 +192,16 @@ impl HsmWorker {
         drop(call_guard);
         JobResult {
             outcome,
+            may_run_again,
             is_worker_abandoned: is_abandoned,
         }
     }
 
-    fn run_with_retry(&mut self, conn: &HsmConnection, job: &mut HsmJob) -> Result<(), HsmError> {
+    fn run_with_retry(
+        &mut self,
+        conn: &HsmConnection,
+        job: &mut HsmJob,
+    ) -> Result<(), HsmJobFailure> {
         let mut is_first_attempt = true;
         loop {
             let Err(fault) = self.run_once(conn, job) else {
@@ -170,7 +212,7 @@ impl HsmWorker {
             self.last_proof = None;
             match self.handle_fault(conn, job, fault, is_first_attempt) {
                 HsmRetryDecision::Retry => is_first_attempt = false,
-                HsmRetryDecision::Fail(error) => return Err(error),
+                HsmRetryDecision::Fail(failure) => return Err(failure),
             }
         }
     }
@@ -212,8 +254,21 @@ impl HsmWorker {
         fault: HsmFault,
         is_first_attempt: bool,
     ) -> HsmRetryDecision {
+        if may_have_changed_method(conn, job, &fault) {
+            let failure = ConnectionFailure {
+                recovery: Recovery::Keys,
+                ..ConnectionFailure::for_connection(conn)
+            };
+            let error = into_hsm_error(fault);
+            self.shared.report_failure(failure, &error.to_string());
+            return HsmRetryDecision::Fail(HsmJobFailure {
+                error,
+                may_run_again: true,
+            });
+        }
+
         let error = match fault {
-            HsmFault::Classified(error) => return HsmRetryDecision::Fail(error),
+            HsmFault::Classified(error) => return HsmRetryDecision::Fail(error.into()),
             HsmFault::Module(error) => error,
         };
 
@@ -229,7 +284,7 @@ impl HsmWorker {
             Pkcs11ErrorClass::Session if is_first_attempt => HsmRetryDecision::Retry,
             Pkcs11ErrorClass::Session | Pkcs11ErrorClass::Login | Pkcs11ErrorClass::Pin => {
                 let failure = ConnectionFailure {
-                    can_keep_context: class != Pkcs11ErrorClass::Pin,
+                    recovery: recovery_for(class),
                     is_login_lost: class == Pkcs11ErrorClass::Login,
                     ..ConnectionFailure::for_connection(conn)
                 };
@@ -265,6 +320,7 @@ impl HsmWorker {
         let reason = match fault {
             HsmFault::Module(error) => {
                 failure.is_login_lost = classify(&error) == Pkcs11ErrorClass::Login;
+                failure.recovery = recovery_for(classify(&error));
                 // Other codes may mean an outage, which the connector determines.
                 failure.failed_proof = classify(&error) == Pkcs11ErrorClass::Data;
                 describe_pkcs11_error(&error)
@@ -287,7 +343,7 @@ impl HsmWorker {
     ) -> HsmRetryDecision {
         match classify(error) {
             Pkcs11ErrorClass::Config => {
-                HsmRetryDecision::Fail(misconfigured(describe_pkcs11_error(error)))
+                HsmRetryDecision::Fail(misconfigured(describe_pkcs11_error(error)).into())
             }
             Pkcs11ErrorClass::Ambiguous | Pkcs11ErrorClass::Device | Pkcs11ErrorClass::Data
                 if is_first_attempt =>
@@ -298,7 +354,7 @@ impl HsmWorker {
                 if job.key_use.is_some_and(SealKeyUse::is_decrypt) =>
             {
                 self.shared.record_success();
-                HsmRetryDecision::Fail(HsmError::Rejected)
+                HsmRetryDecision::Fail(HsmError::Rejected.into())
             }
             // No stored blob is involved: the key does not decrypt what it has just encrypted.
             Pkcs11ErrorClass::Ambiguous | Pkcs11ErrorClass::Data if is_failed_decryption(error) => {
@@ -321,14 +377,17 @@ impl HsmWorker {
             | Pkcs11ErrorClass::Session
             | Pkcs11ErrorClass::Login
             | Pkcs11ErrorClass::Pin => {
-                HsmRetryDecision::Fail(unavailable(describe_pkcs11_error(error)))
+                HsmRetryDecision::Fail(unavailable(describe_pkcs11_error(error)).into())
             }
         }
     }
 
     fn report_failure(&self, failure: ConnectionFailure, reason: String) -> HsmRetryDecision {
         self.shared.report_failure(failure, &reason);
-        HsmRetryDecision::Fail(unavailable(reason))
+        HsmRetryDecision::Fail(HsmJobFailure {
+            error: unavailable(reason),
+            may_run_again: failure.recovery != Recovery::Context,
+        })
     }
 
     /// Returns the worker's session in the context of `conn`, opening one if necessary.
@@ -365,6 +424,31 @@ impl HsmWorker {
             );
         }
     }
+}
+
+fn recovery_for(class: Pkcs11ErrorClass) -> Recovery {
+    if matches!(class, Pkcs11ErrorClass::Session | Pkcs11ErrorClass::Login) {
+        Recovery::Login
+    } else {
+        Recovery::Context
+    }
+}
+
+/// Whether the module has refused to encrypt by the method that was detected on `conn`, as after a
+/// failover to a device that generates its own IVs.
+fn may_have_changed_method(conn: &HsmConnection, job: &HsmJob, fault: &HsmFault) -> bool {
+    let is_refusal = match fault {
+        HsmFault::Classified(error) => matches!(error, HsmError::Misconfigured { .. }),
+        HsmFault::Module(error) => classify(error) == Pkcs11ErrorClass::Config,
+    };
+    let encryption = job.key_use.filter(|key_use| !key_use.is_decrypt());
+    let key = encryption.and_then(|key_use| conn.key(key_use.version()));
+
+    // CBC has only one method.
+    is_refusal
+        && key.is_some_and(|key| {
+            key.handles.mechanism != Mechanism::AesCbcPadHmac && key.handles.method.get().is_some()
+        })
 }
 
 /// Abandons and replaces hung worker threads, until the module shuts down.
