@@ -10,6 +10,7 @@ mod inspect;
 mod manual;
 mod offline_snapshot;
 mod operator;
+mod qualify;
 mod run;
 mod serve;
 mod service_user;

@@ -18,7 +18,10 @@ use strongroom_cli::{
     upgrade::OperatorUpgradeCommand,
 };
 
-use super::{convert::ConvertCommand, diagnose::DiagnoseCommand, import::ImportCommand, serve};
+use super::{
+    convert::ConvertCommand, diagnose::DiagnoseCommand, import::ImportCommand,
+    qualify::QualifyCommand, serve,
+};
 
 /// `operator …`.
 #[derive(Subcommand)]
@@ -58,6 +61,9 @@ pub(crate) enum OperatorCommand {
   $ strongroom operator generate-root
   $ strongroom operator generate-root -decode=ENCODED-TOKEN -otp=OTP")]
     GenerateRoot(WithServer<WithFormat<GenerateRootCommand>>),
+    /// Test an HSM.
+    #[command(subcommand)]
+    Hsm(HsmCommand),
     /// Import a Raft snapshot of Vault or OpenBao into an empty cluster.
     ///
     /// Requires a root token. The command prompts for the source's unseal key shares, or reads one
@@ -161,6 +167,7 @@ impl RunCommand for OperatorCommand {
             Self::Diagnose(command) => command.run(cx),
             Self::Dr(command) => command.run(cx),
             Self::GenerateRoot(command) => command.run(cx),
+            Self::Hsm(HsmCommand::Qualify(command)) => command.run(cx),
             Self::Import(command) => command.run(cx),
             Self::Init(command) => command.run(cx),
             Self::KeyStatus(command) => command.run(cx),
@@ -180,6 +187,22 @@ impl RunCommand for OperatorCommand {
             Self::ValidateConfig(command) => command.run(cx),
         }
     }
+}
+
+/// `operator hsm …`.
+#[derive(Subcommand)]
+pub(crate) enum HsmCommand {
+    /// Find out what works with an HSM, and recommend a seal stanza.
+    ///
+    /// Needs no cluster, and the configuration may be only a seal stanza. The command logs in once,
+    /// under the PIN guard. With generate_key, it tests temporary keys and removes them; otherwise
+    /// it encrypts and decrypts with the configured key. -format=json prints a report without
+    /// secrets. The exit code is 0 if no answer is no, 2 if one is, and 1 if the run is incomplete.
+    #[command(after_help = "Examples:
+  $ strongroom operator hsm qualify -config=seal.hcl
+  $ strongroom operator hsm qualify -config=seal.hcl -watch
+  $ strongroom operator hsm qualify -config=seal.hcl -new-challenge")]
+    Qualify(WithFormat<QualifyCommand>),
 }
 
 /// `operator storage …`.

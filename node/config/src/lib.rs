@@ -62,7 +62,10 @@ pub use self::{
     addresses::without_path,
     config::ServerConfig,
     limited_file::FileError,
-    load::{LoadedConfig, NodeFiles, find_node_files, load, load_development, load_without_seals},
+    load::{
+        LoadedConfig, NodeFiles, find_node_files, load, load_development, load_seals_alone,
+        load_without_seals,
+    },
     model::*,
     report::{ConfigDiagnostic, SecretFile, ServerConfigError},
     seal_reader::SecretFileError,

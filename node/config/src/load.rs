@@ -105,6 +105,31 @@ pub fn load_without_seals(paths: &[PathBuf], environment: &Environment) -> Optio
     build_config(merged, &environment, &mut report).filter(|_| report.errors.is_empty())
 }
 
+/// Loads only the seals of a configuration that has no `storage` stanza, and returns them with the
+/// warnings about them. `guard_dir` takes the place of the data directory. Returns `None` if there
+/// is a `storage` stanza.
+///
+/// # Errors
+/// All errors in the seals, or in the syntax of the files.
+pub fn load_seals_alone(
+    paths: &[PathBuf],
+    environment: &Environment,
+    guard_dir: &Path,
+) -> Result<Option<(seals::SealStanzas, Vec<ConfigWarning>)>, ServerConfigError> {
+    let mut report = ConfigReport::default();
+    let mut merged = Vec::new();
+    merge_files(&mut merged, paths, &mut report);
+    if merged.iter().any(|entry| entry.name == "storage") {
+        return Ok(None);
+    }
+
+    let mut top = ConfigSection::top_level(merged, environment);
+    match seals::parse_stanzas(&mut top, Some(guard_dir), &mut report) {
+        Some(seals) if report.errors.is_empty() => Ok(Some((seals, report.warnings))),
+        Some(_) | None => Err(into_error(report)),
+    }
+}
+
 /// The files that a configuration consists of and refers to.
 #[derive(Debug)]
 pub struct NodeFiles {

@@ -31,7 +31,7 @@ pub use self::{
         adapters::{BarrierPort, SealWrapPort},
         bundle::{BundlePosition, KEYRING, OpenKeyringError, RECOVERY_KEY, ROOT_KEY, SealBundle},
         cloud::CloudKmsKey,
-        seals::build_seals,
+        seals::{build_seals, in_process_hsm_config},
         transit::TransitSealKey,
     },
     lifecycle::development::DevServerOptions,

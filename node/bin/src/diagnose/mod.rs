@@ -122,6 +122,12 @@ enum LocalServerState {
     },
 }
 
+/// Whether a server may be running with `config`. It is not disturbed.
+pub(crate) async fn may_server_be_running(config: &ServerConfig) -> bool {
+    let server = listeners::find_server(config, storage::is_data_directory_locked(config)).await;
+    !matches!(server, LocalServerState::Stopped)
+}
+
 impl RunCommand for DiagnoseCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let paths = self.files.paths()?;

@@ -30,6 +30,18 @@ fn build_seal(configured: &SealSettings, config: &ServerConfig) -> hsm::Seal {
 
 pub(crate) fn hsm_config(seal: &HsmSeal, config: &ServerConfig) -> HsmConfig {
     HsmConfig {
+        gives_entropy: config.augments_entropy,
+        helper: seal
+            .helper_max_memory_bytes
+            .map(|bytes| hsm_helper::command(config, bytes)),
+        ..in_process_hsm_config(seal)
+    }
+}
+
+/// Returns the settings with which this process connects to the HSM of `seal`, without a helper
+/// process and without entropy augmentation.
+pub fn in_process_hsm_config(seal: &HsmSeal) -> HsmConfig {
+    HsmConfig {
         lib: seal.module_path.clone(),
         module_parameters: seal.module_parameters.clone(),
         slot: seal.slot,
@@ -60,9 +72,7 @@ pub(crate) fn hsm_config(seal: &HsmSeal, config: &ServerConfig) -> HsmConfig {
         pin_guard: seal.pin_guard_path.clone(),
         ignore_pin_flags: seal.ignore_pin_flags,
         client_pin: None,
-        gives_entropy: config.augments_entropy,
-        helper: seal
-            .helper_max_memory_bytes
-            .map(|bytes| hsm_helper::command(config, bytes)),
+        gives_entropy: false,
+        helper: None,
     }
 }

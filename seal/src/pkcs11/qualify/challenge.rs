@@ -18,11 +18,13 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use super::{
+    options::Options,
     seal_key::{self, TestedKey},
     token::{StepError, Token, copy_settings},
 };
 use crate::{
     config::{SealKey, SealKeyState},
+    direct::ChunkLayout,
     error::{HsmError, misconfigured, unavailable},
     mechanism::{Mechanism, OaepHash},
     pkcs11::{
@@ -59,7 +61,7 @@ pub enum ChallengeAnswer {
 /// # Errors
 /// As any HSM call, or if the key is missing or unusable.
 pub async fn create_challenge(config: HsmConfig) -> Result<String, HsmError> {
-    let token = Token::connect(config, Arc::default()).await?;
+    let token = Token::connect(config, &Options::default()).await?;
     let key = seal_key::select(&token, None, &mut Vec::new()).await;
     token.module.shutdown().await;
 
@@ -86,7 +88,7 @@ pub async fn answer_challenge(
     let challenge = parse(challenge).ok_or_else(|| {
         misconfigured("the challenge is incomplete or damaged; copy the whole line")
     })?;
-    let token = Token::connect(config, Arc::default()).await?;
+    let token = Token::connect(config, &Options::default()).await?;
     let proved = prove(&token, challenge).await;
     token.module.shutdown().await;
 
@@ -117,7 +119,12 @@ async fn prove(token: &Token, challenge: Challenge) -> Result<(), StepError> {
         fingerprint: challenge.fingerprint,
         ..seal_key::plan(token, Arc::clone(&config), spec).await?
     };
-    let key = TestedKey { record, config };
+    let key = TestedKey {
+        record,
+        config,
+        layout: ChunkLayout::Fixed,
+        warnings: Vec::new(),
+    };
     token.step(move |conn, _| key.resolve(conn).map(drop)).await
 }
 

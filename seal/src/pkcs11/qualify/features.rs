@@ -6,7 +6,7 @@ use cryptoki::session::Session;
 use super::seal_key::TestedKey;
 use crate::{
     blob::{self, MAX_WHOLE_VALUE_BYTES},
-    constant_time_eq,
+    chunked, constant_time_eq,
     datakey::{DataKey, DataKeyPurpose},
     direct::{self, ChunkPosition},
     envelope::{self, SealBlob},
@@ -40,10 +40,10 @@ pub(super) fn unseal(
     let cipher = ProvingCipher::new(&resolved, session);
     for len in CORE_PARAMETER_SIZES {
         let value = SecretBytes::random(len)?;
-        let stored = blob::encrypt_core_parameter(&cipher, PATH, &value)?;
+        let stored = chunked::encrypt_core_parameter(&cipher, key.layout, PATH, &value)?;
         let parsed = envelope::parse(&stored).ok_or_else(changed_data)?;
         require_equal(
-            &blob::decrypt_core_parameter(&cipher, PATH, &parsed)?,
+            &chunked::decrypt_core_parameter(&cipher, PATH, &parsed)?,
             &value,
         )?;
     }
@@ -93,7 +93,7 @@ pub(super) fn direct(
     let resolved = open(conn, key)?;
     let cipher = ProvingCipher::new(&resolved, session);
     let value = SecretBytes::random(DIRECT_VALUE_BYTES)?;
-    let chunks = direct::split_into_chunks(&value);
+    let chunks = key.layout.split(&value);
     let count = u32::try_from(chunks.len()).unwrap_or(u32::MAX);
     let id = *random_array()?;
     for (index, chunk) in (0..).zip(chunks) {
@@ -103,7 +103,7 @@ pub(super) fn direct(
             index,
             count,
         };
-        let stored = direct::encrypt_chunk(&cipher, &position, chunk)?;
+        let stored = key.layout.encrypt_chunk()(&cipher, &position, chunk)?;
         require_equal(&direct::decrypt_chunk(&cipher, &position, &stored)?, chunk)?;
     }
     Ok(format!(

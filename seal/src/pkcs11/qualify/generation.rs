@@ -7,10 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cryptoki::{
-    mechanism::Mechanism as Pkcs11Mechanism,
-    object::{Attribute, KeyType, ObjectClass, ObjectHandle},
-};
+use cryptoki::object::{Attribute, ObjectHandle};
 
 use crate::{
     error::{HsmFault, Pkcs11ErrorClass, classify},
@@ -18,6 +15,7 @@ use crate::{
     pkcs11::keys::{
         conn::{HsmConnection, SessionAccess},
         crypto::KeyHandles,
+        generate::{self, SecretKeyKind},
         proof,
     },
 };
@@ -40,8 +38,8 @@ pub(super) fn probe(
     [aes, hmac]: &[KeyName; 2],
     mechanism: Option<Mechanism>,
 ) -> Result<SecretKeyGeneration, HsmFault> {
-    let hmac = generate(conn, hmac, KeyType::GENERIC_SECRET)?;
-    let aes = generate(conn, aes, KeyType::AES)?;
+    let hmac = generate(conn, hmac, SecretKeyKind::Hmac)?;
+    let aes = generate(conn, aes, SecretKeyKind::Aes)?;
     let handles = aes.zip(mechanism).map(|(aes, mechanism)| KeyHandles {
         version: 0,
         mechanism,
@@ -51,10 +49,18 @@ pub(super) fn probe(
         hmac: hmac.filter(|_| mechanism == Mechanism::AesCbcPadHmac),
         method: OnceLock::new(),
     });
+    let new_key_delay = handles.and_then(|handles| time_until_usable(conn, &handles));
+
+    // A search may not find such new keys yet. What fails here is repeated at the end of the run.
+    for key in aes.into_iter().chain(hmac) {
+        let _ = conn
+            .open_session(SessionAccess::ReadWrite)?
+            .destroy_object(key);
+    }
     Ok(SecretKeyGeneration {
         generates_aes: aes.is_some(),
         generates_hmac: hmac.is_some(),
-        new_key_delay: handles.and_then(|handles| time_until_usable(conn, &handles)),
+        new_key_delay,
     })
 }
 
@@ -62,31 +68,15 @@ pub(super) fn probe(
 fn generate(
     conn: &HsmConnection,
     (label, id): &KeyName,
-    key_type: KeyType,
+    kind: SecretKeyKind,
 ) -> Result<Option<ObjectHandle>, HsmFault> {
-    let (mechanism, uses) = if key_type == KeyType::AES {
-        let uses = [Attribute::Encrypt(true), Attribute::Decrypt(true)];
-        (Pkcs11Mechanism::AesKeyGen, uses)
-    } else {
-        let uses = [Attribute::Sign(true), Attribute::Verify(true)];
-        (Pkcs11Mechanism::GenericSecretKeyGen, uses)
-    };
-    let mut template = vec![
-        Attribute::Token(true),
-        Attribute::Private(true),
+    let name = [
         Attribute::Label(label.clone().into_bytes()),
         Attribute::Id(id.clone()),
-        Attribute::Class(ObjectClass::SECRET_KEY),
-        Attribute::KeyType(key_type),
-        Attribute::ValueLen(32.into()),
-        Attribute::Sensitive(true),
-        Attribute::Extractable(false),
     ];
-    template.extend(uses);
-
     let session = conn.open_session(SessionAccess::ReadWrite);
-    match session.and_then(|session| session.generate_key(&mechanism, &template)) {
-        Ok(key) => Ok(Some(key)),
+    match session.and_then(|session| generate::secret_key(&session, kind, &name)) {
+        Ok(key) => Ok(key.handles.first().copied()),
         Err(error) if classify(&error) == Pkcs11ErrorClass::Config => Ok(None),
         Err(error) => Err(error.into()),
     }

@@ -63,7 +63,11 @@ async fn generate(
         serde_json::from_slice(&find.run(conn, session, &[])?)
             .map_err(|error| misconfigured_fault(error.to_string()))
     });
-    Ok((name, public.await?))
+    let public = public.await;
+    Ok((
+        name,
+        public.map_err(|error| scratch.note_if_invisible(error))?,
+    ))
 }
 
 async fn use_key(

@@ -13,6 +13,8 @@ pub type Progress<'a> = &'a mut dyn FnMut(&str);
 pub struct Options {
     /// Test the configured key and generate none, even with `generate_key`.
     pub use_existing_key: bool,
+    /// The seal's `strict` setting: a weak key is refused.
+    pub is_strict: bool,
     /// How long each throughput measurement lasts.
     pub sample_duration: Duration,
     /// Once this is set, the run finishes its current step, removes its keys and returns.
@@ -26,6 +28,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             use_existing_key: false,
+            is_strict: false,
             sample_duration: Duration::from_millis(500),
             stop: Arc::default(),
             kept_settings: Vec::new(),

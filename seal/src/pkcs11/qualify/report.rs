@@ -249,7 +249,7 @@ pub enum Recovery {
     Waiting,
     /// A new session.
     NewSession,
-    /// A new login.
+    /// A new login or, after a change of IV handling, a new search for the key.
     NewLogin,
     /// C_Finalize, C_Initialize and a new login.
     Reinitialization,

@@ -114,7 +114,7 @@ impl<'a> Run<'a> {
         };
         progress("Logging in");
         Ok(Self {
-            token: Token::connect(config, Arc::clone(&options.stop)).await?,
+            token: Token::connect(config, options).await?,
             options,
             progress,
             scratch,
@@ -305,9 +305,23 @@ impl<'a> Run<'a> {
         if !key.is_generated() || trials.iter().any(|trial| trial.mechanism == cbc) {
             return Ok(());
         }
-        match seal_key::try_mechanism(&self.token, Some(&mut self.scratch), cbc, trials).await {
-            Ok(_) | Err(StepError::Unsupported(_)) => Ok(()),
-            Err(error) => self.continue_after(cbc.name(), error),
+        // No verdict depends on this, so it does not wait long for an error to pass.
+        let config = HsmConfig {
+            call_deadline: self.token.config.call_deadline / 5,
+            ..copy_settings(&self.token.config)
+        };
+        let scratch = Some(&mut self.scratch);
+        match seal_key::try_mechanism(&self.token, &config, scratch, cbc, trials).await {
+            Err(error) if error.ends_run() => Err(error),
+            Err(error @ StepError::Inconclusive(_)) => {
+                self.note(&format!(
+                    "{} was not tested: {}",
+                    cbc.name(),
+                    error.reason()
+                ));
+                Ok(())
+            }
+            Ok(_) | Err(_) => Ok(()),
         }
     }
 
@@ -350,9 +364,13 @@ impl<'a> Run<'a> {
             return Ok(());
         }
         let config = &self.token.config;
-        let stanza = Stanza::recommend(config, &self.options.kept_settings, key, &self.report);
+        let stanza = Stanza::recommend(config, self.options, key, &self.report);
         self.report.stanza = Some(stanza.text());
         self.report.anonymous_stanza = Some(stanza.anonymous_text());
+
+        let warnings = key.warnings.iter();
+        let warnings = warnings.map(|warning| format!("initialization warns that {warning}"));
+        self.report.notes.extend(warnings);
 
         let record = &key.record;
         let has_other_mechanism = config.mechanism.is_some_and(|set| set != record.mechanism);
@@ -467,10 +485,7 @@ impl<'a> Run<'a> {
 
     /// Records the failure of a step that later ones do not need. Returns it if it ends the run.
     fn continue_after(&mut self, step: &str, error: StepError) -> Result<(), StepError> {
-        if matches!(
-            error,
-            StepError::Interrupted | StepError::Inconclusive(HsmError::Timeout)
-        ) {
+        if error.ends_run() {
             return Err(error);
         }
         self.report

@@ -16,7 +16,7 @@ use cryptoki::{
     session::Session,
 };
 
-use super::token::Token;
+use super::token::{StepError, Token};
 use crate::{
     error::{HsmError, HsmFault},
     pkcs11::keys::{
@@ -40,6 +40,8 @@ struct ScratchKey {
     label: String,
     /// Finds the key on a token that does not keep labels.
     id: Option<Vec<u8>>,
+    /// Whether the key was generated, and no search has found it yet.
+    is_invisible: bool,
 }
 
 /// The keys of one run.
@@ -73,6 +75,7 @@ impl ScratchKeys {
             self.keys.push(ScratchKey {
                 label: label.to_owned(),
                 id: (!id.is_empty()).then_some(id),
+                is_invisible: false,
             });
         }
     }
@@ -84,6 +87,18 @@ impl ScratchKeys {
         Ok((label, id))
     }
 
+    /// Returns `error`, as inconclusive if it says that a generated key cannot be found. Such a key
+    /// may appear later, so an empty search does not show that it is gone.
+    pub(super) fn note_if_invisible(&mut self, error: StepError) -> StepError {
+        let StepError::Unsupported(HsmError::KeyMissing { label, .. }) = &error else {
+            return error;
+        };
+        for key in self.keys.iter_mut().filter(|key| key.label == *label) {
+            key.is_invisible = true;
+        }
+        error.into_inconclusive()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
@@ -92,41 +107,42 @@ impl ScratchKeys {
     /// twice the call deadline for an unavailable token.
     pub(super) async fn remove(&self, token: &Token) -> Vec<String> {
         let deadline = Instant::now() + token.config.call_deadline.saturating_mul(2);
-        let mut remaining: Vec<String> = self.keys.iter().map(|key| key.label.clone()).collect();
+        let mut remaining = self.keys.clone();
         let mut refusals = 0;
         while !remaining.is_empty() && refusals < 2 && Instant::now() < deadline {
             // A step that hangs may yet generate its key.
             let is_final = !token.has_running_step();
-            let keys = self.keys.clone();
+            let keys = remaining.clone();
             let removal = token
                 .module
                 .call(KEYGEN_DEADLINE_FACTOR, None, move |conn, session| {
                     destroy_all(conn, session, &keys)
                 });
-            if let Ok(labels) = removal.await
+            if let Ok(keys) = removal.await
                 && is_final
             {
-                remaining = labels;
+                remaining = keys;
                 refusals += 1;
             }
             if !remaining.is_empty() {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }
-        remaining
+        remaining.into_iter().map(|key| key.label).collect()
     }
 }
 
-/// Returns the labels of the keys that could not be destroyed.
+/// Returns the keys that could not be destroyed.
 fn destroy_all(
     conn: &HsmConnection,
     session: &Session,
     keys: &[ScratchKey],
-) -> Result<Vec<String>, HsmFault> {
+) -> Result<Vec<ScratchKey>, HsmFault> {
     let mut remaining = Vec::new();
     for key in keys {
         let objects = key.find(session)?;
         if objects.is_empty() {
+            remaining.extend(key.is_invisible.then(|| key.clone()));
             continue;
         }
         let rw_session = conn.open_session(SessionAccess::ReadWrite)?;
@@ -135,7 +151,7 @@ fn destroy_all(
             let _ = rw_session.destroy_object(object);
         }
         if !key.find(session)?.is_empty() {
-            remaining.push(key.label.clone());
+            remaining.push(key.clone());
         }
     }
     // A token that has just become unavailable may return an empty search result.

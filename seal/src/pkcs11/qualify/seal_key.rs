@@ -1,6 +1,6 @@
 //! Obtains a seal key as initialization does: a new one, or the configured one.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 use cryptoki::session::Session;
 
@@ -10,7 +10,8 @@ use super::{
     token::{StepError, Token, copy_settings},
 };
 use crate::{
-    config::{KeyOrigin, SealConfig, SealKey, ShareConfig},
+    config::{FEATURE_LEVELS, KeyOrigin, SealConfig, SealKey, ShareConfig},
+    direct::ChunkLayout,
     error::{HsmError, HsmFault, misconfigured},
     mechanism::{Mechanism, OaepHash},
     pkcs11::{
@@ -18,7 +19,9 @@ use crate::{
         keys::{
             attributes,
             conn::{HsmConnection, ResolvedSealKey},
+            establish::{EstablishRequest, Establisher},
             find,
+            generated::GeneratedKeys,
             provision::{self, FIRST_KEY_VERSION, SealKeySpec},
         },
     },
@@ -29,6 +32,10 @@ use crate::{
 pub(super) struct TestedKey {
     pub(super) record: SealKey,
     pub(super) config: Arc<HsmConfig>,
+    /// How the key encrypts long values.
+    pub(super) layout: ChunkLayout,
+    /// The warnings of initialization.
+    pub(super) warnings: Vec<String>,
 }
 
 impl TestedKey {
@@ -90,13 +97,32 @@ pub(super) async fn select(
     let others = others.filter(|mechanism| Some(*mechanism) != configured);
 
     let mut errors = Vec::new();
+    let mut is_ambiguous = false;
     for mechanism in configured.into_iter().chain(others) {
-        match try_mechanism(token, scratch.as_deref_mut(), mechanism, trials).await {
+        if is_ambiguous && mechanism == Mechanism::RsaOaep {
+            continue;
+        }
+        let outcome = try_mechanism(
+            token,
+            &token.config,
+            scratch.as_deref_mut(),
+            mechanism,
+            trials,
+        )
+        .await;
+        is_ambiguous |= outcome.as_ref().is_err_and(StepError::is_ambiguous);
+        match outcome {
             Err(StepError::Unsupported(error)) => errors.push((mechanism, error)),
             outcome => return outcome,
         }
     }
-    Err(StepError::Unsupported(summarize(errors)))
+
+    let error = StepError::Unsupported(summarize(errors));
+    Err(if is_ambiguous {
+        error.into_inconclusive()
+    } else {
+        error
+    })
 }
 
 /// Explains why no mechanism works. A missing key is mentioned only if no other key was tested.
@@ -117,21 +143,28 @@ fn summarize(errors: Vec<(Mechanism, HsmError)>) -> HsmError {
     misconfigured(reasons.collect::<Vec<_>>().join(". "))
 }
 
-/// Obtains a key for `mechanism`, and adds a conclusive outcome to `trials`.
+/// Obtains a key for `mechanism` with the other settings of `base`, and adds a conclusive outcome to
+/// `trials`.
 pub(super) async fn try_mechanism(
     token: &Token,
+    base: &HsmConfig,
     mut scratch: Option<&mut ScratchKeys>,
     mechanism: Mechanism,
     trials: &mut Vec<MechanismTrial>,
 ) -> Result<TestedKey, StepError> {
-    let configured_hash = token.config.rsa_oaep_hash;
-    let mut outcome = obtain(token, scratch.as_deref_mut(), mechanism, configured_hash).await;
+    let with_hash = |rsa_oaep_hash| HsmConfig {
+        mechanism: Some(mechanism),
+        rsa_oaep_hash,
+        ..copy_settings(base)
+    };
+    let mut outcome = obtain(token, scratch.as_deref_mut(), with_hash(base.rsa_oaep_hash)).await;
     for hash in [OaepHash::Sha256, OaepHash::Sha1] {
-        if mechanism == Mechanism::RsaOaep
-            && hash != configured_hash
-            && matches!(outcome, Err(StepError::Unsupported(_)))
+        // Initialization advises another hash when one could help.
+        if hash != base.rsa_oaep_hash
+            && let Err(error @ StepError::Unsupported(_)) = &outcome
+            && error.reason().contains("rsa_oaep_hash")
         {
-            outcome = match obtain(token, scratch.as_deref_mut(), mechanism, hash).await {
+            outcome = match obtain(token, scratch.as_deref_mut(), with_hash(hash)).await {
                 Err(StepError::Unsupported(_)) => outcome,
                 other => other,
             };
@@ -150,15 +183,9 @@ pub(super) async fn try_mechanism(
 async fn obtain(
     token: &Token,
     scratch: Option<&mut ScratchKeys>,
-    mechanism: Mechanism,
-    rsa_oaep_hash: OaepHash,
+    mut config: HsmConfig,
 ) -> Result<TestedKey, StepError> {
-    let mut config = HsmConfig {
-        mechanism: Some(mechanism),
-        rsa_oaep_hash,
-        generate_key: scratch.is_some(),
-        ..copy_settings(&token.config)
-    };
+    config.generate_key = scratch.is_some();
     if let Some(scratch) = &scratch {
         config.key_label = scratch.next_label();
         (config.key_id, config.hmac_key_label, config.hmac_key_id) = (None, None, None);
@@ -174,17 +201,20 @@ pub(super) async fn generate_successor(
     key: &TestedKey,
 ) -> Result<TestedKey, StepError> {
     let spec = SealKeySpec::successor(&key.config, key.record.version + 1);
-    establish(token, Some(scratch), Arc::clone(&key.config), spec).await
+    match establish(token, Some(scratch), Arc::clone(&key.config), spec).await {
+        Err(error) if error.is_ambiguous() => Err(error.into_inconclusive()),
+        outcome => outcome,
+    }
 }
 
 async fn establish(
     token: &Token,
-    scratch: Option<&mut ScratchKeys>,
+    mut scratch: Option<&mut ScratchKeys>,
     config: Arc<HsmConfig>,
     spec: SealKeySpec,
 ) -> Result<TestedKey, StepError> {
     let intent = plan(token, Arc::clone(&config), spec).await?;
-    if let Some(scratch) = scratch {
+    if let Some(scratch) = &mut scratch {
         if intent.origin != KeyOrigin::Generated {
             // Using the key would make it look like this run's own.
             let reason = "the module returns a key for a label that none can have";
@@ -197,11 +227,40 @@ async fn establish(
         }
     }
 
+    let request = EstablishRequest {
+        attempt: 0,
+        intent,
+        feature_level: *FEATURE_LEVELS.end(),
+        is_strict: token.options.is_strict,
+    };
     let settings = Arc::clone(&config);
-    let record = token
-        .step(move |conn, session| provision::establish(session, conn, &settings, &intent))
-        .await?;
-    Ok(TestedKey { record, config })
+    let step = token.step(move |conn, session| {
+        let establisher = Establisher {
+            session,
+            conn,
+            config: &settings,
+            request: &request,
+            generated: &mut GeneratedKeys::default(),
+            started: Instant::now(),
+        };
+        establisher.run()
+    });
+    let part = step.await.map_err(|error| match scratch {
+        Some(scratch) => scratch.note_if_invisible(error),
+        None => error,
+    })?;
+
+    Ok(TestedKey {
+        layout: match part.key.mechanism {
+            Mechanism::RsaOaep => ChunkLayout::Fixed,
+            Mechanism::AesGcm | Mechanism::AesCbcPadHmac => {
+                ChunkLayout::Hashed(part.capabilities.max_input_bytes)
+            }
+        },
+        record: part.key,
+        config,
+        warnings: part.warnings,
+    })
 }
 
 /// Selects a key without changing the token.

@@ -1,6 +1,8 @@
 //! Writes the recommended `seal` stanza.
 
-use super::{report::Report, seal_key::TestedKey, throughput::recommended_parallelism};
+use super::{
+    options::Options, report::Report, seal_key::TestedKey, throughput::recommended_parallelism,
+};
 use crate::{mechanism::Mechanism, pkcs11::config::HsmConfig};
 
 /// The settings of a stanza. A private value identifies the installation.
@@ -17,18 +19,21 @@ impl Stanza {
     /// Recommends the operator's token and key names, with the settings under which `key` worked.
     pub(super) fn recommend(
         config: &HsmConfig,
-        kept_settings: &[(&'static str, String)],
+        options: &Options,
         key: &TestedKey,
         report: &Report,
     ) -> Self {
         let mut stanza = Self(Vec::new());
-        for (name, value) in kept_settings {
+        for (name, value) in &options.kept_settings {
             stanza.private(name, Some(value));
         }
         stanza.add_token(config, &report.token_label);
         stanza.public("pin", quote("env://VAULT_HSM_PIN"));
         stanza.add_key(config, key);
 
+        if options.is_strict {
+            stanza.public("strict", true);
+        }
         if config.force_rw_session || report.device.read_only_sessions == Some(false) {
             stanza.public("force_rw_session", true);
         }

@@ -22,8 +22,7 @@ use crate::{
         config::MAX_THREADS,
         keys::{
             conn::{HsmConnection, SessionAccess},
-            crypto::KeyHandles,
-            trial,
+            single_part, trial,
         },
     },
 };
@@ -115,17 +114,21 @@ fn sample(
     others.pop();
 
     let encrypted = key.in_session(session).encrypt(AAD, &DATA_KEY)?;
-    let encrypt = |key: &KeyHandles, session: &Session| {
+    // Each thread calls the module as a worker does.
+    let functions = conn.single_part;
+    let encrypt = |session: &Session| {
+        single_part::bind_thread(functions);
         key.in_session(session).encrypt(AAD, &DATA_KEY).map(drop)
     };
-    let decrypt = |key: &KeyHandles, session: &Session| {
+    let decrypt = |session: &Session| {
+        single_part::bind_thread(functions);
         let cipher = key.in_session(session);
         cipher.decrypt(AAD, encrypted.as_ref()).map(drop)
     };
     Ok(Sample::Measured(Throughput {
         sessions,
-        encryptions_per_second: rate(session, &mut others, duration, |s| encrypt(key, s))?,
-        decryptions_per_second: rate(session, &mut others, duration, |s| decrypt(key, s))?,
+        encryptions_per_second: rate(session, &mut others, duration, encrypt)?,
+        decryptions_per_second: rate(session, &mut others, duration, decrypt)?,
     }))
 }
 

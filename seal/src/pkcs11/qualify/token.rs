@@ -1,17 +1,18 @@
 //! The connection of a run, and what a failed step says about the token.
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
+    sync::{Arc, atomic::Ordering},
+    time::{Duration, Instant},
 };
 
 use cryptoki::session::Session;
 
+use super::options::Options;
 use crate::{
-    error::{HsmError, HsmFault, Pkcs11ErrorClass, SealHealth, classify, into_hsm_error},
+    error::{
+        HsmError, HsmFault, Pkcs11ErrorClass, SealHealth, classify, describe_pkcs11_error,
+        into_hsm_error, misconfigured, unavailable,
+    },
     pkcs11::{
         config::HsmConfig,
         keys::{conn::HsmConnection, provision::KEYGEN_DEADLINE_FACTOR},
@@ -42,6 +43,29 @@ impl StepError {
             Self::Unsupported(error) | Self::Inconclusive(error) => error.to_string(),
             Self::Interrupted => "the run was interrupted".to_owned(),
         }
+    }
+
+    pub(super) fn into_inconclusive(self) -> Self {
+        match self {
+            Self::Unsupported(_) => Self::Inconclusive(unavailable(self.reason())),
+            Self::Inconclusive(_) | Self::Interrupted => self,
+        }
+    }
+
+    /// Whether further steps are pointless or unwanted.
+    pub(super) fn ends_run(&self) -> bool {
+        matches!(
+            self,
+            Self::Interrupted | Self::Inconclusive(HsmError::Timeout)
+        )
+    }
+
+    /// Whether its code can also mean that the HSM is failing. Initialization gives up an AES
+    /// mechanism if such a code lasts, but does not turn to RSA.
+    pub(super) fn is_ambiguous(&self) -> bool {
+        let reason = self.reason();
+        let mut codes = ["GeneralError@", "FunctionFailed@", "VendorDefined("].into_iter();
+        codes.any(|code| reason.contains(code))
     }
 
     /// Whether it comes from C_GenerateKey, C_GenerateKeyPair or a write-protected token.
@@ -75,7 +99,7 @@ pub(super) struct Token {
     pub(super) module: InProcessModule,
     /// The operator's configuration, without the PIN.
     pub(super) config: HsmConfig,
-    stop: Arc<AtomicBool>,
+    pub(super) options: Options,
     /// Each step holds a clone until it has returned or was discarded.
     running_steps: Arc<()>,
 }
@@ -85,7 +109,7 @@ impl Token {
     /// as one with an unknown outcome.
     pub(super) async fn connect(
         mut config: HsmConfig,
-        stop: Arc<AtomicBool>,
+        options: &Options,
     ) -> Result<Self, HsmError> {
         config.validate()?;
         let pin = std::mem::take(&mut config.pin);
@@ -109,13 +133,13 @@ impl Token {
         Ok(Self {
             module,
             config,
-            stop,
+            options: options.clone(),
             running_steps: Arc::default(),
         })
     }
 
     pub(super) fn is_stopped(&self) -> bool {
-        self.stop.load(Ordering::Relaxed)
+        self.options.stop.load(Ordering::Relaxed)
     }
 
     /// Whether a step that has timed out may still change the token.
@@ -130,7 +154,12 @@ impl Token {
         F: Fn(&HsmConnection, &Session) -> Result<T, HsmFault> + Send + Sync + 'static,
     {
         let work = Arc::new(work);
+        let started = Instant::now();
         let outcome = self.attempt(Arc::clone(&work)).await;
+        // Such a step has already waited for its error to pass.
+        if started.elapsed() > self.config.call_deadline {
+            return outcome;
+        }
         let Err(StepError::Inconclusive(first @ HsmError::Unavailable { .. })) = outcome else {
             return outcome;
         };
@@ -175,12 +204,12 @@ impl Token {
 
 /// Only a code that blames the request shows that the token cannot do something.
 fn classify_fault(fault: HsmFault) -> HsmError {
-    let is_refused_data =
-        matches!(&fault, HsmFault::Module(error) if classify(error) == Pkcs11ErrorClass::Data);
-    match into_hsm_error(fault) {
-        HsmError::Unavailable { why } if is_refused_data => HsmError::Misconfigured { why },
-        error => error,
+    if let HsmFault::Module(error) = &fault
+        && classify(error) == Pkcs11ErrorClass::Data
+    {
+        return misconfigured(describe_pkcs11_error(error));
     }
+    into_hsm_error(fault)
 }
 
 /// Copies the settings that apply to a run. The PIN is not among them.

@@ -1,0 +1,144 @@
+//! Selects the seal to test, and the PIN guard under which to log in.
+//!
+//! Invariants
+//! - If the configuration has a data directory, the guard is the node's own. It is used only by the
+//!   directory's owner, and only while no server may be running.
+//! - Otherwise the guard is in the user's state directory, so the next run finds it.
+
+use std::{
+    fs,
+    os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
+};
+
+use strongroom_base::environment::Environment;
+use strongroom_cli::{CliError, CommandContext};
+use strongroom_config::{self as config, HsmSeal, SealStanzas, ServerConfig};
+use strongroom_server::MemoryLocking;
+
+use crate::{diagnose::may_server_be_running, serve::config_failure, service_user};
+
+/// The name of a `seal "pkcs11"` that has no `name`.
+const DEFAULT_SEAL_NAME: &str = "pkcs11";
+
+pub(super) struct Target {
+    name: String,
+    pub(super) seal: HsmSeal,
+    pub(super) memory_locking: MemoryLocking,
+}
+
+impl Target {
+    /// Loads the seal `name`, or the only HSM seal, and prints the configuration's warnings.
+    pub(super) async fn load(
+        paths: &[PathBuf],
+        name: Option<&str>,
+        cx: &mut CommandContext<'_>,
+    ) -> Result<Self, CliError> {
+        // The guard's directory is chosen below.
+        let alone = config::load_seals_alone(paths, cx.environment, Path::new(""));
+        let (seals, warnings, node) = match alone.map_err(|error| config_failure(&error))? {
+            Some((seals, warnings)) => (seals, warnings, None),
+            None => {
+                let loaded = config::load(paths, cx.environment);
+                let loaded = loaded.map_err(|error| config_failure(&error))?;
+                (loaded.config.seals(), loaded.warnings, Some(loaded.config))
+            }
+        };
+        for warning in warnings {
+            cx.print_stderr(&format!("Warning: {warning}"));
+        }
+
+        let (name, mut seal) = select_seal(&seals, name).map_err(CliError::Local)?;
+        match &node {
+            // A directory that cannot be examined may exist.
+            Some(node) if node.storage.path.try_exists().unwrap_or(true) => {
+                require_stopped_node(node).await.map_err(CliError::Local)?;
+            }
+            Some(_) | None => {
+                let dir = user_state_dir(cx.environment).map_err(CliError::Local)?;
+                seal.pin_guard_path = dir.join(seal.pin_guard_path.file_name().unwrap_or_default());
+            }
+        }
+        Ok(Self {
+            name,
+            seal,
+            memory_locking: node
+                .as_ref()
+                .map_or(MemoryLocking::Disabled, MemoryLocking::configured),
+        })
+    }
+
+    /// Returns the settings that the test ignores, and that the recommended stanza keeps.
+    pub(super) fn kept_settings(&self) -> Vec<(&'static str, String)> {
+        let mut settings = Vec::new();
+        if self.name != DEFAULT_SEAL_NAME {
+            settings.push(("name", self.name.clone()));
+        }
+        if let Some(bytes) = self.seal.helper_max_memory_bytes {
+            settings.push(("isolation", "process".to_owned()));
+            settings.push(("helper_max_memory_mb", (bytes >> 20).to_string()));
+        }
+        settings
+    }
+}
+
+fn select_seal(seals: &SealStanzas, name: Option<&str>) -> Result<(String, HsmSeal), String> {
+    let hsms: Vec<(&str, &HsmSeal)> = seals
+        .iter_named()
+        .filter_map(|named| Some((named.name.as_str(), named.seal.hsm()?)))
+        .collect();
+    let selected = match name {
+        Some(name) => hsms.iter().find(|(other, _)| *other == name),
+        None => hsms.first().filter(|_| hsms.len() == 1),
+    };
+    if let Some(&(name, seal)) = selected {
+        return Ok((name.to_owned(), seal.clone()));
+    }
+
+    if hsms.is_empty() {
+        return Err("the configuration has no seal \"pkcs11\"".to_owned());
+    }
+    let names: Vec<&str> = hsms.iter().map(|(name, _)| *name).collect();
+    Err(format!(
+        "select an HSM with -seal=NAME; the names are: {}",
+        names.join(", ")
+    ))
+}
+
+async fn require_stopped_node(node: &ServerConfig) -> Result<(), String> {
+    service_user::require_owner(&node.storage.path).map_err(|remedy| {
+        format!("no PIN was tried, because the server must be able to read its PIN guard: {remedy}")
+    })?;
+    if Box::pin(may_server_be_running(node)).await {
+        let reason = "no PIN was tried, because a server may be running with this configuration: \
+                      stop it or, if the HSM allows a second client, use a file with only the seal \
+                      stanza";
+        return Err(reason.to_owned());
+    }
+    Ok(())
+}
+
+/// Creates and returns the directory of this user's PIN guards.
+fn user_state_dir(environment: &Environment) -> Result<PathBuf, String> {
+    let absolute = |variable: &str| {
+        let path = environment.get(variable).map(PathBuf::from);
+        path.filter(|path| path.is_absolute())
+    };
+    let dir = absolute("XDG_STATE_HOME")
+        .or_else(|| Some(absolute("HOME")?.join(".local/state")))
+        .ok_or("no PIN was tried, because the PIN guard needs a directory: set XDG_STATE_HOME")?
+        .join("strongroom");
+
+    let created = fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&dir);
+    created.map_err(|error| {
+        format!(
+            "no PIN was tried, because the PIN guard's directory {} cannot be created ({error}): \
+             set XDG_STATE_HOME",
+            dir.display()
+        )
+    })?;
+    Ok(dir)
+}
