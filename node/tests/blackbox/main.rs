@@ -49,6 +49,7 @@ mod misconfigured;
 mod multiseal;
 mod namespaces;
 mod point_in_time;
+mod qualify;
 mod recovery;
 mod rekey;
 mod replace;

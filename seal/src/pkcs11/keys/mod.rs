@@ -8,5 +8,5 @@ pub(crate) mod find;
 pub(crate) mod managed;
 pub(crate) mod proof;
 pub(crate) mod provision;
-mod single_part;
+pub(crate) mod single_part;
 pub(crate) mod trial;

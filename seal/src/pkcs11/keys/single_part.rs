@@ -18,7 +18,7 @@ thread_local! {
 }
 
 /// Records the functions of this thread's library. With `None`, calls go through cryptoki.
-pub(super) fn bind_thread(functions: Option<SinglePartFunctions>) {
+pub(crate) fn bind_thread(functions: Option<SinglePartFunctions>) {
     FUNCTIONS.set(functions);
 }
 
