@@ -17,7 +17,7 @@ use strongroom_seal::{
 };
 
 use crate::{
-    common::{PIN, TOKEN, Token, eventually, seal_config},
+    common::{PIN, TOKEN, Token, seal_config},
     isolation::helper_config,
 };
 
@@ -62,13 +62,9 @@ impl Scenario<'_> {
         let stored = Stored::write(&hsm).await;
         hsm.shutdown().await;
 
-        let hsm = restart(vec![seal(None, self.config("seal"))], &keys).await;
-        stored.read(&hsm).await;
-        hsm.shutdown().await;
-
         let direct = stored.direct.clone().map(drop);
         let mut features = vec![("unseal", Ok(())), ("envelope", Ok(())), ("direct", direct)];
-        features.push(("rotation", self.rotate(&keys, &stored).await));
+        features.push(("rotation", self.restart_and_rotate(&keys, &stored).await));
         features.push(("two-seals", self.use_two_seals().await));
         for (feature, key_type) in [
             ("managed-aes", HsmKeyType::Aes),
@@ -168,14 +164,24 @@ impl Scenario<'_> {
         }
     }
 
-    /// Rotates on request, or to a key that was made beforehand, and restarts.
-    async fn rotate(&self, keys: &SealConfig, old: &Stored) -> Outcome {
-        let is_requested = self.generates_seal_keys();
+    /// Restarts, rotates on request or to a key that was made beforehand, and restarts again.
+    async fn restart_and_rotate(&self, keys: &SealConfig, old: &Stored) -> Outcome {
+        // An RSA key without an HMAC key opens only under its own label.
+        let is_requested = self.generates_seal_keys() || self.seal_key_kinds() == ["rsa"];
         let label = if is_requested { "seal" } else { "next" };
-        self.prepare_seal_key(TOKEN, label);
-        let seals = || vec![seal(None, self.config(label))];
+        if !is_requested {
+            self.prepare_seal_key(TOKEN, label);
+        }
+        let seals = || {
+            let config = HsmConfig {
+                generate_key: is_requested,
+                ..self.config(label)
+            };
+            vec![seal(None, config)]
+        };
 
         let hsm = restart(seals(), keys).await;
+        old.read(&hsm).await;
         let intent = hsm.plan_next(keys, is_requested).await;
         if intent.is_err() {
             hsm.shutdown().await;
@@ -346,7 +352,7 @@ async fn restart(seals: Vec<NamedSeal>, keys: &SealConfig) -> Hsm {
     let keys = SealConfig::from_json(&keys.to_json().unwrap()).unwrap();
     let hsm = Hsm::with_seals(seals, false).unwrap();
     hsm.wait_until_openable(&keys).await;
-    eventually(async || hsm.open(&keys).await).await;
+    hsm.open(&keys).await.unwrap();
     hsm
 }
 
