@@ -15,6 +15,7 @@ mod keys;
 mod pin_change;
 mod profiles;
 mod proof;
+mod qualify;
 mod quirks;
 mod restore;
 mod scenario;
