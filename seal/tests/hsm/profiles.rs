@@ -1,12 +1,12 @@
-//! Runs the [scenario](crate::scenario) on SoftHSM and on each device profile, and keeps the table
-//! in `docs/hsm/vendors/README.md` equal to the results.
+//! Runs the [scenario](crate::scenario) and `qualify` on SoftHSM and on each device profile, and
+//! keeps the table in `docs/hsm/vendors/README.md` equal to the results.
 
-use std::{collections::BTreeSet, fs};
+use std::{collections::BTreeSet, fs, time::Duration};
 
 use serde_json::{Value, json};
 use strongroom_seal::{
     capabilities::IvSource,
-    hsm::{Hsm, Mechanism},
+    hsm::{Hsm, HsmConfig, Mechanism, qualify},
 };
 
 use crate::{
@@ -47,6 +47,7 @@ fn softhsm() {
     isolated("softhsm", |token| {
         let results = run(&token, &Value::Null);
         assert!(results.features.iter().all(|(_, outcome)| outcome.is_ok()));
+        check_qualify(&token, &Value::Null, &results);
         check_row("[SoftHSM 2](software.md#softhsm)", "Real module", &results);
     });
 }
@@ -99,6 +100,26 @@ fn other_facts_are_imitated() {
 }
 
 #[test]
+fn a_report_works_as_a_profile() {
+    isolated("a_report_works_as_a_profile", |token| {
+        token.imitate(&json!({
+            "manufacturer": "The \"Acme\" Co.", "firmware": "7.8", "library_version": "10.3",
+            "generates": ["aes", "ec"], "gcm_iv": "hsm-appends", "gcm_iv_bytes": 16,
+            "max_combined_bytes": 9216, "too_long_error": "0x80000011", "wrong_tag_error": "0x40",
+        }));
+        let report = run_qualify(token.chaos_config());
+        assert_eq!(report["device"]["manufacturer"], "The \"Acme\" Co.");
+        assert_eq!(report["device"]["max_combined_bytes"], 9216);
+
+        fs::write(token.dir.join("chaos.json"), format!("{report:#}\n")).unwrap();
+        assert_eq!(
+            run_qualify(token.chaos_config())["device"],
+            report["device"]
+        );
+    });
+}
+
+#[test]
 fn orders_apply_on_top_of_a_profile() {
     isolated("orders_apply_on_top_of_a_profile", |token| {
         let profile = token.profile("nethsm");
@@ -146,9 +167,9 @@ fn every_fact_of_an_imitation_has_a_source() {
         if profile["evidence"] == "measured" {
             continue;
         }
-        let names =
+        let facts =
             |object: &str| -> BTreeSet<_> { profile[object].as_object().unwrap().keys().collect() };
-        assert_eq!(names("device"), names("sources"), "{file}");
+        assert_eq!(facts("device"), facts("sources"), "{file}");
         for (fact, source) in profile["sources"].as_object().unwrap() {
             let source = source.as_str().unwrap();
             assert!(
@@ -188,8 +209,71 @@ fn check_profile(token: &Token, file: &str, page: &str) {
         assert_eq!(json!(results.key.iv_source), profile["device"]["gcm_iv"]);
     }
 
+    check_qualify(token, &profile["device"], &results);
+
     let device = format!("[{}]({page})", profile["name"].as_str().unwrap());
     check_row(&device, &evidence(&profile), &results);
+}
+
+/// Returns the report as JSON.
+fn run_qualify(config: HsmConfig) -> Value {
+    let options = qualify::Options {
+        sample_duration: Duration::from_millis(5),
+        ..qualify::Options::default()
+    };
+    let report = block_on(qualify::qualify(config, &options, &mut |_| ())).unwrap();
+    assert!(report.is_complete(), "{report}");
+    json!(report.profile("0.0.0", "2000-01-01T00:00:00Z"))
+}
+
+/// Checks that `qualify` measures the facts of `device`, and that its verdicts equal `results`.
+fn check_qualify(token: &Token, device: &Value, results: &Results) {
+    // A device that generates nothing makes `qualify` turn to the existing key by itself.
+    let generate_key = results.generates_seal_keys || device["generates"] == json!([]);
+    let report = run_qualify(HsmConfig {
+        generate_key,
+        force_rw_session: false,
+        helper: None,
+        ..Scenario { token, device }.config("seal")
+    });
+
+    for verdict in report["verdicts"].as_array().unwrap() {
+        let mut features = results.features.iter();
+        let (_, outcome) = features
+            .find(|(name, _)| verdict["feature"] == *name)
+            .unwrap();
+        match verdict["supported"].as_bool() {
+            Some(supported) => assert_eq!(supported, outcome.is_ok(), "{verdict}"),
+            None => assert!(!results.generates_seal_keys, "{verdict}"),
+        }
+    }
+
+    for (fact, expected) in device.as_object().into_iter().flatten() {
+        // Some facts exist only in imitations.
+        let Some(measured) = report["device"].get(fact) else {
+            continue;
+        };
+        let agrees = match (fact.as_str(), expected.as_u64(), measured.as_u64()) {
+            _ if expected.is_null() => true,
+            ("generates" | "new_key_delay_ms", ..) if !generate_key => measured.is_null(),
+            ("mechanisms" | "generates", ..) => names(measured) == names(expected),
+            // A busy machine can spend any part of the delay before the first attempt.
+            ("new_key_delay_ms", Some(delay), Some(measured)) => (measured > 0) == (delay > 0),
+            // The HMAC covers the ciphertext and more, so its limit is reached first.
+            ("max_input_bytes", Some(limit), Some(measured))
+                if device["max_hmac_bytes"] == limit =>
+            {
+                (limit - 128..limit).contains(&measured)
+            }
+            _ => measured == expected,
+        };
+        assert!(agrees, "{fact} is {expected}, and qualify says {measured}");
+    }
+}
+
+fn names(list: &Value) -> BTreeSet<&str> {
+    let items = list.as_array().into_iter().flatten();
+    items.map(|item| item.as_str().unwrap()).collect()
 }
 
 /// What a refusal of `feature` must name.
