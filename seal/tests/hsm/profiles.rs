@@ -10,8 +10,8 @@ use strongroom_seal::{
 };
 
 use crate::{
-    common::{TOKEN, Token, block_on, establish, in_crate, isolated, read_profile},
-    scenario::{Results, Scenario},
+    common::{TOKEN, Token, block_on, in_crate, isolated, read_profile},
+    scenario::{Results, Scenario, initialize},
 };
 
 const WRITE_DOCS_VARIABLE: &str = "STRONGROOM_WRITE_DOCS";
@@ -89,7 +89,7 @@ fn other_facts_are_imitated() {
             };
             block_on(async {
                 let hsm = Hsm::start(scenario.config(source)).unwrap();
-                let keys = establish(&hsm).await.unwrap();
+                let keys = initialize(&hsm).await.unwrap();
                 let key = hsm.capabilities(keys.active().unwrap()).await.unwrap();
                 assert_eq!(json!(key.iv_source), source);
                 assert!(max_input_bytes.contains(&key.max_input_bytes), "{key:?}");
@@ -130,7 +130,7 @@ fn orders_apply_on_top_of_a_profile() {
         scenario.prepare_seal_key(TOKEN, "seal");
         block_on(async {
             let hsm = Hsm::start(scenario.config("seal")).unwrap();
-            let keys = establish(&hsm).await.unwrap();
+            let keys = initialize(&hsm).await.unwrap();
             let part = keys.active().unwrap();
             assert!(hsm.capabilities(part).await.unwrap().encrypts_in_software);
             // The key is local, and the profile's constant says otherwise.

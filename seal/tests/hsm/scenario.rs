@@ -8,9 +8,9 @@ use std::time::Duration;
 use serde_json::Value;
 use strongroom_seal::{
     capabilities::KeyCapabilities,
-    config::SealConfig,
+    config::{EstablishedKey, SealConfig, SealKey},
     hsm::{
-        Hsm, HsmConfig, HsmError, Mechanism, NamedSeal, Seal,
+        Hsm, HsmConfig, HsmError, KeyPolicy, Mechanism, NamedSeal, Seal,
         managed::{HsmKeyType, Library, ManagedKeyLabel, ManagedKeyPool, ManagedKeyToken},
     },
     wrap::{SealWrapper, is_partial, wrapped_by},
@@ -186,10 +186,13 @@ impl Scenario<'_> {
         if intent.is_err() {
             hsm.shutdown().await;
         }
-        let key = hsm.establish_key(&or_refusal(intent)?.unwrap()).await;
-        let key = key.unwrap();
-        assert_eq!(key.mechanism, self.best_mechanism());
-        let keys = keys.with_prepared_key(key);
+        let next = establish(&hsm, &or_refusal(intent)?.unwrap())
+            .await
+            .unwrap();
+        assert_eq!(next.key.mechanism, self.best_mechanism());
+        let keys = keys
+            .with_prepared_key(next.key.clone())
+            .with_capabilities(&next);
         hsm.open(&keys).await.unwrap();
         let keys = keys.with_prepared_key_activated().unwrap();
         hsm.open(&keys).await.unwrap();
@@ -339,10 +342,16 @@ fn seal(name: Option<&str>, config: HsmConfig) -> NamedSeal {
     }
 }
 
-async fn initialize(hsm: &Hsm) -> Result<SealConfig, HsmError> {
+async fn establish(hsm: &Hsm, intent: &SealKey) -> Result<EstablishedKey, HsmError> {
+    let policy = KeyPolicy::new(FEATURE_LEVEL, Vec::new());
+    hsm.establish(intent, &policy).await.outcome
+}
+
+pub(crate) async fn initialize(hsm: &Hsm) -> Result<SealConfig, HsmError> {
     hsm.connected().await;
-    let key = hsm.establish_key(&hsm.plan_key().await?).await?;
-    let keys = seal_config(key).at_level(FEATURE_LEVEL);
+    let first = establish(hsm, &hsm.plan_key().await?).await?;
+    let keys = seal_config(first.key.clone()).at_level(FEATURE_LEVEL);
+    let keys = keys.with_capabilities(&first);
     hsm.open(&keys).await?;
     Ok(keys)
 }
