@@ -8,16 +8,16 @@ use std::time::Duration;
 use serde_json::Value;
 use strongroom_seal::{
     capabilities::KeyCapabilities,
-    config::SealConfig,
+    config::{EstablishedKey, SealConfig, SealKey},
     hsm::{
-        Hsm, HsmConfig, HsmError, Mechanism, NamedSeal, Seal,
+        Hsm, HsmConfig, HsmError, KeyPolicy, Mechanism, NamedSeal, Seal,
         managed::{HsmKeyType, Library, ManagedKeyLabel, ManagedKeyPool, ManagedKeyToken},
     },
     wrap::{SealWrapper, is_partial, wrapped_by},
 };
 
 use crate::{
-    common::{PIN, TOKEN, Token, eventually, seal_config},
+    common::{PIN, TOKEN, Token, seal_config},
     isolation::helper_config,
 };
 
@@ -62,13 +62,9 @@ impl Scenario<'_> {
         let stored = Stored::write(&hsm).await;
         hsm.shutdown().await;
 
-        let hsm = restart(vec![seal(None, self.config("seal"))], &keys).await;
-        stored.read(&hsm).await;
-        hsm.shutdown().await;
-
         let direct = stored.direct.clone().map(drop);
         let mut features = vec![("unseal", Ok(())), ("envelope", Ok(())), ("direct", direct)];
-        features.push(("rotation", self.rotate(&keys, &stored).await));
+        features.push(("rotation", self.restart_and_rotate(&keys, &stored).await));
         features.push(("two-seals", self.use_two_seals().await));
         for (feature, key_type) in [
             ("managed-aes", HsmKeyType::Aes),
@@ -168,22 +164,35 @@ impl Scenario<'_> {
         }
     }
 
-    /// Rotates on request, or to a key that was made beforehand, and restarts.
-    async fn rotate(&self, keys: &SealConfig, old: &Stored) -> Outcome {
-        let is_requested = self.generates_seal_keys();
+    /// Restarts, rotates on request or to a key that was made beforehand, and restarts again.
+    async fn restart_and_rotate(&self, keys: &SealConfig, old: &Stored) -> Outcome {
+        // An RSA key without an HMAC key opens only under its own label.
+        let is_requested = self.generates_seal_keys() || self.seal_key_kinds() == ["rsa"];
         let label = if is_requested { "seal" } else { "next" };
-        self.prepare_seal_key(TOKEN, label);
-        let seals = || vec![seal(None, self.config(label))];
+        if !is_requested {
+            self.prepare_seal_key(TOKEN, label);
+        }
+        let seals = || {
+            let config = HsmConfig {
+                generate_key: is_requested,
+                ..self.config(label)
+            };
+            vec![seal(None, config)]
+        };
 
         let hsm = restart(seals(), keys).await;
+        old.read(&hsm).await;
         let intent = hsm.plan_next(keys, is_requested).await;
         if intent.is_err() {
             hsm.shutdown().await;
         }
-        let key = hsm.establish_key(&or_refusal(intent)?.unwrap()).await;
-        let key = key.unwrap();
-        assert_eq!(key.mechanism, self.best_mechanism());
-        let keys = keys.with_prepared_key(key);
+        let next = establish(&hsm, &or_refusal(intent)?.unwrap())
+            .await
+            .unwrap();
+        assert_eq!(next.key.mechanism, self.best_mechanism());
+        let keys = keys
+            .with_prepared_key(next.key.clone())
+            .with_capabilities(&next);
         hsm.open(&keys).await.unwrap();
         let keys = keys.with_prepared_key_activated().unwrap();
         hsm.open(&keys).await.unwrap();
@@ -333,10 +342,16 @@ fn seal(name: Option<&str>, config: HsmConfig) -> NamedSeal {
     }
 }
 
-async fn initialize(hsm: &Hsm) -> Result<SealConfig, HsmError> {
+async fn establish(hsm: &Hsm, intent: &SealKey) -> Result<EstablishedKey, HsmError> {
+    let policy = KeyPolicy::new(FEATURE_LEVEL, Vec::new());
+    hsm.establish(intent, &policy).await.outcome
+}
+
+pub(crate) async fn initialize(hsm: &Hsm) -> Result<SealConfig, HsmError> {
     hsm.connected().await;
-    let key = hsm.establish_key(&hsm.plan_key().await?).await?;
-    let keys = seal_config(key).at_level(FEATURE_LEVEL);
+    let first = establish(hsm, &hsm.plan_key().await?).await?;
+    let keys = seal_config(first.key.clone()).at_level(FEATURE_LEVEL);
+    let keys = keys.with_capabilities(&first);
     hsm.open(&keys).await?;
     Ok(keys)
 }
@@ -346,7 +361,7 @@ async fn restart(seals: Vec<NamedSeal>, keys: &SealConfig) -> Hsm {
     let keys = SealConfig::from_json(&keys.to_json().unwrap()).unwrap();
     let hsm = Hsm::with_seals(seals, false).unwrap();
     hsm.wait_until_openable(&keys).await;
-    eventually(async || hsm.open(&keys).await).await;
+    hsm.open(&keys).await.unwrap();
     hsm
 }
 
