@@ -6,6 +6,7 @@ use std::{fs, path::Path};
 use strongroom_jepsen_tests::{
     cli,
     hsm::{PIN, TOKEN_LABEL, Token},
+    machine::softhsm_module,
 };
 
 use crate::BINARY;
@@ -30,8 +31,9 @@ fn the_recommended_stanza_loads_and_a_wrong_pin_is_remembered() {
     };
 
     let stanza = format!(
-        "seal \"pkcs11\" {{\nlib = \"/usr/lib/softhsm/libsofthsm2.so\"\n\
-         token_label = \"{TOKEN_LABEL}\"\nkey_label = \"existing\"\n}}"
+        "seal \"pkcs11\" {{\nlib = \"{}\"\n\
+         token_label = \"{TOKEN_LABEL}\"\nkey_label = \"existing\"\n}}",
+        softhsm_module().display()
     );
     let report = qualify(&stanza, PIN, &["-duration=10ms"]).expect(0).stdout;
     let (_, recommended) = report.split_once("Recommended stanza").unwrap();
