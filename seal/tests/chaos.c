@@ -26,9 +26,9 @@
  *                 "stale 0x40"            C_Decrypt answers 0x40 until the next C_Initialize
  *                 "tag 0x40"              C_Decrypt answers 0x40 where the real module reports an error
  *                 "longer 100"            C_Decrypt answers CKR_ENCRYPTED_DATA_INVALID for more than 100 bytes
- *                 "roomy 500"             C_Encrypt and C_Decrypt want a buffer of 500 bytes more than the input
  *                 "hidden 500"            searches find nothing for 500 ms after a secret key was generated
  *                 "plain pairs"           C_GenerateKeyPair answers CKR_GENERAL_ERROR if the private key denies CKA_SIGN or CKA_DECRYPT, as a TPM
+ *                 "roomy 500"             C_Encrypt and C_Decrypt want a buffer of 500 bytes more than the input
  * CHAOS_LOG     file that gets one line per call: the function's name
  *
  * All parameters of PKCS#11 2.40 functions are integers or pointers of machine words at most, so one wrapper with eight

@@ -395,7 +395,7 @@ fn managed(token: &Token) -> (ManagedKeyPool, ManagedKeyToken, SealConfig) {
         label: Some(TOKEN.to_owned()),
         force_rw_session: false,
     };
-    let helper = isolation::config(token).helper.unwrap();
+    let helper = isolation::helper_config();
     let pool = ManagedKeyPool::new(vec![library], Vec::new(), helper);
     let shares = strongroom_seal::config::ShareConfig {
         shares: 1,
