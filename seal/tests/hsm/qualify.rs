@@ -191,6 +191,21 @@ fn keys_are_removed_or_named_however_a_run_ends() {
 }
 
 #[test]
+fn an_ambiguous_error_gives_no_verdict() {
+    isolated("an_ambiguous_error_gives_no_verdict", |token| {
+        // CKR_GENERAL_ERROR.
+        token.order("rv 0x5 C_EncryptInit");
+        let report = run(HsmConfig {
+            call_deadline: Duration::from_millis(500),
+            ..token.chaos_config()
+        });
+        assert_eq!(answers(&report), [None; 7]);
+        assert!(!report.is_complete());
+        assert_eq!(token.calls("C_GenerateKeyPair"), 0);
+    });
+}
+
+#[test]
 fn a_hung_module_ends_the_run() {
     isolated("a_hung_module_ends_the_run", |token| {
         token.order("hang C_GenerateKey");
