@@ -9,7 +9,7 @@ use strongroom_seal::{
     capabilities::{IvSource, KeyWeakness},
     hsm::{
         Hsm, HsmConfig, HsmError, Mechanism, OaepHash,
-        qualify::{self, ChallengeAnswer, Feature, Options, Recovery, Report},
+        qualify::{self, ChallengeAnswer, Options, Recovery, Report},
     },
 };
 
