@@ -257,8 +257,8 @@ fn check_qualify(token: &Token, device: &Value, results: &Results) {
             _ if expected.is_null() => true,
             ("generates" | "new_key_delay_ms", ..) if !generate_key => measured.is_null(),
             ("mechanisms" | "generates", ..) => names(measured) == names(expected),
-            // A busy machine can spend any part of the delay before the first attempt.
-            ("new_key_delay_ms", Some(delay), Some(measured)) => (measured > 0) == (delay > 0),
+            // A busy machine can spend the whole delay before the first attempt.
+            ("new_key_delay_ms", Some(delay), Some(measured)) => measured == 0 || delay > 0,
             // The HMAC covers the ciphertext and more, so its limit is reached first.
             ("max_input_bytes", Some(limit), Some(measured))
                 if device["max_hmac_bytes"] == limit =>

@@ -284,7 +284,17 @@ impl Scenario<'_> {
             assert_eq!(&*decrypted.await.unwrap(), b"value");
         } else {
             // The pool verifies each signature with the registered public key.
-            for pss in [false, true] {
+            let schemes = match key_type {
+                HsmKeyType::Rsa(_) => &["CKM_RSA_PKCS", "CKM_RSA_PKCS_PSS"][..],
+                _ => &["CKM_ECDSA"],
+            };
+            let mut offered = schemes.to_vec();
+            offered.retain(|scheme| self.has("mechanisms", scheme));
+            if offered.is_empty() {
+                return Err(format!("the token does not offer {schemes:?}"));
+            }
+            for scheme in offered {
+                let pss = scheme == "CKM_RSA_PKCS_PSS";
                 pool.sign(&token, PIN, key(), &[7; 32], pss).await.unwrap();
             }
         }

@@ -15,7 +15,7 @@ use std::sync::OnceLock;
 
 use aws_lc_rs::digest;
 use cryptoki::{
-    mechanism::Mechanism,
+    mechanism::{Mechanism, MechanismType},
     object::{self, Attribute, AttributeType, ObjectClass, ObjectHandle},
     session::Session,
 };
@@ -31,6 +31,7 @@ use crate::{
         conn::{HsmConnection, SessionAccess},
         crypto::KeyHandles,
         generate::{self, SecretKeyKind},
+        provision::supports_mechanisms,
         trial,
     },
     secret::SecretBytes,
@@ -58,6 +59,12 @@ pub(super) fn find_or_generate(
     name: &ManagedKeyLabel,
     generate: bool,
 ) -> Result<ManagedPublicKey, HsmFault> {
+    if !supports_mechanisms(conn, &[MechanismType::AES_GCM, MechanismType::AES_ECB])? {
+        return Err(unusable_key(
+            "a managed AES key needs CKM_AES_GCM and CKM_AES_ECB, and the token does not offer both",
+        ));
+    }
+
     let find = || find_and_test(conn, session, name);
     if !generate || !name.find_all(session, ObjectClass::SECRET_KEY)?.is_empty() {
         return find();
