@@ -17,6 +17,7 @@ mod keys;
 mod pin_change;
 mod profiles;
 mod proof;
+mod qualify;
 mod quirks;
 mod report;
 mod restore;
