@@ -18,6 +18,7 @@ use crate::{
         generate::{self, SecretKeyKind},
         proof,
     },
+    usage::KeyUsage,
 };
 
 const MAX_NEW_KEY_DELAY: Duration = Duration::from_secs(5);
@@ -48,6 +49,7 @@ pub(super) fn probe(
         decrypt: aes,
         hmac: hmac.filter(|_| mechanism == Mechanism::AesCbcPadHmac),
         method: OnceLock::new(),
+        usage: KeyUsage::default(),
     });
     let new_key_delay = handles.and_then(|handles| time_until_usable(conn, &handles));
 
