@@ -315,7 +315,10 @@ fn check_row(device: &str, evidence: &str, results: &Results) {
     let iv_source = match results.key.iv_source {
         IvSource::None => "No IV",
         IvSource::Server => "Server",
-        _ => "HSM",
+        IvSource::HsmReplaces
+        | IvSource::HsmOverwritesZeros
+        | IvSource::HsmAppends
+        | IvSource::HsmMessageApi => "HSM",
     };
     let maker = if results.generates_seal_keys {
         "Server"

@@ -286,7 +286,7 @@ impl Scenario<'_> {
             // The pool verifies each signature with the registered public key.
             let schemes = match key_type {
                 HsmKeyType::Rsa(_) => &["CKM_RSA_PKCS", "CKM_RSA_PKCS_PSS"][..],
-                _ => &["CKM_ECDSA"],
+                HsmKeyType::Ec(_) | HsmKeyType::Aes => &["CKM_ECDSA"],
             };
             let mut offered = schemes.to_vec();
             offered.retain(|scheme| self.has("mechanisms", scheme));
