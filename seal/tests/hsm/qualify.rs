@@ -226,19 +226,25 @@ fn a_watch_reports_each_outage() {
         token.make_aes("spare", "01");
         let options = quick();
         let mut label = String::new();
-        let mut outages = 0;
+        let mut has_recovered = false;
         let mut progress = |line: &str| {
             if let Some(pattern) = line.strip_prefix("Generating temporary keys labeled ") {
                 label = pattern.replace('*', "0");
             } else if line.starts_with("Watching") {
                 token.order("cut");
-            } else if line.starts_with("An outage") {
-                token.order("");
-            } else if line.starts_with("At ") && outages == 0 {
-                outages += 1;
-                token.order(&format!("swap {label} spare"));
-            } else if line.starts_with("At ") {
+            } else if line.starts_with("An outage") && has_recovered {
+                // The second reconnection begins after the first has found the other key.
+                let (before, started) = (token.calls("C_Initialize"), Instant::now());
+                while token.calls("C_Initialize") < before + 2 {
+                    assert!(started.elapsed() < Duration::from_secs(60));
+                    std::thread::sleep(Duration::from_millis(10));
+                }
                 options.stop.store(true, Ordering::Relaxed);
+            } else if line.starts_with("An outage") || line.starts_with("Removing") {
+                token.order("");
+            } else if line.starts_with("At ") {
+                has_recovered = true;
+                token.order(&format!("swap {label} spare"));
             }
         };
         let limit = Some(Duration::from_secs(60));
@@ -251,6 +257,7 @@ fn a_watch_reports_each_outage() {
         assert!(outages[0].errors[0].starts_with("DeviceError@"));
         assert_eq!(outages[0].recovery, Some(Recovery::Reinitialization));
         assert_eq!(outages[0].same_key, Some(true));
+        assert_eq!(outages[1].recovery, None);
         assert_eq!(outages[1].same_key, Some(false));
         assert!(!objects(&token).concat().contains("qualify"));
     });
