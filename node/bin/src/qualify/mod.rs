@@ -74,7 +74,7 @@ impl RunCommand for QualifyCommand {
 
 impl QualifyCommand {
     async fn execute(&self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        let target = Target::load(self.files.paths()?, self.seal.as_deref(), cx).await?;
+        let target = Box::pin(Target::load(self.files.paths()?, self.seal.as_deref(), cx)).await?;
         if let Err(error) = harden(target.memory_locking) {
             cx.print_stderr(&format!("Warning: {}", format_chain(&error)));
         }
@@ -89,11 +89,13 @@ impl QualifyCommand {
         let stop = catch_signals()?;
         let config = in_process_hsm_config(&target.seal);
         if self.new_challenge {
-            let challenge = qualify::create_challenge(config).await.map_err(failure)?;
+            let challenge = Box::pin(qualify::create_challenge(config))
+                .await
+                .map_err(failure)?;
             return print(cx, &challenge, &json!({"challenge": challenge}));
         }
         if let Some(challenge) = &self.challenge {
-            let answer = qualify::answer_challenge(config, challenge).await;
+            let answer = Box::pin(qualify::answer_challenge(config, challenge)).await;
             return print_answer(cx, &answer.map_err(failure)?);
         }
 
@@ -106,10 +108,16 @@ impl QualifyCommand {
         };
         let mut progress = |line: &str| cx.print_stderr(line);
         let report = if self.watch {
-            qualify::watch(config, &options, self.duration, &mut progress).await
+            Box::pin(qualify::watch(
+                config,
+                &options,
+                self.duration,
+                &mut progress,
+            ))
+            .await
         } else {
             options.sample_duration = self.duration.unwrap_or(options.sample_duration);
-            qualify::qualify(config, &options, &mut progress).await
+            Box::pin(qualify::qualify(config, &options, &mut progress)).await
         };
         print_report(cx, &report.map_err(failure)?)
     }
