@@ -167,7 +167,9 @@ impl HsmConnector {
                     self.shut_down(inbox);
                     return;
                 }
-                (false, Some(broken)) if broken.generation == self.generation => {
+                // Not by generation: a report that races with the installation of a connection may
+                // close the gate of the new one.
+                (false, Some(broken)) if self.shared.gate.current_connection().is_none() => {
                     self.reject_commands(inbox.commands);
                     matches!(self.reconnect(Some(broken)), WaitOutcome::ShutDown)
                 }

@@ -270,9 +270,11 @@ impl SupervisorState {
     /// Makes calls wait for the next connection. The health stays, but its subscribers are notified,
     /// because a proof on the next connection says nothing about calls on this one.
     pub(crate) fn hold_calls(&self) {
+        // Close first: a caller that subscribes after the notification must not reach this
+        // connection.
+        self.gate.close(WhileClosed::HoldCalls);
         self.interruptions.fetch_add(1, Ordering::SeqCst);
         self.health.send_modify(|_| {});
-        self.gate.close(WhileClosed::HoldCalls);
     }
 
     /// Makes calls fail with the error of `health`, including those that are held.
