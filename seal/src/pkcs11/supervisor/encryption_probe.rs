@@ -4,8 +4,11 @@
 //! because reading, unsealing and rotating the key still work. So it is reported apart from the
 //! connection's health.
 //!
-//! Invariant: at most one probe is queued or running, so that an encryption that hangs occupies one
-//! worker only.
+//! Invariants
+//! - At most one probe is queued or running, so that an encryption that hangs occupies one worker
+//!   only.
+//! - A first failure is reported only if the next probe, which is due at once, fails too. Otherwise
+//!   an outage would look like a key that does not encrypt after the HSM has recovered.
 
 use std::{
     sync::{Arc, Mutex},
@@ -42,6 +45,8 @@ struct EncryptionProbeState {
     /// The fingerprint of the key whose probe is queued or running.
     in_flight: Option<Option<String>>,
     failure: Option<EncryptionFailure>,
+    /// Whether a first failure waits to be confirmed.
+    is_repeat_due: bool,
 }
 
 impl EncryptionProbe {
@@ -52,6 +57,7 @@ impl EncryptionProbe {
                 last_claimed: Instant::now(),
                 in_flight: None,
                 failure: None,
+                is_repeat_due: false,
             }),
         }
     }
@@ -60,7 +66,8 @@ impl EncryptionProbe {
     pub(crate) fn claim(self: &Arc<Self>, conn: &HsmConnection) -> Option<HsmJob> {
         let record = &conn.active_key()?.record;
         let mut state = lock(&self.state);
-        if state.in_flight.is_some() || state.last_claimed.elapsed() < PROBE_INTERVAL {
+        let is_due = state.is_repeat_due || state.last_claimed.elapsed() >= PROBE_INTERVAL;
+        if state.in_flight.is_some() || !is_due {
             return None;
         }
         state.last_claimed = Instant::now();
@@ -71,6 +78,7 @@ impl EncryptionProbe {
             version: record.version,
             fingerprint: record.fingerprint.clone(),
             has_run: false,
+            is_repeat: std::mem::take(&mut state.is_repeat_due),
         };
         Some(HsmJob {
             key_use: Some(SealKeyUse::Encrypt(record.version)),
@@ -101,6 +109,8 @@ struct EncryptionProbeTask {
     fingerprint: Option<String>,
     /// A probe that never reached the key says nothing about it.
     has_run: bool,
+    /// Whether the previous probe was the first to fail.
+    is_repeat: bool,
 }
 
 impl HsmTask for EncryptionProbeTask {
@@ -126,6 +136,10 @@ impl HsmTask for EncryptionProbeTask {
         });
         let mut state = lock(&self.probe.state);
         match (&state.failure, &failure) {
+            (None, Some(_)) if !self.is_repeat => {
+                state.is_repeat_due = true;
+                return;
+            }
             (None, Some(failure)) => {
                 tracing::error!(reason = failure.reason, "the seal key does not encrypt");
             }
@@ -143,5 +157,34 @@ impl HsmTask for EncryptionProbeTask {
 impl Drop for EncryptionProbeTask {
     fn drop(&mut self) {
         lock(&self.probe.state).in_flight = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_repeated_failure_is_reported() {
+        let probe = Arc::new(EncryptionProbe::new(Duration::from_secs(10)));
+        let is_reported_after = |outcome| {
+            let is_repeat = std::mem::take(&mut lock(&probe.state).is_repeat_due);
+            let task = Box::new(EncryptionProbeTask {
+                probe: Arc::clone(&probe),
+                version: 1,
+                fingerprint: None,
+                has_run: true,
+                is_repeat,
+            });
+            task.finish(outcome);
+            probe.failure().is_some()
+        };
+
+        assert!(!is_reported_after(Err(HsmError::Timeout)));
+        assert!(!is_reported_after(Ok(())));
+        assert!(!is_reported_after(Err(HsmError::Timeout)));
+        assert!(is_reported_after(Err(HsmError::Timeout)));
+        assert!(is_reported_after(Err(HsmError::Timeout)));
+        assert!(!is_reported_after(Ok(())));
     }
 }
