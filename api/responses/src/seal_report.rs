@@ -309,6 +309,14 @@ pub struct NodeKeyReport {
     /// Whether the server encrypts, with an RSA public key or a key in memory. Null like
     /// `iv_source`.
     pub encrypts_in_software: Option<bool>,
+    /// The largest plaintext that the token encrypts in one call, tried up to 8 KiB, and for RSA
+    /// only with a data key. Null like `iv_source`, and for a key in memory.
+    pub max_input_bytes: Option<usize>,
+    /// The `iv_source` that was recorded with this version of the key. Null for a key in memory,
+    /// and for a version that was created below feature level 3.
+    pub recorded_iv_source: Option<String>,
+    /// The `max_input_bytes` that was recorded with it. Null like `recorded_iv_source`.
+    pub recorded_max_input_bytes: Option<usize>,
     /// Why the key is not adequate as a seal key.
     pub weaknesses: Vec<String>,
     /// Why some of this is unknown.

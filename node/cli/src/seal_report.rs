@@ -296,6 +296,7 @@ fn render_nodes(nodes: &[Value]) -> String {
     #[rustfmt::skip]
     let key_columns = [
         "Node", "Seal", "Label", "Version", "Location", "Bits", "Private", "Sensitive", "Extractable", "IVs By", "Encrypts In",
+        "Largest Input",
     ];
     let tokens = render_section("Nodes", &token_columns, token_rows.into_iter());
     let keys = render_section("Seal keys by node", &key_columns, key_rows.into_iter());
@@ -328,11 +329,27 @@ fn node_key_row(key: &Value) -> Vec<String> {
             Some(false) => "token",
             None => "unknown",
         };
-        row.extend([display_field(key, "iv_source"), place.to_owned()]);
+        let largest_input = if location(key) == KeyLocation::Memory {
+            "n/a".to_owned()
+        } else {
+            measured_and_recorded(key, "max_input_bytes")
+        };
+        let iv_source = measured_and_recorded(key, "iv_source");
+        row.extend([iv_source, place.to_owned(), largest_input]);
     } else {
-        row.extend(["n/a", "n/a"].map(str::to_owned));
+        row.extend(["n/a"; 3].map(str::to_owned));
     }
     row
+}
+
+/// Shows what a node has measured for `key`, and what is on record if that differs.
+fn measured_and_recorded(key: &Value, name: &str) -> String {
+    let measured = display_field(key, name);
+    let recorded = field_or_null(key, &format!("recorded_{name}"));
+    if recorded.is_null() || recorded == field_or_null(key, name) {
+        return measured;
+    }
+    format!("{measured} (recorded: {})", display_value(recorded))
 }
 
 fn location(key: &Value) -> KeyLocation {
@@ -427,6 +444,18 @@ mod tests {
             "software token,true,unknown,false,unknown,unknown,unknown,unknown of 9"
         );
         assert_eq!(key_row(&json!({ "in_hsm": true }))[5], "unknown");
+    }
+
+    #[test]
+    fn a_record_is_shown_if_it_differs_from_the_measurement() {
+        let key = json!({
+            "usage": "encryption", "iv_source": "hsm", "recorded_iv_source": "hsm",
+            "max_input_bytes": 8192, "recorded_max_input_bytes": 2048,
+        });
+        assert_eq!(
+            node_key_row(&key)[7..].join(","),
+            "hsm,unknown,8192 (recorded: 2048)"
+        );
     }
 
     #[test]

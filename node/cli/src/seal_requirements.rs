@@ -115,7 +115,11 @@ fn key_shortfall(requirement: SealRequirement, key: &NodeKeyReport) -> Option<&'
             Some(_) => Some("does not have 256 bits"),
             None => Some("has an unknown size"),
         },
-        // Who generated the IVs of a key that no longer encrypts is not recorded.
+        // Values from before a change of the token, or of its mode, keep their IVs.
+        HsmIv if key.recorded_iv_source.as_deref() == Some("server") => {
+            Some("was recorded with IVs from the server")
+        }
+        // A key that no longer encrypts is not measured, and its record is of one token only.
         HsmIv => match key.iv_source.as_deref() {
             Some("hsm") => None,
             Some("server") => Some("gets its IVs from the server"),
@@ -172,7 +176,8 @@ mod tests {
     fn adequate() -> Value {
         let active = json!({
             "version": 2, "state": "active", "usage": "encryption", "mechanism": "CKM_AES_GCM", "location": "hsm",
-            "bits": 256, "iv_source": "hsm", "attributes": { "sensitive": true, "extractable": false },
+            "bits": 256, "iv_source": "hsm", "recorded_iv_source": "hsm",
+            "attributes": { "sensitive": true, "extractable": false },
         });
         let destroyed = json!({ "version": 1, "state": "decrypt-only", "location": "missing" });
         let node = json!({ "error": null, "fips": true, "seals": [{ "name": "s", "keys": [active, destroyed] }] });
@@ -221,6 +226,8 @@ mod tests {
             (key("bits"), json!(null), "aes-256"),
             (key("iv_source"), json!("server"), "hsm-iv"),
             (key("iv_source"), json!(null), "hsm-iv"),
+            (key("recorded_iv_source"), json!("server"), "hsm-iv"),
+            (key("recorded_iv_source"), json!(null), ""),
             (key("attributes/extractable"), json!(true), "non-extractable"),
             (key("attributes/sensitive"), json!(null), "non-extractable"),
         ];

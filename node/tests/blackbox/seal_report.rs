@@ -115,7 +115,10 @@ fn every_node_is_asked_and_one_that_is_down_meets_no_requirement() {
         let seal = &node["seals"][0];
         assert_eq!(seal["token"]["model"], "SoftHSM v2");
         assert_eq!(seal["keys"][0]["location"], "software-token");
-        assert_eq!(seal["keys"][0]["iv_source"], "server");
+        for prefix in ["", "recorded_"] {
+            assert_eq!(seal["keys"][0][format!("{prefix}iv_source")], "server");
+            assert_eq!(seal["keys"][0][format!("{prefix}max_input_bytes")], 8192);
+        }
     }
     let software = report_with(&cluster, "-require=hsm", 3);
     assert_eq!(software["findings"], json!([]));

@@ -229,7 +229,7 @@ fn describe_seals(config: &SealConfig, reported: &[MemberPartReport]) -> Vec<Nod
         let found = found.unwrap_or(&unreported);
         let token = found.inspection.as_ref().and_then(|it| it.token.as_ref());
         let token = token.map(describe_token);
-        let keys = describe_keys(part, found, token.as_ref());
+        let keys = describe_keys(part, config.capabilities(part), found, token.as_ref());
 
         let (name, seal_type) = (part.seal_name(), report::seal_type(part));
         let same_seal = seals
@@ -265,6 +265,7 @@ fn describe_token(token: &TokenIdentity) -> TokenReport {
 /// Describes the key of `part`, and its HMAC key if it has one.
 fn describe_keys(
     part: &SealKey,
+    at_creation: Option<KeyCapabilities>,
     found: &MemberPartReport,
     token: Option<&TokenReport>,
 ) -> Vec<NodeKeyReport> {
@@ -313,6 +314,9 @@ fn describe_keys(
     let mut keys = vec![NodeKeyReport {
         iv_source: measured.map(|it| iv_source_name(it.iv_source).to_owned()),
         encrypts_in_software: measured.map(|it| it.encrypts_in_software),
+        max_input_bytes: measured.map(|it| it.max_input_bytes),
+        recorded_iv_source: at_creation.map(|it| iv_source_name(it.iv_source).to_owned()),
+        recorded_max_input_bytes: at_creation.map(|it| it.max_input_bytes),
         ..describe(inspection.map(|it| it.key), key_weaknesses)
     }];
     if let Some(label) = &part.hmac_label {

@@ -234,6 +234,18 @@ fn render_known(value: Option<impl maud::Render>) -> Markup {
     }
 }
 
+/// What a node has measured, and what is on record if that differs.
+fn render_measured<T: maud::Render + Copy + PartialEq>(
+    measured: Option<T>,
+    recorded: Option<T>,
+) -> Markup {
+    let different = recorded.filter(|_| recorded != measured);
+    html! {
+        (render_known(measured))
+        @if let Some(different) = different { " (recorded: " (different) ")" }
+    }
+}
+
 fn render_flag(flag: Option<bool>) -> Markup {
     render_known(flag.map(|flag| if flag { "Yes" } else { "No" }))
 }
@@ -293,6 +305,7 @@ fn render_nodes(nodes: &[NodeSealReport]) -> Markup {
     #[rustfmt::skip]
     let key_columns = [
         "Node", "Key", "Location", "Bits", "Private", "Sensitive", "Extractable", "IVs by", "Encrypts in software",
+        "Largest input",
     ];
     html! {
         (render_table("nodes", "Nodes", &[&token_columns], &tokens))
@@ -316,10 +329,15 @@ fn render_node_key_row(node: &str, seal: &str, key: &NodeKeyReport) -> Markup {
                 td.muted colspan="3" { "n/a" }
             }
             @if encrypts {
-                td { (render_known(key.iv_source.as_deref())) }
+                td { (render_measured(key.iv_source.as_deref(), key.recorded_iv_source.as_deref())) }
                 td { (render_flag(key.encrypts_in_software)) }
+                @if key.location == KeyLocation::Memory {
+                    td.muted { "n/a" }
+                } @else {
+                    td { (render_measured(key.max_input_bytes, key.recorded_max_input_bytes)) }
+                }
             } @else {
-                td.muted colspan="2" { "n/a" }
+                td.muted colspan="3" { "n/a" }
             }
         }
     }
