@@ -465,3 +465,32 @@ fn a_managed_key_pair_is_generated_with_a_smaller_template() {
         },
     );
 }
+
+#[test]
+fn a_managed_key_logs_in_again_only_after_a_lost_login() {
+    isolated(
+        "a_managed_key_logs_in_again_only_after_a_lost_login",
+        |token| {
+            block_on(async {
+                let (pool, at, seals) = managed(&token);
+                let public = pool.register(&at, PIN, name("aes"), HsmKeyType::Aes, true, &seals);
+                let key = (name("aes"), public.await.unwrap());
+                let encrypted = pool.encrypt(&at, PIN, key.clone(), b"value", b"aad");
+                let encrypted = encrypted.await.unwrap();
+                let logins = token.calls("C_Login");
+
+                for (order, is_rejected) in [("tag 0x42", true), ("tag 0x80000001", false)] {
+                    token.order(order);
+                    let wrong = pool.decrypt(&at, PIN, key.clone(), &encrypted, b"other");
+                    assert_eq!(wrong.await.unwrap_err() == HsmError::Rejected, is_rejected);
+                }
+                for (order, new_logins) in [("rv 0x5 C_Decrypt 1", 0), ("close", 1)] {
+                    token.order(order);
+                    let decrypted = pool.decrypt(&at, PIN, key.clone(), &encrypted, b"aad");
+                    assert_eq!(*decrypted.await.unwrap(), *b"value", "{order}");
+                    assert_eq!(token.calls("C_Login"), logins + new_logins, "{order}");
+                }
+            });
+        },
+    );
+}

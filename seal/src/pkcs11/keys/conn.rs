@@ -30,6 +30,8 @@ pub(crate) struct HsmConnection {
     pub(crate) single_part: Option<SinglePartFunctions>,
     pub(crate) slot: Slot,
     pub(crate) token: TokenIdentity,
+    /// Whether the state of a session showed the login. Only then does it show its loss.
+    pub(crate) reports_login: bool,
     pub(crate) force_rw_session: bool,
     /// See [`crate::pkcs11::config::HsmConfig::rsa_encrypt_local`].
     pub(crate) rsa_encrypt_local: Option<bool>,

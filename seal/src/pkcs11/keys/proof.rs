@@ -8,7 +8,11 @@
 //! a final error. So the worker thread checks the canary in a new session, and retries the
 //! operation if the canary decrypts.
 
-use cryptoki::{context::Function, error::Error as Pkcs11Error, session::Session};
+use cryptoki::{
+    context::Function,
+    error::{Error as Pkcs11Error, RvError},
+    session::{Session, SessionState},
+};
 
 use super::{
     conn::{HsmConnection, ResolvedSealKey, SessionAccess},
@@ -95,13 +99,20 @@ impl SealCipher for ProvingCipher<'_> {
 }
 
 /// Checks that the HSM is healthy: the active key decrypts its canary or, before any key is known,
-/// the token responds in a new session.
+/// the token responds in a new session, which is logged in.
 pub(crate) fn check_connection(conn: &HsmConnection) -> Result<(), HsmFault> {
     check_key(
         conn,
         &conn.open_session(SessionAccess::ReadOnly)?,
         conn.active_key(),
     )
+}
+
+/// Whether the state of `session` shows a login. Without one, a search omits private keys and
+/// reports no error.
+pub(crate) fn is_logged_in(session: &Session) -> Result<bool, Pkcs11Error> {
+    let state = session.get_session_info()?.session_state();
+    Ok(matches!(state, SessionState::RoUser | SessionState::RwUser))
 }
 
 /// Like [`check_connection`], but with the canary of `key`, in `session`.
@@ -118,7 +129,10 @@ pub(crate) fn check_key(
         }
         Some(_) => Ok(()),
         None => {
-            session.get_session_info()?;
+            if !is_logged_in(session)? && conn.reports_login {
+                let error = Pkcs11Error::Pkcs11(RvError::UserNotLoggedIn, Function::GetSessionInfo);
+                return Err(error.into());
+            }
             match conn.pkcs11.get_token_info(conn.slot) {
                 Err(error @ Pkcs11Error::Pkcs11(..)) => Err(error.into()),
                 // A response that does not parse still shows that the token responds.

@@ -385,6 +385,8 @@ impl HsmConnector {
             single_part: self.single_part,
             slot: token.slot,
             token: token.identity,
+            reports_login: (self.login_session.as_ref())
+                .is_some_and(|session| matches!(proof::is_logged_in(session), Ok(true))),
             force_rw_session: self.shared.config.force_rw_session,
             rsa_encrypt_local: self.shared.config.rsa_encrypt_local,
             call_lock: needs_call_lock.then(|| Arc::clone(&self.call_lock)),
@@ -594,6 +596,7 @@ impl HsmConnector {
             single_part: current.single_part,
             slot: current.slot,
             token: current.token.clone(),
+            reports_login: current.reports_login,
             force_rw_session: current.force_rw_session,
             rsa_encrypt_local: current.rsa_encrypt_local,
             call_lock: current.call_lock.clone(),

@@ -25,7 +25,7 @@ use super::key::{HsmKeyType, ManagedKeyLabel, ManagedPublicKey, await_new_key, u
 use crate::{
     blob::SealCipher as _,
     envelope::{SealCiphertextRef, TAG_LEN},
-    error::{HsmError, HsmFault, Pkcs11ErrorClass, classify},
+    error::{HsmError, HsmFault, Pkcs11ErrorClass, classify, into_hsm_error},
     mechanism::{self, OaepHash},
     pkcs11::keys::{
         conn::{HsmConnection, SessionAccess},
@@ -152,7 +152,8 @@ pub(super) fn encrypt_with_registered_key(
 }
 
 /// Decrypts with the registered key. If the HSM fails to decrypt, the ciphertext is reported as
-/// `Rejected` only if the key still has its fingerprint and decrypts a test ciphertext.
+/// `Rejected` only if the key still has its fingerprint and decrypts a test ciphertext, and the
+/// failure then recurs.
 pub(super) fn decrypt_with_registered_key(
     conn: &HsmConnection,
     session: &Session,
@@ -167,7 +168,7 @@ pub(super) fn decrypt_with_registered_key(
         Err(HsmFault::Module(error))
             if matches!(
                 classify(&error),
-                Pkcs11ErrorClass::Data | Pkcs11ErrorClass::Ambiguous
+                Pkcs11ErrorClass::Data | Pkcs11ErrorClass::Ambiguous | Pkcs11ErrorClass::Device
             ) =>
         {
             let handles = detected_handles(conn, key)?;
@@ -176,7 +177,22 @@ pub(super) fn decrypt_with_registered_key(
             verify_fingerprint(session, key, public)?;
             let check_ciphertext = encrypt_with(&handles, session, AAD_PREFIX, CHECK_BLOCK)?;
             decrypt(session, key, AAD_PREFIX, &check_ciphertext)?;
-            Err(HsmError::Rejected.into())
+            decrypt(session, key, aad, encrypted).map_err(|fault| {
+                let HsmFault::Module(error) = &fault else {
+                    return fault;
+                };
+                match classify(error) {
+                    Pkcs11ErrorClass::Data | Pkcs11ErrorClass::Ambiguous => {
+                        HsmError::Rejected.into()
+                    }
+                    // The device works, so the worker must not reconnect.
+                    Pkcs11ErrorClass::Device => into_hsm_error(fault).into(),
+                    Pkcs11ErrorClass::Session
+                    | Pkcs11ErrorClass::Login
+                    | Pkcs11ErrorClass::Pin
+                    | Pkcs11ErrorClass::Config => fault,
+                }
+            })
         }
         outcome => outcome,
     }

@@ -9,8 +9,8 @@ use super::{
     pair::{find_or_generate_pair, sign},
 };
 use crate::{
-    error::HsmFault,
-    pkcs11::keys::{conn::HsmConnection, provision::KEYGEN_DEADLINE_FACTOR},
+    error::{HsmError, HsmFault},
+    pkcs11::keys::{conn::HsmConnection, proof, provision::KEYGEN_DEADLINE_FACTOR},
     secret::SecretBytes,
 };
 
@@ -57,6 +57,23 @@ impl ManagedKeyOperation {
 
     /// Executes the operation. Safe to retry.
     pub(crate) fn run(
+        &self,
+        conn: &HsmConnection,
+        session: &Session,
+        input: &[u8],
+    ) -> Result<SecretBytes, HsmFault> {
+        let outcome = self.execute(conn, session, input);
+        // A lost login hides the private keys. Report it instead, so that the worker logs in again.
+        if let Err(HsmFault::Classified(
+            HsmError::KeyMissing { .. } | HsmError::Misconfigured { .. },
+        )) = &outcome
+        {
+            proof::check_key(conn, session, None)?;
+        }
+        outcome
+    }
+
+    fn execute(
         &self,
         conn: &HsmConnection,
         session: &Session,
