@@ -13,7 +13,7 @@ use std::{
 
 use crate::{
     blob::{self, SealKeyUse},
-    config::{KeyProtectorKind, SealConfig, SealKey, SealKeyState, seal_type_name},
+    config::{KeyProtectorKind, SealConfig, SealKey, SealKeyState, ShareConfig, seal_type_name},
     error::{HsmError, SealHealth},
     pkcs11::{config::HsmConfig, keys::find::KeySearch, module::Pkcs11Module},
     software::{
@@ -200,6 +200,20 @@ impl SealBackend {
             }
         }
         Ok(seal_keys.active().is_some())
+    }
+
+    /// Makes the HSM forget its pinned keys, without which it would never reconnect.
+    pub(super) async fn unpin_keys(&self, module: &Pkcs11Module) -> Result<(), HsmError> {
+        let sharing = ShareConfig {
+            shares: 0,
+            threshold: 0,
+        };
+        let search = KeySearchOptions {
+            mode: KeySearch::Always,
+            allow_missing_active: false,
+        };
+        self.pin_keys(module, &SealConfig::new(sharing, Vec::new()), search)
+            .await
     }
 
     async fn pin_keys(

@@ -124,10 +124,42 @@ impl Hsm {
             }
             match module.remove_unused_keys(attempt.id, kept).await {
                 Ok(remaining) => warnings.extend(remaining),
-                Err(error) => warnings.push(format!(
-                    "if the seal `{}` generated a key in vain, it is still in the HSM: {error}",
-                    backend.name
-                )),
+                Err(error) => warnings.push(describe_failed_removal(&backend, &error)),
+            }
+        }
+        for warning in &warnings {
+            tracing::warn!("{warning}");
+        }
+        warnings
+    }
+
+    /// Closes the first key that `attempt` established, and removes from the HSMs whatever it
+    /// generated. Logs and returns a warning for each key that may remain.
+    ///
+    /// Call it only if the initialization has failed before it proposed to store the key.
+    pub async fn discard_first_key(&self, attempt: &KeyAttempt) -> Vec<String> {
+        let is_first = |established: &EstablishedKey| established.key.version == FIRST_KEY_VERSION;
+        if !attempt.outcome.as_ref().is_ok_and(is_first) {
+            return Vec::new();
+        }
+        let _guard = self.0.pinning_lock.lock().await;
+        self.set_opened(None);
+
+        let mut warnings = Vec::new();
+        for backend in self.enabled_backends() {
+            let Some(module) = backend
+                .module()
+                .filter(|module| module.config().generate_key)
+            else {
+                continue;
+            };
+            let removal = async {
+                backend.unpin_keys(module).await?;
+                module.remove_unused_keys(attempt.id, None).await
+            };
+            match Box::pin(removal).await {
+                Ok(remaining) => warnings.extend(remaining),
+                Err(error) => warnings.push(describe_failed_removal(&backend, &error)),
             }
         }
         for warning in &warnings {
@@ -191,4 +223,11 @@ impl Hsm {
             capabilities,
         })
     }
+}
+
+fn describe_failed_removal(backend: &SealBackend, error: &HsmError) -> String {
+    format!(
+        "if the seal `{}` generated a key in vain, it is still in the HSM: {error}",
+        backend.name
+    )
 }

@@ -254,7 +254,7 @@ impl Hsm {
             .filter(|opened| self.may_use(&opened.config))
     }
 
-    fn set_opened(&self, opened: Option<OpenedSealKeys>) {
+    pub(super) fn set_opened(&self, opened: Option<OpenedSealKeys>) {
         *write_lock(&self.0.opened) = opened.map(Arc::new);
     }
 

@@ -494,3 +494,44 @@ fn a_managed_key_logs_in_again_only_after_a_lost_login() {
         },
     );
 }
+
+#[test]
+fn a_first_key_is_discarded_only_by_the_attempt_that_generated_it() {
+    isolated(
+        "a_first_key_is_discarded_only_by_the_attempt_that_generated_it",
+        |token| {
+            block_on(async {
+                // CBC needs an AES key and an HMAC key.
+                token.imitate(&without_gcm(json!({})));
+                let hsm = Hsm::start(isolation::config(&token)).unwrap();
+                hsm.connected().await;
+                let intent = hsm.plan_key().await.unwrap();
+                let policy = policy(3, false);
+
+                let attempt = hsm.establish(&intent, &policy).await;
+                hsm.open(&recorded(attempt.outcome.as_ref().unwrap()))
+                    .await
+                    .unwrap();
+                assert_eq!(objects(&token), 2);
+                assert_eq!(hsm.discard_first_key(&attempt).await, [""; 0]);
+                assert_eq!(objects(&token), 0);
+
+                // The same connection serves the next attempt.
+                let generating = hsm.establish(&intent, &policy).await;
+                hsm.open(&recorded(generating.outcome.as_ref().unwrap()))
+                    .await
+                    .unwrap();
+
+                // Without the login, a search does not show the keys.
+                hsm.shutdown().await;
+                let hsm = Hsm::start(token.chaos_config()).unwrap();
+                hsm.connected().await;
+                token.order("close");
+                let finding = hsm.establish(&intent, &policy).await;
+                assert!(finding.outcome.is_ok(), "{finding:?}");
+                assert_eq!(hsm.discard_first_key(&finding).await, [""; 0]);
+                assert_eq!(objects(&token), 2);
+            });
+        },
+    );
+}

@@ -8,8 +8,9 @@
 //!
 //! Invariants
 //! - Before step 5 the node is not initialized, and a later init continues from the recorded
-//!   intent, so no second HSM key is generated. If step 4 fails, it removes the keys that it has
-//!   generated.
+//!   intent, so no second HSM key is generated. An init that fails before step 5 removes the keys
+//!   that it has generated, unless its client has disconnected: that operator may already be
+//!   initializing another node with them.
 //! - Step 5 is skipped if the client no longer waits for the response, because the recovery shares
 //!   and the root token are returned only once.
 //!
@@ -32,7 +33,7 @@ use strongroom_raft::{Command, KeyPrecondition, Op, Raft, RaftIdentity, RaftOpti
 use strongroom_seal::{
     barrier::{Barrier, core_key},
     config::{EstablishedKey, SealConfig, ShareConfig},
-    hsm::{Hsm, KeyPolicy},
+    hsm::{Hsm, KeyAttempt, KeyPolicy},
     keyring::{Keyring, RootKey},
     secret::SecretBytes,
     shares,
@@ -271,7 +272,46 @@ impl BootstrapNode {
             .map_err(|error| InitError::Failed(format_chain(&error)))?;
         hsm.set_unseal_key(&recovery_key);
         let policy = KeyPolicy::new(params.feature_level, strict_seals);
-        let established = self.establish_seal_key(hsm, &policy).await?;
+        let attempt = self.establish_seal_key(hsm, &policy).await?;
+        let mut established = attempt.outcome.clone().map_err(hsm_error)?;
+        established.key.created_ms = Some(clock::now_ms());
+
+        let prepared = self.prepare_cluster(hsm, params, &established, &recovery_key, root_token);
+        let prepared = Box::pin(prepared).await;
+        if !is_client_waiting() {
+            return Err(InitError::Failed(
+                "the client disconnected before the keys were stored; nothing was initialized"
+                    .to_owned(),
+            ));
+        }
+        let (batch, result) = match prepared {
+            Ok(prepared) => prepared,
+            Err(mut error) => {
+                let warnings = hsm.discard_first_key(&attempt).await;
+                if let InitError::Hsm(reason) = &mut error {
+                    reason.extend(warnings.iter().flat_map(|warning| ["; ", warning.as_str()]));
+                }
+                return Err(error);
+            }
+        };
+        self.commit(adapters::to_command(batch)).await?;
+
+        let bundle = self
+            .committed_bundle()
+            .map_err(|error| InitError::Failed(format_chain(&error)))?
+            .ok_or_else(|| InitError::Failed("the seal data is missing from storage".to_owned()))?;
+        Ok((result, established.warnings, bundle))
+    }
+
+    /// Opens the seal key, and returns the writes of step 5 and the secrets for the client.
+    async fn prepare_cluster(
+        &self,
+        hsm: &Hsm,
+        params: InitParameters,
+        established: &EstablishedKey,
+        recovery_key: &SecretBytes,
+        root_token: Option<Zeroizing<String>>,
+    ) -> Result<(StoredBatch, InitResult), InitError> {
         let seal_config = SealConfig::new(
             ShareConfig {
                 shares: params.shares,
@@ -280,20 +320,20 @@ impl BootstrapNode {
             vec![established.key.clone()],
         )
         .at_level(params.feature_level)
-        .with_capabilities(&established);
+        .with_capabilities(established);
         hsm.open(&seal_config).await.map_err(hsm_error)?;
         let (seal_config, break_glass_keys) = match params.break_glass {
             Some(sharing) => add_break_glass(hsm, &seal_config, sharing).await?,
             None => (seal_config, Vec::new()),
         };
 
-        let new_keys = InitialKeys::generate(self.identity.cluster_id, hsm, &recovery_key).await?;
+        let new_keys = InitialKeys::generate(self.identity.cluster_id, hsm, recovery_key).await?;
         let (mut batch, root_token) = self
             .initial_entries(hsm, new_keys.keyring, root_token)
             .await?;
         let recovery_keys = match params.shares {
             0 => Vec::new(),
-            _ => shares::split(&recovery_key, params.shares, params.threshold)
+            _ => shares::split(recovery_key, params.shares, params.threshold)
                 .map_err(|error| InitError::Failed(format_chain(&error)))?,
         };
 
@@ -314,24 +354,12 @@ impl BootstrapNode {
         }
         batch.deletes.push(core_key(bundle::SEAL_INTENT));
 
-        if !is_client_waiting() {
-            return Err(InitError::Failed(
-                "the client disconnected before the keys were stored; nothing was initialized"
-                    .to_owned(),
-            ));
-        }
-        self.commit(adapters::to_command(batch)).await?;
-
-        let bundle = self
-            .committed_bundle()
-            .map_err(|error| InitError::Failed(format_chain(&error)))?
-            .ok_or_else(|| InitError::Failed("the seal data is missing from storage".to_owned()))?;
         let result = InitResult {
             recovery_keys,
             break_glass_keys,
             root_token,
         };
-        Ok((result, established.warnings, bundle))
+        Ok((batch, result))
     }
 
     /// Steps 3 and 4: records which HSM key will be used, then makes sure that it exists and works.
@@ -339,7 +367,7 @@ impl BootstrapNode {
         &self,
         hsm: &Hsm,
         policy: &KeyPolicy,
-    ) -> Result<EstablishedKey, InitError> {
+    ) -> Result<KeyAttempt, InitError> {
         let failed = |error: &dyn std::error::Error| InitError::Failed(format_chain(error));
         let key = core_key(bundle::SEAL_INTENT);
         let recorded = self.raft.state().get(&key).map_err(|e| failed(&e))?;
@@ -369,10 +397,7 @@ impl BootstrapNode {
             }
         };
 
-        let attempt = hsm.establish(&intent, policy).await;
-        let mut established = attempt.outcome.map_err(hsm_error)?;
-        established.key.created_ms = Some(clock::now_ms());
-        Ok(established)
+        Ok(hsm.establish(&intent, policy).await)
     }
 
     /// Returns the initial data (mounts, root token, cluster name), encrypted under the new

@@ -29,6 +29,7 @@ use super::{
     find::{KeyObjectKind, KeySearchResult, SearchById, find_objects, locate, missing_key},
     generate::{self, KeyPairKind, KeyPairUse, SecretKeyKind},
     generated::{GeneratedKey, GeneratedKeys, describe_kind},
+    proof,
     provision::{self, FIRST_KEY_VERSION},
     trial,
     wait::{has_class, retry_until},
@@ -267,6 +268,13 @@ impl Establisher<'_> {
             Attribute::Label(label.clone().into_bytes()),
             Attribute::Id(id.clone()),
         ];
+
+        // A token that is failing or has lost the login may have returned an empty search result. A
+        // key that exists may be in use, so it must never be recorded as generated.
+        proof::check_connection(self.conn)?;
+        if !find_objects(self.session, kind, &label, &id)?.is_empty() {
+            return Ok(Ok(()));
+        }
 
         let mut was_called = false;
         let attempt = || {

@@ -3,7 +3,7 @@
 //! Invariants
 //! - Only the latest attempt's keys can be removed. An earlier attempt's may be in use by now.
 //! - An object is removed only if it has the kind, the label and the ID with which it was generated,
-//!   or is the one that generation returned on this connection.
+//!   or that label and ID and the handle that generation returned on this connection.
 
 use std::sync::{Mutex, MutexGuard, TryLockError};
 
@@ -85,7 +85,10 @@ impl GeneratedKeys {
         }
         let session = conn.open_session(SessionAccess::ReadWrite)?;
         let mut warnings = Vec::new();
-        for key in self.keys.drain(..).filter(|key| !key.is_used_by(kept)) {
+        let (used, unused): (Vec<_>, Vec<_>) =
+            self.keys.drain(..).partition(|key| key.is_used_by(kept));
+        self.keys = used;
+        for key in unused {
             // On a token that overwrites an object with the same ID, the handle may lead to `kept`.
             let may_use_handles = kept.is_none() && key.connection == conn.generation;
             let remove = || key.remove(&session, may_use_handles);
@@ -148,7 +151,7 @@ impl GeneratedKey {
             && !was_found
         {
             for handle in &new_key.handles {
-                if !self.is_other_object(session, *handle) {
+                if self.has_label_and_id(session, *handle)? {
                     session.destroy_object(*handle)?;
                 }
             }
@@ -156,12 +159,13 @@ impl GeneratedKey {
         Ok(())
     }
 
-    /// Whether `handle` leads to an object that is known not to be this key.
-    fn is_other_object(&self, session: &Session, handle: ObjectHandle) -> bool {
-        let attributes = session.get_attributes(handle, &[AttributeType::Label, AttributeType::Id]);
-        attributes.into_iter().flatten().any(|attribute| {
-            matches!(&attribute, Attribute::Label(label) if label != self.label.as_bytes())
-                || matches!(&attribute, Attribute::Id(id) if *id != self.id)
-        })
+    /// Whether `handle` still leads to this key. A module may have reassigned it.
+    fn has_label_and_id(&self, session: &Session, handle: ObjectHandle) -> Result<bool, HsmFault> {
+        let attributes =
+            session.get_attributes(handle, &[AttributeType::Label, AttributeType::Id])?;
+        Ok(
+            attributes.contains(&Attribute::Label(self.label.clone().into_bytes()))
+                && attributes.contains(&Attribute::Id(self.id.clone())),
+        )
     }
 }
