@@ -443,6 +443,15 @@ fn a_fallback_is_a_warning_and_strict_refuses_it_without_sealing() {
         printed.contains("CKM_AES_CBC_PAD") && printed.contains("Success!"),
         "{printed}"
     );
+    let status = cluster
+        .client(1)
+        .get("sys/sealwrap/rewrap")
+        .expect(200)
+        .json();
+    assert!(
+        status["warnings"].to_string().contains("CKM_AES_CBC_PAD"),
+        "{status}"
+    );
 
     assert!(cluster.terminate(1).success());
     cluster.configure(1, |config| {

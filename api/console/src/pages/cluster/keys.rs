@@ -176,6 +176,7 @@ async fn render_page(user: &ConsoleUser, notice: &Markup) -> PageResult {
 pub(super) async fn render_key_status(user: &ConsoleUser) -> Result<Markup, EarlyResponse> {
     let (rewrap_status, seals) =
         tokio::join!(user.get(REWRAP_PATH), user.get("sys/seal-backend-status"));
+    let key_warnings = page::warnings(&rewrap_status.body);
     let rewrap_status: RewrapStatusResponse = user.require_success(rewrap_status)?.parse_data()?;
     let is_prepared = rewrap_status
         .seal_keys
@@ -192,6 +193,7 @@ pub(super) async fn render_key_status(user: &ConsoleUser) -> Result<Markup, Earl
             }
         }
         (page::warnings(&seals.body))
+        (key_warnings)
         @if let Some(reason) = &rewrap_status.waits_for {
             (page::alert(Severity::Warning, &html! {
                 b {

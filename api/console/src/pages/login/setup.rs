@@ -237,6 +237,7 @@ async fn initialize_cluster(api: &dyn ConsoleApi, form: &FormParams) -> PageResu
     }
 
     let keys: InitResponse = response.parse_body()?;
+    let warnings = page::warnings(&response.body);
     let shares = match manual_unseal {
         true => keys.keys_base64,
         false => keys.recovery_keys_base64.unwrap_or_default(),
@@ -291,13 +292,13 @@ async fn initialize_cluster(api: &dyn ConsoleApi, form: &FormParams) -> PageResu
         .await
         .is_err()
     {
-        return Ok(render_all_keys(&shares, keys.root_token.reveal()).into_response());
+        return Ok(render_all_keys(&shares, keys.root_token.reveal(), &warnings).into_response());
     }
-    Ok(progress.render(api, None).into_response())
+    Ok(progress.render_with_alerts(api, &warnings).into_response())
 }
 
 /// Shows all keys at once, so that none is lost if the cluster is initialized but not usable yet.
-fn render_all_keys(shares: &[&str], root_token: &str) -> Markup {
+fn render_all_keys(shares: &[&str], root_token: &str, warnings: &Markup) -> Markup {
     let content = html! {
         div.narrow {
             div.page-header {
@@ -309,6 +310,7 @@ fn render_all_keys(shares: &[&str], root_token: &str) -> Markup {
                     }
                 }
             }
+            (warnings)
             dl.values {
                 @for (index, share) in shares.iter().enumerate() {
                     dt { "Key " (index + 1) }
@@ -378,6 +380,13 @@ impl SetupProgress {
     }
 
     fn render(&self, api: &dyn ConsoleApi, error: Option<&str>) -> Markup {
+        let alerts = html! {
+            @if let Some(reason) = error { (page::alert(Severity::Error, &html! { (reason) })) }
+        };
+        self.render_with_alerts(api, &alerts)
+    }
+
+    fn render_with_alerts(&self, api: &dyn ConsoleApi, alerts: &Markup) -> Markup {
         let count = self.shares.len();
         let (name, purpose) = share_name_and_purpose(self.is_manual_unseal);
         let all_confirmed = self.confirmed_shares >= count;
@@ -421,7 +430,7 @@ impl SetupProgress {
                         }
                     }
                 }
-                @if let Some(reason) = error { (page::alert(Severity::Error, &html! { (reason) })) }
+                (alerts)
                 @if all_confirmed {
                     (render_administrator_form(&self.encrypt(api).unwrap_or_default()))
                 } @else {

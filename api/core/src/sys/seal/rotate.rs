@@ -7,7 +7,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
 use strongroom_kit::{
-    Data, Endpoint, Failure, PartialUpdate, Response, UntypedParams, delete, duration, read, write,
+    Data, Endpoint, Failure, IntoResponse, PartialUpdate, Response, UntypedParams, delete,
+    duration, read, write,
 };
 use strongroom_responses::keys::{
     BarrierKeyInfo, RewrapEntryCounts, RewrapStatusResponse, UnreadableValue,
@@ -153,10 +154,24 @@ async fn cancel_seal_key_change(cx: SysContext<'_>, (): ()) -> Result<Response, 
     })
 }
 
+/// The status, with the warnings about the newest seal key. A migration has no other response that
+/// could carry them.
+struct RewrapStatusWithWarnings(RewrapStatusResponse, Vec<String>);
+
+impl IntoResponse for RewrapStatusWithWarnings {
+    type Body = RewrapStatusResponse;
+
+    fn answer(self) -> Result<Response, Failure> {
+        let mut response = Response::from_data(&self.0)?;
+        response.warnings = self.1;
+        Ok(response)
+    }
+}
+
 async fn read_rewrap_status(
     cx: SysContext<'_>,
     (): (),
-) -> Result<Data<RewrapStatusResponse>, Failure> {
+) -> Result<RewrapStatusWithWarnings, Failure> {
     let storage = cx.engine.core()?.storage();
     // Load the newest keyring, which may just have changed.
     storage.barrier().catch_up().await?;
@@ -172,7 +187,7 @@ async fn read_rewrap_status(
     let unreadable = unreadable_values(cx.engine, &progress).await?;
 
     let active = keys.barrier.last().map(|(term, _)| *term);
-    Ok(Data(RewrapStatusResponse {
+    let response = RewrapStatusResponse {
         entries: RewrapEntryCounts {
             failed: progress.failed,
             processed: progress.processed,
@@ -196,7 +211,9 @@ async fn read_rewrap_status(
         nodes_behind: keys.behind,
         waits_for: keys.waits_for,
         break_glass_used: keys.break_glass_used_ms.and_then(format_timestamp),
-    }))
+    };
+    let warnings = cx.engine.node.key_management().new_seal_key_warnings();
+    Ok(RewrapStatusWithWarnings(response, warnings))
 }
 
 async fn unreadable_values(
