@@ -117,25 +117,25 @@ async fn start_often(token: &Token, pin: &str) -> String {
 }
 
 #[test]
-fn no_pin_is_tried_while_the_disk_is_full() {
-    isolated("no_pin_is_tried_while_the_disk_is_full", |token| {
+fn no_pin_is_tried_while_the_guard_is_unwritable() {
+    isolated("no_pin_is_tried_while_the_guard_is_unwritable", |token| {
         block_on(async {
             let hsm = Hsm::start(token.chaos_config()).unwrap();
             hsm.connected().await;
             hsm.shutdown().await;
             let temporary = token.guard().with_extension("tmp");
-            std::os::unix::fs::symlink("/dev/full", &temporary).unwrap();
+            fs::create_dir(&temporary).unwrap();
             let said = start_often(&token, "00000000").await;
             assert_eq!(token.calls("C_Login"), 1, "only the first start's");
-            assert!(said.contains("No space left on device"), "{said}");
+            assert!(said.contains("File exists"), "{said}");
             assert!(!token.flags().contains("user PIN count low"));
             let hsm = Hsm::start(token.chaos_config()).unwrap();
             assert!(matches!(
                 settled(&hsm).await,
                 SealHealth::Misconfigured { .. }
             ));
-            fs::remove_file(temporary).unwrap();
-            until(&hsm, "room on the disk", is_ok).await;
+            fs::remove_dir(temporary).unwrap();
+            until(&hsm, "a writable guard", is_ok).await;
         });
     });
 }

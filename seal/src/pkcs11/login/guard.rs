@@ -208,8 +208,8 @@ pub fn reset(path: &Path) -> io::Result<bool> {
     file.save(path)?;
 
     let owner = fs::metadata(parent_dir(path))?;
-    if fs::metadata(path)?.uid() != owner.uid() {
-        std::os::unix::fs::chown(path, Some(owner.uid()), Some(owner.gid()))?;
+    if fs::symlink_metadata(path)?.uid() != owner.uid() {
+        std::os::unix::fs::lchown(path, Some(owner.uid()), Some(owner.gid()))?;
     }
     Ok(true)
 }
@@ -1036,9 +1036,9 @@ mod tests {
         let (dir, mut guard) = guard();
         let pin = SecretString::from("1");
         let login = guard.begin_now("token", &pin, PinFlags::Good).unwrap();
-        // As on a full disk.
+        // Fails every write, as a full disk does.
         let temporary = dir.path().join("pin-guard.tmp");
-        std::os::unix::fs::symlink("/dev/full", temporary).unwrap();
+        fs::create_dir(temporary).unwrap();
         assert!(
             login
                 .record_outcome(login_error(RvError::PinIncorrect))
@@ -1047,7 +1047,7 @@ mod tests {
         assert!(blocked_message(&mut guard, "1", PinFlags::Good).contains("rejected"));
         for mut guard in [restarted(&guard), guard] {
             let text = blocked_message(&mut guard, "2", PinFlags::Good);
-            assert!(text.contains("No space left on device"), "{text}");
+            assert!(text.contains("File exists"), "{text}");
         }
     }
 

@@ -118,10 +118,12 @@ impl PinGuardFile {
 /// Replaces the file at `path` atomically, with mode 0600.
 pub(super) fn write_durably(path: &Path, content: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
+    // Root resets guards in the service's directory, so a link must not be followed. If a leftover
+    // cannot be removed, creating the file reports it.
+    let _ = fs::remove_file(&temporary);
     let mut file = fs::OpenOptions::new()
         .write(true)
-        .create(true)
-        .truncate(true)
+        .create_new(true)
         .mode(0o600)
         .open(&temporary)?;
     file.write_all(content)?;
@@ -188,6 +190,17 @@ pub(super) fn acquire_login_lock(path: &Path, timeout: Duration) -> io::Result<L
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_link_in_place_of_the_temporary_file_is_not_followed() {
+        let dir = tempfile::tempdir().unwrap();
+        let (guard, other) = (dir.path().join("guard"), dir.path().join("other"));
+        fs::write(&other, "kept").unwrap();
+        std::os::unix::fs::symlink(&other, dir.path().join("guard.tmp")).unwrap();
+        write_durably(&guard, b"new").unwrap();
+        assert_eq!(fs::read(other).unwrap(), b"kept");
+        assert_eq!(fs::read(guard).unwrap(), b"new");
+    }
 
     #[test]
     fn the_number_of_tags_is_bounded() {

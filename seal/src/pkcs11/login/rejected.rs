@@ -105,16 +105,26 @@ impl<'a> RejectedPins<'a> {
 /// Deletes the rejected PINs of all tokens. The directories remain, because they serve as the
 /// locks.
 pub(crate) fn clear(data_dir: &Path) -> io::Result<()> {
-    let tokens = match fs::read_dir(data_dir.join(REJECTED_PINS_DIR)) {
+    let root_dir = data_dir.join(REJECTED_PINS_DIR);
+    let tokens = match fs::read_dir(refuse_link(&root_dir)?) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         tokens => tokens?,
     };
     for token in tokens {
-        for path in list_files(&token?.path())? {
+        for path in list_files(refuse_link(&token?.path())?)? {
             remove_durably(&path)?;
         }
     }
     Ok(())
+}
+
+/// Root resets the guards, and the service's user can create links.
+fn refuse_link(dir: &Path) -> io::Result<&Path> {
+    if dir.is_symlink() {
+        let reason = format!("{} is a symbolic link", dir.display());
+        return Err(io::Error::other(reason));
+    }
+    Ok(dir)
 }
 
 /// Lists the files of one token, except partially written temporary files.
@@ -130,5 +140,22 @@ fn create_folder(path: &Path) -> io::Result<()> {
         Ok(()) => fs::File::open(parent_dir(path))?.sync_all(),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reset_deletes_nothing_behind_a_link() {
+        let dir = tempfile::tempdir().unwrap();
+        let (root_dir, other) = (dir.path().join(REJECTED_PINS_DIR), dir.path().join("other"));
+        fs::create_dir(&root_dir).unwrap();
+        fs::create_dir(&other).unwrap();
+        fs::write(other.join("file"), "").unwrap();
+        std::os::unix::fs::symlink(&other, root_dir.join("token")).unwrap();
+        assert!(clear(dir.path()).is_err());
+        assert!(other.join("file").exists());
     }
 }
