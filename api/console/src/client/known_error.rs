@@ -22,7 +22,7 @@ impl KnownApiError {
             Some(Self::CasMismatch)
         } else if message.contains("already in use") {
             Some(Self::AlreadyInUse)
-        } else if message.ends_with("403") {
+        } else if message.ends_with("status 403") {
             Some(Self::NodeReportDenied)
         } else {
             None
@@ -49,6 +49,7 @@ mod tests {
             ("path is already in use at userpass/", Some(AlreadyInUse)),
             ("the node responded with status 403", Some(NodeReportDenied)),
             ("the node responded with status 500", None),
+            ("no connection to node-2:8403", None),
         ] {
             assert_eq!(KnownApiError::from_message(message), expected, "{message}");
         }
