@@ -35,7 +35,8 @@ pub(crate) struct ConvertCommand {
 impl RunCommand for ConvertCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let paths = self.files.paths()?;
-        service_user::assume(paths, cx.environment).map_err(CliError::Local)?;
+        // Root keeps its privileges: the service's user may be unable to read `from` or create `to`.
+        service_user::use_credentials(paths, cx.environment);
         let loaded = config::load(paths, cx.environment);
         let mut config = loaded.map_err(|error| config_failure(&error))?.config;
 

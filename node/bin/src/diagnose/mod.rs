@@ -134,12 +134,16 @@ impl RunCommand for DiagnoseCommand {
         let mut report = DiagnoseReport::default();
         // Why the seals of a stopped node cannot be tested.
         let mut seal_obstacle = None;
+        let mut why_root = None;
         match service_user::assume(paths, cx.environment) {
             Ok(handover) => {
                 for path in handover.unreadable_for_server() {
                     let message = format!("the server's user cannot read {}", path.display());
                     report.add("Configuration", CheckStatus::Warn, message);
                 }
+            }
+            Err(reason) if service_user::is_root_controlled(paths, cx.environment) => {
+                why_root = Some(reason);
             }
             Err(reason) => seal_obstacle = Some(reason),
         }
@@ -163,6 +167,19 @@ impl RunCommand for DiagnoseCommand {
                 Some(loaded.config)
             }
         };
+
+        if let Some(reason) = why_root {
+            // A missing data directory is normal before the first start.
+            let is_new = config
+                .as_ref()
+                .is_some_and(|config| !config.storage.path.exists());
+            let status = if is_new {
+                CheckStatus::Skip
+            } else {
+                CheckStatus::Warn
+            };
+            report.add("User", status, format!("the checks run as root: {reason}"));
+        }
 
         if let Some(mut config) = config {
             let runtime = tokio::runtime::Runtime::new().map_err(|error| {

@@ -6,7 +6,8 @@
 //! allocator has started another.
 //!
 //! Invariants
-//! - Root loads no PKCS#11 library and creates no file for a node that belongs to another user.
+//! - After [`assume`], root loads no PKCS#11 library and creates no file for a node that belongs to
+//!   another user.
 //! - No secret is put into a command line or an environment variable that was not in one.
 //! - A unit's credentials go only to the unit's user. Any other file is passed on only if no user
 //!   but root can have chosen it.
@@ -69,7 +70,8 @@ impl Handover {
 /// is loaded and before anything is printed.
 ///
 /// # Errors
-/// The process may still be root's, so the caller must not use a seal.
+/// The process may still be root's. The caller may then use a seal only if the configuration
+/// [`is_root_controlled`], and an HSM only after [`require_owner`].
 pub(crate) fn assume(paths: &[PathBuf], environment: &Environment) -> Result<Handover, String> {
     if let Some(json) = environment.get(HANDOVER_VARIABLE) {
         // As early as possible, deny the user's other processes access to the anonymous files.
@@ -89,6 +91,13 @@ pub(crate) fn assume(paths: &[PathBuf], environment: &Environment) -> Result<Han
     let Some(account) = service.account(&Accounts::read())? else {
         return Ok(Handover::default());
     };
+    if let Some(path) = service.unreadable_configuration(&account) {
+        return Err(format!(
+            "user {} cannot read {}",
+            account.name,
+            path.display()
+        ));
+    }
     let Err(error) = service.execute_as(&account);
     Err(format!(
         "this command could not continue as user {}: {error}",
@@ -96,8 +105,17 @@ pub(crate) fn assume(paths: &[PathBuf], environment: &Environment) -> Result<Han
     ))
 }
 
-/// For a command that uses no seal: lets root load a configuration that names the credentials of a
-/// stopped service.
+/// Whether no user but root can change the configuration at `paths`.
+pub(crate) fn is_root_controlled(paths: &[PathBuf], environment: &Environment) -> bool {
+    if paths.iter().any(|path| is_pipe(path)) {
+        return false;
+    }
+    let configuration = find_node_files(paths, environment).configuration;
+    configuration.iter().all(|path| only_root_controls(path))
+}
+
+/// For a command that keeps its privileges: lets root load a configuration that names the
+/// credentials of a stopped service.
 pub(crate) fn use_credentials(paths: &[PathBuf], environment: &Environment) {
     // After a failure, loading the configuration reports the file that is missing.
     if process::geteuid().is_root()
@@ -129,33 +147,67 @@ struct Service {
     unit: Option<Unit>,
     /// The unit's environment variables that the caller has not set.
     variables: Vec<(String, String)>,
+    /// Whether no user but root can change the configuration, or a file with the unit's variables.
+    is_trusted: bool,
+    /// The secret files that the caller's own variables name.
+    callers_files: Vec<PathBuf>,
+    /// Whether `unit` runs this configuration.
+    is_run_by_unit: bool,
 }
 
 impl Service {
     fn find(paths: &[PathBuf], environment: &Environment) -> Result<Self, String> {
+        if let Some(pipe) = paths.iter().find(|path| is_pipe(path)) {
+            return Err(format!(
+                "{} can be read only once: put the configuration into a file",
+                pipe.display()
+            ));
+        }
+        let mut is_trusted = is_root_controlled(paths, environment);
         let mut files = find_node_files(paths, environment);
+        let callers_files: Vec<PathBuf> = files
+            .secrets
+            .iter()
+            .filter(|secret| !secret.is_in_configuration)
+            .map(|secret| secret.path.clone())
+            .collect();
+
+        let read_unit = |name: &str| Unit::read(Path::new("/"), name);
         let mut secrets = files.secrets.iter();
-        let named = secrets.find_map(|secret| unit::of_credential(&secret.path));
-        let unit = Unit::read(Path::new("/"), named.unwrap_or(unit::PACKAGED))?;
-        let is_named = named.is_some();
-        let unit = unit.filter(|unit| is_named || unit.runs(paths));
+        let name = secrets.find_map(|secret| unit::of_credential(&secret.path));
+        let unit = match name.map(read_unit).transpose()?.flatten() {
+            Some(unit) if is_trusted || unit.runs(paths) => Some(unit),
+            // A user who can change the configuration must not escape its unit by naming another.
+            named => read_unit(unit::PACKAGED)?
+                .filter(|unit| unit.runs(paths))
+                .or(named),
+        };
+        let is_run_by_unit = unit.as_ref().is_some_and(|unit| unit.runs(paths));
 
         // Only for the unit's own configuration: a variable could send its PIN to another HSM.
         let mut variables = Vec::new();
-        if let Some(unit) = unit.as_ref().filter(|unit| unit.runs(paths)) {
+        if let Some(unit) = unit.as_ref().filter(|_| is_run_by_unit) {
             variables = unit.variables(environment)?;
+            let mut sources = unit.environment_files().into_iter();
+            is_trusted &= sources.all(only_root_controls_or_can_create);
             files = find_node_files(paths, &environment.with_defaults(variables.clone()));
         }
         Ok(Self {
             files,
             unit,
             variables,
+            is_trusted,
+            callers_files,
+            is_run_by_unit,
         })
     }
 
     fn credentials(&self) -> BTreeMap<PathBuf, PathBuf> {
         let credentials = self.unit.as_ref().map(Unit::credentials);
-        credentials.unwrap_or_default()
+        let mut credentials = credentials.unwrap_or_default();
+        // While the service runs, systemd's copy exists, even if its source does not.
+        credentials.retain(|path, _| !path.exists());
+        credentials
     }
 
     fn redirect_credentials(&self) {
@@ -168,7 +220,12 @@ impl Service {
     /// The account to continue with, or `None` if this process already matches the server's.
     fn account(&self, accounts: &Accounts) -> Result<Option<Account>, String> {
         let Some(data_dir) = &self.files.data_dir else {
-            return Ok(None);
+            // Nor must that user keep root's privileges by removing the storage stanza.
+            let unit = self
+                .unit
+                .as_ref()
+                .filter(|_| self.is_run_by_unit && !self.is_trusted);
+            return unit.map(|unit| accounts.of_unit(unit)).transpose();
         };
         let owner = fs::metadata(data_dir).ok();
         let owner = owner.map(|metadata| accounts.owner(metadata.uid(), metadata.gid()));
@@ -192,20 +249,29 @@ impl Service {
         }
     }
 
+    /// A file or directory of the configuration that `account` cannot read.
+    fn unreadable_configuration(&self, account: &Account) -> Option<&PathBuf> {
+        let find = || {
+            set_thread_identity(account).ok()?;
+            let mut paths = self.files.configuration.iter();
+            paths.find(|path| File::open(path).is_err())
+        };
+        std::thread::scope(|scope| scope.spawn(find).join().ok().flatten())
+    }
+
     /// Replaces this process. After an error, the thread may have lost some of its privileges.
     fn execute_as(&self, account: &Account) -> io::Result<Infallible> {
         let mut handover = Handover::default();
         let mut sources = self.credentials();
-        let configuration = &self.files.configuration;
-        let is_trusted = configuration.iter().all(|path| only_root_controls(path));
         for secret in &self.files.secrets {
             let path = &secret.path;
+            let is_callers = self.callers_files.contains(path);
             if !sources.contains_key(path)
-                && (is_trusted || !secret.is_in_configuration)
+                && (self.is_trusted || is_callers)
                 && only_root_controls(path)
             {
                 sources.insert(path.clone(), path.clone());
-                if secret.is_in_configuration {
+                if !is_callers {
                     handover.server_files.push(path.clone());
                 }
             }
@@ -252,7 +318,11 @@ fn drop_privileges(account: &Account) -> io::Result<()> {
     };
     let _ = process::setrlimit(Resource::Memlock, unlimited);
     process::umask(Mode::RWXG | Mode::RWXO);
+    set_thread_identity(account)
+}
 
+/// Affects only the calling thread.
+fn set_thread_identity(account: &Account) -> io::Result<()> {
     let groups: Vec<Gid> = account.groups.iter().copied().map(Gid::from_raw).collect();
     let (uid, gid) = (Uid::from_raw(account.uid), Gid::from_raw(account.gid));
     thread::set_no_new_privs(true)?;
@@ -262,16 +332,26 @@ fn drop_privileges(account: &Account) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether `path` exists, and no other user can change it or make it lead to another file.
+/// Whether reading `path` consumes it, as with `-config=<(…)`.
+fn is_pipe(path: &Path) -> bool {
+    path.exists() && !path.is_file() && !path.is_dir()
+}
+
+/// [`only_root_controls`], for a file that may be missing.
+fn only_root_controls_or_can_create(path: &Path) -> bool {
+    let mut steps = path.ancestors();
+    let nearest = steps.find(|step| step.symlink_metadata().is_ok());
+    nearest.is_some_and(only_root_controls)
+}
+
+/// Whether `path` exists, and no other user can change it or make it lead to another file. A sticky
+/// directory does not suffice: others can add files to it, and links to root's files.
 fn only_root_controls(path: &Path) -> bool {
-    const STICKY: u32 = 0o1000;
     let is_controlled = |step: &Path| match step.symlink_metadata() {
         Ok(metadata) if metadata.uid() != 0 => false,
         Ok(metadata) if metadata.is_symlink() => fs::read_link(step)
             .is_ok_and(|target| only_root_controls(&step.with_file_name(".").join(target))),
-        Ok(metadata) => {
-            metadata.mode() & 0o022 == 0 || (metadata.is_dir() && metadata.mode() & STICKY != 0)
-        }
+        Ok(metadata) => metadata.mode() & 0o022 == 0,
         Err(_) => false,
     };
     // A loop of links does not exist, so the recursion ends.
@@ -289,13 +369,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let open = dir.path().join("open");
         fs::create_dir(&open).unwrap();
-        fs::set_permissions(&open, fs::Permissions::from_mode(0o777)).unwrap();
+        fs::set_permissions(&open, fs::Permissions::from_mode(0o1777)).unwrap();
         symlink("/etc/passwd", open.join("pin")).unwrap();
         symlink("open/pin", dir.path().join("indirect")).unwrap();
         symlink("loop", dir.path().join("loop")).unwrap();
         for name in ["open/pin", "indirect", "loop", "missing"] {
             assert!(!only_root_controls(&dir.path().join(name)), "{name}");
         }
+        assert!(!only_root_controls_or_can_create(&open.join("missing")));
     }
 
     #[test]

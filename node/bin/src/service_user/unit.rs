@@ -136,6 +136,14 @@ impl Unit {
         credentials
     }
 
+    /// The files of `EnvironmentFile`, which may not exist.
+    pub(super) fn environment_files(&self) -> Vec<&Path> {
+        let settings = self.values("EnvironmentFile").into_iter();
+        settings
+            .map(|setting| Path::new(setting.trim_start_matches('-')))
+            .collect()
+    }
+
     /// The variables of `Environment` and `EnvironmentFile` that `caller` does not have.
     pub(super) fn variables(&self, caller: &Environment) -> Result<Vec<(String, String)>, String> {
         // `None` for a value with escapes or specifiers.

@@ -29,6 +29,11 @@ passes "$COMMAND"
 sed -i 's#/run/credentials/strongroom.service#/etc/strongroom#' $config
 passes "$COMMAND"
 prints "the server's user cannot read /etc/strongroom/hsm-pin"
+install -o strongroom /dev/null /etc/strongroom/variables
+echo VAULT_HSM_PIN=file:///etc/strongroom/hsm-pin >/etc/strongroom/variables
+printf '%s\n' '[Service]' EnvironmentFile=/etc/strongroom/variables >/etc/systemd/system/strongroom.service.d/3.conf
+fails "$COMMAND" 'hsm-pin cannot be read: Permission denied'
+rm /etc/systemd/system/strongroom.service.d/3.conf
 chown strongroom $config
 fails "$COMMAND" 'hsm-pin cannot be read: Permission denied'
 passes "VAULT_HSM_PIN=file:///etc/strongroom/hsm-pin $COMMAND"
