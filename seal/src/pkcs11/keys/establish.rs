@@ -8,8 +8,7 @@
 //!   error has proved lasting (`wait`). It is tried once more when the next mechanism works.
 //! - An error that does not say that the token lacks a feature never leads to RSA, to RSA without an
 //!   HMAC key, or to a shorter key.
-//! - Every fallback and weakness is a warning. With `strict`, a fallback to another mechanism and a
-//!   weakness are errors.
+//! - Every fallback and weakness is a warning, or with `strict` an error.
 //! - Nothing is deleted here. What is generated is recorded for that (`generated`).
 
 use std::time::Instant;
@@ -433,6 +432,14 @@ impl Establisher<'_> {
             )));
         }
 
+        let generation_warnings = self.generation_warnings(&key, &handles);
+        if self.request.is_strict && !generation_warnings.is_empty() {
+            return Err(misconfigured_fault(format!(
+                "strict forbids fallbacks, and {}; create the key with the vendor's tool",
+                generation_warnings.join("; ")
+            )));
+        }
+
         if self.is_fallback(&key) {
             let consequence = match key.mechanism {
                 Mechanism::RsaOaep => ", which rules out direct seal wrap",
@@ -446,7 +453,7 @@ impl Establisher<'_> {
             ));
         }
         warnings.extend(weaknesses);
-        warnings.extend(self.generation_warnings(&key, &handles));
+        warnings.extend(generation_warnings);
         Ok(EstablishedPart {
             key,
             capabilities,
