@@ -4,7 +4,7 @@ use crate::{
     common::{TOKEN, Token, block_on, establish, eventually, isolated, until},
     isolation,
 };
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use serde_json::json;
 use std::time::Duration;
 use strongroom_seal::{
@@ -96,6 +96,89 @@ fn a_key_that_does_not_encrypt_is_reported() {
             token.order("");
             eventually(async || hsm.prove_part(config.active().unwrap()).await).await;
         });
+    });
+}
+
+#[test]
+fn a_measurement_survives_a_change_of_the_iv_method() {
+    isolated(
+        "a_measurement_survives_a_change_of_the_iv_method",
+        |token| {
+            block_on(async {
+                let hsm = Hsm::start(token.chaos_config()).unwrap();
+                let config = establish(&hsm).await.unwrap();
+
+                for order in ["", "gcm appended 16", "gcm written", ""] {
+                    token.order(order);
+                    let measured = hsm.capabilities(config.active().unwrap()).await.unwrap();
+                    assert_eq!(measured.max_input_bytes, 8192, "{order}");
+                }
+            });
+        },
+    );
+}
+
+#[test]
+fn opening_waits_for_a_reconnection() {
+    isolated("opening_waits_for_a_reconnection", |token| {
+        block_on(async {
+            let hsm = Hsm::start(token.chaos_config()).unwrap();
+            let config = establish(&hsm).await.unwrap();
+            let stored = hsm.wrap_core("p", b"value").await.unwrap();
+            let mut health = hsm.subscribe().unwrap();
+            let contexts = token.calls("C_Initialize");
+
+            // CKR_USER_NOT_LOGGED_IN, for the read and for the proof after the new login. The
+            // connector then pauses before it reinitializes the module.
+            token.order("rv 0x101 C_DecryptInit 2");
+            let reopen = async {
+                health.changed().await.unwrap();
+                hsm.reopen(&config).await
+            };
+            let (read, reopened) = join(hsm.unwrap_core("p", &stored), reopen).await;
+            assert_eq!(&*read.unwrap(), b"value");
+            reopened.unwrap();
+            assert_eq!(token.calls("C_Initialize"), contexts + 1);
+        });
+    });
+}
+
+/// Makes every encryption fail with `code`, which calls for a new login.
+fn refuse_encryption(token: &Token, code: &str) {
+    block_on(async {
+        let hsm = Hsm::start(token.chaos_config()).unwrap();
+        let config = establish(&hsm).await.unwrap();
+        let stored = hsm.wrap_core("p", b"value").await.unwrap();
+        let logins = token.calls("C_Login");
+
+        token.order(&format!("rv {code} C_EncryptInit"));
+        eventually(async || hsm.cannot_encrypt(&config).then_some(()).ok_or("healthy")).await;
+        for _ in 0..4 {
+            assert!(hsm.wrap_core("p", b"value").await.is_err());
+        }
+        assert_eq!(&*hsm.unwrap_core("p", &stored).await.unwrap(), b"value");
+        assert_eq!(token.calls("C_Login"), logins + 1);
+
+        // A login that is really lost is still renewed.
+        token.order("close");
+        hsm.wrap_core("p", b"value").await.unwrap();
+        assert_eq!(token.calls("C_Login"), logins + 2);
+    });
+}
+
+#[test]
+fn a_login_code_for_encryption_costs_one_login() {
+    isolated("a_login_code_for_encryption_costs_one_login", |token| {
+        // CKR_USER_NOT_LOGGED_IN.
+        refuse_encryption(&token, "0x101");
+    });
+}
+
+#[test]
+fn a_session_code_for_encryption_costs_one_login() {
+    isolated("a_session_code_for_encryption_costs_one_login", |token| {
+        // CKR_KEY_HANDLE_INVALID.
+        refuse_encryption(&token, "0x60");
     });
 }
 

@@ -23,6 +23,8 @@ use crate::{
 pub(crate) struct HsmConnection {
     /// Incremented for each connection. Failure reports about an older connection are ignored.
     pub(crate) generation: u64,
+    /// The generation of the first connection with this login.
+    pub(crate) login_generation: u64,
     /// Incremented for each C_Initialize. Sessions of an older context are invalid.
     pub(crate) context_id: u64,
     pub(crate) pkcs11: Pkcs11,

@@ -95,6 +95,8 @@ pub(crate) struct HsmConnector {
     /// still be running.
     call_lock: Arc<Mutex<()>>,
     lost_logins: VecDeque<Instant>,
+    /// Commands that wait, as calls do, for the next connection.
+    held_commands: Vec<ConnectorCommand>,
     pin_guard: PinGuard,
     /// Number of failed attempts since the connection was lost.
     failures: u32,
@@ -148,6 +150,7 @@ impl HsmConnector {
             locking: ModuleLocking::ByModule,
             call_lock: Arc::default(),
             lost_logins: VecDeque::new(),
+            held_commands: Vec::new(),
             failures: 0,
             seed_sink,
             last_seeded: Instant::now(),
@@ -158,7 +161,12 @@ impl HsmConnector {
     pub(crate) fn run(mut self) {
         let mut stop = matches!(self.reconnect(None), WaitOutcome::ShutDown);
         while !stop {
-            let inbox = self.shared.take_inbox(POLL_INTERVAL);
+            let timeout = if self.held_commands.is_empty() {
+                POLL_INTERVAL
+            } else {
+                Duration::ZERO
+            };
+            let inbox = self.shared.take_inbox(timeout);
             stop = match (
                 inbox.is_stop_requested || self.are_all_handles_dropped(),
                 inbox.connection_failure,
@@ -170,7 +178,7 @@ impl HsmConnector {
                 // Not by generation: a report that races with the installation of a connection may
                 // close the gate of the new one.
                 (false, Some(broken)) if self.shared.gate.current_connection().is_none() => {
-                    self.reject_commands(inbox.commands);
+                    self.hold_or_reject(inbox.commands);
                     matches!(self.reconnect(Some(broken)), WaitOutcome::ShutDown)
                 }
                 (false, _) => self
@@ -259,13 +267,13 @@ impl HsmConnector {
         doubled.min(cap).mul_f64(rand::random_range(0.5..1.5))
     }
 
-    /// Waits for `duration`, and rejects any commands that arrive meanwhile.
+    /// Waits for `duration`, and holds or rejects any commands that arrive meanwhile.
     fn wait(&mut self, duration: Duration) -> WaitOutcome {
         let deadline = Instant::now() + duration;
         loop {
             let remaining = deadline.saturating_duration_since(Instant::now());
             let inbox = self.shared.take_inbox(remaining.min(POLL_INTERVAL));
-            self.reject_commands(inbox.commands);
+            self.hold_or_reject(inbox.commands);
             if inbox.is_stop_requested || self.are_all_handles_dropped() {
                 if let Some(done) = inbox.shutdown_reply {
                     self.shared.shut_down(done);
@@ -278,8 +286,13 @@ impl HsmConnector {
         }
     }
 
-    fn reject_commands(&self, commands: Vec<ConnectorCommand>) {
-        for ConnectorCommand::Open { reply, .. } in commands {
+    /// Holds `commands` while the gate holds calls. Otherwise rejects them, and those held earlier.
+    fn hold_or_reject(&mut self, commands: Vec<ConnectorCommand>) {
+        self.held_commands.extend(commands);
+        if self.shared.gate.latest_connection().is_some() {
+            return;
+        }
+        for ConnectorCommand::Open { reply, .. } in self.held_commands.drain(..) {
             // The caller may have stopped waiting.
             let _ = reply.send(Err(self.shared.call_error()));
         }
@@ -382,6 +395,7 @@ impl HsmConnector {
             token.has_low_session_limit || self.locking == ModuleLocking::ByCaller;
         let mut conn = HsmConnection {
             generation: self.generation + 1,
+            login_generation: self.generation + 1,
             context_id: self.context_id,
             pkcs11: module.clone(),
             single_part: self.single_part,
@@ -480,15 +494,16 @@ impl HsmConnector {
         self.shared.set_connector_in_module(true);
     }
 
-    /// Executes `commands`. Returns the outcome of the last reconnect, if a command lost the
-    /// connection.
+    /// Executes the held commands, and then `commands`. Returns the outcome of the last reconnect, if
+    /// a command lost the connection.
     fn handle_commands(&mut self, commands: Vec<ConnectorCommand>) -> Option<WaitOutcome> {
         let mut wait_outcome = None;
+        let held = std::mem::take(&mut self.held_commands);
         for ConnectorCommand::Open {
             config,
             search,
             reply,
-        } in commands
+        } in held.into_iter().chain(commands)
         {
             if reply.is_closed() {
                 continue;
@@ -507,10 +522,11 @@ impl HsmConnector {
 
     /// Finds, proves and pins the keys of `config`.
     fn open(&mut self, config: &SealConfig, search: KeySearch) -> Result<(), HsmError> {
+        // A worker may have begun to hold calls since the inbox was read.
         let current = self
             .shared
             .gate
-            .current_connection()
+            .latest_connection()
             .ok_or_else(|| self.shared.call_error())?;
         if search == KeySearch::UnlessPinned
             && self.pinned_config.as_ref() == Some(config)
@@ -591,6 +607,7 @@ impl HsmConnector {
         let _guard = current.acquire_call_lock();
         Ok(HsmConnection {
             generation: self.generation + 1,
+            login_generation: current.login_generation,
             context_id: current.context_id,
             pkcs11: current.pkcs11.clone(),
             single_part: current.single_part,

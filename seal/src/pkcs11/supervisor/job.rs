@@ -46,6 +46,11 @@ impl HsmJob {
             task: Box::new(task),
         }
     }
+
+    /// Whether the job encrypts with one of the connection's open keys.
+    pub(crate) fn is_encryption(&self) -> bool {
+        self.key_use.is_some_and(|key_use| !key_use.is_decrypt())
+    }
 }
 
 /// Decrypts the active key's canary or, if no key is open, queries the session. A failure is only

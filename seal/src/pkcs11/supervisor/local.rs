@@ -121,7 +121,8 @@ impl InProcessModule {
     }
 
     pub(crate) async fn capabilities(&self, version: u32) -> Result<KeyCapabilities, HsmError> {
-        self.call(trial::DEADLINE_FACTOR, None, move |conn, _| {
+        let key_use = Some(SealKeyUse::Encrypt(version));
+        self.call(trial::DEADLINE_FACTOR, key_use, move |conn, _| {
             let key = conn.key(version).ok_or(HsmError::KeyUnknown { version })?;
             trial::measure(conn, &key.handles, MAX_WHOLE_VALUE_BYTES)
         })

@@ -149,6 +149,9 @@ pub(crate) struct SupervisorState {
     /// When the last probe started, or the last connection was installed.
     pub(crate) last_probe: Mutex<Instant>,
     pub(crate) encryption_probe: Arc<EncryptionProbe>,
+    /// The `login_generation` under which an encryption was refused with a session or login code,
+    /// unless one has succeeded since.
+    pub(crate) refused_encryption_login: Mutex<Option<u64>>,
     /// How often the connection was replaced without a change of health.
     interruptions: AtomicU64,
     started: Instant,
@@ -168,6 +171,7 @@ impl SupervisorState {
     ) -> Self {
         Self {
             encryption_probe: Arc::new(EncryptionProbe::new(config.call_deadline)),
+            refused_encryption_login: Mutex::default(),
             interruptions: AtomicU64::new(0),
             config,
             pin: Mutex::new(Some(pin)),

@@ -10,6 +10,8 @@
 //!   return code, the cause could also be a different key or a broken HSM.
 //! - A job that finds the sessions or the login lost, or the encryption method changed, runs once
 //!   more on the next connection.
+//! - If a new login has not cured a failing encryption, encryptions cause no more logins while the
+//!   canary decrypts. Otherwise the limit on lost logins would stop reads too.
 //! - A probe (the periodic decryption of the canary) that is due runs before queued jobs, so that
 //!   load cannot delay it.
 //!
@@ -42,6 +44,7 @@ use crate::{
         proof::{ProvingCipher, check_key, is_failed_decryption},
         trial,
     },
+    sync::lock,
 };
 
 /// How long a worker encrypts chunks for direct seal wrap before it proves the key in its own
@@ -206,6 +209,9 @@ impl HsmWorker {
         loop {
             let Err(fault) = self.run_once(conn, job) else {
                 self.shared.record_success();
+                if job.is_encryption() {
+                    *lock(&self.shared.refused_encryption_login) = None;
+                }
                 return Ok(());
             };
             self.close_session();
@@ -283,6 +289,17 @@ impl HsmWorker {
             },
             Pkcs11ErrorClass::Session if is_first_attempt => HsmRetryDecision::Retry,
             Pkcs11ErrorClass::Session | Pkcs11ErrorClass::Login | Pkcs11ErrorClass::Pin => {
+                if class != Pkcs11ErrorClass::Pin
+                    && job.is_encryption()
+                    && self.record_refused_encryption(conn)
+                {
+                    return match self.check_canary(conn, job, &error) {
+                        Err(fault) => self.handle_failed_canary(conn, fault),
+                        // The login may have been lost, and renewed before the canary was decrypted.
+                        Ok(()) if is_first_attempt => HsmRetryDecision::Retry,
+                        Ok(()) => HsmRetryDecision::Fail(into_hsm_error(error.into()).into()),
+                    };
+                }
                 let failure = ConnectionFailure {
                     recovery: recovery_for(class),
                     is_login_lost: class == Pkcs11ErrorClass::Login,
@@ -291,6 +308,13 @@ impl HsmWorker {
                 self.report_failure(failure, describe_pkcs11_error(&error))
             }
         }
+    }
+
+    /// Records that an encryption has failed with a code that calls for a new login. Returns whether
+    /// they have failed since before the login of `conn`, so that another login would not help.
+    fn record_refused_encryption(&self, conn: &HsmConnection) -> bool {
+        let mut first = lock(&self.shared.refused_encryption_login);
+        *first.get_or_insert(conn.login_generation) < conn.login_generation
     }
 
     /// Uses the canary to distinguish a failure of the HSM from a failure of only this operation.
