@@ -264,6 +264,51 @@ fn a_watch_reports_each_outage() {
 }
 
 #[test]
+fn a_watch_tells_a_key_search_from_a_login() {
+    isolated("a_watch_tells_a_key_search_from_a_login", |token| {
+        let options = quick();
+        // The first outage ends with an encryption by the usual method, which then changes.
+        let mut orders = ["close", "gcm written"].into_iter();
+        let mut progress = |line: &str| {
+            if line.starts_with("Watching") || line.starts_with("At ") {
+                match orders.next() {
+                    Some(order) => token.order(order),
+                    None => options.stop.store(true, Ordering::Relaxed),
+                }
+            }
+        };
+        let limit = Some(Duration::from_secs(30));
+        let watch = qualify::watch(token.chaos_config(), &options, limit, &mut progress);
+        let report = block_on(watch).unwrap();
+
+        let outages = report.watch.unwrap().outages;
+        let recoveries: Vec<_> = outages.iter().map(|outage| outage.recovery).collect();
+        let expected = [Recovery::NewLogin, Recovery::NewKeySearch];
+        assert_eq!(recoveries, expected.map(Some));
+    });
+}
+
+#[test]
+fn a_failed_generation_leads_to_the_existing_key() {
+    isolated("a_failed_generation_leads_to_the_existing_key", |token| {
+        token.make_aes("seal", "01");
+        // CKR_GENERAL_ERROR and CKR_DEVICE_ERROR.
+        for code in ["0x5", "0x30"] {
+            token.order(&format!("rv {code} C_GenerateKey"));
+            let config = HsmConfig {
+                call_deadline: Duration::from_millis(500),
+                ..token.chaos_config()
+            };
+            let options = quick();
+            let stop = || options.stop.store(true, Ordering::Relaxed);
+            let report = run_with(config, &options, "Testing: Direct", stop);
+            assert_eq!(answers(&report)[..2], [Some(true); 2]);
+            assert!(report.failures[0].starts_with("generating a key"));
+        }
+    });
+}
+
+#[test]
 fn only_the_same_key_answers_a_challenge() {
     isolated("only_the_same_key_answers_a_challenge", |token| {
         block_on(async {

@@ -29,6 +29,8 @@ use crate::{serve::ConfigFlags, service_user};
 const EXIT_INCOMPLETE: u8 = 1;
 const EXIT_ANSWER_IS_NO: u8 = 2;
 const EXIT_SECOND_INTERRUPT: i32 = 130;
+const RESET_HINT: &str = "If the PIN guard must be reset, run this command once with \
+                          -reset-pin-guard: seal-reset-pin-guard resets only a node's guard.";
 
 /// `operator hsm qualify`.
 #[derive(Args)]
@@ -88,15 +90,17 @@ impl QualifyCommand {
         // Also for a challenge: a login that a signal cuts short has an unknown outcome.
         let stop = catch_signals()?;
         let config = in_process_hsm_config(&target.seal);
+        let has_slot = config.slot.is_some();
+        let failed = |error: HsmError| failure(&error, has_slot);
         if self.new_challenge {
             let challenge = Box::pin(qualify::create_challenge(config))
                 .await
-                .map_err(failure)?;
+                .map_err(failed)?;
             return print(cx, &challenge, &json!({"challenge": challenge}));
         }
         if let Some(challenge) = &self.challenge {
             let answer = Box::pin(qualify::answer_challenge(config, challenge)).await;
-            return print_answer(cx, &answer.map_err(failure)?);
+            return print_answer(cx, &answer.map_err(failed)?);
         }
 
         let mut options = Options {
@@ -119,7 +123,7 @@ impl QualifyCommand {
             options.sample_duration = self.duration.unwrap_or(options.sample_duration);
             Box::pin(qualify::qualify(config, &options, &mut progress)).await
         };
-        print_report(cx, &report.map_err(failure)?)
+        print_report(cx, &report.map_err(failed)?)
     }
 }
 
@@ -142,12 +146,16 @@ fn catch_signals() -> Result<Arc<AtomicBool>, CliError> {
     Ok(stop)
 }
 
-/// The PIN guard's advice names a command that knows only a node's guard.
-fn failure(error: HsmError) -> CliError {
-    CliError::Local(error.to_string().replace(
-        "`strongroom operator seal-reset-pin-guard`",
-        "this command once with -reset-pin-guard",
-    ))
+/// Adds a hint to the errors that the PIN guard may cause, because its advice names a command that
+/// knows only a node's guard. With `has_slot`, it also refuses a slot that holds another token.
+fn failure(error: &HsmError, has_slot: bool) -> CliError {
+    let may_be_guard = matches!(error, HsmError::PinRefused { .. })
+        || (has_slot && matches!(error, HsmError::Misconfigured { .. }));
+    CliError::Local(if may_be_guard {
+        format!("{error}\n{RESET_HINT}")
+    } else {
+        error.to_string()
+    })
 }
 
 fn print(

@@ -26,6 +26,7 @@ use super::{
     attributes::read_strength,
     conn::{HsmConnection, SessionAccess},
     crypto::KeyHandles,
+    diagnosis::{DiagnosedFault, Diagnosis},
     find::{KeyObjectKind, KeySearchResult, SearchById, find_objects, locate, missing_key},
     generate::{self, KeyPairKind, KeyPairUse, SecretKeyKind},
     generated::{GeneratedKey, GeneratedKeys, describe_kind},
@@ -38,8 +39,8 @@ use crate::{
     capabilities::{KeyCapabilities, KeyStrength, KeyWeakness},
     config::{CAPABILITIES_LEVEL, KeyOrigin, SealKey},
     error::{
-        HsmError, HsmFault, Pkcs11ErrorClass, classify, describe_pkcs11_error, misconfigured_fault,
-        unavailable,
+        HsmError, HsmFault, Pkcs11ErrorClass, classify, describe_pkcs11_error, misconfigured,
+        misconfigured_fault, unavailable,
     },
     mechanism::Mechanism,
     pkcs11::config::HsmConfig,
@@ -86,6 +87,7 @@ struct Rejection {
     step: FailedStep,
     /// Whether the error could also mean that the HSM is failing.
     is_ambiguous: bool,
+    diagnosis: Diagnosis,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -110,7 +112,7 @@ pub(crate) struct Establisher<'a> {
 
 impl Establisher<'_> {
     /// Ensures that the key of the intent exists and works; see [`crate::hsm::Hsm::establish`].
-    pub(crate) fn run(mut self) -> Result<EstablishedPart, HsmFault> {
+    pub(crate) fn run(mut self) -> Result<EstablishedPart, DiagnosedFault> {
         let (session, conn, config) = (self.session, self.conn, self.config);
         self.generated.begin(self.request.attempt);
         let intent = &provision::refresh_intent(session, conn, config, &self.request.intent)?;
@@ -137,32 +139,37 @@ impl Establisher<'_> {
                         reason: describe(&fault),
                         step: FailedStep::ObtainHmac,
                         is_ambiguous: false,
+                        diagnosis: Diagnosis::default(),
                     });
                     continue;
                 }
-                Err(fault) => return Err(fault),
+                Err(fault) => return Err(fault.into()),
             };
             if self.request.is_strict && self.is_fallback(&intent) {
                 return Err(misconfigured_fault(format!(
                     "strict forbids the fallback to {} ({}); set mechanism to choose it",
                     mechanism.name(),
                     describe_rejections(&rejections),
-                )));
+                ))
+                .into());
             }
             provision::reject_foreign_keys(session, &intent, SearchById::from_config(config))?;
 
             match self.try_mechanism(intent)? {
-                Ok(tested) => return self.finish(tested, &rejections),
+                Ok(tested) => return Ok(self.finish(tested, &rejections)?),
                 Err(rejection) => rejections.push(rejection),
             }
         }
 
-        Err(misconfigured_fault(format!(
+        let error = misconfigured(format!(
             "the key labeled `{}` cannot be used ({}); {}, then try again",
             intent.label,
             describe_rejections(&rejections),
             self.advice(&rejections),
-        )))
+        ));
+        let diagnoses = rejections.iter().map(|rejection| rejection.diagnosis);
+        let diagnosis = diagnoses.fold(Diagnosis::default(), Diagnosis::merge);
+        Err(DiagnosedFault::new(error, diagnosis))
     }
 
     /// Whether the mechanism of `key` is neither the preferred one nor the operator's choice.
@@ -179,16 +186,16 @@ impl Establisher<'_> {
     fn try_mechanism(
         &mut self,
         mut intent: SealKey,
-    ) -> Result<Result<TestedKey, Rejection>, HsmFault> {
+    ) -> Result<Result<TestedKey, Rejection>, DiagnosedFault> {
         let mut deadline = self.wait_deadline(self.started, 1);
         if let KeySearchResult::Incomplete { has_key, has_hmac } = self.locate(&intent)? {
             let may_generate = intent.origin == KeyOrigin::Generated;
             if !has_key && !may_generate {
-                return Err(missing_key(&intent.label, ", which existed earlier"));
+                return Err(missing_key(&intent.label, ", which existed earlier").into());
             }
             if !has_hmac && !may_generate && !self.config.generate_key {
                 let label = intent.hmac_label.as_deref().unwrap_or_default();
-                return Err(missing_key(label, " for the HMAC that CBC needs"));
+                return Err(missing_key(label, " for the HMAC that CBC needs").into());
             }
 
             let kind = KeyObjectKind::for_mechanism(intent.mechanism);
@@ -359,7 +366,12 @@ impl Establisher<'_> {
         intent: SealKey,
         step: FailedStep,
         fault: HsmFault,
-    ) -> Result<Rejection, HsmFault> {
+    ) -> Result<Rejection, DiagnosedFault> {
+        let diagnosis = Diagnosis {
+            may_need_other_hash: step == FailedStep::UseKey
+                && intent.mechanism == Mechanism::RsaOaep,
+            ..Diagnosis::of(&fault)
+        };
         let is_module_fault = matches!(fault, HsmFault::Module(_));
         match trial::unsupported_reason(&fault) {
             Some(reason) => Ok(Rejection {
@@ -367,16 +379,19 @@ impl Establisher<'_> {
                 reason,
                 step,
                 is_ambiguous: is_module_fault && !has_class(&fault, Pkcs11ErrorClass::Config),
+                diagnosis,
             }),
-            None if is_module_fault => Err(unavailable(format!(
-                "the key labeled `{}` could not be created and used within {} s ({}); try again, \
+            None if is_module_fault => Err(DiagnosedFault::new(
+                unavailable(format!(
+                    "the key labeled `{}` could not be created and used within {} s ({}); try again, \
                  and raise call_deadline if the HSM is slow to replicate keys",
-                intent.label,
-                self.started.elapsed().as_secs(),
-                describe(&fault),
-            ))
-            .into()),
-            None => Err(fault),
+                    intent.label,
+                    self.started.elapsed().as_secs(),
+                    describe(&fault),
+                )),
+                diagnosis,
+            )),
+            None => Err(fault.into()),
         }
     }
 

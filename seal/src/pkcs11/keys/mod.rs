@@ -4,6 +4,7 @@
 pub(crate) mod attributes;
 pub(crate) mod conn;
 pub(crate) mod crypto;
+pub(crate) mod diagnosis;
 pub(crate) mod establish;
 pub(crate) mod find;
 pub(crate) mod generate;

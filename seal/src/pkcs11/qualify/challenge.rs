@@ -94,10 +94,10 @@ pub async fn answer_challenge(
 
     let reason = match proved {
         Ok(()) => return Ok(ChallengeAnswer::SameKey),
-        Err(StepError::Unsupported(HsmError::KeyForeign { label })) => {
+        Err(StepError::Unsupported(HsmError::KeyForeign { label }, _)) => {
             format!("the key labeled `{label}` does not decrypt the challenge")
         }
-        Err(StepError::Unsupported(HsmError::KeyMissing { label, .. })) => {
+        Err(StepError::Unsupported(HsmError::KeyMissing { label, .. }, _)) => {
             format!("the HSM has no key of the challenge's type labeled `{label}`")
         }
         Err(error) => return Err(into_error(error)),
@@ -148,7 +148,7 @@ fn checksum(json: &[u8]) -> Vec<u8> {
 
 fn into_error(error: StepError) -> HsmError {
     match error {
-        StepError::Unsupported(error) | StepError::Inconclusive(error) => error,
+        StepError::Unsupported(error, _) | StepError::Inconclusive(error, _) => error,
         StepError::Interrupted => unavailable(error.reason()),
     }
 }

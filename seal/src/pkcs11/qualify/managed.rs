@@ -38,7 +38,7 @@ pub(super) async fn test(
     ManagedKeyTest {
         was_generated: match &generated {
             Ok(_) => true,
-            Err(error) => !error.is_failed_generation(),
+            Err(error) => !error.diagnosis().is_failed_generation,
         },
         outcome: match generated {
             Ok(key) => use_key(token, key).await,
@@ -97,13 +97,13 @@ async fn use_key(
         HsmKeyType::Rsa(bits) => {
             let paddings = match (sign(false).await, sign(true).await) {
                 (Ok(()), Ok(())) => "PKCS#1 v1.5 and PSS".to_owned(),
-                (Ok(()), Err(error @ StepError::Unsupported(_))) => {
+                (Ok(()), Err(error @ StepError::Unsupported(..))) => {
                     format!("PKCS#1 v1.5, but not PSS ({})", error.reason())
                 }
-                (Err(error @ StepError::Unsupported(_)), Ok(())) => {
+                (Err(error @ StepError::Unsupported(..)), Ok(())) => {
                     format!("PSS, but not PKCS#1 v1.5 ({})", error.reason())
                 }
-                (Ok(()) | Err(StepError::Unsupported(_)), Err(error)) | (Err(error), _) => {
+                (Ok(()) | Err(StepError::Unsupported(..)), Err(error)) | (Err(error), _) => {
                     return Err(error);
                 }
             };

@@ -249,7 +249,9 @@ pub enum Recovery {
     Waiting,
     /// A new session.
     NewSession,
-    /// A new login or, after a change of IV handling, a new search for the key.
+    /// A new search for the key with the same login, as after a change of IV handling.
+    NewKeySearch,
+    /// A new login.
     NewLogin,
     /// C_Finalize, C_Initialize and a new login.
     Reinitialization,

@@ -177,7 +177,7 @@ impl<'a> Run<'a> {
             .token
             .step(|_, session| scratch::find_leftovers(session));
         let (leftovers, is_complete) = match search.await {
-            Err(StepError::Unsupported(_)) => (Vec::new(), false),
+            Err(StepError::Unsupported(..)) => (Vec::new(), false),
             outcome => outcome?,
         };
         self.report.leftover_keys = leftovers;
@@ -195,9 +195,9 @@ impl<'a> Run<'a> {
             (self.progress)(&format!("Generating temporary keys labeled {prefix}*"));
             let scratch = Some(&mut self.scratch);
             match seal_key::select(&self.token, scratch, &mut self.report.trials).await {
-                Err(StepError::Unsupported(error)) => generation_error = Some(error),
+                Err(error @ StepError::Unsupported(..)) => generation_error = Some(error),
                 // A token may refuse to generate keys with a code that also means an outage.
-                Err(error) if error.is_failed_generation() => {
+                Err(error) if error.diagnosis().is_failed_generation => {
                     let key = self
                         .select_existing_key()
                         .await
@@ -210,11 +210,13 @@ impl<'a> Run<'a> {
         }
 
         match (self.select_existing_key().await, generation_error) {
-            (Err(StepError::Unsupported(_)), Some(error)) if !self.has_configured_key().await? => {
-                Err(StepError::Unsupported(error))
+            (Err(StepError::Unsupported(..)), Some(error))
+                if !self.has_configured_key().await? =>
+            {
+                Err(error)
             }
             (outcome, Some(error)) => {
-                let reason = StepError::Unsupported(error).reason();
+                let reason = error.reason();
                 self.note(&format!(
                     "the configured key was tested, because no generated key works: {reason}"
                 ));
@@ -246,7 +248,7 @@ impl<'a> Run<'a> {
         let spec = SealKeySpec::from_config(&config, FIRST_KEY_VERSION);
         match seal_key::plan(&self.token, config, spec).await {
             Ok(intent) => Ok(intent.origin == KeyOrigin::Adopted),
-            Err(StepError::Unsupported(error)) => {
+            Err(StepError::Unsupported(error, _)) => {
                 Ok(matches!(error, HsmError::KeyDuplicate { .. }))
             }
             Err(error) => Err(error),
@@ -313,7 +315,7 @@ impl<'a> Run<'a> {
         let scratch = Some(&mut self.scratch);
         match seal_key::try_mechanism(&self.token, &config, scratch, cbc, trials).await {
             Err(error) if error.ends_run() => Err(error),
-            Err(error @ StepError::Inconclusive(_)) => {
+            Err(error @ StepError::Inconclusive(..)) => {
                 self.note(&format!(
                     "{} was not tested: {}",
                     cbc.name(),
@@ -416,10 +418,10 @@ impl<'a> Run<'a> {
                 HsmKeyType::Rsa(_) | HsmKeyType::Ec(_) | HsmKeyType::Aes => None,
             });
             match test.outcome {
-                Err(StepError::Unsupported(_)) if !is_offered => {
+                Err(StepError::Unsupported(..)) if !is_offered => {
                     self.add_verdict(feature, Some(false), &not_offered);
                 }
-                Err(error @ StepError::Unsupported(_)) if !test.was_generated => {
+                Err(error @ StepError::Unsupported(..)) if !test.was_generated => {
                     let reason = format!(
                         "the token does not generate the key ({}); one from the vendor's tool may \
                          work",
@@ -427,7 +429,7 @@ impl<'a> Run<'a> {
                     );
                     self.add_verdict(feature, None, &reason);
                 }
-                Err(error) if error.is_failed_generation() => {
+                Err(error) if error.diagnosis().is_failed_generation => {
                     self.add_verdict(feature, None, &error.reason());
                     self.continue_after(feature.title(), error)?;
                 }
@@ -475,7 +477,7 @@ impl<'a> Run<'a> {
     ) -> Result<(), StepError> {
         match outcome {
             Ok(shown) => self.add_verdict(feature, Some(true), &shown),
-            Err(error @ StepError::Unsupported(_)) => {
+            Err(error @ StepError::Unsupported(..)) => {
                 self.add_verdict(feature, Some(false), &error.reason());
             }
             Err(error) => return Err(error),

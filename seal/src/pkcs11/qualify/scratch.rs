@@ -90,7 +90,7 @@ impl ScratchKeys {
     /// Returns `error`, as inconclusive if it says that a generated key cannot be found. Such a key
     /// may appear later, so an empty search does not show that it is gone.
     pub(super) fn note_if_invisible(&mut self, error: StepError) -> StepError {
-        let StepError::Unsupported(HsmError::KeyMissing { label, .. }) = &error else {
+        let StepError::Unsupported(HsmError::KeyMissing { label, .. }, _) = &error else {
             return error;
         };
         for key in self.keys.iter_mut().filter(|key| key.label == *label) {

@@ -19,6 +19,7 @@ use crate::{
         keys::{
             attributes,
             conn::{HsmConnection, ResolvedSealKey},
+            diagnosis::Diagnosis,
             establish::{EstablishRequest, Establisher},
             find,
             generated::GeneratedKeys,
@@ -97,9 +98,10 @@ pub(super) async fn select(
     let others = others.filter(|mechanism| Some(*mechanism) != configured);
 
     let mut errors = Vec::new();
-    let mut is_ambiguous = false;
+    let mut diagnosis = Diagnosis::default();
     for mechanism in configured.into_iter().chain(others) {
-        if is_ambiguous && mechanism == Mechanism::RsaOaep {
+        // Initialization gives up an AES mechanism if such a code lasts, but does not turn to RSA.
+        if diagnosis.has_ambiguous_code && mechanism == Mechanism::RsaOaep {
             continue;
         }
         let outcome = try_mechanism(
@@ -110,15 +112,17 @@ pub(super) async fn select(
             trials,
         )
         .await;
-        is_ambiguous |= outcome.as_ref().is_err_and(StepError::is_ambiguous);
         match outcome {
-            Err(StepError::Unsupported(error)) => errors.push((mechanism, error)),
+            Err(StepError::Unsupported(error, found)) => {
+                diagnosis = diagnosis.merge(found);
+                errors.push((mechanism, error));
+            }
             outcome => return outcome,
         }
     }
 
-    let error = StepError::Unsupported(summarize(errors));
-    Err(if is_ambiguous {
+    let error = StepError::Unsupported(summarize(errors), diagnosis);
+    Err(if diagnosis.has_ambiguous_code {
         error.into_inconclusive()
     } else {
         error
@@ -137,7 +141,7 @@ fn summarize(errors: Vec<(Mechanism, HsmError)>) -> HsmError {
         Some(_) | None => others,
     };
     let reasons = shown.into_iter().map(|(mechanism, error)| {
-        let reason = StepError::Unsupported(error).reason();
+        let reason = StepError::from(error).reason();
         format!("{}: {reason}", mechanism.name())
     });
     misconfigured(reasons.collect::<Vec<_>>().join(". "))
@@ -159,13 +163,12 @@ pub(super) async fn try_mechanism(
     };
     let mut outcome = obtain(token, scratch.as_deref_mut(), with_hash(base.rsa_oaep_hash)).await;
     for hash in [OaepHash::Sha256, OaepHash::Sha1] {
-        // Initialization advises another hash when one could help.
         if hash != base.rsa_oaep_hash
-            && let Err(error @ StepError::Unsupported(_)) = &outcome
-            && error.reason().contains("rsa_oaep_hash")
+            && let Err(StepError::Unsupported(_, diagnosis)) = &outcome
+            && diagnosis.may_need_other_hash
         {
             outcome = match obtain(token, scratch.as_deref_mut(), with_hash(hash)).await {
-                Err(StepError::Unsupported(_)) => outcome,
+                Err(StepError::Unsupported(..)) => outcome,
                 other => other,
             };
         }
@@ -173,8 +176,8 @@ pub(super) async fn try_mechanism(
 
     let problem = match &outcome {
         Ok(_) => None,
-        Err(error @ StepError::Unsupported(_)) => Some(error.reason()),
-        Err(StepError::Inconclusive(_) | StepError::Interrupted) => return outcome,
+        Err(error @ StepError::Unsupported(..)) => Some(error.reason()),
+        Err(StepError::Inconclusive(..) | StepError::Interrupted) => return outcome,
     };
     trials.push(MechanismTrial { mechanism, problem });
     outcome
@@ -202,7 +205,7 @@ pub(super) async fn generate_successor(
 ) -> Result<TestedKey, StepError> {
     let spec = SealKeySpec::successor(&key.config, key.record.version + 1);
     match establish(token, Some(scratch), Arc::clone(&key.config), spec).await {
-        Err(error) if error.is_ambiguous() => Err(error.into_inconclusive()),
+        Err(error) if error.diagnosis().has_ambiguous_code => Err(error.into_inconclusive()),
         outcome => outcome,
     }
 }
@@ -218,7 +221,7 @@ async fn establish(
         if intent.origin != KeyOrigin::Generated {
             // Using the key would make it look like this run's own.
             let reason = "the module returns a key for a label that none can have";
-            return Err(StepError::Unsupported(misconfigured(reason)));
+            return Err(misconfigured(reason).into());
         }
         scratch.record(&intent.label, intent.id_bytes().map_err(HsmError::from)?);
         if let Some(label) = &intent.hmac_label {
@@ -234,7 +237,7 @@ async fn establish(
         is_strict: token.options.is_strict,
     };
     let settings = Arc::clone(&config);
-    let step = token.step(move |conn, session| {
+    let step = token.diagnosed_step(move |conn, session| {
         let establisher = Establisher {
             session,
             conn,

@@ -126,6 +126,7 @@ impl Display for Outage {
             None => "not recovered",
             Some(Recovery::Waiting) => "ended by itself",
             Some(Recovery::NewSession) => "ended by a new session",
+            Some(Recovery::NewKeySearch) => "ended by a new search for the key",
             Some(Recovery::NewLogin) => "ended by a new login",
             Some(Recovery::Reinitialization) => "ended by reinitializing the module",
         };

@@ -1,7 +1,7 @@
 //! The connection of a run, and what a failed step says about the token.
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, OnceLock, atomic::Ordering},
     time::{Duration, Instant},
 };
 
@@ -15,7 +15,11 @@ use crate::{
     },
     pkcs11::{
         config::HsmConfig,
-        keys::{conn::HsmConnection, provision::KEYGEN_DEADLINE_FACTOR},
+        keys::{
+            conn::HsmConnection,
+            diagnosis::{DiagnosedFault, Diagnosis},
+            provision::KEYGEN_DEADLINE_FACTOR,
+        },
         supervisor::local::InProcessModule,
     },
     secret::SecretString,
@@ -28,9 +32,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug)]
 pub(super) enum StepError {
     /// The token responds, and cannot do this.
-    Unsupported(HsmError),
+    Unsupported(HsmError, Diagnosis),
     /// The error may be temporary.
-    Inconclusive(HsmError),
+    Inconclusive(HsmError, Diagnosis),
     /// The operator has stopped the run.
     Interrupted,
 }
@@ -38,17 +42,19 @@ pub(super) enum StepError {
 impl StepError {
     pub(super) fn reason(&self) -> String {
         match self {
-            Self::Unsupported(HsmError::Misconfigured { why })
-            | Self::Inconclusive(HsmError::Unavailable { why }) => why.clone(),
-            Self::Unsupported(error) | Self::Inconclusive(error) => error.to_string(),
+            Self::Unsupported(HsmError::Misconfigured { why }, _)
+            | Self::Inconclusive(HsmError::Unavailable { why }, _) => why.clone(),
+            Self::Unsupported(error, _) | Self::Inconclusive(error, _) => error.to_string(),
             Self::Interrupted => "the run was interrupted".to_owned(),
         }
     }
 
     pub(super) fn into_inconclusive(self) -> Self {
         match self {
-            Self::Unsupported(_) => Self::Inconclusive(unavailable(self.reason())),
-            Self::Inconclusive(_) | Self::Interrupted => self,
+            Self::Unsupported(_, diagnosis) => {
+                Self::Inconclusive(unavailable(self.reason()), diagnosis)
+            }
+            Self::Inconclusive(..) | Self::Interrupted => self,
         }
     }
 
@@ -56,41 +62,38 @@ impl StepError {
     pub(super) fn ends_run(&self) -> bool {
         matches!(
             self,
-            Self::Interrupted | Self::Inconclusive(HsmError::Timeout)
+            Self::Interrupted | Self::Inconclusive(HsmError::Timeout, _)
         )
     }
 
-    /// Whether its code can also mean that the HSM is failing. Initialization gives up an AES
-    /// mechanism if such a code lasts, but does not turn to RSA.
-    pub(super) fn is_ambiguous(&self) -> bool {
-        let reason = self.reason();
-        let mut codes = ["GeneralError@", "FunctionFailed@", "VendorDefined("].into_iter();
-        codes.any(|code| reason.contains(code))
+    pub(super) fn diagnosis(&self) -> Diagnosis {
+        match self {
+            Self::Unsupported(_, diagnosis) | Self::Inconclusive(_, diagnosis) => *diagnosis,
+            Self::Interrupted => Diagnosis::default(),
+        }
     }
 
-    /// Whether it comes from C_GenerateKey, C_GenerateKeyPair or a write-protected token.
-    pub(super) fn is_failed_generation(&self) -> bool {
-        let reason = self.reason();
-        reason.contains("@GenerateKey") || reason.contains("TokenWriteProtected@")
-    }
-}
-
-impl From<HsmError> for StepError {
-    fn from(error: HsmError) -> Self {
+    fn new(error: HsmError, diagnosis: Diagnosis) -> Self {
         match error {
             HsmError::Misconfigured { .. }
             | HsmError::KeyMissing { .. }
             | HsmError::KeyDuplicate { .. }
             | HsmError::KeyForeign { .. }
-            | HsmError::Rejected => Self::Unsupported(error),
+            | HsmError::Rejected => Self::Unsupported(error, diagnosis),
             HsmError::Unavailable { .. }
             | HsmError::Timeout
             | HsmError::Overloaded
             | HsmError::PinRefused { .. }
             | HsmError::KeyServer { .. }
             | HsmError::Locked
-            | HsmError::KeyUnknown { .. } => Self::Inconclusive(error),
+            | HsmError::KeyUnknown { .. } => Self::Inconclusive(error, diagnosis),
         }
+    }
+}
+
+impl From<HsmError> for StepError {
+    fn from(error: HsmError) -> Self {
+        Self::new(error, Diagnosis::default())
     }
 }
 
@@ -153,6 +156,16 @@ impl Token {
         T: Send + 'static,
         F: Fn(&HsmConnection, &Session) -> Result<T, HsmFault> + Send + Sync + 'static,
     {
+        self.diagnosed_step(move |conn, session| Ok(work(conn, session)?))
+            .await
+    }
+
+    /// Like [`Token::step`], for work that diagnoses its own faults.
+    pub(super) async fn diagnosed_step<T, F>(&self, work: F) -> Result<T, StepError>
+    where
+        T: Send + 'static,
+        F: Fn(&HsmConnection, &Session) -> Result<T, DiagnosedFault> + Send + Sync + 'static,
+    {
         let work = Arc::new(work);
         let started = Instant::now();
         let outcome = self.attempt(Arc::clone(&work)).await;
@@ -160,14 +173,14 @@ impl Token {
         if started.elapsed() > self.config.call_deadline {
             return outcome;
         }
-        let Err(StepError::Inconclusive(first @ HsmError::Unavailable { .. })) = outcome else {
+        let Err(first @ StepError::Inconclusive(HsmError::Unavailable { .. }, _)) = outcome else {
             return outcome;
         };
 
         tokio::time::sleep(RETRY_DELAY).await;
         match self.attempt(work).await {
             // The first attempt may have caused this, by leaving half of a key.
-            Err(StepError::Unsupported(_)) => Err(StepError::Inconclusive(first)),
+            Err(StepError::Unsupported(..)) => Err(first),
             outcome => outcome,
         }
     }
@@ -175,30 +188,37 @@ impl Token {
     async fn attempt<T, F>(&self, work: Arc<F>) -> Result<T, StepError>
     where
         T: Send + 'static,
-        F: Fn(&HsmConnection, &Session) -> Result<T, HsmFault> + Send + Sync + 'static,
+        F: Fn(&HsmConnection, &Session) -> Result<T, DiagnosedFault> + Send + Sync + 'static,
     {
         if self.is_stopped() {
             return Err(StepError::Interrupted);
         }
         let running = Arc::clone(&self.running_steps);
+        // The worker returns only an `HsmError`.
+        let diagnosis = Arc::new(OnceLock::new());
+        let recorded = Arc::clone(&diagnosis);
         let call = self
             .module
             .call(KEYGEN_DEADLINE_FACTOR, None, move |conn, session| {
                 let _running = &running;
                 // The worker does not reconnect, and so log in again, for a classified fault.
-                work(conn, session).map_err(|fault| classify_fault(fault).into())
+                work(conn, session).map_err(|diagnosed| {
+                    recorded.get_or_init(|| diagnosed.diagnosis);
+                    classify_fault(diagnosed.fault).into()
+                })
             });
-        call.await
-            .map_err(|error| match self.module.shared().health() {
-                SealHealth::Ok => error.into(),
-                // The error describes the connection, not the step.
-                SealHealth::Connecting
-                | SealHealth::Locked
-                | SealHealth::Down { .. }
-                | SealHealth::PinRefused { .. }
-                | SealHealth::Misconfigured { .. }
-                | SealHealth::Stuck => StepError::Inconclusive(error),
-            })
+        let outcome = call.await;
+        let diagnosis = diagnosis.get().copied().unwrap_or_default();
+        outcome.map_err(|error| match self.module.shared().health() {
+            SealHealth::Ok => StepError::new(error, diagnosis),
+            // The error describes the connection, not the step.
+            SealHealth::Connecting
+            | SealHealth::Locked
+            | SealHealth::Down { .. }
+            | SealHealth::PinRefused { .. }
+            | SealHealth::Misconfigured { .. }
+            | SealHealth::Stuck => StepError::Inconclusive(error, diagnosis),
+        })
     }
 }
 

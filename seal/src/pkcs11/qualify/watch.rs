@@ -23,10 +23,11 @@ const PAUSE: Duration = Duration::from_millis(50);
 const STALL: Duration = Duration::from_secs(1);
 const MAX_ERRORS_PER_OUTAGE: usize = 16;
 
-/// Identifies a login, and the initialization of the module that it belongs to.
+/// Identifies a connection, and the login and the initialization of the module that it belongs to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct ConnectionId {
     context_id: u64,
+    login_generation: u64,
     generation: u64,
 }
 
@@ -109,6 +110,9 @@ impl Outage {
         self.recovery = Some(match before {
             Some(before) if before == after && self.errors.is_empty() => Recovery::Waiting,
             Some(before) if before == after => Recovery::NewSession,
+            Some(before) if before.login_generation == after.login_generation => {
+                Recovery::NewKeySearch
+            }
             Some(before) if before.context_id == after.context_id => Recovery::NewLogin,
             Some(_) | None => Recovery::Reinitialization,
         });
@@ -150,6 +154,7 @@ fn connection_id(token: &Token) -> Option<ConnectionId> {
     let conn = token.module.shared().gate.current_connection()?;
     Some(ConnectionId {
         context_id: conn.context_id,
+        login_generation: conn.login_generation,
         generation: conn.generation,
     })
 }
