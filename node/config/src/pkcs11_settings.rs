@@ -51,7 +51,7 @@ settings! {
     GENERATE_KEY: bool = Setting::new("generate_key", false).env("HSM_GENERATE_KEY");
     /// Refuse a new seal key that is [weak, or needs a fallback](../hsm/setup.md#fallbacks-and-weak-keys)
     STRICT: bool = Setting::new("strict", false).env("HSM_STRICT");
-    /// Open read-write sessions, for modules that require them
+    /// Open only read-write sessions. Otherwise they are opened when a read-only one is refused
     FORCE_RW_SESSION: bool = Setting::new("force_rw_session", false).env("HSM_FORCE_RW_SESSION");
     /// Maximum number of concurrent HSM calls, 1 to 64
     MAX_PARALLEL: u64 = Setting::new("max_parallel", 4).env("HSM_MAX_PARALLEL");

@@ -192,7 +192,9 @@ fn differences(expected: &SchemaSections, actual: &StoredFormatSchema) -> Vec<St
     let empty = SectionItems::new();
     let mut problems = Vec::new();
     for (name, items) in expected {
-        let matched = pairs.get(name).copied().or(actual.nested.get(name));
+        let paired = pairs.get(name).copied().or(actual.nested.get(name));
+        // A type that is now part of another section may also have a new name.
+        let matched = paired.or_else(|| actual.nested.values().find(|nested| *nested == items));
         problems.extend(section_differences(name, items, matched.unwrap_or(&empty)));
     }
     for (name, items) in unpaired {

@@ -105,11 +105,13 @@ pub(crate) const NOT_STORED: &[&str] = &[
     "pki PkiKeysConfig",
     "pki PkiIssuerSettings",
     "pki PkiTidyOptions",
+    "seal KeyWeakness",
     // Formats that a standard or Vault defines.
     "api/engines/src/transit/backup.rs",
     "engines IdentityTokenClaims",
     "engines OidcJwsHeader",
     // Messages to the HSM helper process.
+    "seal EncryptionFailure",
     "seal SealCiphertext",
     "seal/src/error.rs",
     "seal/src/mechanism.rs",
