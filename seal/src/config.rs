@@ -471,7 +471,7 @@ pub struct SealConfig {
     #[serde(skip_serializing_if = "Option::is_none")]
     level: Option<u32>,
     /// What each HSM key could do when it was created, by its fingerprint. Empty below level 3.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     capabilities: BTreeMap<String, KeyCapabilities>,
 }
 

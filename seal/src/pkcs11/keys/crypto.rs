@@ -159,7 +159,6 @@ fn encrypt(
     aad: &[u8],
     plaintext: &[u8],
 ) -> Result<SealCiphertext, HsmFault> {
-    key.usage.count_encryption();
     match key.mechanism {
         Mechanism::AesGcm => encrypt_gcm(session, key, aad, plaintext),
         Mechanism::AesCbcPadHmac => {
@@ -277,6 +276,7 @@ pub(super) fn encrypt_gcm_with_iv(
     aad: &[u8],
     plaintext: &[u8],
 ) -> Result<SealCiphertext, HsmFault> {
+    key.usage.count_encryption();
     let method = key.method.get().unwrap_or(&EncryptMethod::SingleCall);
     // Even an empty IV points into a full-size buffer, in case the module writes there.
     let (iv, _) = iv_buffer.split_at_mut(if *method == EncryptMethod::NoIv {
