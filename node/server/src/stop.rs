@@ -90,12 +90,7 @@ fn has_other_voters(unsealed: &UnsealedNode) -> bool {
 /// Stops Raft and closes the HSM, after the listeners have drained.
 pub(crate) async fn close(shared: &SharedNodeState) {
     if let Some(unsealed) = shared.unsealed() {
-        seal_key_usage::finish(
-            &shared.seal_key_usage,
-            &unsealed.key_store,
-            &unsealed.serving,
-        )
-        .await;
+        seal_key_usage::finish(&shared.seal_key_usage, &unsealed.serving).await;
         shut_down_raft(&unsealed).await;
     }
     if tokio::time::timeout(CLOSE_TIMEOUT, shared.hsm.shutdown())

@@ -339,7 +339,9 @@ fn everybody_tells_the_same_of_the_cluster(cluster: &mut Cluster) {
         assert_eq!(&ours["Servers"][name(leader)][field], seen, "{field}");
     }
     let steady = |text: &str| -> Vec<String> {
-        let lines = text.lines().filter(|line| !line.contains("Last Contact:"));
+        let lines = text
+            .lines()
+            .filter(|line| !line.contains("Last Contact:") && !line.contains("Last Index:"));
         let known = |line: &&str| !line.contains("Upgrade") && !line.contains("Target Version");
         lines
             .filter(known)

@@ -2,23 +2,22 @@
 //!
 //! Each node adds its own encryptions to one replicated record, in batches of [`BATCH`]. The first
 //! time that a process does so for a key, it also adds [`RESERVE`], which covers what it has not
-//! added when it ends, however it ends.
+//! added when it ends, however it ends. Before its first batch it writes nothing, so that starting
+//! a node adds no entry to the log.
 //!
 //! Invariants
-//! - The count errs upward, unless a process ends with more than [`RESERVE`] encryptions that it
-//!   could not add. A commit with an unknown outcome is repeated, and may count twice.
+//! - The count lacks less than a batch for each process that has not added one. For the others it
+//!   errs upward, unless one ends with more than [`RESERVE`] encryptions that it could not add. A
+//!   commit with an unknown outcome is repeated, and may count twice.
 //! - The count never falls. Records are merged by their maximum, a restore carries the replaced
 //!   data's record over, and a node writes back the highest counts that it has seen.
 //! - No request waits for the count, and none is rejected because of it.
 //! - The record is local to a DR site, like its seal keys.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Instant,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use strongroom_base::clock;
 use strongroom_core::{
@@ -41,7 +40,7 @@ const CARRIED_COUNTS_PATH: &str = "sys/seal-keys/encryptions-before-restore";
 
 /// The number of encryptions at which a node adds them. An idle node takes hours to reach it.
 const BATCH: u64 = 4096;
-/// What each process adds in advance.
+/// What each process adds in advance, with its first batch.
 const RESERVE: u64 = 4 * BATCH;
 /// A key whose count began later than this after its creation was in use before.
 const COUNT_START_TOLERANCE_MS: u64 = 60_000;
@@ -50,7 +49,7 @@ const COUNT_START_TOLERANCE_MS: u64 = 60_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct StoredKeyCount {
     encryptions: u64,
-    /// No encryption after this time is missing, in milliseconds since the Unix epoch.
+    /// When counting began, in milliseconds since the Unix epoch.
     since_ms: u64,
 }
 
@@ -77,6 +76,13 @@ impl StoredKeyCounts {
         }
     }
 
+    /// Whether a count is higher than in `other`.
+    fn exceeds(&self, other: &Self) -> bool {
+        self.keys.iter().any(|(name, count)| {
+            count.encryptions > other.keys.get(name).map_or(0, |other| other.encryptions)
+        })
+    }
+
     /// Returns the count of `name`, which begins at `now_ms` if there is none.
     fn begin(&mut self, name: String, now_ms: u64) -> &mut StoredKeyCount {
         self.keys.entry(name).or_insert(StoredKeyCount {
@@ -89,7 +95,7 @@ impl StoredKeyCounts {
 /// The cluster's AES-GCM encryptions with one seal key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SealKeyEncryptions {
-    /// At least the number of encryptions since `since_ms`.
+    /// About the number of encryptions since `since_ms`.
     pub(crate) count: u64,
     /// In milliseconds since the Unix epoch.
     pub(crate) since_ms: u64,
@@ -100,6 +106,8 @@ pub(crate) struct SealKeyEncryptions {
 /// What a process knows of the counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Ledger {
+    /// When the process began to count, in milliseconds since the Unix epoch.
+    started_ms: u64,
     /// The highest counts that it has read or written.
     known: StoredKeyCounts,
     /// How many of its own encryptions it has added. It has added its reserve for these keys.
@@ -110,22 +118,21 @@ impl Ledger {
     /// Returns the keys whose `own` encryptions must be added now, each with the amount.
     fn due(&self, own: &EncryptionCounts) -> EncryptionCounts {
         let due = own.iter().filter_map(|(name, own)| {
-            let amount = match self.added.get(name) {
-                None => own.saturating_add(RESERVE),
-                Some(added) => own.saturating_sub(*added),
-            };
-            (amount >= BATCH).then(|| (name.clone(), amount))
+            let added = self.added.get(name);
+            let pending = own.saturating_sub(added.copied().unwrap_or_default());
+            let reserve = if added.is_none() { RESERVE } else { 0 };
+            (pending >= BATCH).then(|| (name.clone(), pending.saturating_add(reserve)))
         });
         due.collect()
     }
 
     /// Returns the ledger as it is once the due part of `own` is stored.
-    fn after_adding(&self, own: &EncryptionCounts, now_ms: u64) -> Self {
+    fn after_adding(&self, own: &EncryptionCounts) -> Self {
         let mut next = self.clone();
         for (name, amount) in self.due(own) {
             let added = own.get(&name).copied().unwrap_or_default();
             next.added.insert(name.clone(), added);
-            let count = next.known.begin(name, now_ms);
+            let count = next.known.begin(name, self.started_ms);
             count.encryptions = count.encryptions.saturating_add(amount);
         }
         next
@@ -138,8 +145,15 @@ impl Ledger {
         part: &SealKey,
     ) -> Option<SealKeyEncryptions> {
         let name = counter_name(part)?;
-        let stored = self.known.keys.get(&name);
-        let stored = stored.filter(|stored| stored.encryptions > 0)?;
+        let stored = self
+            .known
+            .keys
+            .get(&name)
+            .copied()
+            .unwrap_or(StoredKeyCount {
+                encryptions: 0,
+                since_ms: self.started_ms,
+            });
         let of = |counts: &EncryptionCounts| counts.get(&name).copied().unwrap_or_default();
         let pending = of(own).saturating_sub(of(&self.added));
 
@@ -162,23 +176,30 @@ impl Ledger {
 }
 
 /// This process's ledger. Like [`process_counts`], it outlives sealing and restores.
-#[derive(Default)]
 pub(crate) struct SealKeyUsage(Mutex<Ledger>);
 
-impl SealKeyUsage {
-    fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+impl Default for SealKeyUsage {
+    fn default() -> Self {
+        Self(Mutex::new(Ledger {
+            started_ms: clock::now_ms(),
+            ..Ledger::default()
+        }))
     }
+}
 
-    /// Returns the count of `part`, a key of `config`, or `None` if it is not an AES-GCM key or was
-    /// never counted.
+impl SealKeyUsage {
+    /// Returns the count of `part`, a key of `config`, or `None` if it is not an AES-GCM key or the
+    /// feature level is too low to count.
     pub(crate) fn encryptions(
         &self,
         config: &SealConfig,
         part: &SealKey,
     ) -> Option<SealKeyEncryptions> {
+        if config.level() < Feature::SealKeyUsage.level() {
+            return None;
+        }
         let own = process_counts();
-        self.ledger().encryptions(&own, config, part)
+        self.0.lock().encryptions(&own, config, part)
     }
 
     /// Returns a warning for each active key of `config` that must be rotated.
@@ -188,10 +209,9 @@ impl SealKeyUsage {
         config.active_parts().filter_map(warning).collect()
     }
 
-    /// Whether this process has encryptions or a reserve to add.
-    pub(crate) fn is_due(&self, config: &SealConfig) -> bool {
-        let own = own_counts(config);
-        !self.ledger().due(&own).is_empty()
+    /// Whether this process has a batch to add.
+    pub(crate) fn is_due(&self) -> bool {
+        !self.0.lock().due(&process_counts()).is_empty()
     }
 
     /// Reads the record, and writes it if something is due or it has fallen. Works on any node.
@@ -199,7 +219,6 @@ impl SealKeyUsage {
     pub(crate) async fn synchronize(
         &self,
         storage: &Storage,
-        config: &SealConfig,
         deadline: Instant,
     ) -> Result<(), StorageError> {
         if storage.feature_level() < Feature::SealKeyUsage.level() {
@@ -209,14 +228,14 @@ impl SealKeyUsage {
         let storage = storage.guarded(Arc::new(ReadSetGuard::new(Vec::new())));
         let stored = StoredKeyCounts::load(&storage, COUNTS_PATH).await?;
         let carried = StoredKeyCounts::load(&storage, CARRIED_COUNTS_PATH).await?;
-        let own = own_counts(config);
+        let own = process_counts();
         let next = {
-            let mut ledger = self.ledger();
+            let mut ledger = self.0.lock();
             ledger.known.merge(&stored);
             ledger.known.merge(&carried);
-            ledger.after_adding(&own, clock::now_ms())
+            ledger.after_adding(&own)
         };
-        if next.known == stored {
+        if !next.known.exceeds(&stored) {
             return Ok(());
         }
 
@@ -227,19 +246,9 @@ impl SealKeyUsage {
         storage
             .commit(batch, &RequestId::random(), deadline)
             .await?;
-        *self.ledger() = next;
+        *self.0.lock() = next;
         Ok(())
     }
-}
-
-/// Returns this process's encryptions. They include the active keys even if those are unused, so
-/// that their reserve is stored before a load begins.
-fn own_counts(config: &SealConfig) -> EncryptionCounts {
-    let mut own = process_counts();
-    for name in config.active_parts().filter_map(counter_name) {
-        own.entry(name).or_default();
-    }
-    own
 }
 
 fn rotation_warning(seal: &str, encryptions: SealKeyEncryptions) -> Option<String> {
@@ -322,36 +331,44 @@ mod tests {
         encryptions(ledger, count, &keys).unwrap().count
     }
 
-    #[test]
-    fn a_process_reserves_once_and_then_writes_only_whole_batches() {
-        let ledger = Ledger::default().after_adding(&own(3), CREATED_MS);
-        assert_eq!(total(&ledger, 3), RESERVE + 3);
-        assert_eq!(ledger.after_adding(&own(BATCH + 2), CREATED_MS), ledger);
-        assert_eq!(total(&ledger, BATCH + 2), RESERVE + BATCH + 2);
-
-        let next = ledger.after_adding(&own(BATCH + 3), CREATED_MS + 1);
-        assert_ne!(next.known, ledger.known);
-        assert_eq!(total(&next, BATCH + 3), RESERVE + BATCH + 3);
+    fn started() -> Ledger {
+        Ledger {
+            started_ms: CREATED_MS + 500,
+            ..Ledger::default()
+        }
     }
 
     #[test]
-    fn the_stored_count_covers_processes_that_end_without_writing() {
+    fn a_process_writes_only_whole_batches_and_reserves_once() {
+        assert_eq!(started().after_adding(&own(BATCH - 1)), started());
+        assert_eq!(total(&started(), BATCH - 1), BATCH - 1);
+
+        let ledger = started().after_adding(&own(BATCH));
+        assert_eq!(total(&ledger, BATCH + 3), RESERVE + BATCH + 3);
+        assert_eq!(ledger.after_adding(&own(2 * BATCH - 1)), ledger);
+
+        let next = ledger.after_adding(&own(2 * BATCH));
+        assert!(next.known.exceeds(&ledger.known));
+        assert_eq!(total(&next, 2 * BATCH), RESERVE + 2 * BATCH);
+    }
+
+    #[test]
+    fn the_stored_count_covers_processes_that_end_without_a_last_write() {
         let mut stored = StoredKeyCounts::default();
         let mut actual = 0;
-        for count in [0, 1, BATCH - 1, 100 * BATCH] {
-            let mut ledger = Ledger::default();
+        for count in [BATCH, BATCH + 1, 100 * BATCH] {
+            let mut ledger = started();
             ledger.known.merge(&stored);
-            let ledger = ledger.after_adding(&own(0), CREATED_MS);
-            stored = ledger.after_adding(&own(count), CREATED_MS).known;
-            actual += count + RESERVE - BATCH;
+            stored = ledger.after_adding(&own(count)).known;
+            actual += count + RESERVE;
             assert!(stored.keys.values().all(|key| key.encryptions >= actual));
         }
     }
 
     #[test]
     fn an_older_record_does_not_lower_the_count() {
-        let old = Ledger::default().after_adding(&own(0), CREATED_MS);
-        let new = old.after_adding(&own(BATCH), CREATED_MS);
+        let old = started().after_adding(&own(BATCH));
+        let new = old.after_adding(&own(2 * BATCH));
         for (mut ledger, other) in [(old.clone(), &new), (new.clone(), &old)] {
             ledger.known.merge(&other.known);
             assert_eq!(ledger.known, new.known);
@@ -361,21 +378,21 @@ mod tests {
     #[test]
     fn a_count_is_a_lower_bound_unless_it_began_with_the_key() {
         let is_lower_bound = |ledger: &Ledger, keys: &[SealKey]| {
-            encryptions(ledger, 0, keys).map(|found| found.is_lower_bound)
+            encryptions(ledger, 0, keys).unwrap().is_lower_bound
         };
         let kept = [key(1, "generated", "a"), key(2, "adopted", "a")];
         let adopted = [key(1, "generated", "b"), key(2, "adopted", "a")];
-        let mut ledger = Ledger::default().after_adding(&own(0), CREATED_MS + 500);
-        assert_eq!(is_lower_bound(&ledger, &kept), Some(false));
-        assert_eq!(is_lower_bound(&ledger, &adopted), Some(true));
-        assert_eq!(is_lower_bound(&ledger, &[key(1, "generated", "b")]), None);
+        let mut ledger = started().after_adding(&own(BATCH));
+        assert!(!is_lower_bound(&ledger, &kept));
+        assert!(is_lower_bound(&ledger, &adopted));
 
         // As after a restore into a new cluster.
         let mut carried = StoredKeyCounts::default();
         carried.begin(counter_name(&kept[0]).unwrap(), 2 * CREATED_MS);
+        assert!(!carried.exceeds(&StoredKeyCounts::default()));
         ledger.known.merge(&carried);
-        assert_eq!(is_lower_bound(&ledger, &kept), Some(true));
-        assert_eq!(total(&ledger, 0), RESERVE);
+        assert!(is_lower_bound(&ledger, &kept));
+        assert_eq!(total(&ledger, BATCH), RESERVE + BATCH);
     }
 
     #[test]

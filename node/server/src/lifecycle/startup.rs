@@ -259,7 +259,7 @@ fn spawn_key_tasks(
     );
     tasks.spawn(
         "seal key usage",
-        seal_key_usage::run(Arc::clone(&shared.seal_key_usage), key_store(), serving()),
+        seal_key_usage::run(Arc::clone(&shared.seal_key_usage), serving()),
     );
     tasks.spawn(
         "seal recovery",

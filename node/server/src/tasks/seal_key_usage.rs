@@ -8,7 +8,7 @@ use std::{
 use strongroom_base::errors::format_chain;
 
 use crate::{
-    handles::{KeyStore, ServingHandle},
+    handles::ServingHandle,
     keys::{core_parameters::COMMIT_TIMEOUT, usage::SealKeyUsage},
     process::jittered,
 };
@@ -22,11 +22,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Adds this node's encryptions to the count, and reads those of the others. Runs while the node is
 /// unsealed.
-pub(crate) async fn run(
-    usage: Arc<SealKeyUsage>,
-    key_store: Arc<KeyStore>,
-    serving: Arc<ServingHandle>,
-) {
+pub(crate) async fn run(usage: Arc<SealKeyUsage>, serving: Arc<ServingHandle>) {
     let mut synchronized_at = None;
     let mut failures = 0;
     loop {
@@ -35,14 +31,13 @@ pub(crate) async fn run(
             continue;
         };
         let storage = core.storage();
-        let bundle = key_store.bundle.load_full();
         let position = Some((storage.applied(), storage.feature_level()));
-        if position == synchronized_at && !usage.is_due(&bundle.config) {
+        if position == synchronized_at && !usage.is_due() {
             continue;
         }
 
         let deadline = Instant::now() + COMMIT_TIMEOUT;
-        match usage.synchronize(storage, &bundle.config, deadline).await {
+        match usage.synchronize(storage, deadline).await {
             Ok(()) => {
                 synchronized_at = position;
                 failures = 0;
@@ -61,14 +56,13 @@ pub(crate) async fn run(
 }
 
 /// Adds the encryptions of the requests that were served after [`run`] was stopped. Less than a
-/// batch needs no write, because the reserve covers it.
-pub(crate) async fn finish(usage: &SealKeyUsage, key_store: &KeyStore, serving: &ServingHandle) {
-    let bundle = key_store.bundle.load_full();
-    let Some(core) = serving.core().filter(|_| usage.is_due(&bundle.config)) else {
+/// batch is not written.
+pub(crate) async fn finish(usage: &SealKeyUsage, serving: &ServingHandle) {
+    let Some(core) = serving.core().filter(|_| usage.is_due()) else {
         return;
     };
     let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
-    let last_write = usage.synchronize(core.storage(), &bundle.config, deadline);
+    let last_write = usage.synchronize(core.storage(), deadline);
     let outcome = tokio::time::timeout(SHUTDOWN_TIMEOUT, last_write).await;
     if !matches!(outcome, Ok(Ok(()))) {
         tracing::info!("this node's last encryptions were not added to the seal key's count");
