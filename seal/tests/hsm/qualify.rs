@@ -140,6 +140,17 @@ fn an_existing_key_is_tested_if_none_is_generated() {
 }
 
 #[test]
+fn a_refused_generation_is_not_a_no() {
+    isolated("a_refused_generation_is_not_a_no", |token| {
+        token.profile("yubihsm2");
+        let report = run(token.chaos_config());
+        assert_eq!(answers(&report)[..4], [Some(true), Some(true), None, None]);
+        assert!(report.verdicts[2].reason.contains("`seal-hmac`"));
+        assert!(report.stanza.unwrap().starts_with("# Warning"));
+    });
+}
+
+#[test]
 fn the_stanza_has_the_settings_that_work() {
     isolated("the_stanza_has_the_settings_that_work", |token| {
         token.order("gcm constant");

@@ -124,6 +124,7 @@ async fn prove(token: &Token, challenge: Challenge) -> Result<(), StepError> {
         config,
         layout: ChunkLayout::Fixed,
         warnings: Vec::new(),
+        follows_refused_generation: false,
     };
     token.step(move |conn, _| key.resolve(conn).map(drop)).await
 }

@@ -67,6 +67,11 @@ pub async fn qualify(
         report.verdict(feature).cloned().unwrap_or_else(untested)
     };
     report.verdicts = Feature::ALL.map(verdict).into();
+
+    let unseal = report.verdict(Feature::Unseal);
+    if unseal.is_some_and(|verdict| verdict.supported.is_none()) && report.failures.is_empty() {
+        report.failures.push("no seal key was tested".to_owned());
+    }
     Ok(report)
 }
 
@@ -142,6 +147,14 @@ impl<'a> Run<'a> {
         self.identify().await?;
         let key = match self.select_key().await {
             Ok(key) => Some(key),
+            Err(StepError::Unsupported(_, diagnosis)) if diagnosis.is_failed_generation => {
+                let advice = self.vendor_key_advice();
+                self.add_verdict(Feature::Unseal, None, &advice);
+                for feature in [Feature::Envelope, Feature::Direct, Feature::Rotation] {
+                    self.add_verdict(feature, None, "there is no seal key yet");
+                }
+                None
+            }
             Err(error) => {
                 self.judge(Feature::Unseal, Err(error))?;
                 for feature in [Feature::Envelope, Feature::Direct, Feature::Rotation] {
@@ -255,6 +268,33 @@ impl<'a> Run<'a> {
         }
     }
 
+    /// Whether `key` is an RSA key only because the token refused to generate an AES key or its HMAC
+    /// key.
+    fn replaces_aes_key(key: &TestedKey) -> bool {
+        key.follows_refused_generation && key.record.mechanism == Mechanism::RsaOaep
+    }
+
+    /// Whether the token refused to generate a key that would give better verdicts than `key`.
+    fn may_have_better_key(&self, key: &TestedKey) -> bool {
+        let mut offered = self.report.device.mechanisms.iter().flatten();
+        let lacks_hmac_key = key.is_generated()
+            && key.record.mechanism == Mechanism::RsaOaep
+            && key.record.hmac_label.is_none()
+            && offered.any(|name| *name == "CKM_SHA256_HMAC");
+        lacks_hmac_key || Self::replaces_aes_key(key)
+    }
+
+    fn vendor_key_advice(&self) -> String {
+        format!(
+            "the token does not generate a key that this needs; with the vendor's tool, create a \
+             seal key labeled `{}` (AES-256 if the token has AES) and, if the token has HMAC but \
+             no AES-GCM, a 256-bit HMAC key labeled `{}`, then run the command again with \
+             -existing-key",
+            self.token.config.key_label,
+            self.token.config.hmac_label(),
+        )
+    }
+
     async fn test_seal(&mut self, key: &TestedKey) -> Result<(), StepError> {
         let tests: [(Feature, FeatureTest); 3] = [
             (Feature::Unseal, features::unseal),
@@ -262,6 +302,11 @@ impl<'a> Run<'a> {
             (Feature::Direct, features::direct),
         ];
         for (feature, test) in tests {
+            if feature == Feature::Direct && Self::replaces_aes_key(key) {
+                let advice = self.vendor_key_advice();
+                self.add_verdict(feature, None, &advice);
+                continue;
+            }
             self.announce(feature);
             let key = key.clone();
             let step = self
@@ -275,6 +320,11 @@ impl<'a> Run<'a> {
 
     async fn test_rotation(&mut self, key: &TestedKey) -> Result<(), StepError> {
         if let Err(error) = provision::require_rotatable_key(&key.record) {
+            if self.may_have_better_key(key) {
+                let advice = self.vendor_key_advice();
+                self.add_verdict(Feature::Rotation, None, &advice);
+                return Ok(());
+            }
             return self.judge(Feature::Rotation, Err(error.into()));
         }
         if !key.is_generated() {
@@ -367,8 +417,9 @@ impl<'a> Run<'a> {
         }
         let config = &self.token.config;
         let stanza = Stanza::recommend(config, self.options, key, &self.report);
-        self.report.stanza = Some(stanza.text());
-        self.report.anonymous_stanza = Some(stanza.anonymous_text());
+        let caveats = self.stanza_caveats(key);
+        self.report.stanza = Some(format!("{caveats}{}", stanza.text()));
+        self.report.anonymous_stanza = Some(format!("{caveats}{}", stanza.anonymous_text()));
 
         let warnings = key.warnings.iter();
         let warnings = warnings.map(|warning| format!("initialization warns that {warning}"));
@@ -379,11 +430,14 @@ impl<'a> Run<'a> {
         let has_other_hash = record
             .oaep_hash
             .is_some_and(|hash| hash != config.rsa_oaep_hash);
-        if has_other_mechanism || has_other_hash {
+        if has_other_mechanism {
             self.note(
-                "the configured mechanism or rsa_oaep_hash does not work; the verdicts are for the \
-                 recommended stanza",
+                "no tested key works with the configured mechanism; the verdicts are for that of \
+                 the recommended stanza",
             );
+        }
+        if has_other_hash {
+            self.note("the RSA key works only with the rsa_oaep_hash of the recommended stanza");
         }
         if key.is_generated() && self.has_configured_key().await? {
             self.note(
@@ -392,6 +446,20 @@ impl<'a> Run<'a> {
             );
         }
         Ok(())
+    }
+
+    /// Returns the comment lines that precede the stanza of a weak key. They name no label.
+    fn stanza_caveats(&self, key: &TestedKey) -> String {
+        let weaknesses = self.report.keys.iter().flat_map(|key| &key.weaknesses);
+        let mut lines: Vec<String> = weaknesses
+            .map(|weakness| format!("# Warning: a key of this stanza is weak: {weakness}\n"))
+            .collect();
+        if self.may_have_better_key(key) {
+            let line = "# Warning: with the generated key, what is \"not tested\" of direct seal wrap \
+                        and rotation does not work.\n# Prefer keys from the vendor's tool.\n";
+            lines.push(line.to_owned());
+        }
+        lines.concat()
     }
 
     /// Returns the kinds of key pair that the token generated.

@@ -37,6 +37,8 @@ pub(super) struct TestedKey {
     pub(super) layout: ChunkLayout,
     /// The warnings of initialization.
     pub(super) warnings: Vec<String>,
+    /// Whether the token refused to generate the key of a mechanism that was tried earlier.
+    pub(super) follows_refused_generation: bool,
 }
 
 impl TestedKey {
@@ -117,7 +119,11 @@ pub(super) async fn select(
                 diagnosis = diagnosis.merge(found);
                 errors.push((mechanism, error));
             }
-            outcome => return outcome,
+            Err(error) => return Err(error),
+            Ok(mut key) => {
+                key.follows_refused_generation = diagnosis.is_failed_generation;
+                return Ok(key);
+            }
         }
     }
 
@@ -156,6 +162,16 @@ pub(super) async fn try_mechanism(
     mechanism: Mechanism,
     trials: &mut Vec<MechanismTrial>,
 ) -> Result<TestedKey, StepError> {
+    // Planning would advise omitting `mechanism`, which the operator may not have set.
+    let is_offered =
+        token.step(move |conn, _| provision::supports_mechanisms(conn, mechanism.required_types()));
+    if !is_offered.await? {
+        let reason = format!("the token does not offer {}", mechanism.name());
+        let problem = Some(reason.clone());
+        trials.push(MechanismTrial { mechanism, problem });
+        return Err(misconfigured(reason).into());
+    }
+
     let with_hash = |rsa_oaep_hash| HsmConfig {
         mechanism: Some(mechanism),
         rsa_oaep_hash,
@@ -194,7 +210,22 @@ async fn obtain(
         (config.key_id, config.hmac_key_label, config.hmac_key_id) = (None, None, None);
     }
     let spec = SealKeySpec::from_config(&config, FIRST_KEY_VERSION);
-    establish(token, scratch, Arc::new(config), spec).await
+
+    // Advice to create an HMAC key must name the label that a node would look for.
+    let (tested, configured) = (config.hmac_label(), token.config.hmac_label());
+    match establish(token, scratch, Arc::new(config), spec).await {
+        Ok(mut key) => {
+            for warning in &mut key.warnings {
+                *warning = warning.replace(&tested, &configured);
+            }
+            Ok(key)
+        }
+        Err(StepError::Unsupported(HsmError::Misconfigured { why }, diagnosis)) => {
+            let error = misconfigured(why.replace(&tested, &configured));
+            Err(StepError::Unsupported(error, diagnosis))
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// Generates the successor of `key`, as a rotation does.
@@ -263,6 +294,7 @@ async fn establish(
         record: part.key,
         config,
         warnings: part.warnings,
+        follows_refused_generation: false,
     })
 }
 
