@@ -61,9 +61,6 @@ pub(super) fn parse_stanza(
 
     let mechanism = take_mechanism(&mut reader);
     validate_hmac_mechanism(&mut reader);
-    if mechanism == Some(ConfiguredMechanism::AesCbcPadHmac) && hmac_key_label.is_none() {
-        reader.add_stanza_error("hmac_key_label must be set: the mechanism needs a key for HMAC");
-    }
     let rsa_oaep_hash = take_oaep_hash(&mut reader);
     let rsa_encrypt_local = take_rsa_encrypt_local(&mut reader);
 

@@ -31,7 +31,7 @@ settings! {
     KEY_LABEL = Setting::with_default_text("key_label", "required").env("HSM_KEY_LABEL");
     /// `CKA_ID` of the seal key, in hexadecimal, if the label is ambiguous
     KEY_ID = Setting::with_default_text("key_id", "none").env("HSM_KEY_ID");
-    /// Label of the HMAC key. Required with AES-CBC, recommended with RSA-OAEP
+    /// Label of the HMAC key, which AES-CBC needs and RSA-OAEP should have
     HMAC_KEY_LABEL = Setting::with_default_text("hmac_key_label", "`key_label` + `-hmac`").env("HSM_HMAC_KEY_LABEL");
     /// `CKA_ID` of the HMAC key, in hexadecimal
     HMAC_KEY_ID = Setting::with_default_text("hmac_key_id", "none").env("HSM_HMAC_KEY_ID");
