@@ -1,5 +1,5 @@
 //! Checks that each seal is reachable and decrypts the root key and keyring in this node's seal
-//! bundle.
+//! bundle, and that it encrypts.
 //!
 //! Invariants
 //! - A PIN is tried only under the server's own PIN guard. So this command does not try a PIN that
@@ -209,6 +209,30 @@ async fn check_seal(
     }
 }
 
+/// Tests a seal that has decrypted this node's keys. A failure is a warning, because the node can
+/// still unseal.
+async fn check_encryption(hsm: &Hsm) -> SealCheckOutcome {
+    const DECRYPTS: &str = "the seal decrypts this node's keys";
+    const PATH: &str = "core/diagnose";
+
+    // `hsm` has only one of the key's seals.
+    let round_trip = match hsm.wrap_core_with_available_seals(PATH, &[0; 32]).await {
+        Ok(blob) => hsm.unwrap_core(PATH, &blob).await.map(drop),
+        Err(error) => Err(error),
+    };
+    match round_trip {
+        Ok(()) => (CheckStatus::Ok, DECRYPTS.to_owned()),
+        Err(error) => (
+            CheckStatus::Warn,
+            format!(
+                "{DECRYPTS}, but fails to encrypt and decrypt a new value, as seal-wrapped writes \
+                 require: {}",
+                format_chain(&error)
+            ),
+        ),
+    }
+}
+
 /// Waits for the seal to connect, and has it decrypt the keys in `bundle`. Without stored keys,
 /// tests the seal without creating a key.
 async fn test_seal(
@@ -228,10 +252,7 @@ async fn test_seal(
     if let Some(bundle) = bundle {
         hsm.open(&bundle.config).await?;
         return Ok(match bundle.verify_decrypts(hsm).await {
-            Ok(()) => (
-                CheckStatus::Ok,
-                "the seal decrypts this node's keys".to_owned(),
-            ),
+            Ok(()) => Box::pin(check_encryption(hsm)).await,
             Err(error) => (CheckStatus::Fail, format_chain(&error)),
         });
     }
