@@ -213,6 +213,8 @@ impl RestoreCandidate {
             .open_with_root_key(hsm)
             .await
             .map_err(keyring_error)?;
+        let has_same_cas = keyring.trusted_cas() == cluster_keyring.trusted_cas();
+        let replication = zeroize::Zeroizing::new(keyring.replication().to_vec());
         let mut merged = keyring.with_ca_of(cluster_keyring);
         if self.bundle.config.level() < strongroom_kit::Feature::Replication.level() {
             // The snapshot's feature level has no DR replication, so the restored keyring must have
@@ -221,15 +223,39 @@ impl RestoreCandidate {
             merged.set_replication(zeroize::Zeroizing::default());
         }
 
+        let is_unchanged = has_same_cas && merged.replication() == replication.as_slice();
+
         let encrypted = merged
             .encrypt(&root_key)
             .map_err(|error| unavailable(format_chain(&error)))?;
         // A backup is needed most when a seal is lost, so one available seal is enough. The leader
         // wraps the keyring with the others when they are available.
-        hsm.waiting_for_all_seals()
+        let wrapped = hsm
+            .waiting_for_all_seals()
             .wrap_core_with_available_seals(KEYRING, &encrypted)
-            .await
-            .map_err(|error| keyring_error(error.into()))
+            .await;
+        let error = match wrapped {
+            Ok(wrapped) => return Ok(wrapped),
+            Err(error) => error,
+        };
+        let reason = format_chain(&error);
+        if is_transient(&error) {
+            return Err(unavailable(reason));
+        }
+
+        // A retired key may only decrypt, which is enough if the keyring needs no change.
+        if is_unchanged && let Some(stored) = self.core_parameters.get(KEYRING) {
+            tracing::warn!(
+                reason = reason.as_str(),
+                "the snapshot's seal key does not encrypt; rotate it after the restore"
+            );
+            return Ok(stored.to_vec());
+        }
+        Err(bad_snapshot(format!(
+            "the snapshot's seal key decrypts, but must also encrypt once, to store this cluster's \
+             CA and replication state in the keyring; allow that in the HSM; nothing was changed: \
+             {reason}"
+        )))
     }
 }
 
