@@ -15,7 +15,7 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use serde::{Serialize, de::DeserializeOwned};
 use strongroom_base::errors::format_chain;
-use strongroom_core::HttpResponseBody;
+use strongroom_core::{HttpResponseBody, ports::ForwardError};
 use strongroom_raft::RaftId;
 
 use super::forward::Forwarder;
@@ -50,7 +50,7 @@ pub(crate) async fn call<Req: Serialize, Resp: DeserializeOwned>(
     let body = serde_json::to_vec(request).map_err(call_error)?;
     let request = Request::post(format!("{PATH_PREFIX}{name}")).body(Bytes::from(body));
     let response = forwarder.send_to_member(member, request.map_err(call_error)?, deadline);
-    let response = response.await.map_err(call_error)?;
+    let response = response.await.map_err(send_error)?;
     match response.status() {
         StatusCode::OK => serde_json::from_slice(response.body()).map_err(call_error),
         StatusCode::NOT_FOUND => Err(MemberCallError::Unsupported),
@@ -102,6 +102,17 @@ pub(super) async fn respond(
     let mut response = Response::new(HttpResponseBody::Whole(Full::new(body.into())));
     *response.status_mut() = status;
     response
+}
+
+/// The messages of `ForwardError` name the leader, which the member need not be.
+fn send_error(error: ForwardError) -> MemberCallError {
+    MemberCallError::Failed(match error {
+        ForwardError::NoLeader => "no leader".to_owned(),
+        ForwardError::NotSent(reason) => format!("it could not be reached: {reason}"),
+        ForwardError::Unknown(reason) => {
+            format!("the connection broke after the request was sent: {reason}")
+        }
+    })
 }
 
 fn call_error(error: impl std::error::Error + 'static) -> MemberCallError {
