@@ -437,6 +437,12 @@ pub(crate) fn into_hsm_error(fault: HsmFault) -> HsmError {
     }
 }
 
+/// Whether the HSM refuses the length of a call's data. An intact value gets this code from a device
+/// with a lower limit than the one that encrypted it.
+pub(crate) fn is_length_refused(error: &Pkcs11Error) -> bool {
+    matches!(error, Pkcs11Error::Pkcs11(RvError::DataLenRange, _))
+}
+
 pub(crate) fn misconfigured_fault(reason: String) -> HsmFault {
     HsmFault::Classified(HsmError::Misconfigured { why: reason })
 }

@@ -370,6 +370,7 @@ impl InProcessModule {
                 // key; without one, it could drop the connection because of a damaged blob.
                 Err(HsmFault::Module(error))
                     if is_decrypt
+                        && !crate::error::is_length_refused(&error)
                         && matches!(
                             classify(&error),
                             Pkcs11ErrorClass::Data | Pkcs11ErrorClass::Ambiguous

@@ -374,6 +374,9 @@ impl HsmWorker {
             {
                 HsmRetryDecision::Retry
             }
+            Pkcs11ErrorClass::Data if crate::error::is_length_refused(error) => {
+                HsmRetryDecision::Fail(unavailable(describe_pkcs11_error(error)).into())
+            }
             Pkcs11ErrorClass::Ambiguous | Pkcs11ErrorClass::Data
                 if job.key_use.is_some_and(SealKeyUse::is_decrypt) =>
             {
