@@ -182,6 +182,7 @@ pub(super) async fn report(
 fn has_seal(dr: &Replication) -> bool {
     let health = dr.key_store.seal_health();
     matches!(health, SealHealth::Ok | SealHealth::Locked)
+        && !dr.key_store.seal_cannot_encrypt()
         && dr.key_store.seal_proof_failure().is_none()
 }
 
