@@ -28,7 +28,11 @@ impl Stanza {
             stanza.private(name, Some(value));
         }
         stanza.add_token(config, &report.token_label);
-        stanza.public("pin", quote("env://VAULT_HSM_PIN"));
+        // Another seal's PIN would count as a wrong attempt.
+        match options.kept_settings.iter().find(|kept| kept.0 == "name") {
+            Some((_, name)) => stanza.private("pin", Some(format!("env://VAULT_HSM_PIN_{name}"))),
+            None => stanza.public("pin", quote("env://VAULT_HSM_PIN")),
+        }
         stanza.add_key(config, key);
 
         if options.is_strict {
