@@ -6,7 +6,7 @@ use crate::{
     capabilities::KeyCapabilities,
     config::{CAPABILITIES_LEVEL, SealConfig, SealKey},
     direct::ChunkLayout,
-    error::HsmError,
+    error::{HsmError, unavailable},
     mechanism::Mechanism,
 };
 
@@ -28,6 +28,31 @@ impl Hsm {
     pub async fn describe_weaknesses(&self, part: &SealKey) -> Result<Vec<String>, HsmError> {
         let backend = self.backend_for(part)?;
         backend.module_for(part)?.weaknesses(part.version).await
+    }
+
+    /// Returns the error for a chunk of `len` bytes that `part` did not decrypt. It may be intact if
+    /// this node's HSM has a lower limit than the one that encrypted it, whatever the return code.
+    pub(super) async fn explain_rejection(&self, part: &SealKey, len: usize) -> HsmError {
+        let recorded = self.opened().and_then(|opened| {
+            let capabilities = opened.config.capabilities(part)?;
+            Some(capabilities.max_input_bytes)
+        });
+        let limit = recorded.unwrap_or(MAX_WHOLE_VALUE_BYTES).min(len);
+        if limit <= MIN_INPUT_BYTES {
+            return HsmError::Rejected;
+        }
+
+        let measure = async {
+            let backend = self.backend_for(part)?;
+            backend.module_for(part)?.max_input_bytes(part).await
+        };
+        match measure.await {
+            Ok(measured) if measured < limit => unavailable(format!(
+                "the value may be intact, but this HSM accepts only {measured} bytes in one call, \
+                 less than the one that encrypted it"
+            )),
+            Ok(_) | Err(_) => HsmError::Rejected,
+        }
     }
 
     /// Returns how `part` encrypts a value of `len` bytes. Chunks fit both this node's HSM and the

@@ -142,7 +142,15 @@ impl Hsm {
                     &chunks,
                     direct::decrypt_chunk,
                 );
-                let decrypted = decrypted.await?;
+                let decrypted = match decrypted.await {
+                    Err(HsmError::Rejected) => {
+                        let longest = chunks.iter().map(|chunk| chunk.len()).max();
+                        Err(self
+                            .explain_rejection(part, longest.unwrap_or_default())
+                            .await)
+                    }
+                    outcome => outcome,
+                }?;
                 let parts: Vec<&[u8]> = decrypted.iter().map(|chunk| &**chunk).collect();
                 Ok(parts.concat())
             };

@@ -8,7 +8,7 @@ use futures_util::future::{join, join_all};
 use serde_json::json;
 use std::time::Duration;
 use strongroom_seal::{
-    hsm::{Hsm, HsmConfig, Mechanism, SealHealth, guard},
+    hsm::{Hsm, HsmConfig, HsmError, Mechanism, SealHealth, guard},
     wrap::SealWrapper,
 };
 
@@ -248,6 +248,36 @@ fn a_changed_mechanism_is_reported() {
                 warnings.contains("mechanism") && warnings.contains("CKM_AES_GCM"),
                 "{warnings}"
             );
+        });
+    });
+}
+
+#[test]
+fn a_value_above_a_lowered_limit_is_not_damaged() {
+    isolated("a_value_above_a_lowered_limit_is_not_damaged", |token| {
+        block_on(async {
+            let hsm = Hsm::start(token.chaos_config()).unwrap();
+            let config = establish(&hsm).await.unwrap();
+            let stored = SealWrapper::new(hsm.clone())
+                .wrap_direct("p", &[7; 20_000])
+                .await
+                .unwrap();
+            hsm.shutdown().await;
+
+            // CKR_DATA_LEN_RANGE and CKR_ENCRYPTED_DATA_LEN_RANGE.
+            for code in ["0x21", "0x41"] {
+                token.imitate(&json!({"max_input_bytes": 2000, "too_long_error": code}));
+                let hsm = Hsm::start(token.chaos_config()).unwrap();
+                hsm.open(&config).await.unwrap();
+                let read = SealWrapper::new(hsm.clone())
+                    .unwrap_direct("p", &stored)
+                    .await;
+                assert!(
+                    matches!(read, Err(HsmError::Unavailable { .. })),
+                    "{code}: {read:?}"
+                );
+                hsm.shutdown().await;
+            }
         });
     });
 }

@@ -24,7 +24,8 @@ use crate::{
     capabilities::KeyCapabilities,
     config::{KeyOrigin, SealConfig, SealKey},
     error::{
-        HsmError, HsmFault, Pkcs11ErrorClass, SealHealth, classify, shutting_down, unavailable,
+        HsmError, HsmFault, Pkcs11ErrorClass, SealHealth, classify, is_length_refused,
+        shutting_down, unavailable,
     },
     pkcs11::{
         config::HsmConfig,
@@ -370,7 +371,7 @@ impl InProcessModule {
                 // key; without one, it could drop the connection because of a damaged blob.
                 Err(HsmFault::Module(error))
                     if is_decrypt
-                        && !crate::error::is_length_refused(&error)
+                        && !is_length_refused(&error)
                         && matches!(
                             classify(&error),
                             Pkcs11ErrorClass::Data | Pkcs11ErrorClass::Ambiguous

@@ -36,7 +36,7 @@ use crate::{
     blob::{self, SealKeyUse},
     error::{
         HsmError, HsmFault, Pkcs11ErrorClass, classify, describe_pkcs11_error, into_hsm_error,
-        misconfigured, unavailable,
+        is_length_refused, misconfigured, unavailable,
     },
     mechanism::Mechanism,
     pkcs11::keys::{
@@ -374,7 +374,7 @@ impl HsmWorker {
             {
                 HsmRetryDecision::Retry
             }
-            Pkcs11ErrorClass::Data if crate::error::is_length_refused(error) => {
+            Pkcs11ErrorClass::Data if is_length_refused(error) => {
                 HsmRetryDecision::Fail(unavailable(describe_pkcs11_error(error)).into())
             }
             Pkcs11ErrorClass::Ambiguous | Pkcs11ErrorClass::Data
