@@ -594,6 +594,7 @@ pub(crate) async fn request_rotation(
     request_id: &RequestId,
     deadline: Instant,
 ) -> Result<Option<String>, ClusterError> {
+    let requested_at = Instant::now();
     if !rotation.cluster.raft.watch().borrow().is_ready_leader {
         return Err(ClusterError::NotLeader);
     }
@@ -667,7 +668,12 @@ pub(crate) async fn request_rotation(
             // The reason is stored just after the intent is dropped, so poll once more.
             (false, None) if !std::mem::replace(&mut has_seen_intent_dropped, true) => {}
             (false, None) => {
-                let reason = "the seal key rotation was canceled";
+                // The task's next step may have cleared the reason already.
+                let failure = rotation.failed_generation.load_full();
+                let reason = match failure.as_deref() {
+                    Some((failed_at, reason)) if *failed_at >= requested_at => reason.as_str(),
+                    Some(_) | None => "the seal key rotation was canceled",
+                };
                 return Err(ClusterError::Refused(reason.to_owned()));
             }
             // The intent was abandoned.
