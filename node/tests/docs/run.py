@@ -3,7 +3,7 @@
     run.py BINARY CACHE [PAGE…]        such as: ssh seal/software
 
 - Every fenced block names its language. Every command of an `sh` block is run, in order, in one shell, and must succeed.
-- A block that cannot run here is followed by a paragraph `*Not run by the tests: REASON.*`
+- A block that cannot run here is followed by a comment `<!-- Not run by the tests: REASON. -->`
 - A page gets a development server, unless it has a script in pages/ (`/` in its name becomes `-`). That plays the reader (reader.sh):
   it prepares what the page takes for granted, fills in placeholders and checks what the page promises. What it leaves is typed after it.
 """
@@ -18,7 +18,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 REPO = HERE.parents[2]
 DOCS = REPO / "docs"
-BLOCK = re.compile(r"^([ >]*)(```|~~~)(?P<language>.*)\n(?P<text>(?:.*\n)*?)\1\2$(?P<excuse>[\s>]*\*Not run by the tests: [^*]+\*)?", re.M)
+BLOCK = re.compile(r"^([ >]*)(```|~~~)(?P<language>.*)\n(?P<text>(?:.*\n)*?)\1\2$(?P<excuse>[\s>]*<!-- Not run by the tests: .+ -->)?", re.M)
 NO_COMMANDS = {"hcl", "json", "yaml", "toml", "ini", "text"}
 SECONDS_FOR_A_PAGE = 600
 
