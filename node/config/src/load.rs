@@ -102,7 +102,8 @@ pub fn load_without_seals(paths: &[PathBuf], environment: &Environment) -> Optio
     merge_files(&mut merged, paths, &mut report);
     merged.retain(|entry| !matches!(entry.name.as_str(), "seal" | "entropy" | "break_glass"));
     let environment = environment.without(&["SEAL_TYPE", "HSM_LIB"]);
-    build_config(merged, &environment, &mut report).filter(|_| report.errors.is_empty())
+    let config = build_config(merged, &environment, &mut report)?;
+    report.errors.is_empty().then_some(config)
 }
 
 /// Loads only the seals of a configuration that has no `storage` stanza, and returns them with the

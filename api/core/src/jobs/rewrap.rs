@@ -12,7 +12,7 @@ use strongroom_kit::time::UnixMillis;
 
 use super::backoff::RetryBackoff;
 use crate::{
-    ports::{KeysInUse, StoreError},
+    ports::{KeysInUse, Precondition, StoreError},
     state::rewrap::{PATH, RewrapProgress, begin, last_partial_wrap_index, status, unreadable},
     storage::{Batch, ReencryptOutcome, RequiredSeals, Storage, StorageError},
 };
@@ -136,14 +136,8 @@ async fn try_step(
     deadline: Instant,
     one_per_command: bool,
 ) -> Result<(), StorageError> {
-    let current_keys = storage.barrier().keys_in_use();
     let was_secondary = storage.barrier().dr_role().is_secondary();
-    let (progress, precondition) = RewrapProgress::load(storage).await?;
-    let partial_wrap_index = last_partial_wrap_index(storage).await?;
-    let resumable = progress.filter(|progress| progress.targets(&current_keys) && !progress.done);
-    let mut progress = resumable.unwrap_or_else(|| {
-        RewrapProgress::new(&current_keys, partial_wrap_index, UnixMillis(now_ms))
-    });
+    let (mut progress, precondition) = resume_or_start(storage, now_ms).await?;
     let keys = progress.keys();
     // The progress record is skipped: this step's command writes it anyway.
     let progress_key = storage.stored_key(PATH)?;
@@ -228,6 +222,33 @@ async fn try_step(
 
     // On a DR secondary, replicated values keep their barrier key terms.
     progress.kept_terms |= was_secondary || storage.barrier().dr_role().is_secondary();
+    commit_step(storage, &progress, precondition, batch, deadline).await?;
+    outage.map_or(Ok(()), Err)
+}
+
+/// The progress of an unfinished rewrap to the current keys, or else that of a new one.
+async fn resume_or_start(
+    storage: &Storage,
+    now_ms: u64,
+) -> Result<(RewrapProgress, Precondition), StorageError> {
+    let current_keys = storage.barrier().keys_in_use();
+    let (progress, precondition) = RewrapProgress::load(storage).await?;
+    let partial_wrap_index = last_partial_wrap_index(storage).await?;
+    let resumable = progress.filter(|progress| progress.targets(&current_keys) && !progress.done);
+    let progress = resumable.unwrap_or_else(|| {
+        RewrapProgress::new(&current_keys, partial_wrap_index, UnixMillis(now_ms))
+    });
+    Ok((progress, precondition))
+}
+
+/// Commits the values in `batch` together with the progress that counts them.
+async fn commit_step(
+    storage: &Storage,
+    progress: &RewrapProgress,
+    precondition: Precondition,
+    mut batch: Batch,
+    deadline: Instant,
+) -> Result<(), StorageError> {
     progress.put(precondition, &mut batch)?;
     storage.commit_reencrypted(batch, deadline).await?;
     if progress.done {
@@ -238,7 +259,7 @@ async fn try_step(
             "the rewrap has finished"
         );
     }
-    outage.map_or(Ok(()), Err)
+    Ok(())
 }
 
 /// Writes the value of `outcome` in a command of its own, and re-encrypts it again if a concurrent

@@ -145,7 +145,7 @@ impl RunCommand for DiagnoseCommand {
             Err(reason) if service_user::is_root_controlled(paths, cx.environment) => {
                 why_root = Some(reason);
             }
-            Err(reason) => seal_obstacle = Some(reason),
+            Err(reason) => seal_obstacle = Some(reason.to_string()),
         }
 
         let config = match config::load(paths, cx.environment) {

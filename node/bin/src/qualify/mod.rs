@@ -63,7 +63,8 @@ pub(crate) struct QualifyCommand {
 impl RunCommand for QualifyCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let paths = self.files.paths()?;
-        service_user::assume(paths, cx.environment).map_err(CliError::Local)?;
+        service_user::assume(paths, cx.environment)
+            .map_err(|error| CliError::Local(error.to_string()))?;
         let runtime = tokio::runtime::Runtime::new().map_err(|error| {
             CliError::Local(format!("the runtime could not be started: {error}"))
         })?;

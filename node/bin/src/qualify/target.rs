@@ -48,14 +48,14 @@ impl Target {
             cx.print_stderr(&format!("Warning: {warning}"));
         }
 
-        let (name, mut seal) = select_seal(&seals, name).map_err(CliError::Local)?;
+        let (name, mut seal) = select_seal(&seals, name)?;
         match &node {
             // A directory that cannot be examined may exist.
             Some(node) if node.storage.path.try_exists().unwrap_or(true) => {
-                require_stopped_node(node).await.map_err(CliError::Local)?;
+                require_stopped_node(node).await?;
             }
             Some(_) | None => {
-                let dir = user_state_dir(cx.environment).map_err(CliError::Local)?;
+                let dir = user_state_dir(cx.environment)?;
                 seal.pin_guard_path = dir.join(seal.pin_guard_path.file_name().unwrap_or_default());
             }
         }
@@ -82,51 +82,56 @@ impl Target {
     }
 }
 
-fn select_seal(seals: &SealStanzas, name: Option<&str>) -> Result<(String, HsmSeal), String> {
+fn select_seal(seals: &SealStanzas, name: Option<&str>) -> Result<(String, HsmSeal), CliError> {
     let hsms: Vec<(&str, &HsmSeal)> = seals
         .iter_named()
         .filter_map(|named| Some((named.name.as_str(), named.seal.hsm()?)))
         .collect();
     let selected = match name {
         Some(name) => hsms.iter().find(|(other, _)| *other == name),
-        None => hsms.first().filter(|_| hsms.len() == 1),
+        None if hsms.len() == 1 => hsms.first(),
+        None => None,
     };
     if let Some(&(name, seal)) = selected {
         return Ok((name.to_owned(), seal.clone()));
     }
 
     if hsms.is_empty() {
-        return Err("the configuration has no seal \"pkcs11\"".to_owned());
+        return Err(CliError::Local(
+            "the configuration has no seal \"pkcs11\"".to_owned(),
+        ));
     }
     let names: Vec<&str> = hsms.iter().map(|(name, _)| *name).collect();
-    Err(format!(
+    Err(CliError::Local(format!(
         "select an HSM with -seal=NAME; the names are: {}",
         names.join(", ")
-    ))
+    )))
 }
 
-async fn require_stopped_node(node: &ServerConfig) -> Result<(), String> {
+async fn require_stopped_node(node: &ServerConfig) -> Result<(), CliError> {
     service_user::require_owner(&node.storage.path).map_err(|remedy| {
-        format!("no PIN was tried, because the server must be able to read its PIN guard: {remedy}")
+        login_refused(&format!(
+            "the server must be able to read its PIN guard: {remedy}"
+        ))
     })?;
     if Box::pin(may_server_be_running(node)).await {
-        let reason = "no PIN was tried, because a server may be running with this configuration: \
-                      stop it or, if the HSM allows a second client, use a file with only the seal \
-                      stanza";
-        return Err(reason.to_owned());
+        return Err(login_refused(
+            "a server may be running with this configuration: stop it or, if the HSM allows a \
+             second client, use a file with only the seal stanza",
+        ));
     }
     Ok(())
 }
 
 /// Creates and returns the directory of this user's PIN guards.
-fn user_state_dir(environment: &Environment) -> Result<PathBuf, String> {
+fn user_state_dir(environment: &Environment) -> Result<PathBuf, CliError> {
     let absolute = |variable: &str| {
         let path = environment.get(variable).map(PathBuf::from);
         path.filter(|path| path.is_absolute())
     };
     let dir = absolute("XDG_STATE_HOME")
         .or_else(|| Some(absolute("HOME")?.join(".local/state")))
-        .ok_or("no PIN was tried, because the PIN guard needs a directory: set XDG_STATE_HOME")?
+        .ok_or_else(|| login_refused("the PIN guard needs a directory: set XDG_STATE_HOME"))?
         .join("strongroom");
 
     let created = fs::DirBuilder::new()
@@ -134,11 +139,14 @@ fn user_state_dir(environment: &Environment) -> Result<PathBuf, String> {
         .mode(0o700)
         .create(&dir);
     created.map_err(|error| {
-        format!(
-            "no PIN was tried, because the PIN guard's directory {} cannot be created ({error}): \
-             set XDG_STATE_HOME",
+        login_refused(&format!(
+            "the PIN guard's directory {} cannot be created ({error}): set XDG_STATE_HOME",
             dir.display()
-        )
+        ))
     })?;
     Ok(dir)
+}
+
+fn login_refused(reason: &str) -> CliError {
+    CliError::Local(format!("no PIN was tried, because {reason}"))
 }

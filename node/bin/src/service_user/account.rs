@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs};
 
-use super::unit::Unit;
+use super::{error::ServiceUserError, unit::Unit};
 
 /// The group `nogroup`.
 const NO_GROUP: u32 = 65_534;
@@ -46,11 +46,11 @@ impl Accounts {
     }
 
     /// The identity that systemd gives to the unit's process.
-    pub(super) fn of_unit(&self, unit: &Unit) -> Result<Account, String> {
+    pub(super) fn of_unit(&self, unit: &Unit) -> Result<Account, ServiceUserError> {
         let name = unit.values("User").pop().unwrap_or("0");
         let mut account = self
             .user(name)
-            .ok_or_else(|| format!("the service's user {name} is not in /etc/passwd"))?;
+            .ok_or_else(|| ServiceUserError::UnknownUser(name.to_owned()))?;
         if let Some(group) = unit.values("Group").pop() {
             account.gid = self.group_id(group)?;
         }
@@ -68,10 +68,10 @@ impl Accounts {
         name.unwrap_or(&id).to_owned()
     }
 
-    fn group_id(&self, group: &str) -> Result<u32, String> {
+    fn group_id(&self, group: &str) -> Result<u32, ServiceUserError> {
         let id = find(&self.groups, group).and_then(|fields| fields.get(2).copied());
         parse_id(id.unwrap_or(group))
-            .ok_or_else(|| format!("the service's group {group} is not in /etc/group"))
+            .ok_or_else(|| ServiceUserError::UnknownGroup(group.to_owned()))
     }
 
     fn user(&self, user: &str) -> Option<Account> {

@@ -13,6 +13,7 @@
 //!   but root can have chosen it.
 
 mod account;
+mod error;
 mod unit;
 
 use std::{
@@ -39,6 +40,7 @@ use strongroom_config::{NodeFiles, find_node_files};
 
 use self::{
     account::{Account, Accounts},
+    error::ServiceUserError,
     unit::Unit,
 };
 
@@ -72,13 +74,16 @@ impl Handover {
 /// # Errors
 /// The process may still be root's. The caller may then use a seal only if the configuration
 /// [`is_root_controlled`], and an HSM only after [`require_owner`].
-pub(crate) fn assume(paths: &[PathBuf], environment: &Environment) -> Result<Handover, String> {
+pub(crate) fn assume(
+    paths: &[PathBuf],
+    environment: &Environment,
+) -> Result<Handover, ServiceUserError> {
     if let Some(json) = environment.get(HANDOVER_VARIABLE) {
         // As early as possible, deny the user's other processes access to the anonymous files.
         process::set_dumpable_behavior(DumpableBehavior::NotDumpable)
-            .map_err(|error| format!("core dumps could not be disabled: {error}"))?;
+            .map_err(ServiceUserError::CoreDumps)?;
         let handover: Handover = serde_json::from_str(&json)
-            .map_err(|_| format!("{HANDOVER_VARIABLE} is internal, and must not be set"))?;
+            .map_err(|_| ServiceUserError::InternalVariable(HANDOVER_VARIABLE))?;
         files::redirect(handover.redirects.clone());
         return Ok(handover);
     }
@@ -92,17 +97,16 @@ pub(crate) fn assume(paths: &[PathBuf], environment: &Environment) -> Result<Han
         return Ok(Handover::default());
     };
     if let Some(path) = service.unreadable_configuration(&account) {
-        return Err(format!(
-            "user {} cannot read {}",
-            account.name,
-            path.display()
-        ));
+        return Err(ServiceUserError::UnreadableConfiguration {
+            user: account.name,
+            path: path.clone(),
+        });
     }
     let Err(error) = service.execute_as(&account);
-    Err(format!(
-        "this command could not continue as user {}: {error}",
-        account.name
-    ))
+    Err(ServiceUserError::Execute {
+        user: account.name,
+        error,
+    })
 }
 
 /// Whether no user but root can change the configuration at `paths`.
@@ -127,16 +131,18 @@ pub(crate) fn use_credentials(paths: &[PathBuf], environment: &Environment) {
 
 /// Fails unless this process runs as the owner of `data_dir`, where an HSM login writes the PIN
 /// guard that the server must read.
-pub(crate) fn require_owner(data_dir: &Path) -> Result<(), String> {
-    let dir = data_dir.display();
+pub(crate) fn require_owner(data_dir: &Path) -> Result<(), ServiceUserError> {
+    let dir = data_dir.to_owned();
     match fs::metadata(data_dir) {
         Ok(metadata) if metadata.uid() == process::geteuid().as_raw() => Ok(()),
-        Ok(metadata) => Err(format!(
-            "run this command as root, or as user {}, who owns {dir}",
-            Accounts::read().owner(metadata.uid(), metadata.gid()).name
-        )),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(format!("create {dir} first")),
-        Err(error) => Err(format!("{dir} cannot be read: {error}")),
+        Ok(metadata) => Err(ServiceUserError::CallerIsNotOwner {
+            owner: Accounts::read().owner(metadata.uid(), metadata.gid()).name,
+            dir,
+        }),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Err(ServiceUserError::MissingDataDir(dir))
+        }
+        Err(error) => Err(ServiceUserError::Read(dir, error)),
     }
 }
 
@@ -156,12 +162,9 @@ struct Service {
 }
 
 impl Service {
-    fn find(paths: &[PathBuf], environment: &Environment) -> Result<Self, String> {
+    fn find(paths: &[PathBuf], environment: &Environment) -> Result<Self, ServiceUserError> {
         if let Some(pipe) = paths.iter().find(|path| is_pipe(path)) {
-            return Err(format!(
-                "{} can be read only once: put the configuration into a file",
-                pipe.display()
-            ));
+            return Err(ServiceUserError::PipedConfiguration(pipe.clone()));
         }
         let mut is_trusted = is_root_controlled(paths, environment);
         let mut files = find_node_files(paths, environment);
@@ -186,7 +189,7 @@ impl Service {
 
         // Only for the unit's own configuration: a variable could send its PIN to another HSM.
         let mut variables = Vec::new();
-        if let Some(unit) = unit.as_ref().filter(|_| is_run_by_unit) {
+        if is_run_by_unit && let Some(unit) = &unit {
             variables = unit.variables(environment)?;
             let mut sources = unit.environment_files().into_iter();
             is_trusted &= sources.all(only_root_controls_or_can_create);
@@ -218,14 +221,15 @@ impl Service {
     }
 
     /// The account to continue with, or `None` if this process already matches the server's.
-    fn account(&self, accounts: &Accounts) -> Result<Option<Account>, String> {
+    fn account(&self, accounts: &Accounts) -> Result<Option<Account>, ServiceUserError> {
         let Some(data_dir) = &self.files.data_dir else {
             // Nor must that user keep root's privileges by removing the storage stanza.
-            let unit = self
-                .unit
-                .as_ref()
-                .filter(|_| self.is_run_by_unit && !self.is_trusted);
-            return unit.map(|unit| accounts.of_unit(unit)).transpose();
+            return match &self.unit {
+                Some(unit) if self.is_run_by_unit && !self.is_trusted => {
+                    accounts.of_unit(unit).map(Some)
+                }
+                Some(_) | None => Ok(None),
+            };
         };
         let owner = fs::metadata(data_dir).ok();
         let owner = owner.map(|metadata| accounts.owner(metadata.uid(), metadata.gid()));
@@ -234,18 +238,18 @@ impl Service {
         };
 
         let account = accounts.of_unit(unit)?;
-        let (name, dir) = (&account.name, data_dir.display());
         match owner {
             Some(owner) if owner.uid == account.uid => Ok(Some(account)),
-            Some(owner) => Err(format!(
-                "{dir} belongs to user {}, but the service runs as user {name}: run `chown -R \
-                 {name}: {dir}` first",
-                owner.name
-            )),
-            None => Err(format!(
-                "{dir} does not exist yet: run `install -d -m 0700 -o {name} -g {} {dir}` first",
-                accounts.group_name(account.gid)
-            )),
+            Some(owner) => Err(ServiceUserError::ServiceIsNotOwner {
+                owner: owner.name,
+                user: account.name,
+                dir: data_dir.clone(),
+            }),
+            None => Err(ServiceUserError::MissingServiceDataDir {
+                user: account.name,
+                group: accounts.group_name(account.gid),
+                dir: data_dir.clone(),
+            }),
         }
     }
 
@@ -324,7 +328,8 @@ fn drop_privileges(account: &Account) -> io::Result<()> {
 /// Affects only the calling thread.
 fn set_thread_identity(account: &Account) -> io::Result<()> {
     let groups: Vec<Gid> = account.groups.iter().copied().map(Gid::from_raw).collect();
-    let (uid, gid) = (Uid::from_raw(account.uid), Gid::from_raw(account.gid));
+    let uid = Uid::from_raw(account.uid);
+    let gid = Gid::from_raw(account.gid);
     thread::set_no_new_privs(true)?;
     thread::set_thread_groups(&groups)?;
     thread::set_thread_res_gid(gid, gid, gid)?;

@@ -7,11 +7,13 @@
 
 use std::{
     collections::BTreeMap,
-    fs, io,
+    fs,
     path::{Path, PathBuf},
 };
 
 use strongroom_base::environment::Environment;
+
+use super::error::ServiceUserError;
 
 /// The name of the supplied unit.
 pub(super) const PACKAGED: &str = "strongroom.service";
@@ -40,10 +42,10 @@ pub(super) struct Unit {
 
 impl Unit {
     /// Reads the unit from the file system at `root`. Returns `None` if it is not installed.
-    pub(super) fn read(root: &Path, name: &str) -> Result<Option<Self>, String> {
+    pub(super) fn read(root: &Path, name: &str) -> Result<Option<Self>, ServiceUserError> {
         let dirs = UNIT_DIRS.map(|dir| root.join(dir));
         let mut candidates = dirs.iter().map(|dir| dir.join(name));
-        // This passes over the link to /dev/null that masks a unit.
+        // This skips the link to /dev/null that masks a unit.
         let Some(main_file) = candidates.find(|file| file.is_file()) else {
             return Ok(None);
         };
@@ -63,7 +65,9 @@ impl Unit {
 
         let mut texts = Vec::new();
         for file in std::iter::once(main_file).chain(drop_ins.into_values()) {
-            texts.push(fs::read_to_string(&file).map_err(|error| read_error(&file, &error))?);
+            texts.push(
+                fs::read_to_string(&file).map_err(|error| ServiceUserError::Read(file, error))?,
+            );
         }
         Ok(Some(Self::parse(name, &texts)))
     }
@@ -145,7 +149,10 @@ impl Unit {
     }
 
     /// The variables of `Environment` and `EnvironmentFile` that `caller` does not have.
-    pub(super) fn variables(&self, caller: &Environment) -> Result<Vec<(String, String)>, String> {
+    pub(super) fn variables(
+        &self,
+        caller: &Environment,
+    ) -> Result<Vec<(String, String)>, ServiceUserError> {
         // `None` for a value with escapes or specifiers.
         let mut variables: BTreeMap<String, Option<String>> = BTreeMap::new();
         let credentials = format!("{CREDENTIALS_DIR}/{}", self.name);
@@ -161,7 +168,7 @@ impl Unit {
             let text = match fs::read_to_string(file) {
                 Ok(text) => text,
                 Err(_) if setting.starts_with('-') => continue,
-                Err(error) => return Err(read_error(file, &error)),
+                Err(error) => return Err(ServiceUserError::Read(file.to_owned(), error)),
             };
             for (name, value) in without_comments(&text).filter_map(|line| line.split_once('=')) {
                 let value = value.trim();
@@ -175,18 +182,13 @@ impl Unit {
         variables.retain(|name, _| caller.get(name).is_none());
         let require_plain = |(name, value): (String, Option<String>)| match value {
             Some(value) => Ok((name, value)),
-            None => Err(format!(
-                "{} sets {name} with an escape or a specifier, which this command does not \
-                 interpret: set the variable for the command",
-                self.name
-            )),
+            None => Err(ServiceUserError::EscapedVariable {
+                unit: self.name.clone(),
+                name,
+            }),
         };
         variables.into_iter().map(require_plain).collect()
     }
-}
-
-fn read_error(file: &Path, error: &io::Error) -> String {
-    format!("{} cannot be read: {error}", file.display())
 }
 
 fn without_comments(text: &str) -> impl Iterator<Item = &str> {
@@ -196,7 +198,9 @@ fn without_comments(text: &str) -> impl Iterator<Item = &str> {
 
 /// Splits at white space outside quotes, and removes the quotes.
 fn split_words(text: &str) -> Vec<String> {
-    let (mut words, mut word, mut quote) = (Vec::new(), String::new(), None);
+    let mut words = Vec::new();
+    let mut word = String::new();
+    let mut quote = None;
     for character in text.chars() {
         match quote {
             Some(open) if open == character => quote = None,
@@ -276,7 +280,10 @@ mod tests {
              Environment=\"A=1 2\" B=x C=file://%d/hsm-pin D=12\\x34",
             file.path().display()
         ));
-        let error = unit.variables(&Environment::empty()).unwrap_err();
+        let error = unit
+            .variables(&Environment::empty())
+            .unwrap_err()
+            .to_string();
         assert!(
             error.contains("sets D ") && !error.contains("12"),
             "{error}"

@@ -58,7 +58,10 @@ pub(crate) async fn run(usage: Arc<SealKeyUsage>, serving: Arc<ServingHandle>) {
 /// Adds the encryptions of the requests that were served after [`run`] was stopped. Less than a
 /// batch is not written.
 pub(crate) async fn finish(usage: &SealKeyUsage, serving: &ServingHandle) {
-    let Some(core) = serving.core().filter(|_| usage.is_due()) else {
+    if !usage.is_due() {
+        return;
+    }
+    let Some(core) = serving.core() else {
         return;
     };
     let deadline = Instant::now() + SHUTDOWN_TIMEOUT;

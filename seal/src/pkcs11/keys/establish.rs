@@ -317,9 +317,12 @@ impl Establisher<'_> {
         let handles = match self.locate(intent)? {
             KeySearchResult::Complete(handles) => handles,
             KeySearchResult::Incomplete { has_key, .. } => {
-                let hmac_label = intent.hmac_label.as_ref().filter(|_| has_key);
+                let label = match &intent.hmac_label {
+                    Some(hmac_label) if has_key => hmac_label,
+                    Some(_) | None => &intent.label,
+                };
                 return Err(missing_key(
-                    hmac_label.unwrap_or(&intent.label),
+                    label,
                     " although it was just generated; if the HSM is slow to replicate keys, raise \
                      call_deadline",
                 ));

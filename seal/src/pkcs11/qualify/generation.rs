@@ -47,7 +47,11 @@ pub(super) fn probe(
         oaep_hash: OaepHash::default(),
         encrypt: aes,
         decrypt: aes,
-        hmac: hmac.filter(|_| mechanism == Mechanism::AesCbcPadHmac),
+        hmac: if mechanism == Mechanism::AesCbcPadHmac {
+            hmac
+        } else {
+            None
+        },
         method: OnceLock::new(),
         usage: KeyUsage::default(),
     });

@@ -58,7 +58,11 @@ pub(super) async fn observe(
     while !token.is_stopped() && limit.is_none_or(|limit| started.elapsed() < limit) {
         let trip = round_trip(token, key.record.version).await;
         let elapsed = trip.started.elapsed();
-        let recovered = connection_id(token).filter(|_| trip.has_succeeded);
+        let recovered = if trip.has_succeeded {
+            connection_id(token)
+        } else {
+            None
+        };
         if recovered.is_some() {
             report.round_trips += 1;
             fastest = fastest.min(elapsed);

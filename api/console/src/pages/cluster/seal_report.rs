@@ -216,7 +216,7 @@ fn render_verification(pages: &[SealReportPage]) -> Markup {
     let totals = pages.last().and_then(|page| page.verification);
     html! {
         p id="verification" {
-            @if let Some(totals) = totals.filter(|_| is_complete) {
+            @if let (true, Some(totals)) = (is_complete, totals) {
                 "Values verified: " (text::format_number(totals.verified))
                 ". Failed: " (text::format_number(totals.failed))
                 ". Stored responses skipped: " (text::format_number(totals.skipped)) "."
@@ -239,7 +239,7 @@ fn render_measured<T: maud::Render + Copy + PartialEq>(
     measured: Option<T>,
     recorded: Option<T>,
 ) -> Markup {
-    let different = recorded.filter(|_| recorded != measured);
+    let different = recorded.filter(|recorded| measured != Some(*recorded));
     html! {
         (render_known(measured))
         @if let Some(different) = different { " (recorded: " (different) ")" }

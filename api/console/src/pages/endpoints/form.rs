@@ -241,13 +241,7 @@ pub(super) async fn show_form(
     let is_expanded = rejection.is_some() || primary_fields.len() < 3;
 
     let baseline_inputs = match &stored {
-        Some(stored) => {
-            let fields = operation.fields.iter();
-            baseline::render_hidden_input(
-                user,
-                fields.map(|field| (field.name.as_str(), stored.canonical_text(field))),
-            )
-        }
+        Some(stored) => render_baseline(user, &operation.fields, stored),
         None => baseline::render_resubmitted_input(submitted),
     };
 
@@ -321,6 +315,13 @@ fn render_form_header(
             }
         }
     }
+}
+
+fn render_baseline(user: &ConsoleUser, fields: &[FieldSpec], stored: &StoredFormValues) -> Markup {
+    let values = fields
+        .iter()
+        .map(|field| (field.name.as_str(), stored.canonical_text(field)));
+    baseline::render_hidden_input(user, values)
 }
 
 /// The checkbox that overrides the failed check, and those that the user has already checked.

@@ -16,7 +16,7 @@ mod write;
 
 use axum::extract::Path;
 use http::HeaderMap;
-use maud::html;
+use maud::{Markup, html};
 
 use self::location::SecretLocation;
 use super::tasks;
@@ -30,7 +30,7 @@ use crate::{
         page_frame,
         page_result::{EarlyResponse, PageResult},
         params::QueryParams,
-        user::{ConsoleUser, is_kv_mount},
+        user::{ConsoleUser, VisibleMount, is_kv_mount},
     },
 };
 
@@ -60,31 +60,7 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
                 @if kv_engines.is_empty() {
                     p { "You have no access to a KV engine. Ask an administrator for a policy." }
                 } @else {
-                    table {
-                        caption.sr-only { "KV engines" }
-                        thead {
-                            tr {
-                                th scope="col" { "KV engine" }
-                                th.desktop-only scope="col" { "Description" }
-                                th scope="col" { "Protection" }
-                            }
-                        }
-                        tbody {
-                            @for mount in &kv_engines {
-                                tr {
-                                    td.mono {
-                                        a href={
-                                            "/ui/secrets/" (percent_encode_path(&mount.path))
-                                        } {
-                                            (mount.path)
-                                        }
-                                    }
-                                    td.desktop-only { (mount.description) }
-                                    td { (page_frame::render_protection_badge(&user, mount)) }
-                                }
-                            }
-                        }
-                    }
+                    (render_kv_engines(&user, &kv_engines))
                 }
                 @if !other_engines.is_empty() {
                     section {
@@ -136,6 +112,36 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
     };
 
     user.render_page("Secrets", NavigationArea::Secrets, &content)
+}
+
+fn render_kv_engines(user: &ConsoleUser, engines: &[&VisibleMount]) -> Markup {
+    html! {
+        table {
+            caption.sr-only { "KV engines" }
+            thead {
+                tr {
+                    th scope="col" { "KV engine" }
+                    th.desktop-only scope="col" { "Description" }
+                    th scope="col" { "Protection" }
+                }
+            }
+            tbody {
+                @for mount in engines {
+                    tr {
+                        td.mono {
+                            a href={
+                                "/ui/secrets/" (percent_encode_path(&mount.path))
+                            } {
+                                (mount.path)
+                            }
+                        }
+                        td.desktop-only { (mount.description) }
+                        td { (page_frame::render_protection_badge(user, mount)) }
+                    }
+                }
+            }
+        }
+    }
 }
 
 /// Shows the page of a folder or a secret that the query selects.

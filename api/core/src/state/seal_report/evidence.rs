@@ -23,7 +23,11 @@ pub(super) fn add_attributes(keys: &mut [ReportedKey], evidence: &SealEvidence) 
     for key in keys {
         if let Some(found) = find_key(node, &key.seal, key.version, key.usage) {
             key.attributes = found.attributes;
-            key.error = (found.error.clone()).filter(|_| found.location == KeyLocation::Unknown);
+            key.error = if found.location == KeyLocation::Unknown {
+                found.error.clone()
+            } else {
+                None
+            };
         }
     }
 }

@@ -554,14 +554,7 @@ async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Respon
     let is_damaged = health.storage_damage().is_some();
     let is_audit_failing =
         !status.sealed && node.core().is_some_and(|core| core.audit().is_failing());
-
-    // A node of a DR primary is fenced when it starts. If the other members kept running, one of
-    // them tells it within this time that the fence is lifted.
-    let fence_deadline = std::time::Instant::now() + std::time::Duration::from_millis(500);
-    let is_fenced = match node.dr() {
-        Some(dr) if !has_no_leader => dr.wait_for_fence(fence_deadline).await.is_err(),
-        Some(_) | None => false,
-    };
+    let is_fenced = !has_no_leader && stays_fenced(cx.engine).await;
 
     let code = match (status.initialized, status.sealed) {
         (false, _) => codes.uninitialized,
@@ -627,6 +620,16 @@ async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Respon
         status: Some(code),
         ..Response::default()
     })
+}
+
+/// A node of a DR primary is fenced when it starts. If the other members kept running, one of them
+/// tells it within half a second that the fence is lifted.
+async fn stays_fenced(sys: &Sys) -> bool {
+    let deadline = std::time::Instant::now() + std::time::Duration::from_millis(500);
+    match sys.node.dr() {
+        Some(dr) => dr.wait_for_fence(deadline).await.is_err(),
+        None => false,
+    }
 }
 
 async fn read_leader(cx: SysContext<'_>, (): ()) -> Result<PlainJson<LeaderStatus>, Failure> {
