@@ -1,5 +1,6 @@
 # Redis is the quickest database to start.
-background redis redis-server --save '' --user strongroom on '>first' '~*' +@all
+start_redis() { background redis redis-server --save '' --user strongroom on '>first' '~*' +@all; }
+start_redis
 REDIS=$!
 dev_server
 wait_for listens 6379
@@ -20,6 +21,12 @@ kill "$REDIS"
 wait "$REDIS"
 fails "strongroom lease revoke -sync $LEASE" Code:
 enter type=irrevocable; prints "$LEASE"
-rest
+before 'secrets move'
 again
 [[ $OUT != *"$LEASE"* ]] || die 'the lease is still listed'
+
+start_redis
+wait_for strongroom read database/creds/readonly
+enter 'secrets move'
+wait_for no_users
+succeeds 'strongroom read db/creds/readonly'

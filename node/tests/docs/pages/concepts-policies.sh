@@ -2,6 +2,18 @@ dev_server
 enter 'token capabilities'; prints read
 enter explain; prints deny
 enter -output-policy; prints 'path "secret/data/shop/db"'
+
+enter sys/policies/acl/admin; prints sudo
+ADMIN="VAULT_TOKEN=$ADMIN_TOKEN strongroom"
+for task in 'secrets enable -path=old kv' 'secrets move old new' 'auth enable approle' 'policy read admin' 'write identity/group name=team' \
+  'audit enable file file_path=/run/tmp/audit' 'namespace create team' 'list sys/leases/lookup' 'list auth/token/accessors' \
+  'operator raft list-peers' 'operator raft snapshot save admin.snap' 'operator rotate' 'read sys/sealwrap/keys' \
+  'operator generate-root -init' 'kv put -mount=secret app key=value'; do
+  succeeds "$ADMIN $task"
+done
+fails "$ADMIN read new/app" 'permission denied'
+fails "$ADMIN read sys/import" 'requires a root token'
+
 enter generate
 [[ $(value password) =~ ^[a-z0-9]{24}$ ]] || die 'the password does not follow the policy'
 
