@@ -1,6 +1,6 @@
 softhsm
 softhsm2-util --init-token --free --label strongroom --so-pin 87654321 --pin 12345678
-hsm_pin /run/credentials/strongroom.service
+hsm_pin /etc/strongroom
 export XDG_STATE_HOME=$PWD/state
 block hcl >seal.hcl
 before -watch

@@ -13,17 +13,25 @@ kill "$SERVER"
 wait "$SERVER"
 
 form_cluster 3
+BACKUPS=/var/backups/strongroom
+install -d -o strongroom $BACKUPS
+strongroom write sys/storage/raft/snapshot-auto/config/hourly storage_type=local interval=1h retain=48 path_prefix=$BACKUPS file_prefix=cluster
+strongroom write sys/storage/raft/backup/config storage_type=local path_prefix=$BACKUPS
+wait_for compgen -G "$BACKUPS/cluster*.snap"
+wait_for compgen -G "$BACKUPS/backup-base-*.snap"
 enter '-cf tokens.tar'
 on_nodes '2 3' enter '-xf tokens.tar'
 if may_destroy; then die 'the key is still in use'; fi
 relabel() { enter sys/health strongroom-1 "$NODE"; }
 on_nodes '1 2 3' relabel
-wait_for may_destroy
+is_active() { strongroom operator seal keys | grep '^strongroom-seal-b .* active '; }
+wait_for is_active
 # Both answers are negative whenever a node reports its keys late.
 is_fully_wrapped() { attempt "$COMMAND" && [ "$(value fully_wrapped)" = true ]; }
 take sealwrap/rewrap
 wait_for is_fully_wrapped
 enter 'seal keys'; prints strongroom-seal-b
+fails may_destroy 'backup chain'; prints "$BACKUPS/cluster"
 take may-destroy
 wait_for attempt "$COMMAND"
 

@@ -47,11 +47,21 @@ on 1
 enter '-cf tokens.tar'
 on_nodes '2 3' enter '-xf tokens.tar'
 configure() {
-  enter strongroom.hcl 0.0.0.0 "127.0.0.$HOST" 192.0.2.10 127.0.0.1
+  enter strongroom.hcl 0.0.0.0 "127.0.0.$HOST" 127.0.0.1:8210 "127.0.0.$HOST:8210" 192.0.2.10 127.0.0.1
   enter validate-config
 }
 on_nodes '1 2 3' configure
 cp -a /run/host-3 /run/host-4
+qualify() { enter 'hsm qualify'; prints 'Recommended stanza'; }
+# The first node runs last, so that its report stays in $OUT.
+on_nodes '3 2 1' qualify
+use_recommended_stanza() {
+  local config=/etc/strongroom/strongroom.hcl pin
+  pin=$(grep '^  pin ' $config)
+  sed -i '/^seal /,/^}/d' $config
+  sed -n "s|^  pin .*|$pin|; /^seal /,/^}/p" <<<"$OUT" >>$config
+}
+on_nodes '1 2 3' use_recommended_stanza
 on_nodes '1 2 3' enter 'systemctl enable'
 
 on 1
@@ -72,6 +82,9 @@ for node in 1 2 3; do
   api $node kv/data/test
   grep -q kv/data/test /run/host-$node/var/log/strongroom/audit.log
 done
+
+# The loopback listener needs no token.
+succeeds 'HOME=/run/tmp VAULT_ADDR=http://127.0.0.1:8210 strongroom operator generate-root -init'; prints Nonce
 
 # Initialization with PGP keys, on a separate server.
 for holder in holder{1,2,3}; do
