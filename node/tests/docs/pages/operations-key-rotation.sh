@@ -15,7 +15,7 @@ wait "$SERVER"
 form_cluster 3
 BACKUPS=/var/backups/strongroom
 install -d -o strongroom $BACKUPS
-strongroom write sys/storage/raft/snapshot-auto/config/hourly storage_type=local interval=1h retain=48 path_prefix=$BACKUPS file_prefix=cluster
+strongroom write sys/storage/raft/snapshot-auto/config/daily storage_type=local interval=24h retain=30 path_prefix=$BACKUPS file_prefix=cluster
 strongroom write sys/storage/raft/backup/config storage_type=local path_prefix=$BACKUPS
 wait_for compgen -G "$BACKUPS/cluster*.snap"
 wait_for compgen -G "$BACKUPS/backup-base-*.snap"
@@ -32,8 +32,10 @@ take sealwrap/rewrap
 wait_for is_fully_wrapped
 enter 'seal keys'; prints strongroom-seal-b
 fails may_destroy 'backup chain'; prints "$BACKUPS/cluster"
+enter snapshot-auto interval=1m interval=5s
 take may-destroy
 wait_for attempt "$COMMAND"
+echo "$OUT"
 
 # Every node unseals without the old key.
 on_nodes '1 2 3' enter --delete-object
