@@ -1,16 +1,20 @@
 . "$HERE/cluster.sh"
 cluster 3
-enter inspect; prints strongroom-seal
 on_nodes '1 2 3' enter daemon-reload
+enter backup/config
+has_chain() { [[ -n $(strongroom read -field=chain sys/storage/raft/backup/status) ]]; }
+wait_for has_chain
+is_restorable() { api 1 sys/storage/raft/backup/status | jq -e '.data | (.failing | not) and (.restorable_ranges | length > 0)'; }
+wait_for is_restorable
+enter backup/status; prints restorable_until
+despite 'Code: 503' succeeds 'strongroom operator raft snapshot restore -verify-only -from=/var/backups/strongroom'
+strongroom delete sys/storage/raft/backup/config
+
 enter snapshot-auto/status
 strongroom write sys/storage/raft/snapshot-auto/config/often storage_type=local interval=1s path_prefix=/var/backups/strongroom file_prefix=often
 wait_for compgen -G '/var/backups/strongroom/often*.snap'
 strongroom delete sys/storage/raft/snapshot-auto/config/often
-
-enter backup/status; prints restorable_until
-has_chain() { [[ -n $(strongroom read -field=chain sys/storage/raft/backup/status) ]]; }
-wait_for has_chain
-strongroom delete sys/storage/raft/backup/config
+enter inspect; prints strongroom-seal
 
 # An election interrupts a restore in a running cluster, which then changes nothing.
 on_leader() { despite 'Code: 503' enter "$@"; }
