@@ -99,14 +99,33 @@ follows 4 1
 # A false alarm.
 crash 1
 strongroom write -address="$SITE_B" "$DR/secondary/promote" dr_operation_token="$DR_TOKEN"
+UNDO=$NEXT
 enter primary/demote
 start 1
 wait_for dr 1 .fenced
 wait_for api 1 'sys/health?drsecondarycode=200'
 enter primary/resume
-enter revoke-secondary site-b "$(api 1 "$DR/status" | jq -r '.data.known_secondaries[0]')"
-enter force=true
-follows 4 1
+take secondary/promote # Typed in the second false alarm.
+follow_site_a() {
+  enter revoke-secondary site-b "$(api 1 "$DR/status" | jq -r '.data.known_secondaries[0]')"
+  enter force=true
+  follows 4 1
+  take 'dr status'
+  wait_for eval "$COMMAND"
+  has_secret before
+}
+follow_site_a
+
+# Another, in which the promotion reaches site A and demotes it. This time the reader has no batch token.
+despite 'has not caught up' succeeds "strongroom write -address=$SITE_B $DR/secondary/promote dr_operation_token=$DR_TOKEN"
+strongroom write -address="$SITE_B" kv/app value=discarded
+wait_for dr 1 '.mode == "secondary"'
+NEXT=$UNDO
+take primary/resume
+SITE_B=$SITE_A at "$GENERATE" operation_token
+enter secondary/promote
+at "$GENERATE" operation_token
+follow_site_a
 
 at "$GENERATE" operation_token
 enter 'snapshot save'
