@@ -17,7 +17,7 @@ chmod +x /run/bin/run-node
 # In place of systemd.
 systemctl() {
   case $* in
-    daemon-reload) ;;
+    daemon-reload | 'enable strongroom' | 'disable strongroom') ;;
     'start strongroom')
       background "$NODE" run-node "$HOST"
       SERVICE[$HOST]=$!

@@ -16,6 +16,22 @@ wait_for is_removed
 crash 4
 voters 3
 
+# `operator seal` stops at the loss of the quorum.
+seal() { VAULT_MAX_RETRIES=0 strongroom operator seal "-address=https://strongroom-$1.example.com:8200"; }
+despite 'Code: 503' succeeds 'seal 3'
+has_secret before
+despite 'Code: 503' succeeds 'seal 2'
+has_no_leader() { [ "$(curl -s -o /dev/null -w '%{http_code}' --cacert ca.pem "$VAULT_ADDR/v1/sys/health")" = 474 ]; }
+wait_for has_no_leader
+fails 'seal 1' 'Code: 503'
+succeeds 'strongroom read -header=X-Strongroom-Consistency=stale kv/app'; prints before
+on_nodes '1 2 3' enter 'systemctl stop'
+for node in 1 2 3; do fails "api $node sys/health" 'Failed to connect'; done
+on_nodes '3 1 2' enter 'systemctl restart'
+voters 3
+enter 'autopilot state'
+has_secret before
+
 on 3
 enter 'systemctl start'
 wait_for api 3 kv/app
