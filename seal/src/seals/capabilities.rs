@@ -42,15 +42,17 @@ impl Hsm {
             return HsmError::Rejected;
         }
 
-        let measure = async {
-            let backend = self.backend_for(part)?;
-            backend.module_for(part)?.max_input_bytes(part).await
-        };
-        match measure.await {
+        // An earlier measurement may be of another device: a module can fail over without a
+        // reconnect.
+        match self.capabilities(part).await.map(|key| key.max_input_bytes) {
             Ok(measured) if measured < limit => unavailable(format!(
                 "the value may be intact, but this HSM accepts only {measured} bytes in one call, \
                  less than the one that encrypted it"
             )),
+            Err(
+                error @ (HsmError::Unavailable { .. } | HsmError::Timeout | HsmError::Overloaded),
+            ) => error,
+            // A key that may only decrypt cannot be measured.
             Ok(_) | Err(_) => HsmError::Rejected,
         }
     }

@@ -281,3 +281,29 @@ fn a_value_above_a_lowered_limit_is_not_damaged() {
         });
     });
 }
+
+#[test]
+fn a_limit_that_falls_unnoticed_damages_no_value() {
+    isolated("a_limit_that_falls_unnoticed_damages_no_value", |token| {
+        block_on(async {
+            let hsm = Hsm::start(token.chaos_config()).unwrap();
+            let config = establish(&hsm).await.unwrap();
+            hsm.open(&config.at_level(3)).await.unwrap();
+            let writer = SealWrapper::new(hsm.clone());
+            let stored = writer.wrap_direct("p", &[7; 5000]).await.unwrap();
+            let reader = SealWrapper::new(hsm.clone());
+            let moved = reader.unwrap_direct("q", &stored).await;
+            assert_eq!(moved.unwrap_err(), HsmError::Rejected);
+
+            // With CKR_DEVICE_ERROR, the limit is unknown.
+            for (order, path) in [("longer 2000", "p"), ("rv 0x30 C_EncryptInit", "q")] {
+                token.order(order);
+                let error = reader.unwrap_direct(path, &stored).await.unwrap_err();
+                assert!(
+                    matches!(error, HsmError::Unavailable { .. }),
+                    "{order}: {error}"
+                );
+            }
+        });
+    });
+}
