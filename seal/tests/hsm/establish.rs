@@ -535,3 +535,25 @@ fn a_first_key_is_discarded_only_by_the_attempt_that_generated_it() {
         },
     );
 }
+
+#[test]
+fn a_managed_ciphertext_is_rejected_only_if_wrong() {
+    isolated("a_managed_ciphertext_is_rejected_only_if_wrong", |token| {
+        block_on(async {
+            let (pool, at, seals) = managed(&token);
+            let public = pool.register(&at, PIN, name("aes"), HsmKeyType::Aes, true, &seals);
+            let key = (name("aes"), public.await.unwrap());
+            let encrypted = pool.encrypt(&at, PIN, key.clone(), &[7; 3000], b"aad");
+            let encrypted = encrypted.await.unwrap();
+
+            token.order("longer 2000");
+            let intact = pool.decrypt(&at, PIN, key.clone(), &encrypted, b"aad");
+            let error = intact.await.unwrap_err();
+            assert!(error.to_string().contains("may be intact"), "{error}");
+
+            token.order("gcm written");
+            let wrong = pool.decrypt(&at, PIN, key, &encrypted, b"other");
+            assert_eq!(wrong.await.unwrap_err(), HsmError::Rejected);
+        });
+    });
+}

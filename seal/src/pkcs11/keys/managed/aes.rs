@@ -132,7 +132,7 @@ pub(super) fn encrypt_with_registered_key(
 
     // The module may have begun to demand its own IV, or the plaintext is too long for it. A
     // client's input must not break the shared connection.
-    lock(&conn.method_detection_lock).retain(|(handle, _)| *handle != key);
+    forget_method(conn, key);
     let padded_len = plaintext.len() + 1;
     match trial::measure(conn, &gcm_handles(key), padded_len) {
         Ok(measured) if measured.max_input_bytes < padded_len => Err(unusable_key(&format!(
@@ -171,12 +171,10 @@ pub(super) fn decrypt_with_registered_key(
                 Pkcs11ErrorClass::Data | Pkcs11ErrorClass::Ambiguous | Pkcs11ErrorClass::Device
             ) =>
         {
-            let handles = detected_handles(conn, key)?;
+            require_round_trip(conn, key, encrypted)?;
             // The failed operation may still be active in the old session.
             let session = &conn.open_session(SessionAccess::ReadOnly)?;
             verify_fingerprint(session, key, public)?;
-            let check_ciphertext = encrypt_with(&handles, session, AAD_PREFIX, CHECK_BLOCK)?;
-            decrypt(session, key, AAD_PREFIX, &check_ciphertext)?;
             decrypt(session, key, aad, encrypted).map_err(|fault| {
                 let HsmFault::Module(error) = &fault else {
                     return fault;
@@ -196,6 +194,36 @@ pub(super) fn decrypt_with_registered_key(
         }
         outcome => outcome,
     }
+}
+
+/// Fails unless `key` decrypts a test ciphertext that is as long as `encrypted`.
+fn require_round_trip(
+    conn: &HsmConnection,
+    key: ObjectHandle,
+    encrypted: &[u8],
+) -> Result<(), HsmFault> {
+    // The IV's length and the zero before the plaintext take a byte each.
+    let iv_len = usize::from(encrypted.first().copied().unwrap_or_default());
+    let len = encrypted.len().saturating_sub(iv_len + TAG_LEN + 2);
+    let aad = associated_data(&[]);
+    let max_len = trial::largest_input(len, |len| {
+        let handles = detected_handles(conn, key)?;
+        let session = &conn.open_session(SessionAccess::ReadOnly)?;
+        let test = encrypt_with(&handles, session, &aad, &vec![0; len])
+            .inspect_err(|_| forget_method(conn, key))?;
+        decrypt(session, key, &aad, &test).map(drop)
+    })?;
+    if max_len < len {
+        return Err(unusable_key(&format!(
+            "the ciphertext may be intact, but this HSM decrypts {max_len} bytes at most"
+        )));
+    }
+    Ok(())
+}
+
+/// Makes the next encryption with `key` detect its method again.
+fn forget_method(conn: &HsmConnection, key: ObjectHandle) {
+    lock(&conn.method_detection_lock).retain(|(handle, _)| *handle != key);
 }
 
 fn verify_fingerprint(
