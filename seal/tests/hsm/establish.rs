@@ -557,3 +557,26 @@ fn a_managed_ciphertext_is_rejected_only_if_wrong() {
         });
     });
 }
+
+#[test]
+fn a_temporary_error_does_not_widen_a_key() {
+    isolated("a_temporary_error_does_not_widen_a_key", |token| {
+        block_on(async {
+            // CKR_GENERAL_ERROR.
+            token.order("rv 0x5 C_GenerateKey 2");
+            first_key(token.chaos_config(), policy(3, true))
+                .await
+                .unwrap();
+
+            token.order("rv 0x5 C_GenerateKeyPair 2");
+            let (pool, at, seals) = managed(&token);
+            let public = pool.register(&at, PIN, name("ec"), HsmKeyType::Ec(256), true, &seals);
+            public.await.unwrap();
+            let private = token.tool(&["--list-objects", "--type", "privkey"]);
+            assert!(
+                private.contains("sign") && !private.contains("decrypt"),
+                "{private}"
+            );
+        });
+    });
+}

@@ -11,7 +11,7 @@
 //! - Every fallback and weakness is a warning, or with `strict` an error.
 //! - Nothing is deleted here. What is generated is recorded for that (`generated`).
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use cryptoki::{
     context::Function,
@@ -282,6 +282,7 @@ impl Establisher<'_> {
             return Ok(Ok(()));
         }
 
+        let wait = generate::TEMPLATE_WAIT.min(self.config.call_deadline / 5);
         let mut was_called = false;
         let attempt = || {
             // A call that failed may have created the key nevertheless.
@@ -290,7 +291,7 @@ impl Establisher<'_> {
             }
             was_called = true;
             let session = self.conn.open_session(SessionAccess::ReadWrite)?;
-            Ok(Some(generate_object(&session, kind, &name)?))
+            Ok(Some(generate_object(&session, kind, &name, wait)?))
         };
         let is_final = |fault: &HsmFault| has_class(fault, Pkcs11ErrorClass::Config);
         let deadline = self.wait_deadline(Instant::now(), 1);
@@ -558,11 +559,20 @@ fn generate_object(
     session: &Session,
     kind: KeyObjectKind,
     name: &generate::KeyName,
+    wait: Duration,
 ) -> Result<generate::NewKey, Pkcs11Error> {
-    let rsa = |bits| generate::key_pair(session, KeyPairKind::Rsa(bits), KeyPairUse::Decrypt, name);
+    let rsa = |bits| {
+        generate::key_pair(
+            session,
+            KeyPairKind::Rsa(bits),
+            KeyPairUse::Decrypt,
+            name,
+            wait,
+        )
+    };
     match kind {
-        KeyObjectKind::Aes => generate::secret_key(session, SecretKeyKind::Aes, name),
-        KeyObjectKind::Hmac => generate::secret_key(session, SecretKeyKind::Hmac, name),
+        KeyObjectKind::Aes => generate::secret_key(session, SecretKeyKind::Aes, name, wait),
+        KeyObjectKind::Hmac => generate::secret_key(session, SecretKeyKind::Hmac, name, wait),
         KeyObjectKind::RsaPublic | KeyObjectKind::RsaPrivate => match rsa(RSA_BITS) {
             Err(error) if classify(&error) == Pkcs11ErrorClass::Config => rsa(FALLBACK_RSA_BITS),
             outcome => outcome,

@@ -5,6 +5,11 @@
 //!
 //! Invariant: every template makes the key private, sensitive and non-extractable.
 
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
+
 use cryptoki::{
     error::{Error as Pkcs11Error, RvError},
     mechanism::Mechanism,
@@ -13,6 +18,11 @@ use cryptoki::{
 };
 
 use crate::error::{Pkcs11ErrorClass, classify};
+
+/// How long an error that does not blame the template may take to pass, before a smaller template is
+/// tried.
+pub(crate) const TEMPLATE_WAIT: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The label and ID attributes of a new key.
 pub(crate) type KeyName = [Attribute; 2];
@@ -80,6 +90,7 @@ pub(crate) fn secret_key(
     session: &Session,
     kind: SecretKeyKind,
     name: &KeyName,
+    wait: Duration,
 ) -> Result<NewKey, Pkcs11Error> {
     use Attribute::{Decrypt, Derive, Encrypt, Sign, Unwrap, Verify, Wrap};
     let (mechanism, key_type, allowed, others) = match kind {
@@ -104,7 +115,7 @@ pub(crate) fn secret_key(
     ]);
     template.extend(allowed);
 
-    with_smaller_templates(session, ObjectClass::SECRET_KEY, name, |denied| {
+    with_smaller_templates(session, ObjectClass::SECRET_KEY, name, wait, |denied| {
         let denied = denied.select(&[Wrap(false), Unwrap(false)], &others);
         let template = [template.as_slice(), &denied].concat();
         Ok(vec![session.generate_key(&mechanism, &template)?])
@@ -116,6 +127,7 @@ pub(crate) fn key_pair(
     kind: KeyPairKind,
     key_use: KeyPairUse,
     name: &KeyName,
+    wait: Duration,
 ) -> Result<NewKey, Pkcs11Error> {
     use Attribute::{Decrypt, Derive, Encrypt, Sign, Unwrap, Verify, Wrap};
     let mut public = vec![Attribute::Token(true)];
@@ -146,7 +158,7 @@ pub(crate) fn key_pair(
         }
     };
 
-    with_smaller_templates(session, ObjectClass::PRIVATE_KEY, name, |denied| {
+    with_smaller_templates(session, ObjectClass::PRIVATE_KEY, name, wait, |denied| {
         let public = [public.clone(), denied.select(&[Wrap(false)], &public_other)].concat();
         let private = [
             private.clone(),
@@ -158,11 +170,13 @@ pub(crate) fn key_pair(
     })
 }
 
-/// Calls `generate` with ever smaller templates, until the module accepts one.
+/// Calls `generate` with ever smaller templates, until the module accepts one. For `wait`, see
+/// [`TEMPLATE_WAIT`].
 fn with_smaller_templates(
     session: &Session,
     class: ObjectClass,
     name: &KeyName,
+    wait: Duration,
     generate: impl Fn(Denied) -> Result<Vec<ObjectHandle>, Pkcs11Error>,
 ) -> Result<NewKey, Pkcs11Error> {
     let mut search = vec![Attribute::Class(class)];
@@ -170,6 +184,7 @@ fn with_smaller_templates(
     // The first is repeated, because the error may be temporary.
     let mut next = [Denied::All, Denied::Wrapping, Denied::Nothing].into_iter();
     let mut denied = Denied::All;
+    let started = Instant::now();
     loop {
         let error = match generate(denied) {
             Ok(handles) => {
@@ -188,11 +203,13 @@ fn with_smaller_templates(
                 Pkcs11ErrorClass::Config | Pkcs11ErrorClass::Ambiguous
             );
         // A call that failed may have created the key nevertheless.
-        match next.next() {
-            Some(smaller) if may_be_template && session.find_objects(&search)?.is_empty() => {
-                denied = smaller;
-            }
-            Some(_) | None => return Err(error),
+        if !may_be_template || !session.find_objects(&search)?.is_empty() {
+            return Err(error);
+        }
+        if classify(&error) != Pkcs11ErrorClass::Config && started.elapsed() < wait {
+            thread::sleep(RETRY_DELAY);
+        } else {
+            denied = next.next().ok_or(error)?;
         }
     }
 }

@@ -77,7 +77,7 @@ fn generate(
         Attribute::Id(id.clone()),
     ];
     let session = conn.open_session(SessionAccess::ReadWrite);
-    match session.and_then(|session| generate::secret_key(&session, kind, &name)) {
+    match session.and_then(|session| generate::secret_key(&session, kind, &name, Duration::ZERO)) {
         Ok(key) => Ok(key.handles.first().copied()),
         Err(error) if classify(&error) == Pkcs11ErrorClass::Config => Ok(None),
         Err(error) => Err(error.into()),

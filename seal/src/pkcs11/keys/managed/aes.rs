@@ -70,11 +70,13 @@ pub(super) fn find_or_generate(
     if !generate || !name.find_all(session, ObjectClass::SECRET_KEY)?.is_empty() {
         return find();
     }
-    generate::secret_key(
+    let new_key = generate::secret_key(
         &conn.open_session(SessionAccess::ReadWrite)?,
         SecretKeyKind::Aes,
         &name.unused_name_attributes(session)?,
+        generate::TEMPLATE_WAIT,
     )?;
+    name.warn_if_unrestricted(&new_key);
     let is_refused = |fault: &HsmFault| {
         let key = name.find_one(session, ObjectClass::SECRET_KEY);
         key.is_ok_and(|key| trial::is_mechanism_refused(conn, &gcm_handles(key), fault))

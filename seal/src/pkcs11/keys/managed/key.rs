@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     error::{HsmError, HsmFault, misconfigured},
-    pkcs11::keys::{conn::HsmConnection, wait::retry_until},
+    pkcs11::keys::{conn::HsmConnection, generate::NewKey, wait::retry_until},
     secret::random_array,
 };
 
@@ -73,6 +73,16 @@ impl ManagedKeyLabel {
             }
         }
         Ok(attributes)
+    }
+
+    pub(super) fn warn_if_unrestricted(&self, new_key: &NewKey) {
+        if !new_key.is_restricted {
+            tracing::warn!(
+                "the managed key labeled `{}` may permit more than it needs, because the token \
+                 rejects a template that denies the other uses",
+                self.label
+            );
+        }
     }
 
     pub(super) fn find_all(

@@ -149,12 +149,14 @@ pub(super) fn find_or_generate_pair(
         }
         Some(_) | None => return find().map(|(_, public)| public),
     };
-    generate::key_pair(
+    let new_key = generate::key_pair(
         &conn.open_session(SessionAccess::ReadWrite)?,
         kind,
         KeyPairUse::Sign,
         &name.unused_name_attributes(session)?,
+        generate::TEMPLATE_WAIT,
     )?;
+    name.warn_if_unrestricted(&new_key);
 
     // An RSA key may be limited to either padding.
     let signs = || {
