@@ -38,11 +38,15 @@ pub(super) fn parse_stanzas(
 ) -> Vec<Library> {
     // Each with the index of its file.
     let mut libraries: Vec<(Option<usize>, Library)> = Vec::new();
-    for block in top.take_labelled("kms_library", report) {
-        let file = match &block.origin {
-            SettingOrigin::File { file_index, .. } => Some(*file_index),
-            SettingOrigin::Env(_) | SettingOrigin::Unlocated => None,
-        };
+    let file_of = |origin: &SettingOrigin| match origin {
+        SettingOrigin::File { file_index, .. } => Some(*file_index),
+        SettingOrigin::Env(_) | SettingOrigin::Unlocated => None,
+    };
+    let blocks = top.take_labelled("kms_library", report);
+    let last_file = blocks.last().and_then(|block| file_of(&block.origin));
+    for block in blocks {
+        let file = file_of(&block.origin);
+        let earlier_errors = report.errors.len();
         let title = format!("kms_library {:?}", block.label);
         let mut section = top.subsection(title, block.origin, block.entries);
         let parsed = match parse_library(&mut section, data_dir, report) {
@@ -58,14 +62,21 @@ pub(super) fn parse_stanzas(
             }
             parsed => parsed,
         };
-        match parsed {
-            Ok(library) => {
-                libraries.retain(|(_, other)| other.name != library.name);
-                libraries.push((file, library));
-            }
-            Err(reason) => report.add_error(&section.origin, reason),
+        if let Err(reason) = &parsed {
+            report.add_error(&section.origin, *reason);
         }
         section.finish(&[], report);
+
+        // Release 0.2.0 read only the last file's stanzas, so it started despite errors in others.
+        if file != last_file && report.errors.len() > earlier_errors {
+            for error in report.errors.split_off(earlier_errors) {
+                let message = format!("this kms_library is ignored: {}", error.message);
+                report.add_warning(&error.origin, message);
+            }
+        } else if let Ok(library) = parsed {
+            libraries.retain(|(_, other)| other.name != library.name);
+            libraries.push((file, library));
+        }
     }
     libraries.into_iter().map(|(_, library)| library).collect()
 }

@@ -148,6 +148,21 @@ fn kms_libraries_of_all_files_are_combined_by_name() {
 }
 
 #[test]
+fn an_invalid_kms_library_of_an_earlier_file_is_ignored() {
+    let stanza =
+        |path: &str| format!("kms_library \"pkcs11\" {{\nname = \"a\"\nlibrary = \"{path}\"\n}}\n");
+    let files = Files::new();
+    let first = [GOOD.to_owned(), stanza("CHANGE_ME")].concat();
+    files.write("1.hcl", &first);
+    files.write("2.hcl", &stanza("/a.so"));
+    let loaded = load(&[files.path().to_owned()], &Environment::empty()).unwrap();
+    assert_eq!(loaded.config.kms_libraries.len(), 1);
+    let mut warnings = loaded.warnings.iter();
+    assert!(warnings.any(|warning| warning.message.contains("kms_library is ignored")));
+    assert!(problems(&first)[0].contains("kms_library needs library"));
+}
+
+#[test]
 fn a_pkcs11_uri_stands_for_settings() {
     let uri = "pkcs11:model=M;manufacturer=A%20B;serial=07;object=k%3b;id=%00%ff;type=secret-key?module-path=/dev/null/x.so";
     let files = Files::new();
