@@ -120,8 +120,9 @@ static int disturb(int at, word *answer) {
   char order[256], name[64] = "";
   unsigned long code = 0;
   long count = -1;
-  read_order(order, sizeof order);
+  /* Under the lock, or a thread that has read the previous order would make the current one start again. */
   pthread_mutex_lock(&lock);
+  read_order(order, sizeof order);
   if (strcmp(order, last_order)) {
     strcpy(last_order, order);
     initialized_since_order = closed_since_order = 0;
