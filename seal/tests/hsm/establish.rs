@@ -580,3 +580,21 @@ fn a_temporary_error_does_not_widen_a_key() {
         });
     });
 }
+
+#[test]
+fn an_unused_key_is_removed_after_a_lost_login() {
+    isolated("an_unused_key_is_removed_after_a_lost_login", |token| {
+        block_on(async {
+            let hsm = Hsm::start(token.chaos_config()).unwrap();
+            let config = establish(&hsm).await.unwrap();
+            token.order("gcm constant");
+            let intent = hsm.plan_next(&config, true).await.unwrap().unwrap();
+            let failed = hsm.establish(&intent, &policy(3, true)).await;
+            assert_eq!((failed.outcome.is_err(), objects(&token)), (true, 2));
+
+            token.order("close");
+            assert_eq!(hsm.remove_unused_keys(&failed).await, [""; 0]);
+            assert_eq!(objects(&token), 1);
+        });
+    });
+}

@@ -347,3 +347,16 @@ fn only_the_same_key_answers_a_challenge() {
         assert_eq!(objects(&token), before);
     });
 }
+
+#[test]
+fn keys_are_removed_after_a_lost_login() {
+    isolated("keys_are_removed_after_a_lost_login", |token| {
+        let options = quick();
+        let report = run_with(token.chaos_config(), &options, "Testing: Direct", || {
+            options.stop.store(true, Ordering::Relaxed);
+            token.order("close");
+        });
+        assert_eq!(report.unremoved_keys, [""; 0]);
+        assert_eq!(objects(&token), [""; 0]);
+    });
+}

@@ -16,6 +16,7 @@ use super::{
     conn::{HsmConnection, SessionAccess},
     find::{KeyObjectKind, find_objects},
     generate::NewKey,
+    proof,
 };
 use crate::{
     config::SealKey,
@@ -84,6 +85,8 @@ impl GeneratedKeys {
             return Ok(Vec::new());
         }
         let session = conn.open_session(SessionAccess::ReadWrite)?;
+        // Without the login, a search does not show the keys.
+        proof::check_key(conn, &session, None)?;
         let mut warnings = Vec::new();
         let (used, unused): (Vec<_>, Vec<_>) =
             self.keys.drain(..).partition(|key| key.is_used_by(kept));

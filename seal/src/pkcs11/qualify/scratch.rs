@@ -21,6 +21,7 @@ use crate::{
     error::{HsmError, HsmFault},
     pkcs11::keys::{
         conn::{HsmConnection, SessionAccess},
+        proof,
         provision::KEYGEN_DEADLINE_FACTOR,
     },
     secret::random_array,
@@ -154,8 +155,9 @@ fn destroy_all(
             remaining.push(key.clone());
         }
     }
-    // A token that has just become unavailable may return an empty search result.
-    session.get_session_info()?;
+    // A token that has just become unavailable, or has lost the login, may return an empty search
+    // result.
+    proof::check_key(conn, session, None)?;
     Ok(remaining)
 }
 
