@@ -360,3 +360,21 @@ fn keys_are_removed_after_a_lost_login() {
         assert_eq!(objects(&token), [""; 0]);
     });
 }
+
+#[test]
+fn a_key_that_is_no_longer_found_is_named() {
+    isolated("a_key_that_is_no_longer_found_is_named", |token| {
+        let step = "Testing key generation";
+        let hide = || token.order("hidden 600000");
+        let report = run_with(token.chaos_config(), &quick(), step, hide);
+        assert!(!report.is_complete());
+        for line in objects(&token) {
+            if let Some((_, label)) = line.split_once("label:") {
+                assert!(
+                    report.unremoved_keys.contains(&label.trim().to_owned()),
+                    "{label}"
+                );
+            }
+        }
+    });
+}

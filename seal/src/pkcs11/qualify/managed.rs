@@ -64,10 +64,9 @@ async fn generate(
             .map_err(|error| misconfigured_fault(error.to_string()))
     });
     let public = public.await;
-    Ok((
-        name,
-        public.map_err(|error| scratch.note_if_invisible(error))?,
-    ))
+    let public = public.map_err(|error| scratch.note_if_invisible(error))?;
+    scratch.confirm(&name.label);
+    Ok((name, public))
 }
 
 async fn use_key(

@@ -41,8 +41,8 @@ struct ScratchKey {
     label: String,
     /// Finds the key on a token that does not keep labels.
     id: Option<Vec<u8>>,
-    /// Whether the key was generated, and no search has found it yet.
-    is_invisible: bool,
+    /// Whether the key is known to have been generated.
+    was_generated: bool,
 }
 
 /// The keys of one run.
@@ -76,7 +76,7 @@ impl ScratchKeys {
             self.keys.push(ScratchKey {
                 label: label.to_owned(),
                 id: (!id.is_empty()).then_some(id),
-                is_invisible: false,
+                was_generated: false,
             });
         }
     }
@@ -94,10 +94,16 @@ impl ScratchKeys {
         let StepError::Unsupported(HsmError::KeyMissing { label, .. }, _) = &error else {
             return error;
         };
-        for key in self.keys.iter_mut().filter(|key| key.label == *label) {
-            key.is_invisible = true;
-        }
+        self.confirm(label);
         error.into_inconclusive()
+    }
+
+    /// Records that the key `label` was generated. If the removal does not find it, as after a
+    /// failover, it may remain on another device.
+    pub(super) fn confirm(&mut self, label: &str) {
+        for key in self.keys.iter_mut().filter(|key| key.label == label) {
+            key.was_generated = true;
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -143,7 +149,7 @@ fn destroy_all(
     for key in keys {
         let objects = key.find(session)?;
         if objects.is_empty() {
-            remaining.extend(key.is_invisible.then(|| key.clone()));
+            remaining.extend(key.was_generated.then(|| key.clone()));
             continue;
         }
         let rw_session = conn.open_session(SessionAccess::ReadWrite)?;

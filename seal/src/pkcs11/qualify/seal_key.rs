@@ -279,10 +279,15 @@ async fn establish(
         };
         establisher.run()
     });
-    let part = step.await.map_err(|error| match scratch {
+    let part = step.await.map_err(|error| match &mut scratch {
         Some(scratch) => scratch.note_if_invisible(error),
         None => error,
     })?;
+    if let Some(scratch) = scratch {
+        for label in std::iter::once(&part.key.label).chain(&part.key.hmac_label) {
+            scratch.confirm(label);
+        }
+    }
 
     Ok(TestedKey {
         layout: match part.key.mechanism {
