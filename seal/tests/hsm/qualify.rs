@@ -378,3 +378,22 @@ fn a_key_that_is_no_longer_found_is_named() {
         }
     });
 }
+
+#[test]
+fn an_unusable_generated_hmac_key_is_not_a_no() {
+    isolated("an_unusable_generated_hmac_key_is_not_a_no", |token| {
+        let mechanisms = ["CKM_AES_CBC_PAD", "CKM_SHA256_HMAC"];
+        token.imitate(&serde_json::json!({"mechanisms": mechanisms}));
+        // CKR_KEY_TYPE_INCONSISTENT.
+        token.order("rv 0x63 C_SignInit");
+        let config = HsmConfig {
+            call_deadline: Duration::from_secs(1),
+            ..token.chaos_config()
+        };
+        let options = quick();
+        let stop = || options.stop.store(true, Ordering::Relaxed);
+        let report = run_with(config, &options, "Testing: Managed", stop);
+        assert_eq!(answers(&report)[..4], [None; 4]);
+        assert!(report.verdicts[0].reason.contains("-existing-key"));
+    });
+}

@@ -12,7 +12,8 @@ use crate::error::{HsmError, HsmFault, Pkcs11ErrorClass, classify};
 pub(crate) struct Diagnosis {
     /// Whether its code can mean both that a feature is missing and that the HSM is failing.
     pub(crate) has_ambiguous_code: bool,
-    /// Whether it comes from C_GenerateKey, C_GenerateKeyPair or a write-protected token.
+    /// Whether it comes from C_GenerateKey, C_GenerateKeyPair, a write-protected token or a
+    /// generated HMAC key that the token does not accept.
     pub(crate) is_failed_generation: bool,
     /// Whether an RSA key exists, and might work with another OAEP hash.
     pub(crate) may_need_other_hash: bool,

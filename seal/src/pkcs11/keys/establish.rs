@@ -375,11 +375,14 @@ impl Establisher<'_> {
         step: FailedStep,
         fault: HsmFault,
     ) -> Result<Rejection, DiagnosedFault> {
-        let diagnosis = Diagnosis {
+        let mut diagnosis = Diagnosis {
             may_need_other_hash: step == FailedStep::UseKey
                 && intent.mechanism == Mechanism::RsaOaep,
             ..Diagnosis::of(&fault)
         };
+        // An nShield generates a generic secret key, and may then refuse it for HMAC.
+        diagnosis.is_failed_generation |=
+            step == FailedStep::UseHmac && self.generated.get(KeyObjectKind::Hmac).is_some();
         let is_module_fault = matches!(fault, HsmFault::Module(_));
         match trial::unsupported_reason(&fault) {
             Some(reason) => Ok(Rejection {
