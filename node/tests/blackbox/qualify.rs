@@ -60,6 +60,9 @@ fn the_recommended_stanza_initializes_a_node_and_a_wrong_pin_is_remembered() {
     let profile = qualify(recommended, PIN, &flags).expect(0).json();
     assert_eq!(profile["verdicts"][0]["supported"], true);
 
+    let printed = qualify(&stanza, PIN, &["-new-challenge"]).expect(0).all();
+    assert!(printed.contains("Only the key labeled `existing`"));
+
     cluster.configure(1, |config| {
         config.seal = Some(recommended.to_owned());
         let pin = ("VAULT_HSM_PIN".to_owned(), PIN.to_owned());

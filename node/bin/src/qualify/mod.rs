@@ -87,6 +87,15 @@ impl QualifyCommand {
             })?;
         }
 
+        if self.existing_key || self.new_challenge || self.challenge.is_some() {
+            let label = &target.seal.key_label;
+            cx.print_stderr(&format!(
+                "Only the key labeled `{label}` is tested. After `operator seal rotate`, a cluster \
+                 uses another: test a copy of the stanza with the label that `operator seal keys` \
+                 shows as active."
+            ));
+        }
+
         // Also for a challenge: a login that a signal cuts short has an unknown outcome.
         let stop = catch_signals()?;
         let config = in_process_hsm_config(&target.seal);
