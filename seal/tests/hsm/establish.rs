@@ -535,3 +535,66 @@ fn a_first_key_is_discarded_only_by_the_attempt_that_generated_it() {
         },
     );
 }
+
+#[test]
+fn a_managed_ciphertext_is_rejected_only_if_wrong() {
+    isolated("a_managed_ciphertext_is_rejected_only_if_wrong", |token| {
+        block_on(async {
+            let (pool, at, seals) = managed(&token);
+            let public = pool.register(&at, PIN, name("aes"), HsmKeyType::Aes, true, &seals);
+            let key = (name("aes"), public.await.unwrap());
+            let encrypted = pool.encrypt(&at, PIN, key.clone(), &[7; 3000], b"aad");
+            let encrypted = encrypted.await.unwrap();
+
+            token.order("longer 2000");
+            let intact = pool.decrypt(&at, PIN, key.clone(), &encrypted, b"aad");
+            let error = intact.await.unwrap_err();
+            assert!(error.to_string().contains("may be intact"), "{error}");
+
+            token.order("gcm written");
+            let wrong = pool.decrypt(&at, PIN, key, &encrypted, b"other");
+            assert_eq!(wrong.await.unwrap_err(), HsmError::Rejected);
+        });
+    });
+}
+
+#[test]
+fn a_temporary_error_does_not_widen_a_key() {
+    isolated("a_temporary_error_does_not_widen_a_key", |token| {
+        block_on(async {
+            // CKR_GENERAL_ERROR.
+            token.order("rv 0x5 C_GenerateKey 2");
+            first_key(token.chaos_config(), policy(3, true))
+                .await
+                .unwrap();
+
+            token.order("rv 0x5 C_GenerateKeyPair 2");
+            let (pool, at, seals) = managed(&token);
+            let public = pool.register(&at, PIN, name("ec"), HsmKeyType::Ec(256), true, &seals);
+            public.await.unwrap();
+            let private = token.tool(&["--list-objects", "--type", "privkey"]);
+            assert!(
+                private.contains("sign") && !private.contains("decrypt"),
+                "{private}"
+            );
+        });
+    });
+}
+
+#[test]
+fn an_unused_key_is_removed_after_a_lost_login() {
+    isolated("an_unused_key_is_removed_after_a_lost_login", |token| {
+        block_on(async {
+            let hsm = Hsm::start(token.chaos_config()).unwrap();
+            let config = establish(&hsm).await.unwrap();
+            token.order("gcm constant");
+            let intent = hsm.plan_next(&config, true).await.unwrap().unwrap();
+            let failed = hsm.establish(&intent, &policy(3, true)).await;
+            assert_eq!((failed.outcome.is_err(), objects(&token)), (true, 2));
+
+            token.order("close");
+            assert_eq!(hsm.remove_unused_keys(&failed).await, [""; 0]);
+            assert_eq!(objects(&token), 1);
+        });
+    });
+}

@@ -347,3 +347,53 @@ fn only_the_same_key_answers_a_challenge() {
         assert_eq!(objects(&token), before);
     });
 }
+
+#[test]
+fn keys_are_removed_after_a_lost_login() {
+    isolated("keys_are_removed_after_a_lost_login", |token| {
+        let options = quick();
+        let report = run_with(token.chaos_config(), &options, "Testing: Direct", || {
+            options.stop.store(true, Ordering::Relaxed);
+            token.order("close");
+        });
+        assert_eq!(report.unremoved_keys, [""; 0]);
+        assert_eq!(objects(&token), [""; 0]);
+    });
+}
+
+#[test]
+fn a_key_that_is_no_longer_found_is_named() {
+    isolated("a_key_that_is_no_longer_found_is_named", |token| {
+        let step = "Testing key generation";
+        let hide = || token.order("hidden 600000");
+        let report = run_with(token.chaos_config(), &quick(), step, hide);
+        assert!(!report.is_complete());
+        for line in objects(&token) {
+            if let Some((_, label)) = line.split_once("label:") {
+                assert!(
+                    report.unremoved_keys.contains(&label.trim().to_owned()),
+                    "{label}"
+                );
+            }
+        }
+    });
+}
+
+#[test]
+fn an_unusable_generated_hmac_key_is_not_a_no() {
+    isolated("an_unusable_generated_hmac_key_is_not_a_no", |token| {
+        let mechanisms = ["CKM_AES_CBC_PAD", "CKM_SHA256_HMAC"];
+        token.imitate(&serde_json::json!({"mechanisms": mechanisms}));
+        // CKR_KEY_TYPE_INCONSISTENT.
+        token.order("rv 0x63 C_SignInit");
+        let config = HsmConfig {
+            call_deadline: Duration::from_secs(1),
+            ..token.chaos_config()
+        };
+        let options = quick();
+        let stop = || options.stop.store(true, Ordering::Relaxed);
+        let report = run_with(config, &options, "Testing: Managed", stop);
+        assert_eq!(answers(&report)[..4], [None; 4]);
+        assert!(report.verdicts[0].reason.contains("-existing-key"));
+    });
+}
