@@ -178,7 +178,7 @@ pub(crate) fn unknown_method_error(method: &str) -> CliError {
 
 const TOKEN_STORED_MESSAGE: &str = "\
     Success! You are now authenticated. The token below is stored in the token\n\
-    helper, and later commands use it.";
+    helper, and later commands use it.\n\n";
 const TOKEN_NOT_STORED_MESSAGE: &str = "\
     The token was not stored. To use it, set STRONGROOM_TOKEN or VAULT_TOKEN, or\n\
     send it with each request.";

@@ -23,6 +23,7 @@ fn login_keeps_the_token() {
         );
         assert_eq!(outcome.code, 0, "{line}: {}", outcome.err);
         assert_eq!(kept().is_some(), stores, "{line}");
+        assert!(outcome.out.lines().any(|row| row.starts_with("Key ")));
         assert!(outcome.out.ends_with(
             "token                hvs.in\ntoken_accessor       acc\ntoken_duration       ∞\ntoken_renewable      false\n\
              token_policies       [\"root\"]\nidentity_policies    []\npolicies             [\"root\"]\n"
