@@ -1,4 +1,4 @@
-//! The command line of [`suite`]; `docs/reference/fault-testing.md` describes it.
+//! The command line of [`suite`]; `jepsen-tests/README.md` describes it.
 
 use std::{path::PathBuf, process::ExitCode};
 

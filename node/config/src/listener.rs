@@ -49,7 +49,7 @@ settings! {
     /// Do not request client certificates. By default they are requested but optional, for the
     /// [cert auth method](../auth/cert.md)
     TLS_DISABLE_CLIENT_CERTS: bool = Setting::new("tls_disable_client_certs", false);
-    /// Maximum size of a request body, in bytes; a negative value removes the limit
+    /// Maximum size of a request body, in bytes; a negative value selects 1 GiB
     MAX_REQUEST_SIZE: usize = Setting::new("max_request_size", 32 << 20);
     /// Request timeout, including any wait for a leader
     MAX_REQUEST_DURATION: Duration = Setting::new("max_request_duration", Duration::from_secs(90));

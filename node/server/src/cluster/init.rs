@@ -13,8 +13,6 @@
 //!   initializing another node with them.
 //! - Step 5 is skipped if the client no longer waits for the response, because the recovery shares
 //!   and the root token are returned only once.
-//!
-//! Source: `docs/hsm/setup.md`, "Key generation".
 
 use std::{
     path::Path,
