@@ -75,6 +75,8 @@ pub enum Feature {
     LoadedSnapshots,
     /// A mount records how many values the conversion of its seal wrap has skipped.
     SkippedConversions,
+    /// A managed AES key records its IV source and its largest plaintext.
+    ManagedKeyCapabilities,
 }
 
 impl Feature {
@@ -102,6 +104,7 @@ impl Feature {
             | Self::SealKeyUsage
             | Self::PausedRestore
             | Self::SkippedConversions
+            | Self::ManagedKeyCapabilities
             | Self::LoadedSnapshots => 3,
         }
     }
@@ -128,6 +131,7 @@ impl Feature {
             Self::PausedRestore => "restoring into the paused state",
             Self::LoadedSnapshots => "recovering secrets from a snapshot",
             Self::SkippedConversions => "counting skipped values",
+            Self::ManagedKeyCapabilities => "recording the capabilities of managed keys",
             Self::ConsoleSessions => "storing console sessions",
         }
     }

@@ -1,12 +1,13 @@
 //! Keys that stay in the HSM, on the seal's token and on another; OpenSSL and OpenSSH judge what
 //! they sign.
 
-use std::{fs, process::Command, time::Duration};
+use std::{fs, path::Path, process::Command, time::Duration};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::{Value, json};
 use strongroom_jepsen_tests::{
     Cluster,
+    chaos::Chaos,
     client::Response,
     cluster::Options,
     hsm::{KEY_LABEL, PIN, TOKEN_LABEL},
@@ -97,13 +98,70 @@ fn a_change_of_the_seals_pin_keeps_no_node_sealed() {
     at.put(&sign, &json!({}));
 }
 
+#[test]
+fn an_aes_key_keeps_the_limit_that_was_measured_at_registration() {
+    let mut cluster = Cluster::prepare(&Options {
+        binary: BINARY.into(),
+        nodes: 1,
+        key_made_before: true,
+    });
+    let chaos = Chaos::make(cluster.dir());
+    cluster.configure(1, |config| {
+        chaos.configure(config);
+        // Only managed keys go through the faulty module.
+        let module = std::mem::replace(&mut config.lib, softhsm_module());
+        config.extra = library_stanza(&module);
+    });
+    cluster.bring_up();
+    let at = At(&cluster, 1);
+    let key = path("aes");
+    let test = format!("{key}/test/encrypt");
+    let register = || {
+        at.put(
+            &key,
+            &settings(
+                "aes",
+                json!({"mechanism": "0x1087", "key_bits": 256, "any_mount": true}),
+            ),
+        );
+        let data = cluster.client(1).get(&key).json()["data"].take();
+        json!([data["max_plaintext_bytes"], data["hsm_generates_iv"]])
+    };
+    let plaintext = |len| json!({"plaintext": BASE64_STANDARD.encode(vec![7; len])});
+
+    // The tag and the leading zero take 17 bytes.
+    chaos.order("longer 2017");
+    assert_eq!(register(), json!([2000, false]));
+    at.put(&test, &json!({}));
+    at.put("sys/mounts/transit", &json!({"type": "transit"}));
+    at.put(
+        "transit/keys/k",
+        &json!({"type": "managed_key", "managed_key_name": "aes"}),
+    );
+    let encrypted = at.put("transit/encrypt/k", &plaintext(2000));
+    let decrypted = at.put("transit/decrypt/k", &encrypted);
+    assert_eq!(decrypted["plaintext"], plaintext(2000)["plaintext"]);
+    // This HSM would encrypt it, and never decrypt it.
+    at.refuses("transit/encrypt/k", &plaintext(2001), "at most 2000 bytes");
+
+    chaos.order("longer 1017");
+    at.refuses(&test, &json!({}), "1000 bytes at most");
+
+    chaos.order("gcm written");
+    assert_eq!(register(), json!([8192, true]));
+    at.put("transit/encrypt/k", &plaintext(8192));
+}
+
 fn offer_library(cluster: &mut Cluster, node: usize) {
-    let module = softhsm_module();
-    let stanza = format!(
+    let stanza = library_stanza(&softhsm_module());
+    cluster.configure(node, |config| config.extra = stanza);
+}
+
+fn library_stanza(module: &Path) -> String {
+    format!(
         "kms_library \"pkcs11\" {{\n name = \"hsm\"\n library = \"{}\"\n}}",
         module.display()
-    );
-    cluster.configure(node, |config| config.extra = stanza);
+    )
 }
 
 fn path(key: &str) -> String {

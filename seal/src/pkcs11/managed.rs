@@ -40,6 +40,7 @@ use super::{
     login::{guard, rejected},
 };
 use crate::{
+    capabilities::KeyCapabilities,
     config::SealConfig,
     constant_time_eq,
     error::{HsmError, misconfigured, unavailable},
@@ -181,6 +182,27 @@ impl ManagedKeyPool {
         lock(&self.connections).retain(|existing| existing.token != *token);
         serde_json::from_slice(&public_key_json)
             .map_err(|_| unavailable("its helper process did not return a public key"))
+    }
+
+    /// Measures what a registered AES key can do, with plaintexts of up to `up_to_bytes`.
+    ///
+    /// # Errors
+    /// As [`ManagedKeyPool::encrypt`].
+    pub async fn measure(
+        &self,
+        token: &ManagedKeyToken,
+        pin: &str,
+        (name, public): (ManagedKeyLabel, ManagedPublicKey),
+        up_to_bytes: usize,
+    ) -> Result<KeyCapabilities, HsmError> {
+        let operation = ManagedKeyOperation::Measure {
+            name,
+            public,
+            up_to_bytes,
+        };
+        let json = self.run(token, pin, operation, &[]).await?;
+        serde_json::from_slice(&json)
+            .map_err(|_| unavailable("its helper process did not return a measurement"))
     }
 
     /// Signs a SHA-256, -384 or -512 `digest` with a registered key. RSA: PKCS#1 v1.5, or PSS with

@@ -43,6 +43,15 @@ pub struct KmsPublicKey {
     pub der: Vec<u8>,
 }
 
+/// What trial encryptions have shown that a managed AES key can do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct KmsKeyCapabilities {
+    /// Whether the HSM generates the IVs, rather than the server.
+    pub hsm_generates_iv: bool,
+    /// The largest plaintext that the key encrypts and decrypts, up to the largest that was tried.
+    pub max_plaintext_bytes: usize,
+}
+
 /// The HSMs that hold managed keys. An error has status 400 if an operator must act, and 503 if a
 /// later retry may succeed.
 #[async_trait]
@@ -55,6 +64,17 @@ pub trait Kms: Send + Sync {
         key_type: KmsKeyType,
         generate: bool,
     ) -> Result<KmsPublicKey, KmsError>;
+
+    /// Measures a registered AES key with plaintexts of up to `up_to_bytes`. Returns `None` if the
+    /// implementation does not measure keys.
+    async fn measure(
+        &self,
+        _key: &KmsKey,
+        _public_key: &KmsPublicKey,
+        _up_to_bytes: usize,
+    ) -> Result<Option<KmsKeyCapabilities>, KmsError> {
+        Ok(None)
+    }
 
     /// Signs `digest`; see [`strongroom_kit::managed::ManagedKeySigner::sign`]. Only for a key that
     /// [`Kms::register`] has accepted. The signature is verified with `public_key`.

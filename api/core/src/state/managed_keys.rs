@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     message::hsm_outage,
-    ports::{Kms, KmsKey, KmsKeyType, KmsPublicKey},
+    ports::{Kms, KmsKey, KmsKeyCapabilities, KmsKeyType, KmsPublicKey},
     storage::Storage,
 };
 
@@ -192,6 +192,17 @@ pub(crate) struct ManagedKeyRecord {
     /// from an omitted setting. `None` if the record was written at feature level 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) has_force_rw_session: Option<bool>,
+    /// As measured at registration. `None` for a key pair, and for a record that was written below
+    /// feature level 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) capabilities: Option<KmsKeyCapabilities>,
+}
+
+impl ManagedKeyRecord {
+    pub(crate) fn max_plaintext_bytes(&self) -> usize {
+        self.capabilities
+            .map_or(MAX_PLAINTEXT_BYTES, |measured| measured.max_plaintext_bytes)
+    }
 }
 
 impl StoredRecord for ManagedKeyRecord {
@@ -290,12 +301,14 @@ impl MountManagedKeys<'_> {
                     .0
             }
         };
+        let record: ManagedKeyRecord = store.get(&name).await?.ok_or_else(not_allowed)?;
+        let max_plaintext_bytes = record.max_plaintext_bytes();
         let ManagedKeyRecord {
             id,
             settings,
             public: public_key,
             ..
-        } = store.get(&name).await?.ok_or_else(not_allowed)?;
+        } = record;
 
         // The name may have been given to another key between the two reads.
         let is_other_key =
@@ -310,6 +323,7 @@ impl MountManagedKeys<'_> {
             kms: Arc::clone(self.core.kms()?),
             key: settings.to_kms_key()?,
             public_key,
+            max_plaintext_bytes,
         })
     }
 }
@@ -320,6 +334,7 @@ struct ManagedKeyHandle {
     kms: Arc<dyn Kms>,
     key: KmsKey,
     public_key: KmsPublicKey,
+    max_plaintext_bytes: usize,
 }
 
 #[async_trait]
@@ -340,10 +355,10 @@ impl ManagedKeyCipher for ManagedKeyHandle {
     }
 
     async fn encrypt(&self, plaintext: &[u8], associated_data: &[u8]) -> Result<Vec<u8>, Failure> {
-        if plaintext.len() > MAX_PLAINTEXT_BYTES {
+        let limit = self.max_plaintext_bytes;
+        if plaintext.len() > limit {
             return Err(Failure::BadRequest(format!(
-                "a managed key can encrypt at most {MAX_PLAINTEXT_BYTES} bytes; \
-                 use a data key for larger input"
+                "a managed key can encrypt at most {limit} bytes; use a data key for larger input"
             )));
         }
         let ciphertext = self

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use strongroom_base::errors::format_chain;
 use strongroom_config::{SealSettings, SealStanzas, ServerConfig};
-use strongroom_core::ports::{Kms, KmsError, KmsKey, KmsKeyType, KmsPublicKey};
+use strongroom_core::ports::{Kms, KmsError, KmsKey, KmsKeyCapabilities, KmsKeyType, KmsPublicKey};
 use strongroom_raft::Raft;
 use strongroom_seal::hsm::{
     HsmError,
@@ -96,6 +96,24 @@ impl Kms for KmsPort {
             },
             der: public_key.der,
         })
+    }
+
+    async fn measure(
+        &self,
+        key: &KmsKey,
+        public: &KmsPublicKey,
+        up_to_bytes: usize,
+    ) -> Result<Option<KmsKeyCapabilities>, KmsError> {
+        let (token, key_ref) = token_and_key(key, public);
+        let measured = self
+            .keys
+            .measure(&token, key.pin.reveal(), key_ref, up_to_bytes)
+            .await
+            .map_err(kms_error)?;
+        Ok(Some(KmsKeyCapabilities {
+            hsm_generates_iv: measured.iv_source.is_hsm(),
+            max_plaintext_bytes: measured.max_input_bytes,
+        }))
     }
 
     async fn sign(

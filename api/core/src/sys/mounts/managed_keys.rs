@@ -17,7 +17,7 @@ use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 use strongroom_kit::{
     Data, Endpoint, Failure, NamePath, PartialUpdate, Placement, Secret, UnsupportedField, delete,
-    fields, list, list_records, random, read, tools, write,
+    feature::Feature, fields, list, list_records, random, read, tools, write,
 };
 
 use crate::{
@@ -85,8 +85,9 @@ async fn register_key(
         ));
     }
 
+    let kms = cx.engine.core()?.kms()?;
     let public_key = settings
-        .register_and_verify(&**cx.engine.core()?.kms()?, existing.is_none())
+        .register_and_verify(&**kms, existing.is_none())
         .await?;
     if existing.is_some_and(|existing| existing.public != public_key) {
         return Err(Failure::bad_request(
@@ -94,6 +95,14 @@ async fn register_key(
              another name",
         ));
     }
+
+    let may_record = cx.store.feature_level() >= Feature::ManagedKeyCapabilities.level();
+    let capabilities = if may_record && public_key.key_type == KmsKeyType::Aes {
+        let key = settings.to_kms_key()?;
+        kms.measure(&key, &public_key, MAX_PLAINTEXT_BYTES).await?
+    } else {
+        None
+    };
 
     let id = managed_key_id(name, &public_key);
     cx.store.put(&id, &ManagedKeyNameRecord(name.clone()))?;
@@ -105,6 +114,7 @@ async fn register_key(
             public: public_key,
             has_force_rw_session: vault_settings::can_store_vault_settings(cx)
                 .then(|| change.has_field("force_rw_session")),
+            capabilities,
         },
     )
 }
@@ -129,6 +139,12 @@ struct ManagedKeyResponse {
     allow_replace_key: bool,
     /// Always false: keys are never imported into the HSM.
     allow_store_key: bool,
+    /// Whether the HSM generated the IVs of an AES key when it was registered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hsm_generates_iv: Option<bool>,
+    /// The largest plaintext of an AES key, as measured when it was registered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_plaintext_bytes: Option<usize>,
     #[serde(flatten)]
     settings: ManagedKeySettings,
 }
@@ -155,6 +171,8 @@ fn key_response(name: String, record: ManagedKeyRecord) -> Result<Map<String, Va
         public_key: BASE64_STANDARD.encode(record.public.der),
         allow_replace_key: false,
         allow_store_key: false,
+        hsm_generates_iv: record.capabilities.map(|it| it.hsm_generates_iv),
+        max_plaintext_bytes: record.capabilities.map(|it| it.max_plaintext_bytes),
         settings,
     })?;
 
@@ -237,19 +255,18 @@ async fn test_sign(cx: SysContext<'_>, params: TestSignManagedKeyRequest) -> Res
 }
 
 async fn test_encrypt(cx: SysContext<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
-    let ManagedKeyRecord {
-        settings, public, ..
-    } = cx.store.get_or_not_found(&name).await?;
+    let record: ManagedKeyRecord = cx.store.get_or_not_found(&name).await?;
+    let public = &record.public;
     if public.key_type != KmsKeyType::Aes {
         return Err(Failure::bad_request(
             "only AES managed keys can encrypt; use test/sign for a key pair",
         ));
     }
     let kms = cx.engine.core()?.kms()?;
-    let key = settings.to_kms_key()?;
-    let plaintext = random::bytes(MAX_PLAINTEXT_BYTES)?;
-    let ciphertext = kms.encrypt(&key, &public, &plaintext, &[]).await?;
-    if kms.decrypt(&key, &public, &ciphertext, &[]).await? != Some(plaintext) {
+    let key = record.settings.to_kms_key()?;
+    let plaintext = random::bytes(record.max_plaintext_bytes())?;
+    let ciphertext = kms.encrypt(&key, public, &plaintext, &[]).await?;
+    if kms.decrypt(&key, public, &ciphertext, &[]).await? != Some(plaintext) {
         return Err(Failure::bad_request(
             "the HSM failed to decrypt the data that it encrypted",
         ));
@@ -289,6 +306,7 @@ mod tests {
                     der: Vec::new(),
                 },
                 has_force_rw_session,
+                capabilities: None,
             };
             let mut data = key_response("k".to_owned(), record).unwrap();
             assert_eq!(

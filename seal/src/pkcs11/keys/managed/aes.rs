@@ -24,6 +24,7 @@ use sha2::{Digest as _, Sha256};
 use super::key::{HsmKeyType, ManagedKeyLabel, ManagedPublicKey, await_new_key, unusable_key};
 use crate::{
     blob::SealCipher as _,
+    capabilities::KeyCapabilities,
     envelope::{SealCiphertextRef, TAG_LEN},
     error::{HsmError, HsmFault, Pkcs11ErrorClass, classify, into_hsm_error},
     mechanism::{self, OaepHash},
@@ -108,7 +109,7 @@ fn find_and_test(
 }
 
 /// Finds the key and verifies that it is the registered one.
-fn find_registered_key(
+pub(super) fn find_registered_key(
     session: &Session,
     name: &ManagedKeyLabel,
     public: &ManagedPublicKey,
@@ -116,6 +117,18 @@ fn find_registered_key(
     let key = name.find_one(session, ObjectClass::SECRET_KEY)?;
     verify_fingerprint(session, key, public)?;
     Ok(key)
+}
+
+/// Measures `key` with plaintexts of up to `up_to_bytes`. The resulting limit excludes the zero
+/// byte that precedes each plaintext.
+pub(super) fn measure(
+    conn: &HsmConnection,
+    key: ObjectHandle,
+    up_to_bytes: usize,
+) -> Result<KeyCapabilities, HsmFault> {
+    let mut measured = trial::measure(conn, &gcm_handles(key), up_to_bytes.saturating_add(1))?;
+    measured.max_input_bytes = measured.max_input_bytes.saturating_sub(1);
+    Ok(measured)
 }
 
 /// Encrypts with the registered key, whose fingerprint is verified before and after.
@@ -135,11 +148,10 @@ pub(super) fn encrypt_with_registered_key(
     // The module may have begun to demand its own IV, or the plaintext is too long for it. A
     // client's input must not break the shared connection.
     forget_method(conn, key);
-    let padded_len = plaintext.len() + 1;
-    match trial::measure(conn, &gcm_handles(key), padded_len) {
-        Ok(measured) if measured.max_input_bytes < padded_len => Err(unusable_key(&format!(
+    match measure(conn, key, plaintext.len()) {
+        Ok(measured) if measured.max_input_bytes < plaintext.len() => Err(unusable_key(&format!(
             "the plaintext is too long: this HSM encrypts about {} bytes at most",
-            measured.max_input_bytes.saturating_sub(1)
+            measured.max_input_bytes
         ))),
         Ok(_) => {
             let handles = detected_handles(conn, key)?;

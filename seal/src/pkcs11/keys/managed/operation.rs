@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     error::{HsmError, HsmFault},
-    pkcs11::keys::{conn::HsmConnection, proof, provision::KEYGEN_DEADLINE_FACTOR},
+    pkcs11::keys::{conn::HsmConnection, proof, provision::KEYGEN_DEADLINE_FACTOR, trial},
     secret::SecretBytes,
 };
 
@@ -44,6 +44,12 @@ pub(crate) enum ManagedKeyOperation {
         public: ManagedPublicKey,
         aad: Vec<u8>,
     },
+    /// Returns the capabilities of an AES key in JSON.
+    Measure {
+        name: ManagedKeyLabel,
+        public: ManagedPublicKey,
+        up_to_bytes: usize,
+    },
 }
 
 impl ManagedKeyOperation {
@@ -51,6 +57,7 @@ impl ManagedKeyOperation {
     pub(crate) fn deadline_factor(&self) -> u32 {
         match self {
             Self::Find { .. } => KEYGEN_DEADLINE_FACTOR,
+            Self::Measure { .. } => trial::DEADLINE_FACTOR,
             Self::Sign { .. } | Self::Encrypt { .. } | Self::Decrypt { .. } => 1,
         }
     }
@@ -91,9 +98,15 @@ impl ManagedKeyOperation {
                         find_or_generate_pair(conn, session, name, generate.then_some(*key_type))?
                     }
                 };
-                serde_json::to_vec(&public)
-                    .map_err(|error| unusable_key(&error.to_string()))?
-                    .into()
+                to_json(&public)?
+            }
+            Self::Measure {
+                name,
+                public,
+                up_to_bytes,
+            } => {
+                let key = aes::find_registered_key(session, name, public)?;
+                to_json(&aes::measure(conn, key, *up_to_bytes)?)?
             }
             Self::Sign {
                 name,
@@ -112,4 +125,9 @@ impl ManagedKeyOperation {
             }
         })
     }
+}
+
+fn to_json(value: &impl Serialize) -> Result<SecretBytes, HsmFault> {
+    let json = serde_json::to_vec(value).map_err(|error| unusable_key(&error.to_string()))?;
+    Ok(json.into())
 }
