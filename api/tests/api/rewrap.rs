@@ -291,6 +291,26 @@ async fn a_value_that_the_seal_refuses_blocks_no_other_and_is_retried() {
 }
 
 #[tokio::test]
+async fn a_failing_seal_does_not_confirm_that_a_value_can_be_discarded() {
+    let lab = filled(1).await;
+    lab.set("wrapped/0-bad", json!({ "v": "bad" })).await;
+    *lab.cluster.failing_unwrap.lock().unwrap() = Some(("/0-bad", BarrierError::Damaged));
+    lab.cluster.new_keys(2, 2);
+    while step(&lab, 0).await.unwrap() {}
+    let shown = status(&lab).await;
+
+    // Only damage reaches the next check, which is to ask the other nodes.
+    let outage = BarrierError::HsmUnavailable("the device is unplugged".to_owned());
+    for (error, code) in [(outage, 503), (BarrierError::Damaged, 400)] {
+        *lab.cluster.failing_unwrap.lock().unwrap() = Some(("/0-bad", error));
+        let id = json!({ "id": shown["unreadable"][0]["id"] });
+        let response = lab.call(0, "PUT sys/sealwrap/discard", &lab.root, id).await;
+        assert_eq!(response.code(), code, "{response:?}");
+        assert_eq!(response.error().contains("other nodes"), code == 400);
+    }
+}
+
+#[tokio::test]
 async fn stored_values_follow_the_seal_wrap_of_their_mount() {
     let lab = filled(1).await;
     // With the one that every lab has.

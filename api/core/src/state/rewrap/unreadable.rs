@@ -56,12 +56,7 @@ impl RewrapFailure {
         error: StorageError,
         required: RequiredSeals,
     ) -> Result<Option<Self>, StorageError> {
-        let is_permanent = matches!(
-            error,
-            StorageError::Barrier(BarrierError::Damaged | BarrierError::UnknownTerm(_))
-                | StorageError::Store(StoreError::TooLarge { .. })
-        );
-        if !is_permanent && !is_seal_failure(&error) {
+        if !is_permanent(&error) && !is_seal_failure(&error) {
             return Err(error);
         }
 
@@ -70,7 +65,7 @@ impl RewrapFailure {
         };
         let mut mod_index = value_info.mod_index;
         let error = match value_info.seal_key_version {
-            _ if is_permanent => error.to_string(),
+            _ if is_permanent(&error) => error.to_string(),
             Some(version) if value_info.lacks_seal_key => {
                 format!("the leader does not have version {version} of the seal key")
             }
@@ -114,18 +109,26 @@ impl RewrapFailure {
 
     /// Builds the batch that deletes the value. Returns `None` if the value may have become
     /// readable.
+    ///
+    /// # Errors
+    /// If another attempt does not show that the value is unreadable, as when a seal is unavailable.
     pub(crate) async fn to_delete_batch(
         &self,
         storage: &Storage,
     ) -> Result<Option<Batch>, StorageError> {
         let key = self.stored_key()?;
         let keys_in_use = storage.barrier().keys_in_use();
-        if self.mod_index == DEFERRED
-            || self.has_changed(storage).await?
-            || storage.reencrypt(&key, &keys_in_use).await.is_ok()
-        {
+        if self.mod_index == DEFERRED || self.has_changed(storage).await? {
             return Ok(None);
         }
+        let Err(error) = storage.reencrypt(&key, &keys_in_use).await else {
+            return Ok(None);
+        };
+        let is_unreadable = is_permanent(&error) || (self.lacks_key && is_seal_failure(&error));
+        if !is_unreadable {
+            return Err(error);
+        }
+
         let mut batch = Batch::default();
         batch.check_stored(key.clone(), Precondition::ModIndex(self.mod_index));
         batch.delete_stored(key);
@@ -146,6 +149,15 @@ impl RewrapFailure {
                 || (self.lacks_key && !value_info.lacks_seal_key)
         }))
     }
+}
+
+/// Whether `error` is caused by the value itself.
+fn is_permanent(error: &StorageError) -> bool {
+    matches!(
+        error,
+        StorageError::Barrier(BarrierError::Damaged | BarrierError::UnknownTerm(_))
+            | StorageError::Store(StoreError::TooLarge { .. })
+    )
 }
 
 /// Whether `error` is a failure of the seals, as opposed to proof that a value is damaged.
