@@ -244,6 +244,8 @@ async fn a_conversion_that_skips_a_value_is_not_finished() {
         assert_eq!(shown["seal_wrap_skipped"], 1);
         let blocker = direct_wrap_blocker(&core).await.unwrap().unwrap();
         assert!(blocker.contains("Overwrite or delete"), "{blocker}");
+        let findings = get(&lab, "sys/sealwrap/report").await["findings"].to_string();
+        assert!(findings.contains("has skipped 1 "), "{findings}");
 
         if is_deleted {
             assert_eq!(lab.as_root(0, "DELETE d/bad").await.code(), 204);

@@ -401,6 +401,7 @@ fn required_layer(mount: &Mount, default_mode: SealWrapMode) -> Layer {
 }
 
 fn mount_finding(mount: &Mount, required: Layer) -> Option<SealReportFinding> {
+    let skipped_values = mount.seal_wrap_warning();
     let (code, message) = match mount.seal_wrap_state() {
         _ if !mount.is_supported() => (
             "unsupported_mount",
@@ -414,7 +415,9 @@ fn mount_finding(mount: &Mount, required: Layer) -> Option<SealReportFinding> {
         ),
         Some(_) => (
             "converting",
-            "the leader has not finished converting the values after a change of seal wrap",
+            skipped_values.as_deref().unwrap_or(
+                "the leader has not finished converting the values after a change of seal wrap",
+            ),
         ),
         None => return None,
     };
