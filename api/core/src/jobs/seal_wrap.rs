@@ -21,7 +21,7 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, stream};
+use futures_util::future::join_all;
 use strongroom_kit::feature::Feature;
 
 use super::{
@@ -270,25 +270,21 @@ impl MountScan {
         for (key, value) in scanned {
             conversions.push(async move {
                 let converted = convert_value(storage, &key, value, layer).await;
-                (key, converted)
+                converted.map(|converted| (key, converted))
             });
         }
-        let mut conversions = stream::iter(conversions).buffered(CONCURRENT_WRAPS).boxed();
+        let finished = run_in_groups(conversions, started_at + 2 * time_budget).await?;
         let mut last_key = None;
         let mut values = Vec::new();
         let mut skip_reasons = Vec::new();
-        while let Some((key, converted)) = conversions.next().await {
-            match converted? {
+        for (key, converted) in finished {
+            match converted {
                 ScannedValue::Done => {}
                 ScannedValue::Pending(value) => values.push(value),
                 ScannedValue::Skipped(reason) => skip_reasons.push(reason),
             }
             last_key = Some(key);
-            if started_at.elapsed() >= 2 * time_budget {
-                break;
-            }
         }
-        drop(conversions);
 
         self.is_next_step_single = false;
         let value_count = values.len();
@@ -369,6 +365,26 @@ impl MountScan {
             }
         }
         Ok(scanned)
+    }
+}
+
+/// Runs `conversions` in order, [`CONCURRENT_WRAPS`] at a time, and starts no further group after
+/// `until`. A group is always finished: its values share a slow seal, so all are nearly done when
+/// the first one is.
+async fn run_in_groups<T, F>(conversions: Vec<F>, until: Instant) -> Result<Vec<T>, StorageError>
+where
+    F: Future<Output = Result<T, StorageError>>,
+{
+    let mut remaining = conversions.into_iter();
+    let mut finished = Vec::new();
+    loop {
+        let group = join_all(remaining.by_ref().take(CONCURRENT_WRAPS));
+        for outcome in group.await {
+            finished.push(outcome?);
+        }
+        if remaining.as_slice().is_empty() || Instant::now() >= until {
+            return Ok(finished);
+        }
     }
 }
 
@@ -460,4 +476,23 @@ async fn update_mount_if_unchanged(
         MountError::Storage(error) => error,
         MountError::Refused(reason) => StoreError::Fatal(reason).into(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{future::ready, time::Duration};
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn conversions_that_have_started_are_kept_when_the_time_is_up() {
+        for (seconds, count) in [(0, CONCURRENT_WRAPS), (3600, 20)] {
+            let conversions: Vec<_> = (0..20).map(Ok::<usize, StorageError>).map(ready).collect();
+            let until = Instant::now() + Duration::from_secs(seconds);
+            let finished = run_in_groups(conversions, until).now_or_never().unwrap();
+            assert_eq!(finished.unwrap(), (0..count).collect::<Vec<usize>>());
+        }
+    }
 }
