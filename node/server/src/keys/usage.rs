@@ -76,6 +76,15 @@ impl StoredKeyCounts {
         }
     }
 
+    /// Prepares these counts for a restored snapshot with the keys `names`. `carried` is from the
+    /// previous restore, and may be the only record that a count is incomplete.
+    fn carry_over(&mut self, carried: &Self, names: impl Iterator<Item = String>, now_ms: u64) {
+        for name in names {
+            self.begin(name, now_ms);
+        }
+        self.merge(carried);
+    }
+
     /// Whether a count is higher than in `other`.
     fn exceeds(&self, other: &Self) -> bool {
         self.keys.iter().any(|(name, count)| {
@@ -280,14 +289,16 @@ pub(crate) async fn restore_amendment(
         return None;
     }
     let mut counts = StoredKeyCounts::default();
+    let mut carried = StoredKeyCounts::default();
     if let Some(storage) = replaced {
         // The restore may be the cure for unreadable data.
         let stored = StoredKeyCounts::load(storage, COUNTS_PATH).await;
         counts = stored.unwrap_or_default();
+        let earlier = StoredKeyCounts::load(storage, CARRIED_COUNTS_PATH).await;
+        carried = earlier.unwrap_or_default();
     }
-    for name in config.parts().filter_map(counter_name) {
-        counts.begin(name, clock::now_ms());
-    }
+    let names = config.parts().filter_map(counter_name);
+    counts.carry_over(&carried, names, clock::now_ms());
     let json = serde_json::to_vec(&counts).ok()?;
     let key = barrier.key(CARRIED_COUNTS_PATH).ok()?;
     let value = barrier.encrypt(CARRIED_COUNTS_PATH, &json).ok()?;
@@ -393,6 +404,23 @@ mod tests {
         ledger.known.merge(&carried);
         assert!(is_lower_bound(&ledger, &kept));
         assert_eq!(total(&ledger, BATCH), RESERVE + BATCH);
+    }
+
+    #[test]
+    fn a_second_restore_keeps_the_time_from_which_a_count_is_complete() {
+        // The first restore is into a new cluster.
+        let mut first = StoredKeyCounts::default();
+        first.carry_over(
+            &StoredKeyCounts::default(),
+            own(0).into_keys(),
+            2 * CREATED_MS,
+        );
+
+        let mut second = started().after_adding(&own(BATCH)).known;
+        second.carry_over(&first, own(0).into_keys(), 3 * CREATED_MS);
+        let count = second.keys.values().next().unwrap();
+        assert_eq!(count.encryptions, RESERVE + BATCH);
+        assert_eq!(count.since_ms, 2 * CREATED_MS);
     }
 
     #[test]
