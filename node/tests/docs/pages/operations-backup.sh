@@ -14,7 +14,8 @@ enter snapshot-auto/status
 strongroom write sys/storage/raft/snapshot-auto/config/often storage_type=local interval=1s path_prefix=/var/backups/strongroom file_prefix=often
 wait_for compgen -G '/var/backups/strongroom/often*.snap'
 strongroom delete sys/storage/raft/snapshot-auto/config/often
-enter inspect; prints strongroom-seal
+# The two schedules may still be saving theirs.
+despite 'too many snapshots' enter inspect; prints strongroom-seal
 
 # An election interrupts a restore in a running cluster, which then changes nothing.
 on_leader() { despite 'Code: 503' enter "$@"; }

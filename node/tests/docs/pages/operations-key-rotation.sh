@@ -31,7 +31,9 @@ is_fully_wrapped() { attempt "$COMMAND" && [ "$(value fully_wrapped)" = true ]; 
 take sealwrap/rewrap
 wait_for is_fully_wrapped
 enter 'seal keys'; prints strongroom-seal-b
-fails may_destroy 'backup chain'; prints "$BACKUPS/cluster"
+# The answer names the backups only if the nodes have read them in time.
+keeps_key_for_backups() { fails may_destroy 'must be kept'; [[ $OUT == *'backup chain'* && $OUT == *"$BACKUPS/cluster"* ]]; }
+wait_for keeps_key_for_backups
 enter snapshot-auto interval=1m interval=5s
 take may-destroy
 wait_for attempt "$COMMAND"
