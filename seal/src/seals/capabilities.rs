@@ -52,8 +52,11 @@ impl Hsm {
             Err(
                 error @ (HsmError::Unavailable { .. } | HsmError::Timeout | HsmError::Overloaded),
             ) => error,
-            // A key that may only decrypt cannot be measured.
-            Ok(_) | Err(_) => HsmError::Rejected,
+            // For example, the key may only decrypt.
+            Err(error) => unavailable(format!(
+                "the value may be intact, but this HSM's size limit cannot be measured: {error}"
+            )),
+            Ok(_) => HsmError::Rejected,
         }
     }
 

@@ -295,8 +295,12 @@ fn a_limit_that_falls_unnoticed_damages_no_value() {
             let moved = reader.unwrap_direct("q", &stored).await;
             assert_eq!(moved.unwrap_err(), HsmError::Rejected);
 
-            // With CKR_DEVICE_ERROR, the limit is unknown.
-            for (order, path) in [("longer 2000", "p"), ("rv 0x30 C_EncryptInit", "q")] {
+            // With CKR_KEY_FUNCTION_NOT_PERMITTED or CKR_DEVICE_ERROR, the limit is unknown.
+            for (order, path) in [
+                ("longer 2000", "p"),
+                ("rv 0x68 C_EncryptInit", "q"),
+                ("rv 0x30 C_EncryptInit", "q"),
+            ] {
                 token.order(order);
                 let error = reader.unwrap_direct(path, &stored).await.unwrap_err();
                 assert!(
