@@ -13,6 +13,12 @@ PANELS = json.loads((REPO / "deploy/monitoring/grafana.json").read_text())["pane
 QUERIES = [target["expr"] for panel in PANELS for target in panel.get("targets", [])]
 # Given out only with several seals, or once it has happened.
 RARE = {"strongroom_seal_available", "strongroom_audit_missed_total"}
+NOT_CHARTED = {
+    "process_start_time_seconds",
+    "strongroom_disk_size_bytes",
+    "strongroom_storage_digests_undecided",
+    "strongroom_storage_last_comparison_timestamp_seconds",
+}
 
 
 def test_all_that_the_guide_names_is_there():
@@ -21,7 +27,7 @@ def test_all_that_the_guide_names_is_there():
     rules = re.findall(r"alert: (\w+)\n.*?severity: (\w+)", ALERTS, re.S)
     assert sorted(re.findall(r"^\| `(\w+)` \| (\w+) ", table, re.M)) == sorted(rules)
     assert [name for name in re.findall(NAME, table) if name not in ALERTS] == []
-    assert [name for name in re.findall(NAME, guide) if name not in " ".join(QUERIES)] == []
+    assert {name for name in re.findall(NAME, guide + ALERTS) if name not in " ".join(QUERIES)} == NOT_CHARTED
 
 
 def test_the_dashboards_queries_parse(tmp_path):
