@@ -8,6 +8,10 @@
 
 use std::{
     collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -41,8 +45,9 @@ struct ScratchKey {
     label: String,
     /// Finds the key on a token that does not keep labels.
     id: Option<Vec<u8>>,
-    /// Whether the key is known to have been generated.
-    was_generated: bool,
+    /// Whether the key is known to have been generated, and not yet destroyed. Clones share it,
+    /// because an attempt at removal may destroy the key and still be repeated.
+    must_exist: Arc<AtomicBool>,
 }
 
 /// The keys of one run.
@@ -76,14 +81,15 @@ impl ScratchKeys {
             self.keys.push(ScratchKey {
                 label: label.to_owned(),
                 id: (!id.is_empty()).then_some(id),
-                was_generated: false,
+                must_exist: Arc::default(),
             });
         }
     }
 
     /// Records and returns the label and ID of a new key.
     pub(super) fn reserve(&mut self) -> Result<(String, Vec<u8>), HsmError> {
-        let (label, id) = (self.next_label(), random_array::<16>()?.to_vec());
+        let label = self.next_label();
+        let id = random_array::<16>()?.to_vec();
         self.record(&label, id.clone());
         Ok((label, id))
     }
@@ -101,8 +107,8 @@ impl ScratchKeys {
     /// Records that the key `label` was generated. If the removal does not find it, as after a
     /// failover, it may remain on another device.
     pub(super) fn confirm(&mut self, label: &str) {
-        for key in self.keys.iter_mut().filter(|key| key.label == label) {
-            key.was_generated = true;
+        for key in self.keys.iter().filter(|key| key.label == label) {
+            key.must_exist.store(true, Ordering::Relaxed);
         }
     }
 
@@ -149,13 +155,15 @@ fn destroy_all(
     for key in keys {
         let objects = key.find(session)?;
         if objects.is_empty() {
-            remaining.extend(key.was_generated.then(|| key.clone()));
+            remaining.extend(key.must_exist.load(Ordering::Relaxed).then(|| key.clone()));
             continue;
         }
         let rw_session = conn.open_session(SessionAccess::ReadWrite)?;
         for object in objects {
             // The search below decides: some tokens remove both halves of a pair at once.
-            let _ = rw_session.destroy_object(object);
+            if rw_session.destroy_object(object).is_ok() {
+                key.must_exist.store(false, Ordering::Relaxed);
+            }
         }
         if !key.find(session)?.is_empty() {
             remaining.push(key.clone());
