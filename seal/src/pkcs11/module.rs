@@ -302,6 +302,15 @@ impl Pkcs11Module {
         self.host.clone().capabilities(version).await
     }
 
+    /// Like [`Pkcs11Module::max_input_bytes`], but never uses an earlier measurement. That may be
+    /// of another device, because a module can fail over without a reconnect.
+    pub(crate) async fn remeasure_max_input(&self, part: &SealKey) -> Result<usize, HsmError> {
+        if self.unpinned_view.is_some() {
+            return Ok(MAX_WHOLE_VALUE_BYTES);
+        }
+        Ok(self.capabilities(part.version).await?.max_input_bytes)
+    }
+
     /// Returns the largest input of `part` on this connection. It is measured again after a
     /// reconnect or a failed encryption. An unpinned key is not measured.
     pub(crate) async fn max_input_bytes(&self, part: &SealKey) -> Result<usize, HsmError> {

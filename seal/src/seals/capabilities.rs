@@ -42,9 +42,11 @@ impl Hsm {
             return HsmError::Rejected;
         }
 
-        // An earlier measurement may be of another device: a module can fail over without a
-        // reconnect.
-        match self.capabilities(part).await.map(|key| key.max_input_bytes) {
+        let measure = async {
+            let backend = self.backend_for(part)?;
+            backend.module_for(part)?.remeasure_max_input(part).await
+        };
+        match measure.await {
             Ok(measured) if measured < limit => unavailable(format!(
                 "the value may be intact, but this HSM accepts only {measured} bytes in one call, \
                  less than the one that encrypted it"
