@@ -143,6 +143,8 @@ fn an_aes_key_keeps_the_limit_that_was_measured_at_registration() {
     assert_eq!(decrypted["plaintext"], plaintext(2000)["plaintext"]);
     // This HSM would encrypt it, and never decrypt it.
     at.refuses("transit/encrypt/k", &plaintext(2001), "at most 2000 bytes");
+    let forged = json!({"ciphertext": format!("vault:v1:{}", BASE64_STANDARD.encode([12; 5000]))});
+    at.refuses("transit/decrypt/k", &forged, "at most 2000 bytes");
 
     chaos.order("longer 1017");
     at.refuses(&test, &json!({}), "1000 bytes at most");

@@ -380,10 +380,32 @@ impl ManagedKeyCipher for ManagedKeyHandle {
         let plaintext = self
             .kms
             .decrypt(&self.key, &self.public_key, ciphertext, associated_data);
-        let plaintext = plaintext
-            .await
-            .map_err(|error| unavailable_error(&error, "encrypt"))?;
-        plaintext.ok_or_else(|| Failure::bad_request("cipher: message authentication failed"))
+        match plaintext.await {
+            Ok(Some(plaintext)) => Ok(plaintext),
+            Ok(None) => Err(Failure::bad_request(
+                "cipher: message authentication failed",
+            )),
+            Err(Failure::BadRequest(_)) if self.is_too_long(ciphertext).await => {
+                Err(Failure::BadRequest(format!(
+                    "invalid ciphertext length: this managed key can decrypt at most {} bytes",
+                    self.max_plaintext_bytes
+                )))
+            }
+            Err(error) => Err(unavailable_error(&error, "encrypt")),
+        }
+    }
+}
+
+impl ManagedKeyHandle {
+    /// Whether `ciphertext` failed for its length, on an HSM that works up to the recorded limit. A
+    /// client's input must not count as an outage.
+    async fn is_too_long(&self, ciphertext: &[u8]) -> bool {
+        let limit = self.max_plaintext_bytes;
+        if ciphertext.len() <= limit {
+            return false;
+        }
+        let measured = self.kms.measure(&self.key, &self.public_key, limit).await;
+        matches!(measured, Ok(Some(measured)) if measured.max_plaintext_bytes == limit)
     }
 }
 
