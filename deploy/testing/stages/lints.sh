@@ -70,6 +70,9 @@ prepare_dependencies() {
 run_dependencies() {
   need_deny
   cargo deny --locked check bans licenses sources
+  # Cargo may give these two different versions of syn whenever it rewrites the lock file. Only the FIPS build compiles them together.
+  [ "$(awk -v RS= '/"prettyplease[" ]/' Cargo.lock | grep '^ "syn[" ]' | sort -u | wc -l)" -le 1 ] ||
+    die 'the FIPS build would not compile: in Cargo.lock, give bindgen the version of syn that prettyplease has'
 }
 
 prepare_advisories() {
