@@ -17,8 +17,10 @@
 
 mod admit;
 mod certificate;
+mod chroot;
 mod client;
 mod cross_origin;
+mod custom_headers;
 mod follower_write;
 mod form;
 mod forward;
@@ -27,6 +29,7 @@ mod json_limits;
 mod limits;
 mod metrics;
 mod monitor;
+mod options;
 pub mod pages;
 mod read;
 mod redirect;
@@ -56,10 +59,13 @@ use http::{Request, Response, Version, header};
 
 pub use self::{
     admit::drain,
+    chroot::{ChrootNamespace, InvalidChrootNamespace},
     client::{ApiConnection, ForwardedFor, is_in_networks},
+    custom_headers::{CustomHeaderError, CustomResponseHeaders},
     json_limits::JsonLimits,
     limits::RequestLimits,
     metrics::MetricsAccess,
+    options::{ListenerApiOptions, NodeApiOptions},
     settings::HttpSettings,
 };
 use self::{
@@ -118,6 +124,17 @@ impl Service {
     /// The API for clients.
     #[must_use]
     pub fn client_api(node: Arc<dyn LocalNode>, settings: HttpSettings) -> Self {
+        Self::new(node, settings, false)
+    }
+
+    /// The API for clients, with optional behavior.
+    #[must_use]
+    pub fn client_api_with_options(
+        node: Arc<dyn LocalNode>,
+        settings: HttpSettings,
+        _listener_options: ListenerApiOptions,
+        _node_options: NodeApiOptions,
+    ) -> Self {
         Self::new(node, settings, false)
     }
 

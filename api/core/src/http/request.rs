@@ -311,14 +311,19 @@ pub(crate) fn namespace(headers: &HeaderMap) -> Result<String, ApiError> {
     let Some(value) = first_header(headers, NAMESPACE) else {
         return Ok(String::new());
     };
-    match value.to_str().unwrap_or("?").trim().trim_matches('/') {
-        "" | "root" => Ok(String::new()),
+    parse_namespace(value.to_str().unwrap_or("?")).ok_or_else(namespaces::not_found)
+}
+
+/// A namespace's path with a trailing slash; empty for the root.
+pub(super) fn parse_namespace(text: &str) -> Option<String> {
+    match text.trim().trim_matches('/') {
+        "" | "root" => Some(String::new()),
         path if path.len() < namespaces::MAX_PATH_BYTES
             && path.split('/').all(namespaces::is_valid_name) =>
         {
-            Ok([path, "/"].concat())
+            Some([path, "/"].concat())
         }
-        _ => Err(namespaces::not_found()),
+        _ => None,
     }
 }
 
