@@ -1,10 +1,10 @@
 //! Direct seal wrap on a real SoftHSM.
 
-use crate::common::{MODULE, block_on, establish, isolated};
+use crate::common::{block_on, establish, isolated};
 use futures_util::future::join_all;
 use std::time::Duration;
 use strongroom_seal::{
-    hsm::{Hsm, HsmConfig, HsmError, Mechanism, NamedSeal, Seal},
+    hsm::{Hsm, HsmConfig, HsmError, Mechanism, NamedSeal, Seal, StaticKey},
     inspect::{ValueLayer, describe},
     wrap::{SealWrapper, is_direct, is_partial, wrapped_by},
 };
@@ -114,24 +114,17 @@ fn a_backlog_of_writes_shares_few_proofs() {
 #[test]
 fn background_work_waits_for_a_slow_seal() {
     isolated("background_work_waits_for_a_slow_seal", |token| {
-        // A copy of the library has its own state.
-        let lib = token.dir.join("fast.so");
-        std::fs::copy(MODULE, &lib).unwrap();
-        token.add_token("fast");
-        let fast = HsmConfig {
-            lib,
-            token_label: Some("fast".to_owned()),
-            pin_guard: token.dir.join("fast-guard.json"),
-            ..token.config()
-        };
+        let key = StaticKey::new("fast".to_owned(), [1; 32].into());
+        let fast = Seal::Static(vec![key.into()]);
         let slow = HsmConfig {
             max_parallel: 8,
             call_deadline: Duration::from_secs(30),
             ..token.chaos_config()
         };
-        let seals = [("fast", fast), ("slow", slow)].map(|(name, config)| NamedSeal {
+        let slow = Seal::Hsm(Box::new(slow));
+        let seals = [("fast", fast), ("slow", slow)].map(|(name, seal)| NamedSeal {
             name: Some(name.to_owned()),
-            ..Seal::Hsm(Box::new(config)).into()
+            ..seal.into()
         });
         block_on(async {
             let hsm = Hsm::with_seals(seals.into(), false).unwrap();
