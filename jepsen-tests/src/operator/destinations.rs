@@ -91,6 +91,9 @@ impl Destinations {
             if retention == Retention::ALL {
                 body["interval"] = "20s".into();
             }
+        } else {
+            // No clock step then makes a chain long enough to be kept beyond `retain`.
+            body["base_interval"] = "168h".into();
         }
         body
     }

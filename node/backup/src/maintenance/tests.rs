@@ -20,6 +20,7 @@ fn retention(retain: u32) -> ChainRetention {
         cluster: "1".repeat(32),
         timeline: [2; 16].into(),
         retain,
+        base_interval: std::time::Duration::ZERO,
         earlier_timelines: EarlierTimelines::Kept,
     }
 }

@@ -3,6 +3,8 @@
 //! A base snapshot's name has its cluster and timeline. Names sort in the order of creation,
 //! because a leader gives a new base a later time than all existing ones, whatever its clock says.
 
+use std::time::Duration;
+
 use super::{Ownership, RetentionCandidate};
 use crate::{chain::names::BaseSnapshot, timeline::TimelineId};
 
@@ -24,6 +26,7 @@ pub struct ChainRetention {
     pub cluster: String,
     pub timeline: TimelineId,
     pub retain: u32,
+    pub base_interval: Duration,
     pub earlier_timelines: EarlierTimelines,
 }
 
@@ -56,7 +59,39 @@ impl ChainRetention {
         let Some(newest) = all.iter().find(|base| *base == newest) else {
             return Vec::new();
         };
-        super::superseded(all.iter().map(candidate), &candidate(newest), self.retain)
+        let beyond =
+            |retain| super::superseded(all.iter().map(candidate), &candidate(newest), retain);
+
+        // Each key rotation starts a chain early. Up to `retain` more chains are kept, so that a few
+        // rotations in a row do not displace the history.
+        let mut expired = beyond(self.retain);
+        let excess = beyond(self.retain.saturating_mul(2)).len();
+        let is_needed = |base: &&BaseSnapshot| {
+            base.timeline == newest.timeline && self.holds_recent_history(base, all, newest)
+        };
+        if let Some(first_needed) = expired.iter().skip(excess).position(is_needed) {
+            expired.truncate(excess + first_needed);
+        }
+        expired
+    }
+
+    /// Whether the chain of `base` spans more than a tenth of `base_interval`, and ends within the
+    /// period that `retain` regular chains would cover.
+    fn holds_recent_history(
+        &self,
+        base: &BaseSnapshot,
+        all: &[BaseSnapshot],
+        newest: &BaseSnapshot,
+    ) -> bool {
+        let is_later = |other: &&BaseSnapshot| other.cluster == base.cluster && *other > base;
+        let Some(next) = all.iter().filter(is_later).min() else {
+            return false;
+        };
+        let period = self
+            .base_interval
+            .saturating_mul(self.retain.saturating_sub(1));
+        next.time_ms.saturating_duration_since(base.time_ms) > self.base_interval / 10
+            && newest.time_ms.saturating_duration_since(next.time_ms) < period
     }
 }
 
@@ -100,11 +135,37 @@ mod tests {
                 cluster: String::new(),
                 timeline: current.timeline.clone(),
                 retain,
+                base_interval: Duration::ZERO,
                 earlier_timelines: earlier,
             };
             let found = retention.superseded(&all, &current, |_| false);
             let found: Vec<_> = found.iter().map(|base| base.time_ms.0).collect();
             assert_eq!(found, want, "{chains} {retain} {earlier:?}");
+        }
+    }
+
+    #[test]
+    fn early_chains_do_not_displace_the_history() {
+        for (starts, retain, want) in [
+            (&[0, 100, 200, 300][..], 3, &[0][..]),
+            (&[0, 100, 200, 250, 251, 252], 3, &[]),
+            (&[0, 100, 200, 250, 251, 351], 3, &[0]),
+            (&[200, 250, 251, 351, 451], 3, &[200, 250]),
+            (&[0, 100, 200, 250, 251, 252, 253], 3, &[0]),
+            (&[0, 100, 150], 1, &[0, 100]),
+            (&[0, 1, 2, 3], 2, &[0, 1]),
+        ] {
+            let all: Vec<_> = starts.iter().map(|at| base(*at, 'a')).collect();
+            let retention = ChainRetention {
+                cluster: String::new(),
+                timeline: TimelineId::from_stored('a'),
+                retain,
+                base_interval: Duration::from_millis(100),
+                earlier_timelines: Kept,
+            };
+            let found = retention.superseded(&all, all.last().unwrap(), |_| false);
+            let found: Vec<_> = found.iter().map(|base| base.time_ms.0).collect();
+            assert_eq!(found, want, "{starts:?} {retain}");
         }
     }
 }

@@ -115,6 +115,7 @@ impl World {
             cluster: "own".to_owned(),
             timeline: TimelineId::from_stored(self.timeline.to_string()),
             retain: self.retain,
+            base_interval: std::time::Duration::ZERO,
             earlier_timelines: match self.restored_ms {
                 Some(_) => EarlierTimelines::Kept,
                 None => EarlierTimelines::Counted,

@@ -272,7 +272,8 @@ struct BackupParameters {
     /// The time between base snapshots, from `interval` to 7 days. Each one starts a new chain.
     #[schemars(extend("format" = "duration", "default" = "6h"))]
     base_interval: Value,
-    /// The number of chains to keep, from 1 to 1,000. Older ones are deleted.
+    /// The number of chains to keep, from 1 to 1,000. Older ones are deleted. After chains have
+    /// started early, as in a key rotation, up to twice as many are kept.
     #[schemars(extend("type" = "integer", "default" = 4))]
     retain: Value,
     /// Apply `retain` also to the chains from before the last restore, quorum recovery or DR full

@@ -137,6 +137,7 @@ impl ChainWriter {
             cluster: hex::encode(backup.cluster.id),
             timeline: timeline.clone(),
             retain: config.retain,
+            base_interval: Duration::from_secs(config.base_interval),
             earlier_timelines: if config.covers_earlier_timelines(&status.timeline) {
                 EarlierTimelines::Counted
             } else {
