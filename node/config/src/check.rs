@@ -15,6 +15,7 @@ use super::{
     report::{ConfigReport, SettingOrigin},
     seals::{self, SealStanzas},
     section::{ConfigSection, WithOrigin},
+    service_registration,
     setting::{Setting, settings},
     storage,
     syntax::ConfigEntry,
@@ -103,6 +104,8 @@ pub(super) fn build_config(
         .take_string(CLUSTER_ADDR, report)
         .or(advertised.cluster_addr);
     let api_url = resolve_api_url(api_addr, &listeners, report);
+    let service_registration =
+        service_registration::parse_stanza(&mut top, api_url.as_ref(), report);
     let cluster_url = resolve_cluster_url(cluster_addr, api_url.as_ref(), report);
     if let (Some(seals), Some(api_url)) = (&seals, &api_url) {
         reject_transit_seal_on_self(seals, api_url, report);
@@ -161,6 +164,7 @@ pub(super) fn build_config(
         cpu_pool_threads,
         log_format,
         log_file,
+        service_registration,
         augments_entropy,
         kms_libraries,
         disable_mlock,

@@ -54,6 +54,8 @@ pub struct ServerConfig {
     pub log_format: LogFormat,
     /// `log_file` and its rotation.
     pub log_file: LogFileOptions,
+    /// `service_registration`.
+    pub service_registration: Option<crate::ServiceRegistration>,
     /// Whether `entropy "seal"` is configured.
     pub augments_entropy: bool,
     /// PKCS#11 modules for managed keys.

@@ -13,8 +13,8 @@ const NO_SUCH_ENDPOINT: &str = "the endpoint that it controls does not exist";
 const UNIX_ONLY: &str = "it applies only to listener \"unix\"";
 const CACHES_ALWAYS_CONSISTENT: &str = "caches are bounded and always consistent";
 const AUTO_TUNED: &str = "it is tuned automatically";
-const PULL_ONLY: &str = "metrics are scraped from sys/metrics, not pushed";
-const ALL_METRICS_EXPORTED: &str = "all metrics are exported, and their number is bounded";
+const NO_VENDOR_SINK: &str =
+    "this vendor's API is not built in; let its agent scrape sys/metrics or receive StatsD";
 const NO_LEASE_METRICS: &str = "no metric groups leases by expiry time";
 const NO_MOUNT_METRICS: &str = "there are no rollback metrics";
 const CORS_BY_API: &str = "write it to sys/config/cors";
@@ -87,7 +87,6 @@ pub(super) const TOP_LEVEL: &[(&str, &str)] = &[
     ("reporting", NO_SUCH_FEATURE),
     ("request_limiter", AUTO_TUNED),
     ("sentinel", NO_SUCH_FEATURE),
-    ("service_registration", UNSUPPORTED),
     ("unsafe_allow_api_audit_creation", AUDIT_BY_API),
     ("unsafe_cross_namespace_identity", NO_SUCH_FEATURE),
     (
@@ -201,32 +200,26 @@ pub(super) const PKCS11_SEAL: &[(&str, &str)] = &[
 pub(super) const TELEMETRY: &[(&str, &str)] = &[
     ("add_lease_metrics_namespace_labels", NO_LEASE_METRICS),
     ("add_mount_point_rollback_metrics", NO_MOUNT_METRICS),
-    ("circonus_api_app", PULL_ONLY),
-    ("circonus_api_token", PULL_ONLY),
-    ("circonus_api_url", PULL_ONLY),
-    ("circonus_broker_id", PULL_ONLY),
-    ("circonus_broker_select_tag", PULL_ONLY),
-    ("circonus_check_display_name", PULL_ONLY),
-    ("circonus_check_force_metric_activation", PULL_ONLY),
-    ("circonus_check_id", PULL_ONLY),
-    ("circonus_check_instance_id", PULL_ONLY),
-    ("circonus_check_search_tag", PULL_ONLY),
-    ("circonus_check_tags", PULL_ONLY),
-    ("circonus_submission_interval", PULL_ONLY),
-    ("circonus_submission_url", PULL_ONLY),
-    ("dogstatsd_addr", PULL_ONLY),
-    ("dogstatsd_tags", PULL_ONLY),
-    ("filter_default", ALL_METRICS_EXPORTED),
+    ("circonus_api_app", NO_VENDOR_SINK),
+    ("circonus_api_token", NO_VENDOR_SINK),
+    ("circonus_api_url", NO_VENDOR_SINK),
+    ("circonus_broker_id", NO_VENDOR_SINK),
+    ("circonus_broker_select_tag", NO_VENDOR_SINK),
+    ("circonus_check_display_name", NO_VENDOR_SINK),
+    ("circonus_check_force_metric_activation", NO_VENDOR_SINK),
+    ("circonus_check_id", NO_VENDOR_SINK),
+    ("circonus_check_instance_id", NO_VENDOR_SINK),
+    ("circonus_check_search_tag", NO_VENDOR_SINK),
+    ("circonus_check_tags", NO_VENDOR_SINK),
+    ("circonus_submission_interval", NO_VENDOR_SINK),
+    ("circonus_submission_url", NO_VENDOR_SINK),
     ("lease_metrics_epsilon", NO_LEASE_METRICS),
     ("num_lease_metrics_buckets", NO_LEASE_METRICS),
-    ("prefix_filter", ALL_METRICS_EXPORTED),
     ("rollback_metrics_include_mount_point", NO_MOUNT_METRICS),
-    ("stackdriver_debug_logs", PULL_ONLY),
-    ("stackdriver_location", PULL_ONLY),
-    ("stackdriver_namespace", PULL_ONLY),
-    ("stackdriver_project_id", PULL_ONLY),
-    ("statsd_address", PULL_ONLY),
-    ("statsite_address", PULL_ONLY),
+    ("stackdriver_debug_logs", NO_VENDOR_SINK),
+    ("stackdriver_location", NO_VENDOR_SINK),
+    ("stackdriver_namespace", NO_VENDOR_SINK),
+    ("stackdriver_project_id", NO_VENDOR_SINK),
 ];
 
 /// Storage backends of Vault and OpenBao that are not supported.

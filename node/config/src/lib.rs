@@ -40,6 +40,7 @@ mod seal;
 mod seal_reader;
 mod seals;
 mod section;
+mod service_registration;
 mod setting;
 mod sockaddr;
 mod source_seal;
@@ -70,6 +71,7 @@ pub use self::{
     report::{ConfigDiagnostic, SecretFile, ServerConfigError},
     seal_reader::SecretFileError,
     seals::{NamedSealSettings, SealStanzas},
+    service_registration::{ConsulService, RegistryEntry, ServiceRegistration},
     source_seal::load_source_seal,
     telemetry::TelemetryConfig,
     transit_seal::TransitSealConfig,

@@ -8,7 +8,7 @@ use strongroom_base::environment::Environment;
 use super::{
     aws_seal, azure_seal, check, entropy, google_seal, kms, listener, log, pkcs11_settings,
     report::ConfigReport,
-    seals,
+    seals, service_registration,
     setting::{DefaultDescription, Setting},
     static_seal, storage, syntax, telemetry, transit_seal, unix_listener,
 };
@@ -35,6 +35,8 @@ fn stanzas() -> Vec<StanzaDoc> {
         stanza("`telemetry` in a listener", "listener \"tcp\" {\ntelemetry {@}\n}", telemetry::listener_table()),
         stanza("`listener \"unix\"`", "listener \"unix\" {@}", unix_listener::table()),
         stanza("`telemetry`", "telemetry {@}", telemetry::table()),
+        stanza("`service_registration \"kubernetes\"`", "service_registration \"kubernetes\" {@}", service_registration::kubernetes_table()),
+        stanza("`service_registration \"consul\"`", "service_registration \"consul\" {@}", service_registration::consul_table()),
         stanza("`storage \"raft\"`", "storage \"raft\" {@}", storage::table()),
         stanza("`retry_join`", "storage \"raft\" {\nretry_join {@}\n}", storage::retry_join_table()),
         stanza("Common `seal` settings", "seal \"shamir\" {@}", seals::table()),
@@ -169,7 +171,7 @@ fn every_declared_setting_is_read() {
                 let mut report = ConfigReport::default();
                 let entries = syntax::parse(&source, &mut report);
                 check::build_config(entries, &environment, &mut report);
-                let is_read = report.errors.iter().any(|problem| {
+                let is_read = report.errors.iter().chain(&report.warnings).any(|problem| {
                     problem.message.contains(&format!("{key} must be a"))
                         && problem.message.contains(", not a ")
                 });

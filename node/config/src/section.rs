@@ -225,6 +225,11 @@ impl ConfigSection {
             .filter(|text| !text.value.is_empty())
     }
 
+    /// Whether the file sets `key`, even to an empty string, and it has not been taken.
+    pub(super) fn has_key(&self, key: &str) -> bool {
+        self.entries.iter().any(|entry| entry.name == key)
+    }
+
     /// Takes a list of strings or one comma-separated string, from the file only.
     pub(super) fn take_list(
         &mut self,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use strongroom_core::MetricsAccess;
+use strongroom_telemetry::{MetricFilter, StatsdProtocol, StatsdSink};
 
 use super::{
     ignored_settings,
@@ -21,8 +22,22 @@ settings! {
     METRICS_PREFIX: &str = Setting::new("metrics_prefix", "vault");
     /// Add a `host` label to every series
     ENABLE_HOSTNAME_LABEL: bool = Setting::new("enable_hostname_label", false);
-    /// Metric names never include the host name; `false` is ignored with a warning
-    DISABLE_HOSTNAME: bool = Setting::new("disable_hostname", true);
+    /// Omit the host name from the names of the gauges for StatsD and statsite. Other names never
+    /// include it
+    DISABLE_HOSTNAME: bool = Setting::new("disable_hostname", false);
+    /// Prefixes of dotted metric names, each after `+` to export or `-` to block, such as
+    /// `-vault.route`. The longest match decides
+    PREFIX_FILTER = Setting::with_default_text("prefix_filter", "none");
+    /// Export the metrics that `prefix_filter` does not match
+    FILTER_DEFAULT: bool = Setting::new("filter_default", true);
+    /// `host:port` of a StatsD server (UDP)
+    STATSD_ADDRESS = Setting::with_default_text("statsd_address", "none");
+    /// `host:port` of a statsite server (TCP)
+    STATSITE_ADDRESS = Setting::with_default_text("statsite_address", "none");
+    /// `host:port` or `unix://PATH` of a DogStatsD server, which receives labels as tags
+    DOGSTATSD_ADDR = Setting::with_default_text("dogstatsd_addr", "none");
+    /// Tags for every DogStatsD metric, such as `env:prod`
+    DOGSTATSD_TAGS = Setting::with_default_text("dogstatsd_tags", "none");
     /// Pause between two collections of the usage gauges, such as tokens by policy and KV secrets
     /// by mount. `none` or 0 disables them
     USAGE_GAUGE_PERIOD: Duration = Setting::new("usage_gauge_period", Duration::from_secs(600));
@@ -53,6 +68,8 @@ pub struct TelemetryConfig {
     /// The maximum number of labeled series of one usage gauge, such as tokens by policy. The
     /// largest are kept, and the rest are summed in one more series.
     pub maximum_gauge_cardinality: usize,
+    pub filter: MetricFilter,
+    pub sinks: Vec<StatsdSink>,
 }
 
 impl Default for TelemetryConfig {
@@ -63,6 +80,8 @@ impl Default for TelemetryConfig {
             enable_hostname_label: ENABLE_HOSTNAME_LABEL.default,
             usage_gauge_period: Some(USAGE_GAUGE_PERIOD.default),
             maximum_gauge_cardinality: MAXIMUM_GAUGE_CARDINALITY.default,
+            filter: MetricFilter::default(),
+            sinks: Vec::new(),
         }
     }
 }
@@ -97,18 +116,65 @@ pub(super) fn parse_stanza(top: &mut ConfigSection, report: &mut ConfigReport) -
     }
 
     telemetry.enable_hostname_label = section.take_bool_or_default(ENABLE_HOSTNAME_LABEL, report);
-    let origin = section.origin.clone();
-    if !section.take_bool_or_default(DISABLE_HOSTNAME, report) {
-        report.add_warning(
-            &origin,
-            "telemetry: disable_hostname = false has no effect: metric names never include the \
-             host name; set enable_hostname_label",
-        );
-    }
-
+    telemetry.filter = take_filter(&mut section, report);
+    take_sinks(&mut section, &mut telemetry, report);
     take_usage_gauges(&mut section, &mut telemetry, report);
     section.finish(ignored_settings::TELEMETRY, report);
     telemetry
+}
+
+fn take_filter(section: &mut ConfigSection, report: &mut ConfigReport) -> MetricFilter {
+    let mut filter = MetricFilter::default();
+    if !section.take_bool_or_default(FILTER_DEFAULT, report) {
+        filter.block("");
+    }
+    for rule in section.take_list(PREFIX_FILTER, report) {
+        match rule.value.split_at_checked(1) {
+            Some(("+", prefix)) => filter.allow(prefix),
+            Some(("-", prefix)) => filter.block(prefix),
+            Some(_) | None => report.add_warning(
+                &rule.origin,
+                "telemetry: a prefix_filter rule that does not begin with + or - has no effect",
+            ),
+        }
+    }
+    if !filter.exports("strongroom.") {
+        report.add_warning(
+            &section.origin,
+            "telemetry: the filter blocks metrics that the supplied alerts need; add \
+             \"+strongroom\" to prefix_filter",
+        );
+    }
+    filter
+}
+
+fn take_sinks(
+    section: &mut ConfigSection,
+    telemetry: &mut TelemetryConfig,
+    report: &mut ConfigReport,
+) {
+    let names_host =
+        !section.take_bool_or_default(DISABLE_HOSTNAME, report) && !telemetry.enable_hostname_label;
+    let tags = section.take_list(DOGSTATSD_TAGS, report);
+    let tags = tags.into_iter().map(|tag| tag.value).collect();
+    for (setting, protocol, names_host) in [
+        (STATSD_ADDRESS, StatsdProtocol::Statsd, names_host),
+        (STATSITE_ADDRESS, StatsdProtocol::Statsite, names_host),
+        (DOGSTATSD_ADDR, StatsdProtocol::DogStatsd { tags }, false),
+    ] {
+        let Some(address) = section.take_string(setting, report) else {
+            continue;
+        };
+        let address = match address.value.strip_prefix(':') {
+            Some(port) => format!("127.0.0.1:{port}"),
+            None => address.value,
+        };
+        telemetry.sinks.push(StatsdSink {
+            address,
+            protocol,
+            names_host,
+        });
+    }
 }
 
 /// Version 0.1.0 accepted any value for these settings, so an invalid one is only a warning: an

@@ -615,7 +615,7 @@ fn telemetry_is_vaults() {
     };
     let text = format!(
         "{}telemetry {{\n  prometheus_retention_time = \"0s\"\n  disable_hostname = true\n  metrics_prefix = \"bank\"\n  \
-         enable_hostname_label = true\n  statsd_address = \"a:1\"\n  filter_default = true\n}}\n",
+         enable_hostname_label = true\n  stackdriver_location = \"a\"\n  circonus_check_id = 1\n}}\n",
         open("telemetry {\n unauthenticated_metrics_access = \"true\"\n}")
     );
     let loaded = load_text(&text, &[]).unwrap();
@@ -633,7 +633,7 @@ fn telemetry_is_vaults() {
         MetricsAccess::Everybody
     );
     let said = short(&loaded.warnings).join("\n");
-    for name in ["statsd_address", "filter_default"] {
+    for name in ["stackdriver_location", "circonus_check_id"] {
         assert!(
             said.contains(&format!("telemetry: {name} has no effect: ")),
             "{said}"

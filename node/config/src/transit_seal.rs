@@ -53,7 +53,7 @@ settings! {
 pub struct TransitSealConfig {
     /// The transit server's `https://` or `http://` URL, without a trailing slash.
     pub address: String,
-    pub token: TransitSealToken,
+    pub token: ConfiguredToken,
     /// Name of the key.
     pub key_name: String,
     /// Mount path of the transit engine, without leading or trailing slashes.
@@ -65,15 +65,15 @@ pub struct TransitSealConfig {
     pub renews_token: bool,
 }
 
-/// The token that this node presents to the transit server.
+/// A token that this node presents to another server.
 #[derive(PartialEq)]
-pub enum TransitSealToken {
+pub enum ConfiguredToken {
     Inline(Zeroizing<String>),
     File(PathBuf),
 }
 
 /// Omits the token.
-impl std::fmt::Debug for TransitSealToken {
+impl std::fmt::Debug for ConfiguredToken {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Inline(_) => f.write_str("Inline(..)"),
@@ -82,7 +82,7 @@ impl std::fmt::Debug for TransitSealToken {
     }
 }
 
-impl TransitSealToken {
+impl ConfiguredToken {
     fn inline(text: &str) -> Self {
         Self::Inline(Zeroizing::new(encoding::trimmed(text).to_owned()))
     }
@@ -179,14 +179,14 @@ pub(super) fn parse_stanza(mut reader: SealStanzaReader<'_>) -> Option<TransitSe
 }
 
 /// Takes the token, given inline or as `file://PATH` or `env://NAME`.
-fn take_token(reader: &mut SealStanzaReader<'_>) -> Option<TransitSealToken> {
+fn take_token(reader: &mut SealStanzaReader<'_>) -> Option<ConfiguredToken> {
     let Some(configured) = reader.take_secret(TOKEN) else {
         reader.add_stanza_error("token must be set (the token, or file://PATH, env://NAME)");
         return None;
     };
 
     if let Some(path) = configured.value.strip_prefix("file://") {
-        let token = TransitSealToken::File(Path::new(path).to_owned());
+        let token = ConfiguredToken::File(Path::new(path).to_owned());
         if let Err(reason) = token.read() {
             // Only a warning, because the program that writes the file may start later.
             reader.add_warning(&configured.origin, reason);
@@ -195,10 +195,10 @@ fn take_token(reader: &mut SealStanzaReader<'_>) -> Option<TransitSealToken> {
     }
 
     let Some(name) = configured.value.strip_prefix("env://") else {
-        return Some(TransitSealToken::inline(&configured.value));
+        return Some(ConfiguredToken::inline(&configured.value));
     };
     match reader.section.environment.get(name) {
-        Some(token) => Some(TransitSealToken::inline(&Zeroizing::new(token))),
+        Some(token) => Some(ConfiguredToken::inline(&Zeroizing::new(token))),
         None => {
             let message = format!("token: the environment variable {name} is not set");
             reader.add_error(&configured.origin, message);
@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     fn debug_names_the_variant_and_omits_the_token() {
-        let token = TransitSealToken::inline("hvs.secret");
+        let token = ConfiguredToken::inline("hvs.secret");
         assert_eq!(format!("{token:?}"), "Inline(..)");
     }
 
@@ -221,7 +221,7 @@ mod tests {
     fn the_error_for_an_oversized_token_file_names_the_limit() {
         let file = tempfile::NamedTempFile::new().unwrap();
         file.as_file().set_len(4097).unwrap();
-        let token = TransitSealToken::File(file.path().to_owned());
+        let token = ConfiguredToken::File(file.path().to_owned());
         let want = format!("token: {} is larger than 4 KiB", file.path().display());
         assert_eq!(token.read().err().unwrap().to_string(), want);
     }

@@ -12,6 +12,7 @@ mod log_hold;
 mod net;
 mod port;
 mod process;
+mod registration;
 mod reload;
 mod replication;
 mod restore;

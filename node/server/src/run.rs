@@ -43,11 +43,11 @@ use crate::{
     port::{self, NodePort},
     process::{
         harden::{self, HardenError, MemoryLocking},
-        low_priority, memory,
+        hostname, low_priority, memory,
         options::{listener_settings, shared_limits},
         scheduling, systemd, task_span,
     },
-    reload,
+    registration, reload,
     shared::{self, LifecycleRequest, NodePhase, SharedNodeState},
     stop,
 };
@@ -136,7 +136,7 @@ async fn serve(
     std::fs::create_dir_all(dir).map_err(|error| FatalError::data_directory(dir, error))?;
     let shared = build_shared_state(&config, request_sender, &stop)?;
     port::held_requests_counter();
-    let telemetry_task = tokio::spawn(strongroom_telemetry::run_interval_timer());
+    let mut telemetry_tasks = start_telemetry(&shared);
 
     let stop_listeners = CancellationToken::new();
     let mut listener_tasks = JoinSet::new();
@@ -147,6 +147,9 @@ async fn serve(
     let signal_task = tokio::spawn(signals.instrument(task_span("signals")));
     let reload_task =
         tokio::spawn(reload::run(Arc::clone(&shared)).instrument(task_span("seal reload")));
+    let registration = registration::run(Arc::clone(&shared));
+    let registration_task =
+        tokio::spawn(registration.instrument(task_span("service registration")));
     let outcome = tokio::select! {
         outcome = lifecycle::run_lifecycle(Arc::clone(&shared), request_receiver, stop.clone()) => outcome,
         // A listener exits only when `stop_listeners` is cancelled, below.
@@ -182,8 +185,21 @@ async fn serve(
     // No request is left that could use a key.
     stop::close(&shared).await;
     signal_task.abort();
-    telemetry_task.abort();
+    telemetry_tasks.abort_all();
+    // Its calls have timeouts, and it logs its own errors.
+    let _ = registration_task.await;
     Ok(outcome?)
+}
+
+fn start_telemetry(shared: &Arc<SharedNodeState>) -> JoinSet<()> {
+    let mut tasks = JoinSet::new();
+    tasks.spawn(strongroom_telemetry::run_interval_timer());
+    for sink in shared.config.telemetry.sinks.clone() {
+        let node = NodePort(Arc::clone(shared));
+        let push = async move { sink.run(&hostname(), || node.collect_metrics()).await };
+        tasks.spawn(push.instrument(task_span("metrics sink")));
+    }
+    tasks
 }
 
 fn build_shared_state(

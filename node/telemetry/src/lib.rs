@@ -8,11 +8,13 @@
 #![allow(missing_docs, reason = "an internal crate")]
 
 mod aliases;
+mod filter;
 pub mod levels;
 pub mod log_file;
 pub mod monitor;
 mod registry;
 mod render;
+mod statsd;
 
 use std::{sync::LazyLock, time::Duration};
 
@@ -20,8 +22,10 @@ use strongroom_base::clock;
 
 use self::registry::{MetricsRegistry, RegistryRecorder};
 pub use self::{
+    filter::MetricFilter,
     registry::{MetricSeries, MetricsSnapshot},
     render::{MetricNaming, render_json, render_prometheus},
+    statsd::{StatsdProtocol, StatsdSink},
 };
 
 /// Length of an aggregation interval, as in go-metrics.

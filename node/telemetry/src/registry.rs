@@ -198,6 +198,16 @@ impl HistogramSnapshot {
         None
     }
 
+    /// The upper bound and the count of each bucket that has samples.
+    pub(crate) fn used_buckets(&self) -> impl Iterator<Item = (f64, u64)> {
+        let used = self
+            .counts
+            .iter()
+            .enumerate()
+            .filter(|(_, count)| **count > 0);
+        used.map(|(i, count)| (bucket_upper_bound(i), *count))
+    }
+
     /// The mean and the standard deviation. The latter is estimated from the bucket bounds.
     pub(crate) fn mean_and_stddev(&self) -> (f64, f64) {
         if self.count == 0 {

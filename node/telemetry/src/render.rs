@@ -6,7 +6,9 @@ use serde_json::{Value, json};
 use strongroom_core::mounts::ROUTE_METRICS;
 
 use super::{
-    GaugeSample, MetricSeries, REGISTRY, aliases, process_start_ms,
+    GaugeSample, MetricSeries, REGISTRY, aliases,
+    filter::MetricFilter,
+    process_start_ms,
     registry::{HistogramSnapshot, MetricsSnapshot, prometheus_chars},
 };
 
@@ -40,10 +42,12 @@ pub struct MetricNaming {
     pub host: Option<String>,
     /// Value of the `cluster` label. Empty while the node is sealed.
     pub cluster: String,
+    pub filter: MetricFilter,
 }
 
 impl MetricNaming {
-    fn apply(&self, series: &MetricSeries) -> MetricSeries {
+    /// The series as it is exported, unless the filter blocks it.
+    pub(crate) fn apply(&self, series: &MetricSeries) -> Option<MetricSeries> {
         let mut series = series.clone();
         if CLUSTER_LABELLED_METRICS.contains(&series.name.as_str()) {
             let label = ("cluster".to_owned(), self.cluster.clone());
@@ -56,7 +60,7 @@ impl MetricNaming {
         if let Some(host) = &self.host {
             series.labels.push(("host".to_owned(), host.clone()));
         }
-        series
+        self.filter.exports(&series.name).then_some(series)
     }
 }
 
@@ -67,7 +71,7 @@ fn is_summary(series: &MetricSeries) -> bool {
 
 /// The factor from recorded to exported values. Durations are recorded in seconds, and Vault's are
 /// exported in milliseconds.
-fn unit_scale(series: &MetricSeries) -> f64 {
+pub(crate) fn unit_scale(series: &MetricSeries) -> f64 {
     if is_summary(series) && series.name != BATCH_SIZE_METRIC {
         1000.0
     } else {
@@ -99,7 +103,9 @@ impl PrometheusPage<'_> {
         extra_label: Option<(&str, &str)>,
         value: f64,
     ) {
-        let series = self.naming.apply(series);
+        let Some(series) = self.naming.apply(series) else {
+            return;
+        };
         let name = prometheus_name(&series.name);
 
         let mut labels = String::new();
@@ -172,7 +178,7 @@ fn format_value(value: f64) -> String {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "only for display")]
-fn count_as_f64(count: u64) -> f64 {
+pub(crate) fn count_as_f64(count: u64) -> f64 {
     count as f64
 }
 
@@ -330,9 +336,9 @@ fn json_page(
         .map(|(series, value)| (series, *value));
     let all_gauges: Vec<Value> = sampled_gauges
         .chain(registered_gauges)
-        .map(|(series, value)| {
-            let series = naming.apply(series);
-            json!({ "Name": series.name, "Value": value, "Labels": labels(&series) })
+        .filter_map(|(series, value)| {
+            let series = naming.apply(series)?;
+            Some(json!({ "Name": series.name, "Value": value, "Labels": labels(&series) }))
         })
         .collect();
 
@@ -349,13 +355,13 @@ fn json_page(
     });
     let counters: Vec<Value> = deltas
         .filter(|(_, count)| *count > 0)
-        .map(|(series, count)| {
-            let series = naming.apply(&series);
+        .filter_map(|(series, count)| {
+            let series = naming.apply(&series)?;
             let sum = count_as_f64(count);
-            json!({
+            Some(json!({
                 "Name": series.name, "Count": count, "Rate": sum / seconds, "Sum": sum,
                 "Min": 1, "Max": 1, "Mean": 1, "Stddev": 0, "Labels": labels(&series),
-            })
+            }))
         })
         .collect();
 
@@ -368,15 +374,15 @@ fn json_page(
         });
     let samples: Vec<Value> = deltas
         .filter(|(_, delta, _)| delta.count > 0)
-        .map(|(series, delta, scale)| {
-            let series = naming.apply(&series);
+        .filter_map(|(series, delta, scale)| {
+            let series = naming.apply(&series)?;
             let (mean, deviation) = delta.mean_and_stddev();
             let quantile = |fraction| delta.quantile(fraction).unwrap_or(0.0) * scale;
-            json!({
+            Some(json!({
                 "Name": series.name, "Count": delta.count, "Rate": delta.sum * scale / seconds,
                 "Sum": delta.sum * scale, "Min": quantile(0.0), "Max": quantile(1.0),
                 "Mean": mean * scale, "Stddev": deviation * scale, "Labels": labels(&series),
-            })
+            }))
         })
         .collect();
 
@@ -410,6 +416,7 @@ mod tests {
             prefix: "vault".to_owned(),
             host: host.map(str::to_owned),
             cluster: String::new(),
+            filter: MetricFilter::default(),
         }
     }
 
@@ -532,12 +539,16 @@ mod tests {
             prefix: "bank".to_owned(),
             host: None,
             cluster: String::new(),
+            filter: MetricFilter::default(),
         };
         for (name, want) in [
             ("vault.core.active", "bank.core.active"),
             ("strongroom.x", "strongroom.x"),
         ] {
-            assert_eq!(naming.apply(&MetricSeries::unlabelled(name)).name, want);
+            assert_eq!(
+                naming.apply(&MetricSeries::unlabelled(name)).unwrap().name,
+                want
+            );
         }
     }
 }

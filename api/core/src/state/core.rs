@@ -113,6 +113,14 @@ impl Core {
         self.mounts.current(&self.storage).await
     }
 
+    /// Whether the data is from an import or a paused restore that is not activated.
+    ///
+    /// # Errors
+    /// Fails if storage cannot be read.
+    pub async fn is_unactivated(&self) -> Result<bool, StorageError> {
+        Ok(self.mount_table().await?.import_state().is_unactivated())
+    }
+
     /// The token cache.
     #[must_use]
     pub fn tokens(&self) -> &TokenCache {

@@ -13,7 +13,19 @@ use zeroize::Zeroizing;
 
 use super::{AutoJoinArguments, MAX_RESPONSE_BYTES, error::QueryError};
 
-const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+pub(crate) const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+
+/// The URL of the API server, if this process runs in a pod.
+pub(crate) fn api_server_url(environment: &Environment) -> Option<String> {
+    let host = environment.get("KUBERNETES_SERVICE_HOST")?;
+    let port = environment.get("KUBERNETES_SERVICE_PORT")?;
+    let host = if host.contains(':') {
+        format!("[{host}]")
+    } else {
+        host
+    };
+    Some(format!("https://{host}:{port}"))
+}
 
 /// `provider=k8s`.
 pub struct KubernetesDiscovery {
@@ -69,17 +81,8 @@ impl KubernetesDiscovery {
     }
 
     fn list_pods_url(&self, environment: &Environment) -> Option<Url> {
-        let host = environment.get("KUBERNETES_SERVICE_HOST")?;
-        let port = environment.get("KUBERNETES_SERVICE_PORT")?;
-        let host = if host.contains(':') {
-            format!("[{host}]")
-        } else {
-            host
-        };
-        let url = format!(
-            "https://{host}:{port}/api/v1/namespaces/{}/pods",
-            self.namespace
-        );
+        let server = api_server_url(environment)?;
+        let url = format!("{server}/api/v1/namespaces/{}/pods", self.namespace);
         let selectors = [
             ("labelSelector", &self.label_selector),
             ("fieldSelector", &self.field_selector),

@@ -13,7 +13,7 @@
 
 pub(crate) mod aws;
 mod error;
-mod kubernetes;
+pub(crate) mod kubernetes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -802,8 +802,9 @@ impl NodeHealth for NodePort {
     }
 }
 
-impl NodeDiagnostics for NodePort {
-    fn metrics(&self, format: MetricsFormat) -> Option<String> {
+impl NodePort {
+    /// The current gauges, and how all metrics are named.
+    pub(crate) fn collect_metrics(&self) -> (Vec<telemetry::GaugeSample>, telemetry::MetricNaming) {
         let settings = &self.0.config.telemetry;
         let naming = telemetry::MetricNaming {
             prefix: settings.metrics_prefix.clone(),
@@ -813,8 +814,16 @@ impl NodeDiagnostics for NodePort {
                 .unsealed()
                 .map(|unsealed| unsealed.cluster.name.clone())
                 .unwrap_or_default(),
+            filter: settings.filter.clone(),
         };
-        let gauges = gauges::collect_gauges(&self.0);
+        (gauges::collect_gauges(&self.0), naming)
+    }
+}
+
+impl NodeDiagnostics for NodePort {
+    fn metrics(&self, format: MetricsFormat) -> Option<String> {
+        let settings = &self.0.config.telemetry;
+        let (gauges, naming) = self.collect_metrics();
         let now = clock::now_ms();
         match format {
             MetricsFormat::Json => Some(telemetry::render_json(&gauges, &naming, now).to_string()),
