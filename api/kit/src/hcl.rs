@@ -9,6 +9,7 @@
 //!
 //! Invariant: an error quotes at most a name or one character of the input.
 
+pub mod line_ends;
 mod literals;
 pub mod syntax;
 

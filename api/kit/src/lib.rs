@@ -37,6 +37,7 @@ pub mod encoding;
 pub mod equivalent;
 #[doc(hidden)]
 pub mod errors;
+pub mod external_json;
 pub mod failure;
 pub mod feature;
 pub mod fetch_cache;
