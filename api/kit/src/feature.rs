@@ -77,6 +77,10 @@ pub enum Feature {
     SkippedConversions,
     /// A managed AES key records its IV source and its largest plaintext.
     ManagedKeyCapabilities,
+    /// A rate limit quota counts requests by entity, or all together.
+    QuotaGrouping,
+    /// The lease of a batch token records the token's expiry, and is renewable until then.
+    BatchTokenLeases,
 }
 
 impl Feature {
@@ -101,6 +105,8 @@ impl Feature {
             | Self::SealWrappedResponses
             | Self::StrictPolicies
             | Self::FoldedNames
+            | Self::QuotaGrouping
+            | Self::BatchTokenLeases
             | Self::SealKeyUsage
             | Self::PausedRestore
             | Self::SkippedConversions
@@ -126,6 +132,8 @@ impl Feature {
             Self::ReplicationGuards => "this DR safeguard",
             Self::SealWrappedResponses => "seal-wrapping stored responses",
             Self::FoldedNames => "storing names in Vault's lower case",
+            Self::QuotaGrouping => "this grouping",
+            Self::BatchTokenLeases => "renewing the leases of batch tokens",
             Self::StrictPolicies => "strict policies",
             Self::SealKeyUsage => "counting the encryptions of seal keys",
             Self::PausedRestore => "restoring into the paused state",
