@@ -2,7 +2,6 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    path::PathBuf,
     time::Duration,
 };
 
@@ -11,12 +10,11 @@ use ipnet::IpNet;
 use strongroom_core::{ForwardedFor, UnauthenticatedShareAccess};
 
 use super::{
-    HttpTimeouts, ListenerConfig, ListenerTls, ProxyProtocolPolicy, TlsClientAuth, TlsVersion,
-    UnixListenerConfig,
+    HttpTimeouts, ListenerConfig, ProxyProtocolPolicy, UnixListenerConfig,
     addresses::{expand_and_parse, parse_bind_address},
-    ignored_settings, pem,
+    ignored_settings, listener_api, listener_tls,
     report::{ConfigReport, SettingOrigin},
-    section::{ConfigSection, LabelledBlock, WithOrigin},
+    section::{ConfigSection, LabelledBlock},
     setting::{Setting, settings},
     unix_listener,
     values::parse_signed,
@@ -29,26 +27,6 @@ settings! {
     ADDRESS: SocketAddr = Setting::new("address", SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8200));
     /// Address to listen on for other nodes. Can be a template
     CLUSTER_ADDRESS = Setting::with_default_text("cluster_address", "`address` with the port + 1");
-    /// PEM file with the server's certificate chain. Reloaded on SIGHUP
-    TLS_CERT_FILE = Setting::with_default_text("tls_cert_file", "required");
-    /// PEM file with the server's private key. Reloaded on SIGHUP
-    TLS_KEY_FILE = Setting::with_default_text("tls_key_file", "required");
-    /// Serve plain HTTP. Use it only behind a proxy that encrypts the traffic
-    TLS_DISABLE: bool = Setting::new("tls_disable", false);
-    /// Minimum TLS version: `tls12` or `tls13`
-    TLS_MIN_VERSION: TlsVersion = Setting::new("tls_min_version", TlsVersion::Tls12);
-    /// Maximum TLS version: `tls12` or `tls13`
-    TLS_MAX_VERSION: TlsVersion = Setting::new("tls_max_version", TlsVersion::Tls13);
-    /// PEM file with the CA certificates for `tls_require_and_verify_client_cert` or
-    /// `tls_verify_client_cert_if_given`. It has no effect without one of them
-    TLS_CLIENT_CA_FILE = Setting::with_default_text("tls_client_ca_file", "none");
-    /// Reject connections without a valid client certificate
-    TLS_REQUIRE_AND_VERIFY_CLIENT_CERT: bool = Setting::new("tls_require_and_verify_client_cert", false);
-    /// Reject connections with an invalid client certificate, but accept those without one
-    TLS_VERIFY_CLIENT_CERT_IF_GIVEN: bool = Setting::new("tls_verify_client_cert_if_given", false);
-    /// Do not request client certificates. By default they are requested but optional, for the
-    /// [cert auth method](../auth/cert.md)
-    TLS_DISABLE_CLIENT_CERTS: bool = Setting::new("tls_disable_client_certs", false);
     /// Maximum size of a request body, in bytes; a negative value selects 1 GiB
     MAX_REQUEST_SIZE: usize = Setting::new("max_request_size", 32 << 20);
     /// Request timeout, including any wait for a leader
@@ -177,26 +155,10 @@ fn parse_unix_listener(
 ) -> UnixListenerConfig {
     let mut section = top.subsection("listener \"unix\"", block.origin, block.entries);
     let socket = unix_listener::take_socket_file(&mut section, report);
-    section.take_bool_or_default(TLS_DISABLE, report);
-    section.take_bool_or_default(TLS_DISABLE_CLIENT_CERTS, report);
-    if section.take_bool_or_default(TLS_REQUIRE_AND_VERIFY_CLIENT_CERT, report) {
-        let message = "has no TLS, so it cannot require client certificates";
-        report.add_error(&section.origin, format!("{} {message}", section.title));
-    }
-
-    for key in [
-        CLUSTER_ADDRESS.key,
-        TLS_CERT_FILE.key,
-        TLS_KEY_FILE.key,
-        TLS_CLIENT_CA_FILE.key,
-        TLS_VERIFY_CLIENT_CERT_IF_GIVEN.key,
-        TLS_MIN_VERSION.key,
-        TLS_MAX_VERSION.key,
-    ] {
-        for entry in section.take_all(key) {
-            let message = "has no effect: a Unix socket has no TLS and no cluster port";
-            report.add_warning(&entry.origin, format!("{}: {key} {message}", section.title));
-        }
+    listener_tls::take_without_tls(&mut section, report);
+    for entry in section.take_all(CLUSTER_ADDRESS.key) {
+        let message = "cluster_address has no effect: a Unix socket has no cluster port";
+        report.add_warning(&entry.origin, format!("{}: {message}", section.title));
     }
 
     let address = SocketAddr::new(UnixListenerConfig::CLIENT_IP, 0);
@@ -223,7 +185,7 @@ fn parse_tcp_listener(
     let mut section = top.subsection("listener \"tcp\"", block.origin, block.entries);
     let address = take_api_address(&mut section, report);
     let configured_cluster_address = take_bind_address(&mut section, CLUSTER_ADDRESS, report);
-    let tls = take_tls(&mut section, report);
+    let tls = listener_tls::take_tls(&mut section, report);
     let origin = section.origin.clone();
     let listen_address = address.unwrap_or(ADDRESS.default);
     let reachability = if listen_address.ip().is_loopback() {
@@ -284,6 +246,7 @@ fn parse_http_settings(
     ]
     .map(|setting| section.take_bool(setting, report));
     let hides_replication_status = section.take_bool(DISABLE_REPLICATION_STATUS_ENDPOINTS, report);
+    let api_options = listener_api::take_api_options(&mut section, report);
     section.finish(ignored_settings::LISTENER, report);
 
     // By default, key shares are accepted without a token only if all clients are on this host,
@@ -313,6 +276,7 @@ fn parse_http_settings(
         },
         forwarded_for,
         proxy_protocol,
+        api_options,
     }
 }
 
@@ -538,177 +502,4 @@ fn take_proxy_protocol(
         addresses,
         deny_unauthorized,
     })
-}
-
-/// Returns `Some(None)` for plain HTTP with `tls_disable`, and `None` after reporting an error.
-#[expect(
-    clippy::option_option,
-    reason = "distinguishes invalid, disabled and enabled"
-)]
-fn take_tls(section: &mut ConfigSection, report: &mut ConfigReport) -> Option<Option<ListenerTls>> {
-    let initial_error_count = report.errors.len();
-    let disabled = section.take_bool_or_default(TLS_DISABLE, report);
-    let is_tls_disable_invalid = report.errors.len() > initial_error_count;
-    let cert_file = take_path(section, TLS_CERT_FILE, report);
-    let key_file = take_path(section, TLS_KEY_FILE, report);
-    let min = take_tls_version(section, TLS_MIN_VERSION, report);
-    let max = take_tls_version(section, TLS_MAX_VERSION, report);
-    let client_auth = take_client_auth(section, disabled, report);
-    if disabled {
-        return (report.errors.len() == initial_error_count).then_some(None);
-    }
-
-    let max_version = max
-        .as_ref()
-        .map_or(TLS_MAX_VERSION.default, |max| max.value);
-    let min_version = min.map_or(TLS_MIN_VERSION.default, |min| min.value);
-    if let Some(max) = max
-        && max.value < min_version
-    {
-        report.add_error(
-            &max.origin,
-            format!(
-                "{}: tls_max_version is below tls_min_version",
-                section.title
-            ),
-        );
-    }
-
-    for (name, path) in [
-        (TLS_CERT_FILE.key, &cert_file),
-        (TLS_KEY_FILE.key, &key_file),
-    ] {
-        if path.is_none() && !is_tls_disable_invalid {
-            report.add_error(
-                &section.origin,
-                format!(
-                    "{}: {name} must be set (or tls_disable = true)",
-                    section.title
-                ),
-            );
-        }
-    }
-
-    let cert_file = cert_file?;
-    let key_file = key_file?;
-    let errors = match pem::load_key_pair(&cert_file.value, &key_file.value) {
-        Ok(_) => Vec::new(),
-        Err(pem::KeyPairError::Certificate(cert)) => vec![(cert, &cert_file.origin)],
-        Err(pem::KeyPairError::Key(key)) => vec![(key, &key_file.origin)],
-        Err(pem::KeyPairError::Both { cert, key }) => {
-            vec![(cert, &cert_file.origin), (key, &key_file.origin)]
-        }
-    };
-    for (error, origin) in errors {
-        report.add_error(origin, format!("{}: {error}", section.title));
-    }
-
-    let tls = ListenerTls {
-        cert_file: cert_file.value,
-        key_file: key_file.value,
-        min_version,
-        max_version,
-        client_auth,
-    };
-    (report.errors.len() == initial_error_count).then_some(Some(tls))
-}
-
-fn take_path(
-    section: &mut ConfigSection,
-    setting: Setting,
-    report: &mut ConfigReport,
-) -> Option<WithOrigin<PathBuf>> {
-    section
-        .take_string(setting, report)
-        .map(|path| WithOrigin::new(PathBuf::from(path.value), path.origin))
-}
-
-fn take_tls_version(
-    section: &mut ConfigSection,
-    setting: Setting<TlsVersion>,
-    report: &mut ConfigReport,
-) -> Option<WithOrigin<TlsVersion>> {
-    let key = setting.key;
-    let text = section.take_string(setting, report)?;
-    let version = match text.value.as_str() {
-        "tls12" => TlsVersion::Tls12,
-        "tls13" => TlsVersion::Tls13,
-        "tls10" | "tls11" => {
-            report.add_error(
-                &text.origin,
-                format!(
-                    "{}: {key}: TLS 1.0 and 1.1 are not supported",
-                    section.title
-                ),
-            );
-            return None;
-        }
-        _ => {
-            report.add_error(
-                &text.origin,
-                format!("{}: {key} must be tls12 or tls13", section.title),
-            );
-            return None;
-        }
-    };
-    Some(WithOrigin::new(version, text.origin))
-}
-
-fn take_client_auth(
-    section: &mut ConfigSection,
-    tls_disabled: bool,
-    report: &mut ConfigReport,
-) -> TlsClientAuth {
-    let required = section.take_bool_or_default(TLS_REQUIRE_AND_VERIFY_CLIENT_CERT, report);
-    let verify_if_given = section.take_bool(TLS_VERIFY_CLIENT_CERT_IF_GIVEN, report);
-    let client_certs_disabled = section.take_bool_or_default(TLS_DISABLE_CLIENT_CERTS, report);
-    let ca = take_path(section, TLS_CLIENT_CA_FILE, report);
-    if tls_disabled {
-        return TlsClientAuth::Off;
-    }
-
-    let verifying_setting = if required {
-        Some(TLS_REQUIRE_AND_VERIFY_CLIENT_CERT.key)
-    } else if verify_if_given == Some(true) {
-        Some(TLS_VERIFY_CLIENT_CERT_IF_GIVEN.key)
-    } else {
-        None
-    };
-    if client_certs_disabled && let Some(key) = verifying_setting {
-        report.add_error(
-            &section.origin,
-            format!(
-                "{}: {key} and tls_disable_client_certs are mutually exclusive",
-                section.title
-            ),
-        );
-        return TlsClientAuth::Off;
-    }
-
-    if let Some(ca) = &ca
-        && let Err(error) = pem::load_client_verifier(&ca.value)
-    {
-        report.add_error(&ca.origin, format!("{}: {error}", section.title));
-    }
-
-    match (ca, verifying_setting) {
-        (Some(ca), Some(_)) if required => TlsClientAuth::Required { ca_file: ca.value },
-        (Some(ca), Some(_)) => TlsClientAuth::VerifiedIfGiven { ca_file: ca.value },
-        (None, Some(key)) => {
-            let message = format!("{}: {key} needs tls_client_ca_file", section.title);
-            report.add_error(&section.origin, message);
-            TlsClientAuth::Off
-        }
-        (_, None) if client_certs_disabled => TlsClientAuth::Off,
-        (Some(ca), None) if verify_if_given.is_none() => {
-            // Warn, because version 0.2.0 did verify client certificates in this case. An operator
-            // may rely on that to block some roles of the cert auth method on this listener.
-            let message = "tls_client_ca_file alone has no effect; to reject certificates of \
-                other CAs, set tls_verify_client_cert_if_given or \
-                tls_require_and_verify_client_cert";
-            report.add_warning(&ca.origin, format!("{}: {message}", section.title));
-            TlsClientAuth::Requested
-        }
-        (_, None) => TlsClientAuth::Requested,
-    }
 }

@@ -1,4 +1,4 @@
-//! Reads the PEM files of a listener: during validation, at startup, and on SIGHUP.
+//! Reads the PEM files of a listener: during validation, at startup, and at each reload.
 
 use std::path::{Path, PathBuf};
 
@@ -64,12 +64,16 @@ pub fn load_key_pair(cert_file: &Path, key_file: &Path) -> Result<CertifiedKey, 
     })
 }
 
-/// Builds a verifier that requires client certificates issued by a CA in `ca_file`.
-pub fn load_client_verifier(ca_file: &Path) -> Result<ClientVerifier, PemFileError> {
-    ClientVerifier::issued_by(read_certificates(ca_file)?).map_err(|source| PemFileError::Tls {
+/// Loads the CAs in `ca_file`, with a verifier that requires client certificates issued by them.
+pub fn load_client_cas(
+    ca_file: &Path,
+) -> Result<(Vec<CertificateDer<'static>>, ClientVerifier), PemFileError> {
+    let cas = read_certificates(ca_file)?;
+    let verifier = ClientVerifier::issued_by(cas.clone()).map_err(|source| PemFileError::Tls {
         path: ca_file.to_owned(),
         source,
-    })
+    })?;
+    Ok((cas, verifier))
 }
 
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, PemFileError> {

@@ -1,9 +1,12 @@
 //! The settings of a TCP listener.
 
-use std::{net::SocketAddr, path::PathBuf, time::Duration};
+use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use ipnet::IpNet;
-use strongroom_core::{ForwardedFor, MetricsAccess, UnauthenticatedShareAccess};
+use rustls::{SupportedCipherSuite, crypto::CryptoProvider, sign::CertifiedKey};
+use strongroom_core::{
+    ForwardedFor, MetricsAccess, UnauthenticatedShareAccess, http::ListenerApiOptions,
+};
 
 /// One `listener "tcp"`.
 #[derive(Clone, Debug)]
@@ -32,6 +35,8 @@ pub struct ListenerConfig {
     pub forwarded_for: ForwardedFor,
     /// Which sources are trusted to send a PROXY header. `None` disables the protocol.
     pub proxy_protocol: Option<ProxyProtocolPolicy>,
+    /// The settings that change what the API accepts and returns.
+    pub api_options: ListenerApiOptions,
 }
 
 /// How long a listener waits for a client.
@@ -63,7 +68,7 @@ pub enum ProxyProtocolPolicy {
 
 /// The TLS settings of a listener. The files were readable and valid when the configuration was
 /// loaded.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct ListenerTls {
     /// PEM certificate chain, starting with the node's own certificate.
     pub cert_file: PathBuf,
@@ -73,6 +78,21 @@ pub struct ListenerTls {
     /// At least `min_version`.
     pub max_version: TlsVersion,
     pub client_auth: TlsClientAuth,
+    /// The allowed key exchange groups, and the allowed cipher suites of the allowed versions.
+    pub algorithms: Arc<CryptoProvider>,
+    /// Whether the order of those suites decides, instead of the client's.
+    pub prefers_server_cipher_suites: bool,
+    /// The pause between two reads of the files. `None` rereads them only on SIGHUP.
+    pub auto_reload_interval: Option<Duration>,
+}
+
+impl ListenerTls {
+    /// The allowed cipher suites that work with the type of `identity`'s key.
+    pub fn suites_for(&self, identity: &CertifiedKey) -> Vec<SupportedCipherSuite> {
+        let mut suites = self.algorithms.cipher_suites.clone();
+        suites.retain(|suite| suite.usable_for_signature_algorithm(identity.key.algorithm()));
+        suites
+    }
 }
 
 /// A TLS version.
