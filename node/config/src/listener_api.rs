@@ -56,7 +56,7 @@ fn take_chroot_namespace(
 ) -> Option<ChrootNamespace> {
     let path = section.take_string(CHROOT_NAMESPACE, report)?;
     ChrootNamespace::parse(&path.value).unwrap_or_else(|error| {
-        let message = format!("{}: chroot_namespace: {error}", section.title);
+        let message = format!("{}: chroot_namespace {error}", section.title);
         report.add_error(&path.origin, message);
         None
     })

@@ -38,6 +38,9 @@ use super::{
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
+/// Header fields of an HTTP/1.1 request. hyper allocates 64 bytes for each, for every request.
+const MAX_HEADERS: usize = 256;
+
 /// State shared by the connections of one listener.
 pub(super) struct ListenerContext {
     pub(super) service: Service,
@@ -85,7 +88,11 @@ pub(super) async fn serve<S>(
     let mut builder = auto::Builder::new(TokioExecutor::new());
     // `ConnectionActivity` enforces the header timeout, and `RequestMonitor` handles a half-closed
     // connection.
-    builder.http1().header_read_timeout(None).half_close(true);
+    builder
+        .http1()
+        .header_read_timeout(None)
+        .half_close(true)
+        .max_headers(MAX_HEADERS);
     builder
         .http2()
         .timer(TokioTimer::new())

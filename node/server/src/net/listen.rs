@@ -5,36 +5,25 @@
 //! - Connections are bounded. Beyond [`MAX_CONNECTIONS`], the client with the most unauthenticated
 //!   connections (those that have sent no valid token) has one of them closed (*evicted*).
 //! - A peer that stalls in the handshake or in the request head is disconnected.
-//! - Certificates are reloaded on SIGHUP; if the new pair fails to load, the old one stays in use.
 
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
-use arc_swap::ArcSwap;
 use rustix::process::{Resource, getrlimit};
-use rustls::{
-    ServerConfig, SupportedProtocolVersion,
-    server::{ClientHello, ResolvesServerCert},
-    sign::CertifiedKey,
-    version::{TLS12, TLS13},
-};
-use strongroom_config::{
-    HttpTimeouts, ListenerTls, ProxyProtocolPolicy, TlsClientAuth, TlsVersion,
-    pem::{self, KeyPairError, PemFileError},
-};
-use strongroom_core::{ApiConnection, Certificates, Service, slots::FairSlotPool};
-use strongroom_kit::tls::ClientVerifier;
-use strongroom_raft::ReadAhead;
+use strongroom_config::{ListenerConfig, ProxyProtocolPolicy};
+use strongroom_core::{ApiConnection, Service, slots::FairSlotPool};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite},
     net::{TcpListener, TcpStream},
     sync::watch,
 };
-use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::{
     activity::HttpProtocol,
     connection::{self, AcceptedConnection, ListenerContext},
+    handshake::{HANDSHAKE_TIMEOUT, OpeningProtocol, accept_tls},
+    handshake_failures::{HandshakeError, HandshakeFailureLog},
+    listener_tls::ReloadableTls,
     prefixed_stream::PrefixedStream,
     proxy,
 };
@@ -42,88 +31,6 @@ use super::{
 /// Open connections per listener. Each holds a slot of a [`FairSlotPool`], which divides them among
 /// client addresses.
 const MAX_CONNECTIONS: usize = 8192;
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Why a listener's TLS could not be set up.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ListenTlsError {
-    #[error(transparent)]
-    Certificate(PemFileError),
-    #[error(transparent)]
-    Key(PemFileError),
-    #[error(transparent)]
-    ClientCa(PemFileError),
-}
-
-impl From<KeyPairError> for ListenTlsError {
-    fn from(error: KeyPairError) -> Self {
-        match error {
-            KeyPairError::Certificate(cert) | KeyPairError::Both { cert, .. } => {
-                Self::Certificate(cert)
-            }
-            KeyPairError::Key(key) => Self::Key(key),
-        }
-    }
-}
-
-/// The certificate in use, replaceable while connections are served.
-#[derive(Debug)]
-pub(crate) struct ReloadableCert {
-    settings: ListenerTls,
-    current: ArcSwap<CertifiedKey>,
-}
-
-impl ReloadableCert {
-    /// Loads the certificate and key that `settings` names.
-    pub(crate) fn load(settings: ListenerTls) -> Result<Arc<Self>, ListenTlsError> {
-        let current = ArcSwap::from_pointee(read_certified_key(&settings)?);
-        Ok(Arc::new(Self { settings, current }))
-    }
-
-    /// Reloads the certificate and key; only new connections use them.
-    pub(crate) fn reload(&self) -> Result<(), ListenTlsError> {
-        self.current
-            .store(Arc::new(read_certified_key(&self.settings)?));
-        Ok(())
-    }
-
-    /// The rustls configuration that serves this certificate.
-    pub(crate) fn server_config(self: &Arc<Self>) -> Result<Arc<ServerConfig>, ListenTlsError> {
-        let versions: &[&SupportedProtocolVersion] =
-            match (self.settings.min_version, self.settings.max_version) {
-                (TlsVersion::Tls12, TlsVersion::Tls13) => &[&TLS13, &TLS12],
-                (TlsVersion::Tls13, _) => &[&TLS13],
-                (TlsVersion::Tls12, TlsVersion::Tls12) => &[&TLS12],
-            };
-        let builder = ServerConfig::builder_with_protocol_versions(versions);
-        let verifier =
-            |ca_file| pem::load_client_verifier(ca_file).map_err(ListenTlsError::ClientCa);
-        let verifier = match &self.settings.client_auth {
-            TlsClientAuth::Off => None,
-            TlsClientAuth::Requested => Some(ClientVerifier::any()),
-            TlsClientAuth::VerifiedIfGiven { ca_file } => Some(verifier(ca_file)?.optional()),
-            TlsClientAuth::Required { ca_file } => Some(verifier(ca_file)?),
-        };
-        let builder = match verifier {
-            Some(verifier) => builder.with_client_cert_verifier(Arc::new(verifier)),
-            None => builder.with_no_client_auth(),
-        };
-        let mut config =
-            builder.with_cert_resolver(Arc::clone(self) as Arc<dyn ResolvesServerCert>);
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        Ok(Arc::new(config))
-    }
-}
-
-impl ResolvesServerCert for ReloadableCert {
-    fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.current.load_full())
-    }
-}
-
-fn read_certified_key(settings: &ListenerTls) -> Result<CertifiedKey, ListenTlsError> {
-    Ok(pem::load_key_pair(&settings.cert_file, &settings.key_file)?)
-}
 
 /// A listening socket.
 pub(crate) trait ClientListener: Send + Sync {
@@ -154,24 +61,44 @@ impl ClientListener for TcpListener {
     }
 }
 
+/// What a listener needs to take a connection as far as its first request.
+struct ClientAcceptor {
+    proxies: Option<ProxyProtocolPolicy>,
+    tls: Option<Arc<ReloadableTls>>,
+    slots: FairSlotPool,
+    failures: HandshakeFailureLog,
+    context: Arc<ListenerContext>,
+    stop: CancellationToken,
+}
+
 /// Serves `service` on `listener` until `stop` is cancelled, then closes idle connections and lets
-/// requests in flight finish. The caller bounds that wait.
+/// requests in flight finish. The caller bounds that wait. `name` is the listener's address or
+/// path, for the log and metrics.
 pub(crate) async fn serve(
     listener: impl ClientListener,
-    timeouts: HttpTimeouts,
-    proxies: Option<ProxyProtocolPolicy>,
-    tls: Option<Arc<ServerConfig>>,
+    name: String,
+    config: ListenerConfig,
+    tls: Option<Arc<ReloadableTls>>,
     service: Service,
     stop: CancellationToken,
 ) {
-    let acceptor = tls.map(TlsAcceptor::from);
-    let proxies = Arc::new(proxies);
-    let slots = FairSlotPool::new(MAX_CONNECTIONS, "connections");
+    if let Some(tls) = &tls {
+        let watching = Arc::clone(tls).watch_files();
+        tokio::spawn(stop.clone().run_until_cancelled_owned(watching));
+    }
     let context = Arc::new(ListenerContext {
         service,
-        timeouts,
+        timeouts: config.timeouts,
         shutdown_sender: watch::Sender::new(()),
         idle_close_threshold,
+    });
+    let acceptor = Arc::new(ClientAcceptor {
+        proxies: config.proxy_protocol,
+        tls,
+        slots: FairSlotPool::new(MAX_CONNECTIONS, "connections"),
+        failures: HandshakeFailureLog::new(name),
+        context: Arc::clone(&context),
+        stop: stop.clone(),
     });
 
     loop {
@@ -184,40 +111,7 @@ pub(crate) async fn serve(
         };
 
         let shutdown = context.shutdown_sender.subscribe();
-        let acceptor = acceptor.clone();
-        let context = Arc::clone(&context);
-        let stop = stop.clone();
-        let slots = slots.clone();
-        let proxies = Arc::clone(&proxies);
-        tokio::spawn(async move {
-            let Some((stream, client)) = admit_connection(stream, peer_ip, &proxies, &slots).await
-            else {
-                return;
-            };
-
-            let mut accepted = AcceptedConnection {
-                client: client.clone(),
-                shutdown,
-            };
-            let serving = Box::pin(async move {
-                match handshake(stream, acceptor).await {
-                    Some(MaybeTlsStream::Plain(stream)) => {
-                        serve_http(stream, accepted, context, &stop).await
-                    }
-                    Some(MaybeTlsStream::Tls(stream)) => {
-                        accepted.client = accepted
-                            .client
-                            .with_certificates(client_certificates(&stream));
-                        serve_http(*stream, accepted, context, &stop).await;
-                    }
-                    None => {}
-                }
-            });
-
-            if client.run_until_evicted(serving).await.is_err() {
-                tracing::debug!("closed an unauthenticated connection to admit a new one");
-            }
-        });
+        tokio::spawn(Arc::clone(&acceptor).serve_client(stream, peer_ip, shutdown));
     }
 
     // Stop accepting, signal every connection, and wait until all have closed.
@@ -235,54 +129,125 @@ fn idle_close_threshold() -> usize {
     MAX_CONNECTIONS.min(descriptors.unwrap_or(usize::MAX)) / 2
 }
 
-/// Detects the HTTP version from the client's first bytes, and serves the connection.
-async fn serve_http<S>(
-    stream: S,
-    accepted: AcceptedConnection,
-    context: Arc<ListenerContext>,
-    stop: &CancellationToken,
-) where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let Some(stream) = read_preface(stream, context.timeouts.read_header, stop).await else {
-        return;
-    };
-    let protocol = if stream.prefix == HTTP2_PREFACE {
-        HttpProtocol::Http2
-    } else {
-        HttpProtocol::Http1
-    };
-    Box::pin(connection::serve(stream, protocol, accepted, context)).await;
-}
-
-/// Determines the client's address and acquires a slot for it. Returns `None` if the connection
-/// must be closed.
-async fn admit_connection<S: AsyncRead + Unpin>(
-    stream: S,
-    peer_ip: IpAddr,
-    proxies: &Option<ProxyProtocolPolicy>,
-    slots: &FairSlotPool,
-) -> Option<(PrefixedStream<S>, ApiConnection)> {
-    let slot = slots.acquire(peer_ip)?;
-    let read_address = proxy::read_client_address(stream, peer_ip, proxies.as_ref());
-    let resolved = slot.run_until_evicted(tokio::time::timeout(HANDSHAKE_TIMEOUT, read_address));
-    let (client, stream) = match resolved.await {
-        Ok(Ok(Ok(resolved))) => resolved,
-        Ok(Ok(Err(error))) => {
-            tracing::debug!(%error, "rejected a connection: PROXY protocol");
-            return None;
+impl ClientAcceptor {
+    async fn serve_client<S>(
+        self: Arc<Self>,
+        stream: S,
+        peer_ip: IpAddr,
+        shutdown: watch::Receiver<()>,
+    ) where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        let Some((stream, client_ip, client)) = self.admit(stream, peer_ip).await else {
+            return;
+        };
+        let accepted = AcceptedConnection {
+            client: client.clone(),
+            shutdown,
+        };
+        let serving = Box::pin(async {
+            match &self.tls {
+                Some(tls) => self.serve_tls(stream, accepted, tls).await,
+                None => self.serve_http(stream, accepted).await,
+            }
+        });
+        match client.run_until_evicted(serving).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => self.failures.record(client_ip, &error),
+            Err(_) => tracing::debug!("closed an unauthenticated connection to admit a new one"),
         }
-        Ok(Err(_)) | Err(_) => return None,
-    };
+    }
 
-    let slot = if client == peer_ip {
-        slot
-    } else {
-        // The slot was charged to the load balancer; charge the client instead.
-        drop(slot);
-        slots.acquire(client)?
-    };
-    Some((stream, ApiConnection::new(client, Some(slot))))
+    /// Determines the client's address and acquires a slot for it. Returns `None` if the connection
+    /// must be closed.
+    async fn admit<S: AsyncRead + Unpin>(
+        &self,
+        stream: S,
+        peer_ip: IpAddr,
+    ) -> Option<(PrefixedStream<S>, IpAddr, ApiConnection)> {
+        let slot = self.slots.acquire(peer_ip)?;
+        let read_address = proxy::read_client_address(stream, peer_ip, self.proxies.as_ref());
+        let resolved =
+            slot.run_until_evicted(tokio::time::timeout(HANDSHAKE_TIMEOUT, read_address));
+        let (client_ip, stream) = match resolved.await {
+            Ok(Ok(Ok(resolved))) => resolved,
+            Ok(Ok(Err(error))) => {
+                // Any other error is a disconnect, such as that of a TCP health check.
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidData
+                ) {
+                    self.failures.record(peer_ip, &HandshakeError::Proxy(error));
+                }
+                return None;
+            }
+            Ok(Err(_)) | Err(_) => return None,
+        };
+
+        let slot = if client_ip == peer_ip {
+            slot
+        } else {
+            // The slot was charged to the load balancer; charge the client instead.
+            drop(slot);
+            self.slots.acquire(client_ip)?
+        };
+        Some((stream, client_ip, ApiConnection::new(client_ip, Some(slot))))
+    }
+
+    /// Terminates TLS, and serves the connection for as long as its client is trusted.
+    async fn serve_tls<S>(
+        &self,
+        stream: S,
+        mut accepted: AcceptedConnection,
+        tls: &ReloadableTls,
+    ) -> Result<(), HandshakeError>
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        let active = tls.active();
+        let Some(stream) = Box::pin(accept_tls(stream, Arc::clone(&active.config))).await? else {
+            return Ok(());
+        };
+        let (_, session) = stream.get_ref();
+        let chain = session.peer_certificates().unwrap_or_default().to_vec();
+        let certificates = chain.iter().map(|certificate| certificate.to_vec());
+        accepted.client = accepted.client.with_certificates(certificates.collect());
+        tokio::select! {
+            // The CAs may have changed during the handshake.
+            biased;
+            () = tls.until_distrusted(&chain, active) => Err(HandshakeError::Distrusted),
+            served = self.serve_http(stream, accepted) => served,
+        }
+    }
+
+    /// Detects the HTTP version from the client's first bytes, and serves the connection.
+    async fn serve_http<S>(
+        &self,
+        stream: S,
+        accepted: AcceptedConnection,
+    ) -> Result<(), HandshakeError>
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        let context = Arc::clone(&self.context);
+        let Some(stream) = read_preface(stream, context.timeouts.read_header, &self.stop).await
+        else {
+            return Ok(());
+        };
+        let protocol = if stream.prefix == HTTP2_PREFACE {
+            HttpProtocol::Http2
+        } else {
+            HttpProtocol::Http1
+        };
+        let opening = OpeningProtocol::detect(&stream.prefix);
+        // hyper responds to other protocols with 400, from which TLS clients recognize the mistake.
+        Box::pin(connection::serve(stream, protocol, accepted, context)).await;
+        match opening {
+            OpeningProtocol::Tls => Err(HandshakeError::UnexpectedTls),
+            OpeningProtocol::Proxy => Err(HandshakeError::UnexpectedProxyHeader),
+            OpeningProtocol::Http | OpeningProtocol::Unknown => Ok(()),
+        }
+    }
 }
 
 /// What an HTTP/2 client sends first. Source: RFC 9113, section 3.4.
@@ -323,20 +288,6 @@ async fn read_until_http_version_known(
     Ok(())
 }
 
-/// The certificate chain that the client presented.
-fn client_certificates<S>(stream: &tokio_rustls::server::TlsStream<S>) -> Certificates {
-    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    chain
-        .iter()
-        .map(|certificate| certificate.to_vec())
-        .collect()
-}
-
-enum MaybeTlsStream<S> {
-    Plain(PrefixedStream<S>),
-    Tls(Box<tokio_rustls::server::TlsStream<ReadAhead<PrefixedStream<S>>>>),
-}
-
 async fn accept<L: ClientListener>(listener: &L) -> Option<(L::Stream, IpAddr)> {
     match listener.next_client().await {
         Ok(accepted) => Some(accepted),
@@ -345,29 +296,6 @@ async fn accept<L: ClientListener>(listener: &L) -> Option<(L::Stream, IpAddr)> 
             // spinning.
             tracing::warn!(%error, "accepting a client connection failed");
             tokio::time::sleep(Duration::from_millis(100)).await;
-            None
-        }
-    }
-}
-
-async fn handshake<S>(
-    stream: PrefixedStream<S>,
-    acceptor: Option<TlsAcceptor>,
-) -> Option<MaybeTlsStream<S>>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
-    let Some(acceptor) = acceptor else {
-        return Some(MaybeTlsStream::Plain(stream));
-    };
-    match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(ReadAhead::new(stream))).await {
-        Ok(Ok(stream)) => Some(MaybeTlsStream::Tls(Box::new(stream))),
-        Ok(Err(error)) => {
-            tracing::debug!(%error, "a client's TLS handshake failed");
-            None
-        }
-        Err(_elapsed) => {
-            tracing::debug!("a client's TLS handshake timed out");
             None
         }
     }
@@ -431,20 +359,5 @@ mod tests {
             queued += written;
         }
         assert!((1..1 << 20).contains(&queued), "{queued}");
-    }
-
-    #[test]
-    fn an_unreadable_certificate_is_reported_first_and_with_its_cause_once() {
-        let dir = tempfile::tempdir().unwrap();
-        let cert_file = dir.path().join("cert.pem");
-        let error = pem::load_key_pair(&cert_file, &dir.path().join("key.pem")).unwrap_err();
-        let error = ListenTlsError::from(error);
-        assert!(matches!(error, ListenTlsError::Certificate(_)));
-
-        let cause = std::fs::read(&cert_file).unwrap_err();
-        assert_eq!(
-            strongroom_base::errors::format_chain(&error),
-            format!("{} cannot be read: {cause}", cert_file.display())
-        );
     }
 }

@@ -44,7 +44,8 @@ pub(crate) async fn read_client_address<S: AsyncRead + Unpin>(
         }) => {
             let is_listed = is_in_networks(addresses, peer_ip);
             if *deny_unauthorized && !is_listed {
-                return Err(io::ErrorKind::PermissionDenied.into());
+                let reason = "the address is not in proxy_protocol_authorized_addrs";
+                return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
             }
             is_listed
         }
