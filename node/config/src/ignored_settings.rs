@@ -17,7 +17,7 @@ const NO_VENDOR_SINK: &str =
     "this vendor's API is not built in; let its agent scrape sys/metrics or receive StatsD";
 const NO_LEASE_METRICS: &str = "no metric groups leases by expiry time";
 const NO_MOUNT_METRICS: &str = "there are no rollback metrics";
-const CORS_BY_API: &str = "write it to sys/config/cors";
+const CORS_BY_API: &str = "as in Vault, CORS is configured in sys/config/cors";
 const UNSUPPORTED: &str = "it is not supported";
 
 /// At the top level.
@@ -96,58 +96,71 @@ pub(super) const TOP_LEVEL: &[(&str, &str)] = &[
     ("user_lockout", "tune the auth method: user_lockout_config"),
 ];
 
+const AGENT_ONLY: &str = "it applies only to the listeners of Vault Agent and Vault Proxy";
+const READS_CONSISTENT: &str = "reads are consistent on every node, without an index";
+const AUTHORIZED_PROXIES_ONLY: &str =
+    "a forwarded certificate is accepted only from x_forwarded_for_authorized_addrs";
+const NO_ACME_CLIENT: &str =
+    "the server is not an ACME client; let one write tls_cert_file, and set tls_auto_reload";
+
 /// In a `listener`.
 pub(super) const LISTENER: &[(&str, &str)] = &[
-    ("agent_api", NO_SUCH_FEATURE),
-    ("chroot_namespace", NO_SUCH_FEATURE),
+    ("agent_api", AGENT_ONLY),
+    ("consistency_fallback_behavior", READS_CONSISTENT),
+    ("consistency_max_index_wait", READS_CONSISTENT),
+    ("consistency_missing_header_forward", READS_CONSISTENT),
+    ("cors_allow_credentials", CORS_BY_API),
     ("cors_allowed_headers", CORS_BY_API),
     ("cors_allowed_origins", CORS_BY_API),
     ("cors_enabled", CORS_BY_API),
-    ("custom_response_headers", UNSUPPORTED),
-    ("disable_request_limiter", AUTO_TUNED),
+    (
+        "disable_request_limiter",
+        "there is no adaptive limiter, and the fixed limits always apply",
+    ),
     (
         "disallow_unauthed_generate_root_endpoints",
         "set disable_unauthed_generate_root_endpoints",
     ),
-    ("inflight_requests_logging", NO_SUCH_ENDPOINT),
-    ("max_token_header_size", AUTO_TUNED),
-    ("profiling", NO_SUCH_ENDPOINT),
-    ("proxy_api", NO_SUCH_FEATURE),
-    ("purpose", NO_SUCH_FEATURE),
-    ("redact_addresses", UNSUPPORTED),
-    ("redact_cluster_name", UNSUPPORTED),
-    ("redact_version", UNSUPPORTED),
-    ("require_request_header", UNSUPPORTED),
-    ("role", NO_SUCH_FEATURE),
+    (
+        "inflight_requests_logging",
+        "sys/in-flight-req shows the paths of secrets, so it always needs a token",
+    ),
+    ("profiling", "there are no Go profiles"),
+    ("proxy_api", AGENT_ONLY),
+    (
+        "purpose",
+        "every listener serves the API, and cluster_address serves other nodes",
+    ),
+    ("require_request_header", AGENT_ONLY),
+    ("role", AGENT_ONLY),
     ("socket_group", UNIX_ONLY),
     ("socket_mode", UNIX_ONLY),
     ("socket_user", UNIX_ONLY),
-    ("tls_acme_cache_path", "certificates are read from files"),
-    ("tls_acme_ca_directory", "certificates are read from files"),
-    ("tls_acme_ca_root", "certificates are read from files"),
+    ("tls_acme_alpn_challenge_port", NO_ACME_CLIENT),
+    ("tls_acme_ca_directory", NO_ACME_CLIENT),
+    ("tls_acme_ca_root", NO_ACME_CLIENT),
+    ("tls_acme_cache_path", NO_ACME_CLIENT),
+    ("tls_acme_challenge_host", NO_ACME_CLIENT),
+    ("tls_acme_disable_alpn_challenge", NO_ACME_CLIENT),
+    ("tls_acme_disable_http_challenge", NO_ACME_CLIENT),
+    ("tls_acme_domains", NO_ACME_CLIENT),
+    ("tls_acme_eab_key_id", NO_ACME_CLIENT),
+    ("tls_acme_eab_mac_key", NO_ACME_CLIENT),
+    ("tls_acme_email", NO_ACME_CLIENT),
+    ("tls_acme_http_challenge_port", NO_ACME_CLIENT),
+    ("tls_acme_key_type", NO_ACME_CLIENT),
+    ("tls_acme_test_ca_directory", NO_ACME_CLIENT),
     (
-        "tls_acme_disable_alpn_challenge",
-        "certificates are read from files",
+        "x_forwarded_for_client_cert_decoders",
+        "the header's encoding is detected automatically",
     ),
     (
-        "tls_acme_disable_http_challenge",
-        "certificates are read from files",
-    ),
-    ("tls_acme_domains", "certificates are read from files"),
-    ("tls_acme_eab_key_id", "certificates are read from files"),
-    ("tls_acme_eab_mac_key", "certificates are read from files"),
-    ("tls_acme_email", "certificates are read from files"),
-    (
-        "tls_acme_test_ca_directory",
-        "certificates are read from files",
+        "x_forwarded_for_client_cert_keep_not_forwarded",
+        AUTHORIZED_PROXIES_ONLY,
     ),
     (
-        "tls_cipher_suites",
-        "only cipher suites with forward secrecy and authentication are offered",
-    ),
-    (
-        "tls_prefer_server_cipher_suites",
-        "the server's order is always preferred",
+        "x_forwarded_for_client_cert_keep_unauthorized",
+        AUTHORIZED_PROXIES_ONLY,
     ),
 ];
 

@@ -31,6 +31,8 @@ fn stanzas() -> Vec<StanzaDoc> {
         stanza("Top level", "@", check::table()),
         stanza("Log file", "@", log::table()),
         stanza("`listener \"tcp\"`", "listener \"tcp\" {@}", listener::table()),
+        stanza("TLS of a listener", "listener \"tcp\" {@}", super::listener_tls::table()),
+        stanza("API options of a listener", "listener \"tcp\" {@}", super::listener_api::table()),
         stanza("Request limits of a listener", "listener \"tcp\" {@}", super::json_limits::table()),
         stanza("`telemetry` in a listener", "listener \"tcp\" {\ntelemetry {@}\n}", telemetry::listener_table()),
         stanza("`listener \"unix\"`", "listener \"unix\" {@}", unix_listener::table()),

@@ -37,7 +37,8 @@ use crate::{
         stage::FatalError,
     },
     net::{
-        listen::{self, ListenTlsError, ReloadableCert},
+        listen,
+        listener_tls::{ListenTlsError, ReloadableTls, TlsReloadTrigger},
         unix,
     },
     port::{self, NodePort},
@@ -234,7 +235,7 @@ async fn start_tcp_listeners(
     shared: &Arc<SharedNodeState>,
     tasks: &mut JoinSet<()>,
     stop: &CancellationToken,
-) -> Result<Vec<Arc<ReloadableCert>>, ServeError> {
+) -> Result<Vec<Arc<ReloadableTls>>, ServeError> {
     let mut certificates = Vec::new();
     for listener in &shared.config.listeners {
         let socket = TcpListener::bind(listener.address)
@@ -243,25 +244,25 @@ async fn start_tcp_listeners(
                 address: listener.address.to_string(),
                 source,
             })?;
-        let tls = match &listener.tls {
-            None => None,
-            Some(settings) => {
-                let certificate = ReloadableCert::load(settings.clone())?;
-                let tls = certificate.server_config()?;
-                certificates.push(certificate);
-                Some(tls)
-            }
-        };
+        let name = listener.address.to_string();
+        let load = |settings| ReloadableTls::load(name.clone(), settings);
+        let tls = listener.tls.clone().map(load).transpose()?;
+        certificates.extend(tls.clone());
         tracing::info!(address = %listener.address, tls = tls.is_some(), "listening");
 
         let node = Arc::new(NodePort(Arc::clone(shared)));
         let settings = listener_settings(&shared.config, listener, &shared.limits);
         tasks.spawn(listen::serve(
             socket,
-            listener.timeouts,
-            listener.proxy_protocol.clone(),
+            name,
+            listener.clone(),
             tls,
-            Service::client_api(node, settings),
+            Service::client_api_with_options(
+                node,
+                settings,
+                listener.api_options.clone(),
+                Default::default(),
+            ),
             stop.clone(),
         ));
     }
@@ -288,10 +289,15 @@ async fn start_unix_listeners(
         let settings = listener_settings(&shared.config, &listener.http, &shared.limits);
         tasks.spawn(listen::serve(
             socket,
-            listener.http.timeouts,
-            listener.http.proxy_protocol.clone(),
+            path.to_string(),
+            listener.http.clone(),
             None,
-            Service::client_api(node, settings),
+            Service::client_api_with_options(
+                node,
+                settings,
+                listener.http.api_options.clone(),
+                Default::default(),
+            ),
             stop.clone(),
         ));
     }
@@ -320,7 +326,7 @@ fn initial_phase(config: &ServerConfig) -> NodePhase {
 /// reloads the TLS certificates and reopens the log and audit files.
 async fn watch_signals(
     stop: CancellationToken,
-    certificates: Vec<Arc<ReloadableCert>>,
+    certificates: Vec<Arc<ReloadableTls>>,
     shared: Arc<SharedNodeState>,
 ) {
     let (Ok(mut term), Ok(mut int), Ok(mut hup)) = (
@@ -344,13 +350,7 @@ async fn watch_signals(
                 }
                 strongroom_telemetry::log_file::reopen();
                 for certificate in &certificates {
-                    match certificate.reload() {
-                        Ok(()) => tracing::info!("reloaded the TLS certificates"),
-                        Err(error) => tracing::error!(
-                            error = %format_chain(&error),
-                            "reloading failed; the old TLS certificate stays in use"
-                        ),
-                    }
+                    certificate.reload(TlsReloadTrigger::Signal).await;
                 }
                 if let Some(core) = shared.unsealed().and_then(|unsealed| unsealed.core()) {
                     core.audit().reopen().await;

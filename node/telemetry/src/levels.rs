@@ -53,6 +53,10 @@ fn build_filter(configured: Level, current: &[Level; LOGGERS.len()]) -> EnvFilte
         "{library_level},cryptoki::mechanism=off,openraft=error,openraft::raft=off,\
          openraft::core::heartbeat=off,openraft::core::sm::handle=off"
     );
+    // rustls warns about a client's mistakes at any rate. The listener logs them at a bounded one.
+    if library_level == "warn" {
+        directives.push_str(",rustls=error");
+    }
     for (logger, level) in LOGGERS.iter().zip(current) {
         directives.push_str(&format!(",{logger}={level}"));
         if *logger == "strongroom_api" {
