@@ -21,7 +21,7 @@ use strongroom_cli::{
     tokens::TokenCommand,
 };
 
-use super::{manual, serve};
+use super::{manual, serve, unsupported_flags};
 use crate::{operator::OperatorCommand, version::VERSION_LINE};
 
 /// A secrets server with HSM auto-unseal, compatible with the Vault HTTP API.
@@ -45,7 +45,7 @@ pub(crate) fn clap_command() -> clap::Command {
             .disable_help_subcommand(true)
             .mut_subcommands(without_help_command)
     }
-    without_help_command(Cli::command())
+    unsupported_flags::add_to(without_help_command(Cli::command()), "")
 }
 
 /// The top-level commands, in help order: the most common ones first, then the rest by name.

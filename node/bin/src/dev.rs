@@ -16,7 +16,11 @@ use rcgen::{
     KeyUsagePurpose, date_time_ymd,
 };
 use serde_json::json;
-use strongroom_base::{environment::Environment, errors::format_chain};
+use strongroom_base::{
+    environment::Environment,
+    errors::format_chain,
+    files::{WriteMode, write_atomically},
+};
 use strongroom_cli::CliError;
 use strongroom_config::ServerConfig;
 use strongroom_core::ports::InitResult;
@@ -57,12 +61,12 @@ pub(crate) struct DevFlags {
     /// Mount KV version 1 at secret/ instead of version 2.
     #[arg(long)]
     dev_kv_v1: bool,
-    /// Not supported: Strongroom has no external plugins.
-    #[arg(long, value_name = "PATH", hide = true)]
-    dev_plugin_dir: Option<PathBuf>,
-    /// Not supported: use deploy/try-it to start three nodes.
-    #[arg(long, hide = true)]
-    dev_three_node: bool,
+    /// Additional DNS name or IP address for the certificate of -dev-tls; can be repeated.
+    #[arg(long, value_name = "NAME")]
+    dev_tls_san: Vec<String>,
+    /// In dev mode, write the address, the CA's path and the root token to this file as JSON.
+    #[arg(long, value_name = "FILE")]
+    dev_cluster_json: Option<PathBuf>,
 }
 
 /// The settings of a development server, from its flags and the environment.
@@ -74,6 +78,8 @@ pub(crate) struct DevServerSettings {
     /// `None`: TLS is disabled. Otherwise the directory for the files of `-dev-tls`, where
     /// `Some(None)` selects the server's temporary directory.
     tls_cert_dir: Option<Option<PathBuf>>,
+    tls_names: Vec<String>,
+    cluster_json: Option<PathBuf>,
 }
 
 impl DevFlags {
@@ -83,14 +89,6 @@ impl DevFlags {
         environment: &Environment,
     ) -> Result<Option<DevServerSettings>, CliError> {
         let reject = |reason: &str| Err(CliError::Local(reason.to_owned()));
-        if self.dev_plugin_dir.is_some() {
-            return reject("-dev-plugin-dir: external plugins are not supported");
-        }
-        if self.dev_three_node {
-            return reject(
-                "-dev-three-node is not supported; use deploy/try-it to start a test cluster",
-            );
-        }
         if !self.dev && !self.dev_tls {
             return Ok(None);
         }
@@ -109,6 +107,11 @@ impl DevFlags {
             );
         }
 
+        let directory = self.dev_cluster_json.as_deref().and_then(Path::parent);
+        if directory.is_some_and(|directory| !Path::new(".").join(directory).is_dir()) {
+            return reject("-dev-cluster-json: the file's directory does not exist");
+        }
+
         Ok(Some(DevServerSettings {
             listen_address: setting(self.dev_listen_address, "DEV_LISTEN_ADDRESS")
                 .unwrap_or_else(|| DEFAULT_LISTEN_ADDRESS.to_owned()),
@@ -116,6 +119,8 @@ impl DevFlags {
             stores_token: !self.dev_no_store_token,
             kv_version: if self.dev_kv_v1 { "1" } else { "2" },
             tls_cert_dir: self.dev_tls.then_some(self.dev_tls_cert_dir),
+            tls_names: self.dev_tls_san,
+            cluster_json: self.dev_cluster_json,
         }))
     }
 }
@@ -130,7 +135,8 @@ impl DevServerSettings {
             Some(directory) => {
                 let directory = directory.as_deref().unwrap_or(temp_dir);
                 let host = self.listen_address.rsplit_once(':').map(|(host, _)| host);
-                generate_certificates(directory, host.unwrap_or_default()).map_err(|error| {
+                let names = certificate_names(host.unwrap_or_default(), &self.tls_names);
+                generate_certificates(directory, names).map_err(|error| {
                     CliError::Local(format!(
                         "generating certificates in {}: {}",
                         directory.display(),
@@ -161,6 +167,24 @@ impl DevServerSettings {
         Ok(Zeroizing::new(settings.to_string()))
     }
 
+    /// Writes the file of `-dev-cluster-json`, if the flag is set.
+    pub(crate) fn write_cluster_json(
+        &self,
+        config: &ServerConfig,
+        root_token: &str,
+    ) -> io::Result<()> {
+        let Some(path) = &self.cluster_json else {
+            return Ok(());
+        };
+        let cluster = json!({
+            "nodes": [{"api_address": config.api_addr}],
+            "ca_cert_path": ca_path(config).unwrap_or_default().to_string_lossy(),
+            "root_token": root_token,
+        });
+        let text = Zeroizing::new(format!("{cluster}\n"));
+        write_atomically(path, text.as_bytes(), WriteMode::ReplaceShared)
+    }
+
     /// Returns the text to print when the server is ready. It follows Vault's format, because
     /// programs wait for it.
     pub(crate) fn startup_banner(
@@ -169,12 +193,8 @@ impl DevServerSettings {
         init_result: &InitResult,
     ) -> Zeroizing<String> {
         let mut exports = format!("    $ export VAULT_ADDR='{}'\n", config.api_addr);
-        let tls = config
-            .listeners
-            .first()
-            .and_then(|listener| listener.tls.as_ref());
-        if let Some(tls) = tls {
-            let ca = tls.cert_file.with_file_name(CA_FILE);
+        let ca = ca_path(config);
+        if let Some(ca) = &ca {
             exports.push_str(&format!("    $ export VAULT_CACERT='{}'\n", ca.display()));
         }
 
@@ -208,7 +228,7 @@ impl DevServerSettings {
             config.api_addr,
             "Listener 1",
             self.listen_address,
-            if tls.is_some() { "enabled" } else { "disabled" },
+            if ca.is_some() { "enabled" } else { "disabled" },
             "Log Level",
             config.log_level.as_str(),
             "Seal",
@@ -219,6 +239,38 @@ impl DevServerSettings {
             init_result.root_token.as_str(),
         ))
     }
+}
+
+/// The path of the generated CA certificate; `None` without TLS.
+fn ca_path(config: &ServerConfig) -> Option<PathBuf> {
+    let tls = config.listeners.first()?.tls.as_ref()?;
+    Some(tls.cert_file.with_file_name(CA_FILE))
+}
+
+/// The names of this machine, the `host` of the listener, and those of `-dev-tls-san`.
+fn certificate_names(host: &str, additional: &[String]) -> Vec<String> {
+    let hostname = strongroom_server::hostname();
+    let local = [
+        "localhost",
+        "localhost4",
+        "localhost6",
+        "localhost.localdomain",
+        "127.0.0.1",
+        "::1",
+        host,
+        hostname.as_str(),
+    ];
+    let mut names: Vec<String> = Vec::new();
+    for name in local
+        .into_iter()
+        .chain(additional.iter().map(String::as_str))
+    {
+        let name = name.trim().trim_matches(['[', ']']);
+        if !name.is_empty() && !names.iter().any(|existing| existing == name) {
+            names.push(name.to_owned());
+        }
+    }
+    names
 }
 
 /// Why the files of `-dev-tls` could not be generated.
@@ -237,22 +289,14 @@ enum DevCertificateError {
     },
 }
 
-/// Generates a CA and a server certificate for this machine, and writes them to `directory`. The
+/// Generates a CA and a server certificate for `names`, and writes them to `directory`. The
 /// CA's private key is discarded.
-fn generate_certificates(directory: &Path, host: &str) -> Result<(), DevCertificateError> {
+fn generate_certificates(directory: &Path, names: Vec<String>) -> Result<(), DevCertificateError> {
     let ca_key = KeyPair::generate()?;
     let mut ca = certificate_params(Vec::new(), "Strongroom development CA")?;
     ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     ca.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     let ca_certificate = ca.self_signed(&ca_key)?;
-
-    let mut names: Vec<String> = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into();
-    let hostname = strongroom_server::hostname();
-    for name in [host.trim_matches(['[', ']']), hostname.as_str()] {
-        if !name.is_empty() && !names.iter().any(|existing| existing == name) {
-            names.push(name.to_owned());
-        }
-    }
 
     let key = KeyPair::generate()?;
     let mut server = certificate_params(names, "localhost")?;
@@ -332,10 +376,12 @@ mod tests {
     }
 
     #[test]
-    fn unsupported_or_invalid_flags_are_rejected_with_a_reason() {
+    fn invalid_flags_are_rejected_with_a_reason() {
         for (line, reason) in [
-            (&["--dev", "--dev-plugin-dir=/x"][..], "external plugins"),
-            (&["--dev-three-node"], "deploy/try-it"),
+            (
+                &["--dev", "--dev-cluster-json=/dev/null/x"][..],
+                "does not exist",
+            ),
             (&["--dev", "--dev-root-token-id=a "], "trailing spaces"),
             (&["--dev", "--dev-root-token-id=a\nb"], "control characters"),
         ] {
@@ -345,6 +391,39 @@ mod tests {
             }
         }
         assert!(parse_settings(&[], &[]).unwrap().is_none());
+    }
+
+    #[test]
+    fn the_certificate_has_additional_names_and_the_cluster_is_described() {
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+        let scratch = tempfile::tempdir().unwrap();
+        let file = scratch.path().join("cluster.json");
+        let flag = format!("--dev-cluster-json={}", file.display());
+        let line = [
+            "--dev-tls",
+            "--dev-tls-san=vault.test",
+            "--dev-tls-san=192.0.2.1",
+            &flag,
+        ];
+        let dev = parse_settings(&line, &[]).unwrap().unwrap();
+        let settings = dev.config_json(scratch.path()).unwrap();
+
+        let pem = fs::read_to_string(scratch.path().join(CERT_FILE)).unwrap();
+        let chain = strongroom_kit::pem::certificates(&pem).unwrap();
+        let certificate = rustls::server::ParsedCertificate::try_from(&chain[0]).unwrap();
+        for name in ["vault.test", "192.0.2.1", "localhost"] {
+            rustls::client::verify_server_name(&certificate, &name.try_into().unwrap()).unwrap();
+        }
+
+        let loaded = load_development(&settings, &[], &Environment::from_pairs(&[])).unwrap();
+        dev.write_cluster_json(&loaded.config, "root").unwrap();
+        let written: serde_json::Value = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
+        let expected = json!({
+            "nodes": [{"api_address": "https://127.0.0.1:8200"}],
+            "ca_cert_path": scratch.path().join(CA_FILE),
+            "root_token": "root",
+        });
+        assert_eq!(written, expected);
     }
 
     #[test]

@@ -16,6 +16,7 @@ mod serve;
 mod service_user;
 #[cfg(test)]
 mod tests;
+mod unsupported_flags;
 mod version;
 
 // Registers the engines, the auth methods and the console with the core.

@@ -18,6 +18,7 @@ use strongroom_server::hsm_helper;
 use super::{
     commands::{Cli, clap_command},
     serve,
+    unsupported_flags::{self, UnsupportedFlag},
 };
 
 /// Which standard streams are terminals. By default, neither is.
@@ -75,8 +76,8 @@ pub(crate) fn run(
     err: &mut dyn Write,
     terminals: Terminals,
 ) -> u8 {
-    let command = match parse(args) {
-        Ok(command) => command,
+    let (command, unsupported) = match parse(args) {
+        Ok(parsed) => parsed,
         Err(UsageMessage {
             text,
             exit_code: code,
@@ -103,6 +104,13 @@ pub(crate) fn run(
         can_prompt: terminals.stdin,
     };
 
+    for flag in unsupported {
+        cx.print_stderr(&flag.message());
+        if flag.is_refused {
+            return 1;
+        }
+    }
+
     match command.run(&mut cx) {
         Ok(()) => 0,
         Err(CliError::ExitCode(code)) => code,
@@ -127,7 +135,7 @@ struct UsageMessage {
     exit_code: u8,
 }
 
-fn parse(args: &[String]) -> Result<Cli, UsageMessage> {
+fn parse(args: &[String]) -> Result<(Cli, Vec<&'static UnsupportedFlag>), UsageMessage> {
     let mut definition = clap_command();
     let args = match args {
         [only] if matches!(only.as_str(), "-v" | "-version" | "--version") => {
@@ -140,7 +148,10 @@ fn parse(args: &[String]) -> Result<Cli, UsageMessage> {
     let is_known_command = first.is_some_and(|first| definition.find_subcommand(first).is_some());
     let matches = definition.try_get_matches_from_mut(args);
     matches
-        .and_then(|matches| Cli::from_arg_matches(&matches))
+        .and_then(|matches| {
+            let command = Cli::from_arg_matches(&matches)?;
+            Ok((command, unsupported_flags::find_in(&matches)))
+        })
         .map_err(|error| UsageMessage {
             text: flag_syntax::to_single_dash(&error.to_string()),
             exit_code: match (error.kind() == ErrorKind::DisplayHelp, is_known_command) {

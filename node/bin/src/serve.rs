@@ -54,9 +54,13 @@ pub(crate) struct ServerCommand {
     #[command(flatten)]
     files: ConfigFlags,
     /// Log level: trace, debug, info, warn or error. Overrides the configuration.
+    ///
+    /// Environment: STRONGROOM_LOG_LEVEL, VAULT_LOG_LEVEL, BAO_LOG_LEVEL.
     #[arg(long, value_name = "LEVEL", value_parser = parse_log_level)]
     log_level: Option<LogLevel>,
     /// Log format: standard or json. Overrides the configuration.
+    ///
+    /// Environment: STRONGROOM_LOG_FORMAT, VAULT_LOG_FORMAT, BAO_LOG_FORMAT.
     #[arg(long, value_name = "FORMAT", value_parser = parse_log_format)]
     log_format: Option<LogFormat>,
     #[command(flatten)]
@@ -115,6 +119,9 @@ fn run_development(
                 && let Err(error) = token_storage::store(environment, &init_result.root_token)
             {
                 tracing::warn!(%error, "the root token could not be stored for the CLI");
+            }
+            if let Err(error) = dev.write_cluster_json(&banner_config, &init_result.root_token) {
+                tracing::error!(%error, "the file of -dev-cluster-json could not be written");
             }
             let banner = dev.startup_banner(&banner_config, init_result);
             let written = out.write_all(banner.as_bytes());

@@ -28,7 +28,7 @@ pub enum AutopilotCommand {
     #[command(
         after_help = "Example:\n  $ strongroom operator raft autopilot set-config -cleanup-dead-servers=true -min-quorum=3"
     )]
-    SetConfig(WithServer<AutopilotSetConfigCommand>),
+    SetConfig(WithServer<WithFormat<AutopilotSetConfigCommand>>),
     /// Print the health of each node and the cluster's failure tolerance.
     ///
     /// The state comes from the leader, whichever node receives the request.

@@ -8,7 +8,7 @@
 //! Source: the rules of Go's `flag` package. Unlike Go, this does not stop parsing flags at the
 //! first positional argument.
 
-use clap::{Arg, ArgAction, Command};
+use clap::{Arg, ArgAction, Command, builder::ValueParser};
 use strongroom_base::environment::parse_bool;
 
 /// Translates `args` into clap's syntax. Flags that `root` does not define are passed on for clap
@@ -53,7 +53,13 @@ pub fn to_clap_args(root: &Command, args: &[String]) -> Vec<String> {
         let is_value_optional = definition
             .get_num_args()
             .is_some_and(|n| n.min_values() == 0);
+        let is_bool = definition.get_value_parser().type_id() == ValueParser::bool().type_id();
         let value = match value {
+            Some(value) if is_bool => Some(match parse_bool(value) {
+                Some(true) => "true",
+                Some(false) => "false",
+                None => value,
+            }),
             Some(value) => Some(value),
             None if is_value_optional => None,
             None => args.next().map(String::as_str),

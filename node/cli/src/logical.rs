@@ -240,14 +240,11 @@ impl RunCommand for LogicalDeleteCommand {
         let path = sanitize_path(&self.path);
         let query = parse_query(cx, &self.data)?;
         let result = cx.api()?.call_with_query(Method::DELETE, &path, &query);
-        match (&result, cx.field.clone()) {
-            (Ok(Some(response)), Some(field)) => response::print_field(cx, response, &field),
-            _ => print_delete_result(cx, &path, result),
-        }
+        print_delete_result(cx, &path, result)
     }
 }
 
-/// Prints the warnings and the success message of a delete.
+/// Prints the warnings and the success message of a delete, or the `-field` of its response.
 ///
 /// # Errors
 /// The request failed.
@@ -259,6 +256,9 @@ pub(crate) fn print_delete_result(
     let response =
         response.map_err(|error| error.with_context(&format!("Error deleting {path}")))?;
     if let Some(response) = &response {
+        if let Some(field) = cx.field.clone() {
+            return response::print_field(cx, response, &field);
+        }
         response::print_warnings(cx, response);
     }
     if cx.format == OutputFormat::Table {

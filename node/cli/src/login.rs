@@ -3,6 +3,7 @@
 use clap::Args;
 use http::Method;
 use serde_json::{Map, Value, json};
+use strongroom_base::environment::parse_bool;
 use strongroom_kit::encoding;
 use zeroize::Zeroizing;
 
@@ -64,7 +65,10 @@ const LOGIN_METHODS: &[LoginMethod] = &[
     LoginMethod {
         name: "token",
         credential_kind: LoginCredentialKind::Token,
-        parameters: &[("token", "Token. Prompted for if omitted.")],
+        parameters: &[
+            ("token", "Token. Prompted for if omitted."),
+            ("lookup", "Whether the server validates the token [true]."),
+        ],
     },
     LoginMethod {
         name: "userpass",
@@ -184,16 +188,17 @@ const TOKEN_NOT_STORED_MESSAGE: &str = "\
     send it with each request.";
 
 impl RunCommand for LoginCommand {
-    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+    fn run(mut self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let method =
             find_login_method(&self.method).ok_or_else(|| unknown_method_error(&self.method))?;
-        let mount_path = self.path.as_deref().unwrap_or(method.name);
+        let mount_path = take_parameter(&mut self.data, "mount").or(self.path);
+        let mount_path = mount_path.as_deref().unwrap_or(method.name);
         let path = format!("auth/{}/login", sanitize_path(mount_path));
         let should_store = !self.no_store && !self.token_only;
 
         let mut api = cx.api()?;
         let mut response = match method.credential_kind {
-            LoginCredentialKind::Token => log_in_with_token(cx, &mut api, &self.data)?,
+            LoginCredentialKind::Token => log_in_with_token(cx, &mut api, self.data)?,
             LoginCredentialKind::Password => {
                 log_in_with_password(cx, &mut api, method.name, &path, &self.data)?
             }
@@ -315,6 +320,15 @@ fn warn_if_token_variable_set(cx: &mut CommandContext<'_>) {
     }
 }
 
+/// Removes a `name=value` argument that is meant for the CLI, and returns its value unless empty.
+fn take_parameter(args: &mut Vec<String>, name: &str) -> Option<String> {
+    let prefix = format!("{name}=");
+    let last = args.iter().rev().find_map(|arg| arg.strip_prefix(&prefix));
+    let value = last.filter(|value| !value.is_empty()).map(str::to_owned);
+    args.retain(|arg| !arg.starts_with(&prefix));
+    value
+}
+
 fn parse_parameters(
     cx: &mut CommandContext<'_>,
     args: &[String],
@@ -391,13 +405,16 @@ fn log_in_with_github_token(
     log_in(api, path, fields)
 }
 
-/// Validates an existing token by looking it up.
+/// Validates an existing token by looking it up, unless `lookup=false` is passed.
 fn log_in_with_token(
     cx: &mut CommandContext<'_>,
     api: &mut CliClient,
-    args: &[String],
+    mut args: Vec<String>,
 ) -> Result<Value, CliError> {
-    let argument = match args {
+    let should_look_up = take_parameter(&mut args, "lookup")
+        .map_or(Some(true), |text| parse_bool(&text))
+        .ok_or_else(|| CliError::Local("lookup must be true or false".to_owned()))?;
+    let argument = match args.as_slice() {
         [] => None,
         // The token may also be passed as the method's `token=…` parameter.
         [arg] => Some(arg.strip_prefix("token=").unwrap_or(arg).to_owned()),
@@ -415,6 +432,9 @@ fn log_in_with_token(
     let token = Zeroizing::new(encoding::trimmed(&text).to_owned());
     if token.is_empty() {
         return Err(auth_error("a token must be supplied".to_owned()));
+    }
+    if !should_look_up {
+        return Ok(login_response_from_lookup(&token, &Value::Null));
     }
 
     api.set_token(token.clone());

@@ -37,7 +37,7 @@ pub enum NamespaceCommand {
     /// Update the custom metadata of a namespace.
     Patch(WithServer<WithField<NamespacePatchCommand>>),
     /// Unlock the API of a locked namespace.
-    Unlock(WithServer<NamespaceUnlockCommand>),
+    Unlock(WithServer<WithFormat<NamespaceUnlockCommand>>),
 }
 
 impl RunCommand for NamespaceCommand {
@@ -238,6 +238,9 @@ impl RunCommand for NamespaceUnlockCommand {
         let body = json!({ "unlock_key": self.unlock_key.unwrap_or_default() });
         let response = call_namespace_api(cx, Method::PUT, &path, Some(&body), "unlocking")?;
         response::print_warnings(cx, &response);
+        if cx.format != OutputFormat::Table {
+            return Ok(());
+        }
         cx.print("Success! The namespace is unlocked.\n")
     }
 }

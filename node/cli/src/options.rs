@@ -151,7 +151,7 @@ pub struct WithField<C: Args> {
 
 impl<C: Args + RunCommand> RunCommand for WithField<C> {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        cx.field = self.output.field;
+        cx.field = self.output.field.filter(|field| !field.is_empty());
         self.command.run(cx)
     }
 }

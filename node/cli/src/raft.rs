@@ -234,6 +234,12 @@ pub struct RaftJoinCommand {
     /// Retry in the background until the join succeeds.
     #[arg(long)]
     retry: bool,
+    /// URI scheme of discovered nodes. Strongroom discovers nodes only in a retry_join stanza.
+    #[arg(long, value_name = "SCHEME", hide = true)]
+    auto_join_scheme: Option<String>,
+    /// Port of discovered nodes.
+    #[arg(long, value_name = "PORT", hide = true)]
+    auto_join_port: Option<u16>,
     /// API address of a node of the cluster.
     #[arg(value_name = "LEADER-API-ADDR")]
     leader: Option<String>,
@@ -242,11 +248,17 @@ pub struct RaftJoinCommand {
 impl RunCommand for RaftJoinCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let pem = |text: Option<String>| read_pem_argument(text.unwrap_or_default());
+        let leader = self.leader.unwrap_or_default();
+        let (auto_join, address) = if leader.contains("provider=") {
+            (leader.trim(), "")
+        } else {
+            ("", leader.trim())
+        };
         let body = json!({
-            "auto_join": "",
-            "auto_join_scheme": "",
-            "auto_join_port": 0,
-            "leader_api_addr": self.leader.unwrap_or_default().trim(),
+            "auto_join": auto_join,
+            "auto_join_scheme": self.auto_join_scheme.unwrap_or_default(),
+            "auto_join_port": self.auto_join_port.unwrap_or_default(),
+            "leader_api_addr": address,
             "leader_ca_cert": pem(self.leader_ca_cert)?,
             "leader_client_cert": pem(self.leader_client_cert)?,
             "leader_client_key": pem(self.leader_client_key)?,

@@ -165,6 +165,7 @@ pub(crate) fn print_field(
     response: &Value,
     field: &str,
 ) -> Result<(), CliError> {
+    print_warnings(cx, response);
     let field_value = match field {
         "wrapping_token" => response.pointer("/wrap_info/token"),
         "wrapping_accessor" => response.pointer("/wrap_info/accessor"),

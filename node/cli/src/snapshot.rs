@@ -518,6 +518,9 @@ fn render_object_table(items: &Value, fields: &[(&str, &str)]) -> String {
 /// `operator raft snapshot inspect`.
 #[derive(Args)]
 pub struct SnapshotInspectCommand {
+    /// Whether to print the number and size of the entries [default: true].
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    details: Option<bool>,
     /// Snapshot file.
     file: PathBuf,
 }
@@ -529,8 +532,11 @@ impl RunCommand for SnapshotInspectCommand {
         };
         let file = File::open(&self.file).map_err(|error| read_error(&error))?;
         let mut collector = KeyRequirementsCollector::new();
-        let (snapshot, categories) =
+        let (snapshot, mut categories) =
             count_entries(file, &mut collector).map_err(|error| read_error(&error))?;
+        if self.details == Some(false) {
+            categories.clear();
+        }
 
         // This version may be unable to tell which seal keys a newer version's snapshot needs. The
         // other metadata is still printed.
@@ -658,6 +664,9 @@ fn inspection_text(
     let mut text = String::new();
     for (name, value) in summary {
         text.push_str(&format!(" {name:width$}{value}\n"));
+    }
+    if categories.is_empty() {
+        return text;
     }
 
     let mut rows = vec![

@@ -62,6 +62,9 @@ impl RunCommand for TokenCommand {
 /// `token capabilities`.
 #[derive(Args)]
 pub struct TokenCapabilitiesCommand {
+    /// Treat TOKEN as a token accessor.
+    #[arg(long)]
+    accessor: bool,
     /// An API path, optionally preceded by the token to check.
     #[arg(value_names = ["TOKEN", "PATH"], num_args = 1..=2, required = true)]
     token_and_path: Vec<String>,
@@ -70,6 +73,14 @@ pub struct TokenCapabilitiesCommand {
 impl RunCommand for TokenCapabilitiesCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let (endpoint, body) = match self.token_and_path.as_slice() {
+            [accessor, path] if self.accessor => (
+                "sys/capabilities-accessor",
+                json!({"accessor": accessor, "path": path}),
+            ),
+            _ if self.accessor => {
+                let reason = "-accessor requires two arguments: an accessor and a path";
+                return Err(CliError::Local(reason.to_owned()));
+            }
             [token, path] => ("sys/capabilities", json!({"token": token, "path": path})),
             args => ("sys/capabilities-self", json!({"path": args.concat()})),
         };

@@ -32,7 +32,7 @@ pub enum KvCommand {
     /// In KV version 2 this is a soft delete, which "strongroom kv undelete" reverses. The command
     /// also succeeds if the secret does not exist.
     #[command(after_help = "Example:\n  $ strongroom kv delete -mount=kv app")]
-    Delete(WithServer<WithFormat<KvDeleteCommand>>),
+    Delete(WithServer<WithField<KvDeleteCommand>>),
     /// Permanently destroy versions of a secret.
     #[command(after_help = "Example:\n  $ strongroom kv destroy -mount=kv -versions=1,2 app")]
     Destroy(WithServer<WithFormat<KvDestroyCommand>>),
@@ -238,6 +238,12 @@ impl RunCommand for KvGetCommand {
         if location.is_versioned {
             return print_version(cx, &path, &response);
         }
+        if cx.field.as_deref() == Some("data")
+            && let Some(value) = response.pointer("/data/data")
+        {
+            response::print_warnings(cx, &response);
+            return response::print_value(cx, value);
+        }
         if cx.format != OutputFormat::Table || cx.field.is_some() {
             return response::print(cx, &response);
         }
@@ -264,8 +270,10 @@ fn print_version(
 
     if let Some(field) = cx.field.clone() {
         let data = data.ok_or_else(|| CliError::Remote(format!("No data found at {path}")))?;
+        response::print_warnings(cx, response);
         return match data.get(&field) {
             Some(value) => response::print_value(cx, value),
+            None if field == "data" => response::print_value(cx, data),
             None => Err(CliError::Local(format!(
                 "Field {field:?} not present in map"
             ))),
