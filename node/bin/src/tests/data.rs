@@ -2,7 +2,7 @@
 
 use super::*;
 
-const V1: &str = r#"{"data":{"path":"kv/","type":"kv","options":null}}"#;
+pub(super) const V1: &str = r#"{"data":{"path":"kv/","type":"kv","options":null}}"#;
 pub(super) const V2: &str = r#"{"data":{"path":"kv/","type":"kv","options":{"version":"2"}}}"#;
 pub(super) const SECRET: &str = r#"{"request_id":"r","lease_id":"","renewable":false,"lease_duration":2764800,"data":{"password":"x"},"wrap_info":null,"warnings":null,"auth":null}"#;
 

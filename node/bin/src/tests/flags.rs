@@ -244,3 +244,67 @@ fn dr_token_selects_the_operation_token_endpoints() {
         assert!(printed.contains(&format!("{folder}/{step}")), "{printed}");
     }
 }
+
+#[test]
+fn flags_and_login_parameters_have_their_effect() {
+    for (line, want) in [
+        ("token capabilities -accessor a p", "/capabilities-accessor"),
+        ("token capabilities -accessor a p", r#""accessor":"a""#),
+        ("token create -renewable=0", r#""renewable":false"#),
+        ("namespace unlock -unlock-key=k", r#""unlock_key":"k""#),
+        (
+            "operator raft join provider=x",
+            r#""auto_join":"provider=x""#,
+        ),
+        ("login -method=cert -path=p mount=m", "/auth/m/login"),
+        ("login -token-only token=hvs.a lookup=false", "hvs.a"),
+    ] {
+        let Outcome { out, err, .. } = curl(line, &[]);
+        assert!(out.contains(want), "{line}: {out}{err}");
+    }
+}
+
+#[test]
+fn a_flag_without_its_effect_is_refused_or_reported() {
+    for (line, want_code, want) in [
+        ("token capabilities -accessor p", 1, "two arguments"),
+        ("server -recovery", 1, "no recovery mode"),
+        ("server -dev-plugin-dir /x", 1, "no external plugins"),
+        (
+            "operator generate-root -recovery-token -init",
+            1,
+            "no recovery mode",
+        ),
+        ("operator init -consul-auto", 1, "-consul-auto is not"),
+        ("operator init -consul-auto=false", 0, ""),
+        ("auth tune -override-pinned-version a", 0, "has no effect"),
+        ("read -unlock-key k a", 0, ""),
+    ] {
+        let Outcome { code, err, .. } = curl(line, &[]);
+        assert!(code == want_code && err.contains(want), "{line}: {err}");
+    }
+}
+
+#[test]
+fn the_field_data_is_the_secret_unless_it_has_that_key() {
+    let v1 = (data::V1, "GET /v1/kv/a");
+    let v2 = (data::V2, "GET /v1/kv/data/a");
+    for ((mount, request), response, want) in [
+        (v1, r#"{"data":{"u":1}}"#, "map[u:1]"),
+        (v1, r#"{"data":{"u":1,"data":"x"}}"#, "x"),
+        (v2, r#"{"data":{"data":{"u":1}}}"#, "map[u:1]"),
+        (v2, r#"{"data":{"data":{"u":1,"data":"x"}}}"#, "x"),
+    ] {
+        let preflight = get("GET /v1/sys/internal/ui/mounts/kv/a", mount);
+        let script = vec![preflight, get(request, response)];
+        assert_eq!(against("kv get -field=data kv/a", script).out, want);
+    }
+}
+
+#[test]
+fn a_field_does_not_hide_warnings() {
+    let response = r#"{"auth":{"client_token":"t"},"warnings":["no such policy"]}"#;
+    let outcome = against("write -field=token a b=c", vec![get("PUT /v1/a", response)]);
+    assert_eq!(outcome.out, "t");
+    assert!(outcome.err.contains("no such policy"));
+}

@@ -27,6 +27,7 @@ mod rekey;
 mod support;
 mod token_helper;
 mod tokens;
+mod vault_help;
 
 /// What the server is to be asked, and what it answers.
 struct Exchange {
