@@ -2,11 +2,16 @@
 
 use std::io::{Read, Write};
 
-use strongroom_base::{environment::Environment, limited_input::limit_input};
+use strongroom_base::environment::Environment;
 use zeroize::Zeroizing;
 
 use super::{api::CliClient, output::OutputFormat};
-use crate::{CliError, connection::ServerOptions, token_storage::MAX_SECRET_BYTES};
+use crate::{
+    CliError,
+    connection::ServerOptions,
+    text_input::{read_text, without_byte_order_mark},
+    token_storage::MAX_SECRET_BYTES,
+};
 
 /// A command's standard streams and environment, and the flags that it shares with other commands.
 pub struct CommandContext<'a> {
@@ -66,7 +71,7 @@ impl CommandContext<'_> {
                 write!(self.err, "{prompt} (will be hidden): ")?;
                 Ok(Zeroizing::new(rpassword::read_password()?))
             }
-            Some(text) if text != "-" => Ok(Zeroizing::new(text)),
+            Some(text) if text != "-" => Ok(without_byte_order_mark(&Zeroizing::new(text))),
             None | Some(_) => self.read_secret_from_stdin(),
         }
     }
@@ -76,10 +81,7 @@ impl CommandContext<'_> {
     /// # Errors
     /// Standard input cannot be read, or is too large.
     pub(crate) fn read_secret_from_stdin(&mut self) -> std::io::Result<Zeroizing<String>> {
-        let mut text = Zeroizing::new(String::new());
-        let input: &mut dyn Read = self.input;
-        limit_input(input, MAX_SECRET_BYTES).read_to_string(&mut text)?;
-        Ok(text)
+        read_text(&mut *self.input, MAX_SECRET_BYTES)
     }
 
     /// Writes a line to standard error.

@@ -4,14 +4,21 @@
 //! Invariant: only white space changes, and a byte order mark is removed, so comments stay in place
 //! and the meaning is preserved.
 
-use strongroom_kit::hcl::syntax::{self, HclDialect, HclToken, SyntaxError};
+use strongroom_kit::hcl::{
+    line_ends,
+    syntax::{self, HclDialect, HclToken, SyntaxError},
+};
 
 /// Returns the policy in its canonical layout.
 ///
 /// # Errors
 /// The text is not valid HCL, or is JSON.
 pub(crate) fn format_policy(text: &str) -> Result<String, String> {
-    let tokens = syntax::tokens(text.trim_start_matches('\u{feff}'), HclDialect::Policy)
+    let text = line_ends::normalize(text);
+    if let Some(comment) = line_ends::find_ambiguous_comment(&text) {
+        return Err(comment.to_string());
+    }
+    let tokens = syntax::tokens(&text, HclDialect::Policy)
         .map_err(|SyntaxError { at, what }| format!("At {}:{}: {what}", at.line, at.column))?;
     let first = tokens.iter().find(|token| !is_comment(token.text));
     if first.is_some_and(|token| token.text == "{") {

@@ -6,7 +6,8 @@
 use std::io::{self, Read};
 
 use serde_json::{Map, Value};
-use strongroom_base::limited_input::limit_input;
+
+use crate::text_input::{read_exact_text, without_byte_order_mark};
 
 /// Maximum size of a file or of standard input.
 const MAX_INPUT_BYTES: u64 = 64 << 20;
@@ -63,14 +64,13 @@ impl SingleUseStdin<'_> {
         if std::mem::replace(&mut self.is_consumed, true) {
             return Err(ArgumentError::Usage("standard input can be read only once"));
         }
-        io::read_to_string(limit_input(&mut *self.input, MAX_INPUT_BYTES))
-            .map_err(ArgumentError::Stdin)
+        read_exact_text(&mut *self.input, MAX_INPUT_BYTES).map_err(ArgumentError::Stdin)
     }
 }
 
 fn read_file(path: &str) -> Result<String, ArgumentError> {
     std::fs::File::open(path)
-        .and_then(|file| io::read_to_string(limit_input(file, MAX_INPUT_BYTES)))
+        .and_then(|file| read_exact_text(file, MAX_INPUT_BYTES))
         .map_err(|source| ArgumentError::File {
             path: path.to_owned(),
             source,
@@ -78,7 +78,8 @@ fn read_file(path: &str) -> Result<String, ArgumentError> {
 }
 
 fn merge_json(data: &mut Map<String, Value>, text: &str) -> Result<(), ArgumentError> {
-    let Value::Object(object) = serde_json::from_str::<Value>(text)? else {
+    let Value::Object(object) = serde_json::from_str::<Value>(&without_byte_order_mark(text))?
+    else {
         return Err(ArgumentError::Usage("the JSON must be an object"));
     };
     data.extend(object);

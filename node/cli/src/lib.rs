@@ -47,6 +47,7 @@ pub mod secrets;
 pub mod server_info;
 pub mod snapshot;
 pub mod status;
+mod text_input;
 pub mod token_storage;
 pub mod tokens;
 pub mod unseal;

@@ -7,10 +7,10 @@ use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use strongroom_base::limited_input::limit_input;
 use strongroom_kit::encoding;
 
-use super::CliError;
-
-/// Maximum size of a key file.
-const MAX_FILE_BYTES: u64 = 1 << 20;
+use super::{
+    CliError,
+    text_input::{MAX_KEY_FILE_BYTES, reject_utf16},
+};
 
 /// Reads the key in each of `files`, in order.
 pub(crate) fn read_public_keys(files: &[String]) -> Result<Vec<String>, CliError> {
@@ -31,7 +31,8 @@ pub(crate) fn read_public_key(file: &str) -> Result<String, CliError> {
     let mut content = Vec::new();
     let opened = fs::File::open(Path::new(file));
     opened
-        .and_then(|opened| limit_input(opened, MAX_FILE_BYTES).read_to_end(&mut content))
+        .and_then(|opened| limit_input(opened, MAX_KEY_FILE_BYTES).read_to_end(&mut content))
+        .and_then(|_| reject_utf16(&content))
         .map_err(|error| key_error(&error.to_string()))?;
 
     let Ok(text) = std::str::from_utf8(&content) else {
@@ -53,11 +54,10 @@ pub(crate) fn read_public_key(file: &str) -> Result<String, CliError> {
 fn armored_body(text: &str) -> Option<String> {
     let (_, inside) = text.split_once("-----BEGIN PGP PUBLIC KEY BLOCK-----")?;
     let (inside, _) = inside.split_once("-----END")?;
+    // Only a header has a colon.
     let lines = inside
-        .lines()
-        .skip(1)
-        .skip_while(|line| !line.trim().is_empty());
-    let lines = lines
+        .split(['\r', '\n'])
+        .filter(|line| !line.contains(':'))
         .map(str::trim)
         .take_while(|line| !line.starts_with('='));
     Some(lines.collect())
@@ -89,6 +89,9 @@ mod tests {
                 format!("\u{feff}{armored}").into_bytes(),
                 Some(()),
             ),
+            ("cr", armored.replace('\n', "\r").into_bytes(), Some(())),
+            ("crlf", armored.replace('\n', "\r\n").into_bytes(), Some(())),
+            ("utf-16", b"\xff\xfe-\0".to_vec(), None),
             ("cut", armored.as_bytes()[..90].to_vec(), None),
             ("text", b"my key".to_vec(), None),
             ("empty", Vec::new(), None),

@@ -8,8 +8,7 @@ use std::{
 use clap::{Args, Subcommand};
 use http::Method;
 use serde_json::{Value, json};
-use strongroom_base::limited_input::limit_input;
-use strongroom_kit::case::Case as _;
+use strongroom_kit::{case::Case as _, hcl::line_ends};
 
 use super::{
     CliError, CommandContext,
@@ -18,9 +17,10 @@ use super::{
     options::{RunCommand, WithFormat, WithServer},
     output::{OrderedObject, OutputFormat, display_value},
     response,
+    text_input::{read_text, read_text_file},
 };
 
-/// Maximum size of a policy that is uploaded.
+/// Maximum size of a policy.
 const MAX_POLICY_BYTES: u64 = 4 << 20;
 
 /// `policy …`.
@@ -166,11 +166,12 @@ impl RunCommand for PolicyWriteCommand {
 
 /// Reads a policy from `file`, or from `stdin` if `file` is "-".
 fn read_policy(file: &Path, stdin: &mut dyn io::Read) -> io::Result<String> {
-    if file.as_os_str() == "-" {
-        io::read_to_string(limit_input(stdin, MAX_POLICY_BYTES))
+    let text = if file.as_os_str() == "-" {
+        read_text(stdin, MAX_POLICY_BYTES)?
     } else {
-        io::read_to_string(limit_input(fs::File::open(file)?, MAX_POLICY_BYTES))
-    }
+        read_text_file(file, MAX_POLICY_BYTES)?
+    };
+    Ok(line_ends::normalize(&text).as_str().to_owned())
 }
 
 /// `policy fmt`.
@@ -183,7 +184,7 @@ pub struct PolicyFmtCommand {
 impl RunCommand for PolicyFmtCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let file = self.file.display();
-        let rules = fs::read_to_string(&self.file).map_err(|error| {
+        let rules = read_text_file(&self.file, MAX_POLICY_BYTES).map_err(|error| {
             CliError::Local(format!("Error reading source file: {file}: {error}"))
         })?;
         let rules = format_policy(&rules).map_err(|reason| {

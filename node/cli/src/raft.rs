@@ -11,6 +11,7 @@ use super::{
     output::{OutputFormat, display_value, render_key_values, render_table},
     response,
     snapshot::SnapshotCommand,
+    text_input::{MAX_KEY_FILE_BYTES, read_text_file},
     verify::RaftVerifyCommand,
 };
 
@@ -287,6 +288,7 @@ fn read_pem_argument(text: String) -> Result<String, CliError> {
     let Some(path) = text.strip_prefix('@') else {
         return Ok(text);
     };
-    std::fs::read_to_string(path)
+    read_text_file(path, MAX_KEY_FILE_BYTES)
+        .map(|pem| pem.as_str().to_owned())
         .map_err(|error| CliError::Local(format!("error reading {path}: {error}")))
 }

@@ -13,8 +13,9 @@ use strongroom_kit::encoding;
 use zeroize::Zeroizing;
 
 use self::helper::TokenHelper;
+use crate::text_input::read_text_file;
 
-/// Maximum size of a token, password or share from standard input or a token helper.
+/// Maximum size of a token, password or share from standard input, a file or a token helper.
 pub(crate) const MAX_SECRET_BYTES: u64 = 64 << 10;
 
 const TOKEN_FILE_NAME: &str = ".vault-token";
@@ -40,7 +41,7 @@ pub fn load(environment: &Environment) -> std::io::Result<Option<Zeroizing<Strin
     let Some(path) = token_file_path(environment) else {
         return Ok(None);
     };
-    match std::fs::read_to_string(path).map(Zeroizing::new) {
+    match read_text_file(path, MAX_SECRET_BYTES) {
         Ok(text) => Ok(non_empty_token(&text)),
         Err(error) if is_not_found(&error) => Ok(None),
         Err(error) => Err(error),

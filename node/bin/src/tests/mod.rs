@@ -25,6 +25,7 @@ mod flags;
 mod local;
 mod rekey;
 mod support;
+mod text_files;
 mod token_helper;
 mod tokens;
 mod vault_help;

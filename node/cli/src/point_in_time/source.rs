@@ -7,6 +7,8 @@ use serde_json::{Map, Value};
 use strongroom_base::environment::parse_bool;
 use strongroom_core::destination::{Destination, DestinationFields};
 
+use crate::text_input::{MAX_KEY_FILE_BYTES, read_text_file};
+
 /// The suffixes of the names of boolean fields.
 const BOOLEAN_SUFFIXES: [&str; 4] = ["_disable_tls", "_path_style", "_enable_kms", "_encryption"];
 const FIELD_PREFIXES: [&str; 3] = ["aws_", "azure_", "google_"];
@@ -99,7 +101,7 @@ fn parse_option(option: &str) -> Result<(&str, Value), SourceError> {
         return Err(SourceError::UnknownOption);
     }
     let text = match value.strip_prefix('@') {
-        Some(file) => std::fs::read_to_string(file)
+        Some(file) => read_text_file(file, MAX_KEY_FILE_BYTES)
             .map(|text| text.trim_end().to_owned())
             .map_err(|error| SourceError::OptionFile(name.to_owned(), error))?,
         None => value.to_owned(),

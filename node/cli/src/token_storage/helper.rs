@@ -13,7 +13,7 @@ use std::{
 
 use serde_json::Value;
 use strongroom_base::{environment::Environment, limited_input::limit_input};
-use strongroom_kit::hcl;
+use strongroom_kit::hcl::{self, line_ends};
 use zeroize::Zeroizing;
 
 use super::MAX_SECRET_BYTES;
@@ -125,10 +125,18 @@ fn config_file(environment: &Environment) -> Option<PathBuf> {
 /// Parses the `token_helper` setting. Errors never quote the text, because Ansible users store a
 /// password in `~/.vault`.
 fn parse_token_helper(text: &str) -> Result<Option<String>, String> {
-    if !text.to_ascii_lowercase().contains("helper") {
+    // Without its zero bytes, UTF-16 is recognized too, and then rejected as invalid HCL.
+    if !Zeroizing::new(text.replace('\0', ""))
+        .to_ascii_lowercase()
+        .contains("helper")
+    {
         return Ok(None);
     }
-    let items = hcl::parse(text.trim_start_matches('\u{feff}'));
+    let text = line_ends::normalize(text);
+    if let Some(comment) = line_ends::find_ambiguous_comment(&text) {
+        return Err(comment.to_string());
+    }
+    let items = hcl::parse(&text);
     let items = items.map_err(|error| format!("invalid HCL on line {}", error.line))?;
     let mut program = None;
     for item in items {
