@@ -1,0 +1,67 @@
+"""A listener's API options hold on TCP and on a Unix socket, also for requests that a follower forwards."""
+
+import json
+import socket
+from contextlib import closing
+from http.client import HTTPConnection
+
+import pytest
+from servers import Refused, Server, free_port, wait_for
+
+SEAL = {"static": {"current_key_id": "1", "current_key": "ab" * 32}}
+OPTIONS = """
+  tls_disable = true
+  chroot_namespace = "team"
+  redact_addresses = true
+  redact_cluster_name = "true"
+  redact_version = true
+  max_token_header_size = 500
+  custom_response_headers {
+    "default" = { "X-Kind" = ["any", "other"] }
+    "4xx" = { "X-Kind" = ["client"] }
+    "404" = { "X-Kind" = ["missing"] }
+  }
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    """The leader, and the addresses of a follower's listeners with OPTIONS."""
+    home, port = tmp_path_factory.mktemp("f"), free_port()
+    listeners = f'listener "tcp" {{\naddress = "127.0.0.1:{port}"{OPTIONS}}}\nlistener "unix" {{\naddress = "{home}/s"{OPTIONS}}}'
+    with Server(tmp_path_factory.mktemp("leader"), seal=SEAL).started(graceful=False) as leader:
+        leader.init()
+        leader.write("sys/namespaces/team")
+        raft = {"retry_join": [{"leader_api_addr": leader.url}], "retry_join_as_non_voter": True}
+        with Server(home, raft=raft, hcl=listeners, seal=SEAL).started(graceful=False) as follower:
+            wait_for(lambda: follower.http("GET", "/v1/sys/health?standbyok=true").ok)
+            yield leader, {socket.AF_INET: ("127.0.0.1", port), socket.AF_UNIX: f"{home}/s"}
+
+
+@pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_UNIX])
+def test_options_through_a_follower(cluster, family):
+    leader, addresses = cluster
+
+    def call(method, path, body=None, token=leader.token):
+        with closing(HTTPConnection("localhost")) as connection:
+            connection.sock = socket.socket(family)
+            connection.sock.connect(addresses[family])
+            connection.request(method, f"/v1/{path}", body and json.dumps(body), {"X-Vault-Token": token} if token else {})
+            response = connection.getresponse()
+            return response.status, response.getheader("X-Kind"), json.loads(response.read() or "{}")
+
+    mount = f"kv{family.value}"
+    assert call("POST", f"sys/mounts/{mount}", {"type": "kv"})[:2] == (204, "any; other")
+    assert call("POST", f"{mount}/a", {"v": "1"})[0] == 204
+    assert leader.read(f"team/{mount}/a") == call("GET", f"{mount}/a")[2]["data"] == {"v": "1"}
+    pytest.raises(Refused, leader.read, f"{mount}/a")
+    assert call("GET", "sys/storage/raft/configuration")[0] == 404
+
+    assert call("GET", f"{mount}/b")[:2] == (404, "missing")
+    assert call("GET", f"{mount}/a", token="x" * 500)[:2] == (403, "client")
+    assert call("GET", f"{mount}/a", token="x" * 501)[:2] == (400, "client")
+
+    for path, field in [("sys/leader", "leader_address"), ("sys/seal-status", "version"), ("sys/seal-status", "cluster_name")]:
+        status, _, body = call("GET", path, token=None)
+        assert status == 200 and not body.get(field)
+        assert leader.http("GET", f"/v1/{path}").json()[field]
