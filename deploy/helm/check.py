@@ -65,12 +65,14 @@ def render(values, path=CHART):
 
 
 def check_pod_access(manifests: list[dict]) -> None:
-    """HOME is writable, and the service account may read namespaces."""
+    """HOME is writable, a renewed TLS secret reaches the server, and the service account may read namespaces."""
     by_kind = {manifest["kind"]: manifest for manifest in manifests}
     pod = by_kind["StatefulSet"]["spec"]["template"]["spec"]
     container = pod["containers"][0]
     home = next(variable["value"] for variable in container["env"] if variable["name"] == "HOME")
     assert any(mount["mountPath"] == home and not mount.get("readOnly") for mount in container["volumeMounts"]), home
+    assert {"name": "STRONGROOM_TLS_AUTO_RELOAD", "value": "true"} in container["env"]
+    assert [mount.get("subPath") for mount in container["volumeMounts"] if mount["name"] == "tls"] == [None]
     role = by_kind["ClusterRole"]
     assert role["rules"] == [{"apiGroups": [""], "resources": ["namespaces"], "verbs": ["get"]}], role
     subjects = [manifest["subjects"] for manifest in manifests if manifest.get("roleRef", {}).get("name") == role["metadata"]["name"]]

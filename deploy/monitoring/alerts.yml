@@ -275,3 +275,23 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has not completed a scrub or a digest comparison for three days"
           description: "Damage would go unnoticed. `strongroom operator raft verify` shows the cause."
+      - alert: StrongroomCertificateExpiresSoon
+        expr: strongroom_listener_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: { severity: ticket }
+        annotations:
+          summary: "A certificate in {{ $labels.file }} of {{ $labels.instance }} has less than 14 days left"
+          description: "Renew or remove it, and reload the node. See docs/operations/tls.md."
+      - alert: StrongroomCertificateExpires
+        # A client CA does not page: the file may still hold one that no client uses.
+        expr: strongroom_listener_certificate_expiry_timestamp_seconds{file="tls_cert_file"} - time() < 86400
+        labels: { severity: page }
+        annotations:
+          summary: "The TLS certificate of {{ $labels.instance }} has less than a day left"
+          description: "Clients cannot connect once it has expired. Renew it, and reload the node."
+      - alert: StrongroomCertificateReloadFails
+        expr: strongroom_listener_tls_reload_failing == 1
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} cannot load its TLS files"
+          description: "It serves with the previous ones, but could not restart. Its log names the file."

@@ -202,3 +202,22 @@ tests:
       - expr: count by (alertname, seal) (ALERTS{alertstate="firing"})
         eval_time: 8m
         exp_samples: []
+  - name: a certificate nears its expiry while its renewal fails to load, and is then replaced
+    interval: 1m
+    input_series:
+      - { series: 'strongroom_listener_certificate_expiry_timestamp_seconds{instance="a",file="tls_cert_file"}', values: "86580x7 9000000x3" }
+      - { series: 'strongroom_listener_certificate_expiry_timestamp_seconds{instance="a",file="tls_client_ca_file"}', values: "9000000x3 0x3 9000000x3" }
+      - { series: 'strongroom_listener_tls_reload_failing{instance="a"}', values: "1x7 0x3" }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{ labels: '{alertname="StrongroomCertificateExpiresSoon"}', value: 1 }]
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="StrongroomCertificateExpiresSoon"}', value: 2 }
+          - { labels: '{alertname="StrongroomCertificateExpires"}', value: 1 }
+          - { labels: '{alertname="StrongroomCertificateReloadFails"}', value: 1 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []

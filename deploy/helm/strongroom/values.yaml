@@ -15,7 +15,7 @@ clusterName: ""
 
 tls:
   # A secret with tls.crt, tls.key and ca.crt. The certificate needs the SANs
-  # *.<name>-peers.<namespace>.svc and <name>.<namespace>.svc.
+  # *.<name>-peers.<namespace>.svc and <name>.<namespace>.svc. A renewal needs no restart.
   secretName: ""
   # Alternatively, let cert-manager create that secret.
   certManager:

@@ -96,6 +96,9 @@ spec:
               value: "https://$(STRONGROOM_RAFT_NODE_ID).{{ $name }}-peers.$(POD_NAMESPACE).svc:8200"
             - name: STRONGROOM_CLUSTER_ADDR
               value: "https://$(STRONGROOM_RAFT_NODE_ID).{{ $name }}-peers.$(POD_NAMESPACE).svc:8201"
+            # Nothing signals a pod when its secret changes. This is not in the ConfigMap, which pods of an older image must still load.
+            - name: STRONGROOM_TLS_AUTO_RELOAD
+              value: "true"
             # For `kubectl exec … -- strongroom status`.
             - name: STRONGROOM_ADDR
               value: "https://$(STRONGROOM_RAFT_NODE_ID).{{ $name }}-peers.$(POD_NAMESPACE).svc:8200"
