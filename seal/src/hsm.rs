@@ -8,6 +8,7 @@ pub use crate::{
     mechanism::{Mechanism, MechanismError, OaepHash},
     pkcs11::{
         config::{HsmConfig, TokenFilter},
+        foreign::{ForeignCiphertext, ForeignHsm},
         helper,
         login::guard,
         managed, qualify,

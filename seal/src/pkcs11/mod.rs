@@ -22,6 +22,7 @@
 
 pub(crate) mod config;
 mod direct_limiter;
+pub(crate) mod foreign;
 pub mod helper;
 pub(crate) mod keys;
 pub(crate) mod login;

@@ -116,23 +116,7 @@ impl Token {
     ) -> Result<Self, HsmError> {
         config.validate()?;
         let pin = std::mem::take(&mut config.pin);
-        let one_worker = HsmConfig {
-            max_parallel: 1,
-            ..copy_settings(&config)
-        };
-        let module = InProcessModule::start(Arc::new(one_worker), pin, None, Arc::new(|_| ()))?;
-
-        let mut health = module.subscribe();
-        let settled = health.wait_for(|health| *health != SealHealth::Connecting);
-        let error = match settled.await.as_deref() {
-            Ok(SealHealth::Stuck) | Err(_) => Some(HsmError::Timeout),
-            Ok(health) => health.call_error(),
-        };
-        if let Some(error) = error {
-            // Otherwise the supervisor would keep reconnecting.
-            module.shutdown().await;
-            return Err(error);
-        }
+        let module = InProcessModule::connect_once(copy_settings(&config), pin).await?;
         Ok(Self {
             module,
             config,

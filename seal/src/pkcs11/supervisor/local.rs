@@ -94,6 +94,28 @@ impl InProcessModule {
         })
     }
 
+    /// Starts one worker and waits for the first login, for a command that must not retry it.
+    pub(crate) async fn connect_once(
+        mut config: HsmConfig,
+        pin: SecretString,
+    ) -> Result<Self, HsmError> {
+        config.max_parallel = 1;
+        let module = Self::start(Arc::new(config), pin, None, Arc::new(|_| ()))?;
+
+        let mut health = module.subscribe();
+        let settled = health.wait_for(|health| *health != SealHealth::Connecting);
+        let error = match settled.await.as_deref() {
+            Ok(SealHealth::Stuck) | Err(_) => Some(HsmError::Timeout),
+            Ok(health) => health.call_error(),
+        };
+        if let Some(error) = error {
+            // Otherwise the supervisor would keep reconnecting.
+            module.shutdown().await;
+            return Err(error);
+        }
+        Ok(module)
+    }
+
     pub(crate) fn subscribe(&self) -> watch::Receiver<SealHealth> {
         self.shared.subscribe()
     }

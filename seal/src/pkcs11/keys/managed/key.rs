@@ -124,7 +124,10 @@ impl ManagedKeyLabel {
     }
 }
 
-fn find_objects(session: &Session, template: &[Attribute]) -> Result<Vec<ObjectHandle>, HsmFault> {
+pub(crate) fn find_objects(
+    session: &Session,
+    template: &[Attribute],
+) -> Result<Vec<ObjectHandle>, HsmFault> {
     Ok(session
         .iter_objects(template)?
         .take(MAX_SEARCH_RESULTS)
