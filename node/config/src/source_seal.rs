@@ -12,6 +12,7 @@ use strongroom_base::environment::Environment;
 use super::{
     SealSettings,
     load::{into_error, read_entries},
+    pkcs11_settings::{KEY_ID, MECHANISM, PIN},
     report::ConfigReport,
     seal::parse_by_type,
     seals::{DISABLED, NAME, PRIORITY},
@@ -33,7 +34,7 @@ const TRANSIT_HINT: &str = "\nVAULT_ADDR, VAULT_TOKEN and the other client varia
     target, and are not used for this seal";
 
 /// Loads the seal of type `seal_type` from the file or directory at `path`. An enabled stanza is
-/// preferred to a disabled one.
+/// preferred to a disabled one. The caller chooses the directory of an HSM's PIN guard.
 pub fn load_source_seal(
     path: &Path,
     seal_type: &str,
@@ -76,7 +77,19 @@ pub fn load_source_seal(
         section.take_all(key);
     }
 
-    let seal = parse_by_type(seal_type, section, None, &mut report);
+    if seal_type == "pkcs11" {
+        // The source's data names the key, whose type determines the mechanism.
+        section.take_all(KEY_ID.key);
+        section.take_all(MECHANISM.key);
+        // The variable may be meant for the target's HSM, and a wrong PIN can lock a token.
+        if section.env_value(PIN).is_some() && !section.take_all(PIN.key).is_empty() {
+            let message = "no PIN was tried, because both the stanza and an HSM_PIN variable of \
+                           the environment set one: keep only the source's";
+            report.add_error(&section.origin, message.to_owned());
+        }
+    }
+
+    let seal = parse_by_type(seal_type, section, Some(Path::new("")), &mut report);
     if let Some(seal) = seal
         && report.errors.is_empty()
     {

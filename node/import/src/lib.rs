@@ -1,4 +1,4 @@
-//! Converts a Raft snapshot of Vault or OpenBao into Strongroom's records. Only
+//! Converts a Raft snapshot or the file storage of Vault or OpenBao into Strongroom's records. Only
 //! `strongroom operator import` uses it.
 //!
 //! In: a snapshot, and the key of its seal. Out: [`ImportItem`]s for the server, and a

@@ -1,4 +1,4 @@
-//! `operator import`: loads a Raft snapshot of Vault or OpenBao into an empty cluster.
+//! `operator import`: loads the storage of Vault or OpenBao into an empty cluster.
 //!
 //! Invariants
 //! - The cluster is checked before the operator is prompted for a share.
@@ -40,16 +40,15 @@ pub(crate) struct ImportCommand {
     /// imported as disabled. Also activates a cluster after `snapshot restore -paused`.
     #[arg(long)]
     activate: bool,
-    /// A configuration file with the source's seal stanza, for a source that has no unseal keys.
-    #[arg(long, value_name = "FILE", requires = "snapshot")]
-    from_seal: Option<PathBuf>,
+    #[command(flatten)]
+    seal: unlock::SourceSealFlags,
     /// Print the state of the import.
     #[arg(long, conflicts_with_all = ["snapshot", "activate", "discard"])]
     status: bool,
     /// Delete an import that is not activated, and everything written since. Nothing is revoked.
     #[arg(long, conflicts_with_all = ["snapshot", "activate"])]
     discard: bool,
-    /// The snapshot file.
+    /// The Raft snapshot, or the directory of a storage "file".
     #[arg(value_name = "SNAPSHOT")]
     snapshot: Option<PathBuf>,
 }
@@ -82,7 +81,7 @@ impl ImportCommand {
 
         protect_memory()?;
         let mut progress = ProgressPrinter::new(&mut *cx.err);
-        let opened = unlock::open(snapshot, self.from_seal.as_deref(), &mut progress)?;
+        let opened = unlock::open(snapshot, &self.seal, &mut progress)?;
 
         let options = ConversionOptions {
             seal_wrap: self.seal_wrap,

@@ -4,9 +4,13 @@
 //! - The file is verified before the operator is prompted for a key or a seal is contacted.
 //! - The seal is used only to decrypt.
 
+mod hsm;
 mod shares;
 
-use std::{fs::File, path::Path};
+use std::{
+    fs::File,
+    path::{Path, PathBuf},
+};
 
 use strongroom_base::{environment::Environment, errors::format_chain};
 use strongroom_cli::{
@@ -32,13 +36,24 @@ pub(super) struct UnlockedSnapshot {
     pub(super) sha256: String,
 }
 
+/// The flags for a source that has no unseal keys.
+#[derive(clap::Args)]
+pub(super) struct SourceSealFlags {
+    /// A configuration file with the source's seal stanza, for a source that has no unseal keys.
+    #[arg(long, value_name = "FILE", requires = "snapshot")]
+    from_seal: Option<PathBuf>,
+    /// Allow one more attempt with a PIN of the source's HSM that the PIN guard blocks.
+    #[arg(long, requires = "from_seal")]
+    reset_pin_guard: bool,
+}
+
 /// Reads and decrypts the snapshot. Blocks, and must not run inside an async runtime.
 pub(super) fn open(
     snapshot: &Path,
-    from_seal: Option<&Path>,
+    flags: &SourceSealFlags,
     progress: &mut ProgressPrinter<'_>,
 ) -> Result<UnlockedSnapshot, CliError> {
-    let opened = read_and_open(snapshot, from_seal, progress);
+    let opened = read_and_open(snapshot, flags, progress);
     opened.map_err(|reason| {
         CliError::Local(format!("Error opening {}: {reason}", snapshot.display()))
     })
@@ -46,20 +61,23 @@ pub(super) fn open(
 
 fn read_and_open(
     path: &Path,
-    from_seal: Option<&Path>,
+    flags: &SourceSealFlags,
     progress: &mut ProgressPrinter<'_>,
 ) -> Result<UnlockedSnapshot, ImportError> {
     let mut file = File::open(path).map_err(|error| ImportError::Io(error.to_string()))?;
     let size = file.metadata().map_or(0, |metadata| metadata.len());
-    // A pipe has no size.
-    let mut show_progress = |done| {
-        let total = size.max(done);
+    let mut show_progress = |done, total| {
         progress.update("Reading the snapshot", StageProgress { done, total });
     };
-    let snapshot = EncryptedSourceSnapshot::read(&mut file, &mut show_progress)?;
+    let snapshot = if path.is_dir() {
+        EncryptedSourceSnapshot::read_directory(path, &mut show_progress)?
+    } else {
+        // A pipe has no size.
+        EncryptedSourceSnapshot::read(&mut file, &mut |done| show_progress(done, size.max(done)))?
+    };
     let sha256 = snapshot.sha256().to_owned();
 
-    let source = match (snapshot.seal(), from_seal) {
+    let source = match (snapshot.seal(), &flags.from_seal) {
         (SourceSeal::Shamir { threshold }, None) => {
             let key = shares::read_and_combine(threshold, &file)
                 .map_err(|error| ImportError::WrongKey(format_chain(&error)))?;
@@ -75,7 +93,7 @@ fn read_and_open(
         ))),
         (SourceSeal::Auto(kind), Some(config)) => {
             let seal = load_source_seal(config, kind, &Environment::from_process());
-            open_with_seal(snapshot, &seal.map_err(ImportError::WrongKey)?)
+            open_with_seal(snapshot, &seal.map_err(ImportError::WrongKey)?, flags)
         }
     }?;
     Ok(UnlockedSnapshot { source, sha256 })
@@ -84,6 +102,7 @@ fn read_and_open(
 fn open_with_seal(
     snapshot: EncryptedSourceSnapshot,
     seal: &SealSettings,
+    flags: &SourceSealFlags,
 ) -> Result<SourceSnapshot, ImportError> {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().build();
@@ -107,7 +126,8 @@ fn open_with_seal(
             };
             snapshot.open(&SourceSealKey::Cloud(&decrypt))
         }
-        SealSettings::Pkcs11(_) | SealSettings::Shamir => Err(ImportError::Unsupported(format!(
+        SealSettings::Pkcs11(seal) => hsm::open(snapshot, seal, flags.reset_pin_guard, &runtime),
+        SealSettings::Shamir => Err(ImportError::Unsupported(format!(
             "-from-seal does not support seal {:?}",
             seal.seal_type()
         ))),

@@ -37,16 +37,20 @@ pub(super) struct SourceArchive {
     pub(super) sealed_checksums: Vec<u8>,
     /// The SHA-256 of the whole file, in hexadecimal.
     pub(super) sha256: String,
-    /// The lines that `SHA256SUMS` must have.
-    checksum_lines: [String; 2],
+    /// The modification time of `meta.json`, rounded up.
+    pub(super) saved_ms: Option<u64>,
+    pub(super) checksums: ArchiveChecksums,
 }
 
-impl SourceArchive {
+/// The lines that `SHA256SUMS` must have.
+pub(super) struct ArchiveChecksums([String; 2]);
+
+impl ArchiveChecksums {
     /// Whether `text` lists exactly the checksums of the members. Their order varies.
-    pub(super) fn matches_checksums(&self, text: &[u8]) -> bool {
+    pub(super) fn matches(&self, text: &[u8]) -> bool {
         let lines: Vec<_> = str::from_utf8(text).unwrap_or_default().lines().collect();
-        let mut sums = self.checksum_lines.iter();
-        lines.len() == self.checksum_lines.len() && sums.all(|sum| lines.contains(&sum.as_str()))
+        let mut sums = self.0.iter();
+        lines.len() == self.0.len() && sums.all(|sum| lines.contains(&sum.as_str()))
     }
 }
 
@@ -135,9 +139,9 @@ fn read_members(tar: &mut dyn Read) -> Result<SourceArchive, ImportError> {
 
     let first = members.next().and_then(Result::ok);
     let first = first.filter(|member| *member.path_bytes() == *META_FILE.as_bytes());
-    let meta = read_metadata_member(
-        first.ok_or_else(|| not_a_snapshot("it does not start with meta.json"))?,
-    )?;
+    let first = first.ok_or_else(|| not_a_snapshot("it does not start with meta.json"))?;
+    let saved = first.header().mtime().ok().filter(|seconds| *seconds != 0);
+    let meta = read_metadata_member(first)?;
     require_supported_meta(&meta)?;
 
     let mut next_member = |name: &str| match members.next().transpose().map_err(from_read_error)? {
@@ -167,10 +171,11 @@ fn read_members(tar: &mut dyn Read) -> Result<SourceArchive, ImportError> {
         state,
         sealed_checksums: read_metadata_member(next_member(SEALED_CHECKSUMS_FILE)?)?,
         sha256: String::new(),
-        checksum_lines,
+        saved_ms: saved.map(|seconds| seconds.saturating_add(1).saturating_mul(1000)),
+        checksums: ArchiveChecksums(checksum_lines),
     };
 
-    if !archive.matches_checksums(&stored_checksums) {
+    if !archive.checksums.matches(&stored_checksums) {
         return Err(damaged_snapshot("its contents do not match SHA256SUMS"));
     }
     if members.next().is_some() {
@@ -208,8 +213,8 @@ fn require_supported_meta(meta: &[u8]) -> Result<(), ImportError> {
     }
     if meta.get("ID").and_then(Value::as_str) != Some(SNAPSHOT_ID) {
         return Err(not_a_snapshot(
-            "it looks like a Consul or Nomad snapshot. Move Consul storage to Raft with `vault \
-             operator migrate`, then run `vault operator raft snapshot save`",
+            "it looks like a Consul or Nomad snapshot. Copy Consul storage to a storage \"file\" \
+             with `vault operator migrate`, and import that directory",
         ));
     }
     Ok(())

@@ -58,7 +58,7 @@ pub(super) type FuzzTarMembers = [(&'static str, Vec<u8>); 4];
 
 pub(super) const VALID_META: &[u8] = br#"{"Version":1,"ID":"bolt-snapshot"}"#;
 pub(super) const SEAL_KEY: [u8; 32] = [7; 32];
-const ROOT_KEY: [u8; 32] = [8; 32];
+pub(super) const ROOT_KEY: [u8; 32] = [8; 32];
 
 /// Returns whether `file` opens. If it does, asserts that every record can be read.
 fn is_accepted(file: &[u8]) -> bool {

@@ -16,7 +16,14 @@ pub(super) const SEAL_CONFIG_PATH: &str = "core/seal-config";
 pub(super) const STORED_KEYS_PATH: &str = "core/hsm/barrier-unseal-keys";
 const RECOVERY_KEY_PATH: &str = "core/recovery-key";
 /// The auto-unseal types that the import supports.
-const AUTO_UNSEAL_TYPES: [&str; 5] = ["transit", "static", "awskms", "gcpckms", "azurekeyvault"];
+const AUTO_UNSEAL_TYPES: [&str; 6] = [
+    "transit",
+    "static",
+    "pkcs11",
+    "awskms",
+    "gcpckms",
+    "azurekeyvault",
+];
 
 /// The seal that protects a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,20 +54,18 @@ pub enum SourceSealKey<'a> {
     Cloud(&'a UnwrapDataKeyFn<'a>),
 }
 
-impl SourceSealKey<'_> {
-    /// The error message for when this key does not decrypt the root key.
-    pub(super) fn mismatch_message(&self) -> &'static str {
-        match self {
-            Self::Shamir(_) => {
-                "the unseal keys do not open the snapshot: provide the keys that the source had \
-                 when the snapshot was taken"
-            }
-            Self::Static(_) | Self::Transit(_) | Self::Cloud(_) => {
-                "the seal's key does not open the snapshot: configure the key that the source had \
-                 when the snapshot was taken"
-            }
-        }
-    }
+/// A value that OpenBao's PKCS#11 seal has encrypted, with AES-GCM or RSA-OAEP. Only the type of
+/// the key tells which.
+#[non_exhaustive]
+pub struct SourceHsmBlob {
+    /// `CKA_LABEL` of the key. An empty one matches any.
+    pub key_label: String,
+    /// What the key's `CKA_ID` may be, in order of preference. An empty one matches any.
+    pub key_ids: Vec<Vec<u8>>,
+    /// The nonce of AES-GCM, unless it precedes the ciphertext.
+    pub iv: Vec<u8>,
+    /// With AES-GCM, it ends with the tag.
+    pub ciphertext: Vec<u8>,
 }
 
 #[derive(Deserialize)]
@@ -72,6 +77,21 @@ struct SourceSealConfig {
 }
 
 impl SourceSeal {
+    /// The error for a key that does not decrypt the root key.
+    pub(super) fn wrong_key(self) -> ImportError {
+        let message = match self {
+            Self::Shamir { .. } => {
+                "the unseal keys do not open the snapshot: provide the keys that the source had \
+                 when the snapshot was taken"
+            }
+            Self::Auto(_) => {
+                "the seal's key does not open the snapshot: configure the key that the source had \
+                 when the snapshot was taken"
+            }
+        };
+        ImportError::WrongKey(message.to_owned())
+    }
+
     pub(super) fn parse(config: &[u8]) -> Result<Self, ImportError> {
         let malformed = || damaged_snapshot("its seal configuration is malformed");
         let config: SourceSealConfig = serde_json::from_slice(config).map_err(|_| malformed())?;
@@ -103,6 +123,7 @@ impl SourceSeal {
             Self::Shamir { .. } => blob.iv.is_empty() && !is_transit,
             Self::Auto("transit") => is_transit,
             Self::Auto("static") => !blob.iv.is_empty() && !is_envelope,
+            Self::Auto("pkcs11") => return blob.to_hsm_blob().map(drop),
             Self::Auto(_) => is_envelope,
         };
         if !is_matching {
@@ -153,6 +174,34 @@ impl SealBlobProto {
 
     fn key_info(&self) -> SealKeyInfoProto {
         self.key.clone().unwrap_or_default()
+    }
+
+    /// Fails unless the blob has the form of OpenBao's PKCS#11 seal, whose key ID is `LABEL:ID`.
+    pub(super) fn to_hsm_blob(&self) -> Result<SourceHsmBlob, ImportError> {
+        let key = self.key_info();
+        let (label, id) = key.id.rsplit_once(':').unwrap_or_default();
+        if !key.wrapped_key.is_empty() || (label.is_empty() && id.is_empty()) {
+            return Err(ImportError::Unsupported(
+                "the snapshot's keys are not in the form of OpenBao's \"pkcs11\" seal: complete \
+                 any seal migration or, with Vault Enterprise, migrate a restored copy to unseal \
+                 keys"
+                    .to_owned(),
+            ));
+        }
+        // The built-in seal reads the ID as hexadecimal, and otherwise ignores it. The plugin reads
+        // it as text, unless it starts with `0x`.
+        let digits = id.strip_prefix("0x").or(id.strip_prefix("0X"));
+        let key_ids = match hex::decode(digits.unwrap_or(id)) {
+            Ok(bytes) => vec![bytes, id.into()],
+            Err(_) if label.is_empty() => vec![id.into()],
+            Err(_) => vec![id.into(), Vec::new()],
+        };
+        Ok(SourceHsmBlob {
+            key_label: label.to_owned(),
+            key_ids,
+            iv: self.iv.clone(),
+            ciphertext: self.ciphertext.clone(),
+        })
     }
 
     /// Decrypts the blob. Returns `None` if `key` did not encrypt it.
@@ -211,9 +260,8 @@ pub(super) enum SourceSealWrap {
 /// HA, Vault Enterprise's use of several seals at once.
 pub(super) fn detect_seal_wrap(path: &str, value: &[u8]) -> SourceSealWrap {
     // The stored keys and the recovery key are blobs without being seal-wrapped. They are matched
-    // by suffix, because a namespace with its own seal has them too.
-    if is_encrypted(value) || path.ends_with(STORED_KEYS_PATH) || path.ends_with(RECOVERY_KEY_PATH)
-    {
+    // anywhere in the path, because namespaces with their own seal and temporary files have them.
+    if is_encrypted(value) || path.contains(STORED_KEYS_PATH) || path.contains(RECOVERY_KEY_PATH) {
         return SourceSealWrap::None;
     }
     if value.starts_with(b"multiwrapvalue:") {

@@ -14,7 +14,7 @@ use super::{
 use crate::{ImportError, source::SpoolLocation};
 
 /// The maximum size of a record. The source's default limit is 1 MiB.
-const MAX_RECORD_BYTES: usize = 64 << 20;
+pub(super) const MAX_RECORD_BYTES: usize = 64 << 20;
 /// The maximum length of a path, in bytes: the limit of the source's database.
 const MAX_PATH_LEN: usize = 32 << 10;
 /// The maximum memory for the index of all paths, which is enough for about ten million records.
@@ -60,45 +60,85 @@ impl SpooledState {
         if let Some(wrapped) = summarize_paths(entries.filter(|entry| entry.is_seal_wrapped)) {
             return Err(ImportError::Unsupported(format!(
                 "the snapshot contains seal-wrapped records of Vault Enterprise, which cannot be \
-                 imported ({wrapped})"
+                 imported ({wrapped}): migrate a restored copy of the source to unseal keys, or \
+                 use `strongroom migrate`"
             )));
         }
         Ok(())
     }
 }
 
-pub(super) fn read(input: &mut dyn BufRead) -> Result<SpooledState, ImportError> {
-    let mut entries: Vec<SpoolIndexEntry> = Vec::new();
-    let mut spool = SpoolWriter::new()?;
-    let mut index_size = 0;
-    while let Some(SourceRecordProto { path, value }) = read_next_record(input)? {
-        if path.len() > MAX_PATH_LEN {
+/// Bounds the memory of a list of paths.
+#[derive(Default)]
+pub(super) struct IndexBudget {
+    used_bytes: usize,
+}
+
+impl IndexBudget {
+    pub(super) fn add(&mut self, path_len: usize) -> Result<(), ImportError> {
+        if path_len > MAX_PATH_LEN {
             return Err(damaged_snapshot("a path is longer than 32 KiB"));
         }
-        if entries.last().is_some_and(|last| *last.path >= *path) {
-            return Err(damaged_snapshot("its records are not in order"));
-        }
-        index_size += path.len() + size_of::<SpoolIndexEntry>();
-        if index_size > MAX_INDEX_BYTES {
+        self.used_bytes += path_len + size_of::<SpoolIndexEntry>();
+        if self.used_bytes > MAX_INDEX_BYTES {
             return Err(ImportError::Unsupported(
                 "the snapshot has too many records: their paths exceed 2 GiB".to_owned(),
             ));
         }
+        Ok(())
+    }
+}
 
+/// Collects records with unique paths, in any order.
+pub(super) struct SpooledStateBuilder {
+    entries: Vec<SpoolIndexEntry>,
+    spool: SpoolWriter,
+    budget: IndexBudget,
+}
+
+impl SpooledStateBuilder {
+    pub(super) fn new() -> Result<Self, ImportError> {
+        Ok(Self {
+            entries: Vec::new(),
+            spool: SpoolWriter::new()?,
+            budget: IndexBudget::default(),
+        })
+    }
+
+    pub(super) fn add(&mut self, path: String, value: Vec<u8>) -> Result<(), ImportError> {
+        self.budget.add(path.len())?;
         let (value, is_seal_wrapped) = match seal::detect_seal_wrap(&path, &value) {
             SourceSealWrap::None => (value, false),
             SourceSealWrap::Unwrapped(inner) => (inner, false),
             SourceSealWrap::SealWrapped => (value, true),
         };
-        entries.push(SpoolIndexEntry {
+        self.entries.push(SpoolIndexEntry {
             path: path.into(),
-            location: spool.append(&value)?,
+            location: self.spool.append(&value)?,
             is_seal_wrapped,
         });
+        Ok(())
     }
 
-    let spool = spool.finish()?;
-    Ok(SpooledState { entries, spool })
+    pub(super) fn finish(mut self) -> Result<SpooledState, ImportError> {
+        self.entries
+            .sort_unstable_by(|left, right| left.path.cmp(&right.path));
+        Ok(SpooledState {
+            entries: self.entries,
+            spool: self.spool.finish()?,
+        })
+    }
+}
+
+pub(super) fn read(input: &mut dyn BufRead) -> Result<SpooledState, ImportError> {
+    let mut state = SpooledStateBuilder::new()?;
+    while let Some(SourceRecordProto { path, value }) = read_next_record(input)? {
+        if state.entries.last().is_some_and(|last| *last.path >= *path) {
+            return Err(damaged_snapshot("its records are not in order"));
+        }
+        state.add(path, value)?;
+    }
+    state.finish()
 }
 
 fn read_next_record(input: &mut dyn BufRead) -> Result<Option<SourceRecordProto>, ImportError> {

@@ -152,8 +152,8 @@ fn the_highest_version_counts() {
         (source.product, source.version, source.findings.len())
     };
     assert_eq!(
-        identity(of(&["versions/1.9.0", "versions/1.20.4"], "{}")),
-        (SourceProduct::Vault, "1.20.4".to_owned(), 0)
+        identity(of(&["versions/1.9.0", "versions/1.21.4"], "{}")),
+        (SourceProduct::Vault, "1.21.4".to_owned(), 0)
     );
     assert_eq!(
         identity(of(&["versions/2.1.0"], "{}")),
@@ -161,13 +161,17 @@ fn the_highest_version_counts() {
     );
     assert_eq!(
         identity(of(&["versions/1.14.1", "versions/2.1.0", "mounts/a"], "{}")),
-        (SourceProduct::OpenBao, "2.1.0".to_owned(), 0)
+        (SourceProduct::OpenBao, "2.1.0".to_owned(), 1)
     );
     assert_eq!(
         identity(of(&["versions/2.0.1"], r#"{"BuildDate":"2024-09-03"}"#)),
-        (SourceProduct::OpenBao, "2.0.1".to_owned(), 0)
+        (SourceProduct::OpenBao, "2.0.1".to_owned(), 1)
     );
-    assert_refused(&of(&["versions/1.18.5"], "{}"), "Vault 1.18.5");
+    assert_eq!(
+        identity(of(&["versions/1.14.0"], "{}")),
+        (SourceProduct::Vault, "1.14.0".to_owned(), 1)
+    );
+    assert_refused(&of(&["versions/1.13.9"], "{}"), "Vault 1.13.9");
     assert_refused(&of(&["versions/3.0.0", "root-key"], "{}"), "OpenBao 3.0.0");
     assert_refused(&of(&[], "{}"), "does not record the version");
 }

@@ -7,18 +7,27 @@
 
 use serde::Deserialize;
 
-use super::{barrier::SourceBarrier, state::SpoolIndexEntry};
+use super::{barrier::SourceBarrier, file_names::replaced_paths, state::SpoolIndexEntry};
 use crate::{
-    FindingEffect, ImportError, ImportFinding, SourceProduct, source::SourceValueReader as _,
+    FindingEffect, ImportError, ImportFinding, SourceProduct,
+    source::{SourceValueReader as _, parse_version, storage_finding},
 };
 
 const VERSIONS_PREFIX: &str = "core/versions/";
-const SUPPORTED_VERSIONS_MESSAGE: &str = "Vault 1.19 to 2.0 and OpenBao 2.x are supported";
+const SUPPORTED_VERSIONS_MESSAGE: &str = "Vault 1.14 to 2.x and OpenBao 2.x are supported";
+const NEWEST_MAJOR: u32 = 2;
+/// The minor versions whose real servers the import was tested with.
+const TESTED_VERSIONS: [(SourceProduct, u32, u32); 4] = [
+    (SourceProduct::Vault, 1, 19),
+    (SourceProduct::Vault, 1, 21),
+    (SourceProduct::Vault, 2, 0),
+    (SourceProduct::OpenBao, 2, 7),
+];
 
 pub(super) struct SourceVersion {
     pub(super) product: SourceProduct,
     pub(super) number: String,
-    /// Set if the minor version is newer than those that the import was tested with.
+    /// Set if the import was not tested with the minor version.
     pub(super) finding: Option<ImportFinding>,
 }
 
@@ -28,23 +37,22 @@ struct SourceVersionRecord {
     build_date: String,
 }
 
-/// Major, minor and patch of a version such as `1.19.3+ent`.
-fn parse_version(number: &str) -> Option<[u32; 3]> {
-    let mut parts = number.split(['.', '-', '+']).map(|part| part.parse().ok());
-    Some([parts.next()??, parts.next()??, parts.next()??])
-}
-
 pub(super) fn identify(
     entries: &[SpoolIndexEntry],
     barrier: &SourceBarrier,
 ) -> Result<SourceVersion, ImportError> {
     let versions = entries.iter().filter_map(|entry| {
         let number = entry.path.strip_prefix(VERSIONS_PREFIX)?;
+        // A temporary file does not decrypt under its name.
+        if replaced_paths(number).next().is_some() {
+            return None;
+        }
         Some((parse_version(number)?, number, entry))
     });
     let Some(([major, minor, _], number, entry)) = versions.max_by_key(|(parts, ..)| *parts) else {
         return Err(ImportError::Unsupported(format!(
-            "the snapshot does not record the version of its server; {SUPPORTED_VERSIONS_MESSAGE}"
+            "the snapshot does not record the version of its server, as before Vault 1.9; \
+             {SUPPORTED_VERSIONS_MESSAGE}. Upgrade and unseal the source, or a copy of it"
         )));
     };
 
@@ -55,10 +63,10 @@ pub(super) fn identify(
     // OpenBao 2.0 has Vault's storage paths. It was built in 2024, before any Vault 2.
     let is_openbao = paths.any(|path| path == "core/root-key" || path.starts_with("core/mounts/"))
         || (major == 2 && version_record.build_date.starts_with("2024-"));
-    let (product, name, oldest, newest) = if is_openbao {
-        (SourceProduct::OpenBao, "OpenBao", (2, 0), (2, 7))
+    let (product, name, oldest) = if is_openbao {
+        (SourceProduct::OpenBao, "OpenBao", (2, 0))
     } else {
-        (SourceProduct::Vault, "Vault", (1, 19), (2, 0))
+        (SourceProduct::Vault, "Vault", (1, 14))
     };
     let name = format!("{name} {}", number.escape_debug());
 
@@ -68,21 +76,17 @@ pub(super) fn identify(
              restored copy of it, and take a new snapshot"
         )));
     }
-    if major > newest.0 {
+    if major > NEWEST_MAJOR {
         return Err(ImportError::Unsupported(format!(
             "the snapshot is from {name}, whose storage format is not known; \
              {SUPPORTED_VERSIONS_MESSAGE}"
         )));
     }
 
-    let finding = ((major, minor) > newest).then(|| ImportFinding {
-        effect: FindingEffect::Changed,
-        mount: "sys/".to_owned(),
-        reason: "this version is newer than those that the import was tested with: test your \
-                 applications before you activate it"
-            .to_owned(),
-        subject: name,
-    });
+    let reason = "the import was not tested with this version: compare the result with \
+                  -verify-against, and test your applications before you activate it";
+    let is_tested = TESTED_VERSIONS.contains(&(product, major, minor));
+    let finding = (!is_tested).then(|| storage_finding(FindingEffect::Changed, &name, reason));
     Ok(SourceVersion {
         product,
         number: number.to_owned(),

@@ -9,7 +9,7 @@ use super::time;
 use crate::error::ConversionError;
 
 /// Vault's token types, indexed by their stored number.
-pub(crate) const TOKEN_TYPES: [&str; 5] = [
+const TOKEN_TYPES: [&str; 5] = [
     "default",
     "service",
     "batch",
@@ -52,7 +52,9 @@ fn split_field_mapping(mapping: &str) -> (&str, &str) {
 }
 
 fn unexpected_type(name: &str) -> ConversionError {
-    ConversionError::Skipped(format!("the field {name} has an unexpected type"))
+    ConversionError::Skipped(format!(
+        "the field {name} has an unexpected type; write the object again in the source"
+    ))
 }
 
 impl From<Map<String, Value>> for JsonRecord {
@@ -158,13 +160,24 @@ impl JsonRecord {
             "token_period",
             "token_ttl",
         ])?;
-        let number: usize = self.take("token_type")?;
-        let token_type = TOKEN_TYPES.get(number);
-        let token_type = token_type.ok_or_else(|| unexpected_type("token_type"))?;
-        if number != 0 {
-            self.set("token_type", *token_type);
+        let token_type = self.take_token_type()?;
+        if token_type != "default" {
+            self.set("token_type", token_type);
         }
         Ok(())
+    }
+
+    /// Takes `token_type`: a number, or a name in records from before Vault 1.2.
+    pub(crate) fn take_token_type(&mut self) -> Result<&'static str, ConversionError> {
+        let stored: Value = self.take("token_type")?;
+        if is_zero(&stored) {
+            return Ok("default");
+        }
+        let mut types = TOKEN_TYPES.into_iter().zip(0_u64..);
+        let found = types.find(|(name, number)| stored == *name || stored == *number);
+        found
+            .map(|(name, _)| name)
+            .ok_or_else(|| unexpected_type("token_type"))
     }
 
     /// Drops fields that are known to be unneeded.
@@ -199,4 +212,26 @@ impl JsonRecord {
 /// empty.
 fn is_map_with_keys(value: &Value) -> bool {
     value.as_object().is_some_and(|fields| !fields.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::JsonRecord;
+
+    #[test]
+    fn a_token_type_is_a_number_or_a_name() {
+        for (stored, expected) in [
+            ("null", Some("default")),
+            (r#""""#, Some("default")),
+            (r#""default""#, Some("default")),
+            (r#""default-batch""#, Some("default-batch")),
+            ("2", Some("batch")),
+            ("5", None),
+            (r#""other""#, None),
+        ] {
+            let json = format!(r#"{{"token_type":{stored}}}"#);
+            let mut record = JsonRecord::parse(json.as_bytes()).unwrap();
+            assert_eq!(record.take_token_type().ok(), expected, "{stored}");
+        }
+    }
 }

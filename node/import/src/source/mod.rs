@@ -13,7 +13,23 @@ use serde::Serialize;
 use strongroom_kit::ZeroizingVec;
 
 pub(crate) use self::folder::SourceFolder;
-use crate::{ImportError, ImportFinding};
+use crate::{FindingEffect, ImportError, ImportFinding};
+
+/// A finding about the source's storage, rather than one of its mounts.
+pub(crate) fn storage_finding(effect: FindingEffect, subject: &str, reason: &str) -> ImportFinding {
+    ImportFinding {
+        effect,
+        mount: "sys/".to_owned(),
+        reason: reason.to_owned(),
+        subject: subject.to_owned(),
+    }
+}
+
+/// Major, minor and patch of a version such as `1.19.3+ent`.
+pub(crate) fn parse_version(number: &str) -> Option<[u32; 3]> {
+    let mut parts = number.split(['.', '-', '+']).map(|part| part.parse().ok());
+    Some([parts.next()??, parts.next()??, parts.next()??])
+}
 
 /// The product that wrote the snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -77,10 +93,11 @@ pub struct SourceSnapshot {
     pub product: SourceProduct,
     /// The newest version that has run on its data, such as `2.0.1`.
     pub version: String,
+    pub(crate) saved_ms: Option<u64>,
     /// The findings from opening it.
     pub(crate) findings: Vec<ImportFinding>,
-    /// The number of records of namespaces with their own seal, which are not in `records`.
-    /// `findings` explains them.
+    /// The number of records that are not in `records`, such as those of namespaces with their own
+    /// seal. `findings` explains them.
     pub(crate) unreadable_count: u64,
     /// Sorted by path.
     records: Vec<SourceRecord>,
@@ -101,12 +118,26 @@ impl SourceSnapshot {
         Self {
             product,
             version,
+            saved_ms: None,
             findings: Vec::new(),
             unreadable_count: 0,
             records,
             value_reader: values,
             processed_count: Cell::new(0),
         }
+    }
+
+    /// When the snapshot was saved, by the source's clock and rounded up, in milliseconds since the
+    /// Unix epoch. The time is not authenticated, and a directory has none.
+    #[must_use]
+    pub fn saved_ms(&self) -> Option<u64> {
+        self.saved_ms
+    }
+
+    /// Whether the source is a Vault older than `version`.
+    pub(crate) fn is_vault_before(&self, version: [u32; 3]) -> bool {
+        self.product == SourceProduct::Vault
+            && parse_version(&self.version).is_some_and(|own| own < version)
     }
 
     /// The number of records.
