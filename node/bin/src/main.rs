@@ -17,6 +17,7 @@ mod service_user;
 #[cfg(test)]
 mod tests;
 mod unsupported_flags;
+mod user_pin_guard;
 mod version;
 
 // Registers the engines, the auth methods and the console with the core.

@@ -24,13 +24,11 @@ use strongroom_seal::hsm::{
 use strongroom_server::{harden, in_process_hsm_config};
 
 use self::target::Target;
-use crate::{serve::ConfigFlags, service_user};
+use crate::{serve::ConfigFlags, service_user, user_pin_guard};
 
 const EXIT_INCOMPLETE: u8 = 1;
 const EXIT_ANSWER_IS_NO: u8 = 2;
 const EXIT_SECOND_INTERRUPT: i32 = 130;
-const RESET_HINT: &str = "If the PIN guard must be reset, run this command once with \
-                          -reset-pin-guard: seal-reset-pin-guard resets only a node's guard.";
 
 /// `operator hsm qualify`.
 #[derive(Args)]
@@ -101,7 +99,8 @@ impl QualifyCommand {
         let stop = catch_signals()?;
         let config = in_process_hsm_config(&target.seal);
         let has_slot = config.slot.is_some();
-        let failed = |error: HsmError| failure(&error, has_slot);
+        let failed =
+            |error: HsmError| CliError::Local(user_pin_guard::describe_failure(&error, has_slot));
         if self.new_challenge {
             let challenge = Box::pin(qualify::create_challenge(config))
                 .await
@@ -154,18 +153,6 @@ fn catch_signals() -> Result<Arc<AtomicBool>, CliError> {
         flag::register(signal, Arc::clone(&stop)).map_err(failed)?;
     }
     Ok(stop)
-}
-
-/// Adds a hint to the errors that the PIN guard may cause, because its advice names a command that
-/// knows only a node's guard. With `has_slot`, it also refuses a slot that holds another token.
-fn failure(error: &HsmError, has_slot: bool) -> CliError {
-    let may_be_guard = matches!(error, HsmError::PinRefused { .. })
-        || (has_slot && matches!(error, HsmError::Misconfigured { .. }));
-    CliError::Local(if may_be_guard {
-        format!("{error}\n{RESET_HINT}")
-    } else {
-        error.to_string()
-    })
 }
 
 fn print(

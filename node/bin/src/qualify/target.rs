@@ -5,18 +5,13 @@
 //!   directory's owner, and only while no server may be running.
 //! - Otherwise the guard is in the user's state directory, so the next run finds it.
 
-use std::{
-    fs,
-    os::unix::fs::DirBuilderExt as _,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
-use strongroom_base::environment::Environment;
 use strongroom_cli::{CliError, CommandContext};
 use strongroom_config::{self as config, HsmSeal, SealStanzas, ServerConfig};
 use strongroom_server::MemoryLocking;
 
-use crate::{diagnose::may_server_be_running, serve::config_failure, service_user};
+use crate::{diagnose::may_server_be_running, serve::config_failure, service_user, user_pin_guard};
 
 /// The name of a `seal "pkcs11"` that has no `name`.
 const DEFAULT_SEAL_NAME: &str = "pkcs11";
@@ -55,8 +50,8 @@ impl Target {
                 require_stopped_node(node).await?;
             }
             Some(_) | None => {
-                let dir = user_state_dir(cx.environment)?;
-                seal.pin_guard_path = dir.join(seal.pin_guard_path.file_name().unwrap_or_default());
+                seal.pin_guard_path = user_pin_guard::path(&seal, cx.environment)
+                    .map_err(|error| CliError::Local(error.to_string()))?;
             }
         }
         Ok(Self {
@@ -121,30 +116,6 @@ async fn require_stopped_node(node: &ServerConfig) -> Result<(), CliError> {
         ));
     }
     Ok(())
-}
-
-/// Creates and returns the directory of this user's PIN guards.
-fn user_state_dir(environment: &Environment) -> Result<PathBuf, CliError> {
-    let absolute = |variable: &str| {
-        let path = environment.get(variable).map(PathBuf::from);
-        path.filter(|path| path.is_absolute())
-    };
-    let dir = absolute("XDG_STATE_HOME")
-        .or_else(|| Some(absolute("HOME")?.join(".local/state")))
-        .ok_or_else(|| login_refused("the PIN guard needs a directory: set XDG_STATE_HOME"))?
-        .join("strongroom");
-
-    let created = fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(&dir);
-    created.map_err(|error| {
-        login_refused(&format!(
-            "the PIN guard's directory {} cannot be created ({error}): set XDG_STATE_HOME",
-            dir.display()
-        ))
-    })?;
-    Ok(dir)
 }
 
 fn login_refused(reason: &str) -> CliError {

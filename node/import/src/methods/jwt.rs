@@ -13,7 +13,10 @@ use crate::{
     FindingEffect, ImportError,
     error::ConversionError,
     job::MountJob,
-    source::{json_record::JsonRecord, time},
+    source::{
+        json_record::{JsonRecord, is_zero},
+        time,
+    },
 };
 
 const DEPRECATED_TOKEN_FIELDS: &[&str] = &[
@@ -76,6 +79,16 @@ fn convert_role(job: &MountJob<'_, '_>, path: &str, json: &[u8]) -> Result<(), C
         );
     }
 
+    if role.peek("role_type").and_then(Value::as_str) != Some("oidc")
+        && role.peek("bound_audiences").is_none_or(is_zero)
+        && job.context.source.is_vault_before([1, 17, 0])
+    {
+        job.report_difference(
+            path,
+            "the source may accept a JWT with an aud claim, which is refused here without \
+             bound_audiences; set them if your JWTs have that claim",
+        );
+    }
     // Neither field is needed: Strongroom uses the OIDC provider's polling interval, and only the
     // unsupported callback mode `direct` asks the user for confirmation.
     role.ignore(&["oidc_disable_confirmation", "poll_interval"]);

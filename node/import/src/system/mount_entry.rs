@@ -8,11 +8,7 @@ use strongroom_api::{
     namespaces::Namespace,
 };
 
-use crate::{
-    SourceSnapshot,
-    error::ConversionError,
-    source::json_record::{JsonRecord, TOKEN_TYPES},
-};
+use crate::{SourceSnapshot, error::ConversionError, source::json_record::JsonRecord};
 
 /// An entry of a mount table: the parsed fields that identify and locate the mount, and its
 /// remaining fields.
@@ -179,14 +175,10 @@ fn parse_mount_config(
     mut stored: JsonRecord,
     is_auth: bool,
 ) -> Result<MountConfig, ConversionError> {
-    let token_type = match TOKEN_TYPES
-        .get(stored.take::<usize>("token_type")?)
-        .copied()
-    {
+    let token_type = match stored.take_token_type()? {
         _ if !is_auth => "",
-        Some("default") => "default-service",
-        Some(name) => name,
-        None => return Err(ConversionError::skipped("its token_type is not known")),
+        "default" => "default-service",
+        name => name,
     };
 
     let has_lockout = stored.peek("user_lockout_config").is_some();

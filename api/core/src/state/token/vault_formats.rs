@@ -17,8 +17,8 @@ use super::{SERVICE_PREFIX, TOKEN_LEN};
 /// In characters. Vault's long tokens have at most 120.
 const MAX_LONG_FORM_LEN: usize = 200;
 const MAC_LEN: u8 = 32;
-/// `{"alg":"ES512","typ":"JWT"}`.
-const JWT_HEADER: &str = "eyJhbGciOiJFUzUxMiIsInR5cCI6IkpXVCJ9.";
+/// `{"alg":"ES512",`. The rest of the header depends on Vault's version.
+const JWT_PREFIX: &str = "eyJhbGciOiJFUzUxMiIs";
 /// In characters. Vault's JWTs have about 450.
 const MAX_JWT_LEN: usize = 2048;
 
@@ -28,8 +28,9 @@ struct WrappingTokenClaims {
     r#type: String,
 }
 
-/// The token ID in a wrapping token in JWT format, given what follows its header.
-fn id_from_wrapping_jwt(rest: &str) -> Option<Zeroizing<String>> {
+/// The token ID in a wrapping token in JWT format.
+fn id_from_wrapping_jwt(jwt: &str) -> Option<Zeroizing<String>> {
+    let (_header, rest) = jwt.split_once('.')?;
     let (claims, _signature) = rest.split_once('.')?;
     let claims = Zeroizing::new(BASE64_URL.decode(claims).ok()?);
     let claims: WrappingTokenClaims = serde_json::from_slice(&claims).ok()?;
@@ -41,10 +42,8 @@ fn id_from_wrapping_jwt(rest: &str) -> Option<Zeroizing<String>> {
 
 /// The token ID inside `token`, or `None` if `token` is not in a long form.
 pub(super) fn extract_token_id(token: &str) -> Option<Zeroizing<String>> {
-    if let Some(rest) = token.strip_prefix(JWT_HEADER)
-        && token.len() <= MAX_JWT_LEN
-    {
-        return id_from_wrapping_jwt(rest);
+    if token.starts_with(JWT_PREFIX) && token.len() <= MAX_JWT_LEN {
+        return id_from_wrapping_jwt(token);
     }
 
     if token.len() <= TOKEN_LEN || token.len() > MAX_LONG_FORM_LEN {
@@ -77,7 +76,8 @@ mod tests {
 
     #[test]
     fn an_id_is_extracted_only_from_a_jwt_of_type_wrapping() {
-        let jwt = |claims: &str| format!("{JWT_HEADER}{}.c2ln", BASE64_URL.encode(claims));
+        let header = BASE64_URL.encode(r#"{"alg":"ES512","kid":"","typ":"JWT"}"#);
+        let jwt = |claims: &str| format!("{header}.{}.c2ln", BASE64_URL.encode(claims));
         let id = extract_token_id(&jwt(r#"{"addr":"","jti":"hvs.a","type":"wrapping"}"#));
         assert_eq!(id.unwrap().as_str(), "hvs.a");
         assert_eq!(
