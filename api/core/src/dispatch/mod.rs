@@ -75,10 +75,11 @@ use self::{
 pub(crate) use self::{
     context::serve_node_local,
     loaded_snapshot::unsupported_error as snapshot_unsupported_error,
+    namespace_boundary::root_only_error,
     outcome::{FinalResponse, Replay},
     rate_limit::enforce_rate_limit,
     request::{ApiRequest, DispatchMode, READ_SNAPSHOT_ID, RECOVER_SNAPSHOT_ID, SnapshotAccess},
-    route::{EndpointProperties, endpoint_properties},
+    route::{EndpointProperties, endpoint_properties, leaves_namespace},
 };
 use crate::{message::error::ApiError, state::core::Core, sys::LocalNode};
 

@@ -38,10 +38,10 @@ enum NamespaceAnchor<'a> {
     Lease(&'a str),
 }
 
-/// The anchor of a request to `relative_path` in `mount`, if the endpoint has one.
+/// The anchor of a request to `relative_path` in a mount, if the endpoint has one.
 fn namespace_anchor<'a>(
     request: &'a ApiRequest,
-    mount: &Mount,
+    mount_type: &str,
     relative_path: &'a str,
 ) -> Option<NamespaceAnchor<'a>> {
     let field = |name| {
@@ -53,7 +53,7 @@ fn namespace_anchor<'a>(
     };
     let caller_token = request.token.as_ref().map(|token| token.as_str());
 
-    match (mount.kind.as_str(), relative_path) {
+    match (mount_type, relative_path) {
         ("cubbyhole", _) | ("token", "lookup-self" | "renew-self" | "revoke-self") => {
             caller_token.map(NamespaceAnchor::Token)
         }
@@ -76,6 +76,27 @@ fn namespace_anchor<'a>(
     }
 }
 
+/// Whether a request below the root namespace may be moved, whatever the mount table is. Excludes
+/// those by which a token looks up, renews or revokes itself.
+pub(super) fn may_reach_other_namespace(request: &ApiRequest) -> bool {
+    let mounts = [
+        ("cubbyhole", "cubbyhole"),
+        ("system", "sys/"),
+        ("token", "auth/token/"),
+    ];
+    let slashes = request.path.match_indices('/');
+    let mut local_paths = slashes.filter_map(|(offset, _)| request.path.get(offset + 1..));
+    local_paths.any(|local_path| {
+        mounts.into_iter().any(|(mount_type, mount_path)| {
+            local_path.strip_prefix(mount_path).is_some_and(|path| {
+                let path = path.trim_end_matches('/');
+                !(mount_type == "token" && path.ends_with("-self"))
+                    && namespace_anchor(request, mount_type, path).is_some()
+            })
+        })
+    })
+}
+
 /// Whether [`move_to_owning_namespace`] must be called for a request to this mount.
 pub(super) fn may_change_namespace(mounts: &MountTable, mount: &Mount) -> bool {
     !mounts.namespaces.is_empty() && matches!(mount.kind.as_str(), "cubbyhole" | "system" | "token")
@@ -93,7 +114,7 @@ pub(super) async fn move_to_owning_namespace(
         let cached_token = core.tokens().lookup(core.storage(), token).await?;
         Ok::<_, ApiError>(cached_token.map(|cached_token| cached_token.entry.namespace.clone()))
     };
-    let owning_namespace = match namespace_anchor(request, mount, relative_path) {
+    let owning_namespace = match namespace_anchor(request, &mount.kind, relative_path) {
         None => None,
         Some(NamespaceAnchor::Token(token)) => namespace_of(token).await?,
         Some(NamespaceAnchor::Lease(id)) => id
@@ -200,5 +221,10 @@ pub(super) fn refusal(
         .row(request.operation, relative_path)
         .is_err()
         && sys::TABLE.row(request.operation, relative_path).is_ok();
-    is_root_only.then(|| ApiError::bad_request("operation only available in root namespace"))
+    is_root_only.then(root_only_error)
+}
+
+/// The error for an endpoint that only the root namespace has.
+pub(crate) fn root_only_error() -> ApiError {
+    ApiError::bad_request("operation only available in root namespace")
 }

@@ -1,6 +1,6 @@
 //! Stage 1, route: which namespace, mount and endpoint a request is for.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 use serde_json::{Map, Value};
 use strongroom_kit::{
@@ -242,6 +242,23 @@ pub(super) async fn resolve(
         rewritten,
         is_dr_secondary,
     })
+}
+
+/// Whether a request is about a token, cubbyhole or lease outside the namespace at `namespace_path`
+/// and its descendants. A token of an ancestor may still look up, renew and revoke itself.
+pub(crate) async fn leaves_namespace(
+    core: &Core,
+    request: &ApiRequest,
+    namespace_path: &str,
+    deadline: Instant,
+) -> Result<bool, ApiError> {
+    if !namespace_boundary::may_reach_other_namespace(request) {
+        return Ok(false);
+    }
+    // The leader must not find a token or a namespace that this node has missed.
+    core.storage().linearize(deadline).await?;
+    let rewritten = resolve(core, request, false).await?.rewritten;
+    Ok(rewritten.is_some_and(|moved| !moved.path.starts_with(namespace_path)))
 }
 
 impl ResolvedRequest {

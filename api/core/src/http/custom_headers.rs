@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, header::STRICT_TRANSPORT_SECURITY};
 
 /// Headers that describe the body or the connection. A fixed value would corrupt responses.
 const FRAMING_HEADERS: [&str; 9] = [
@@ -16,6 +16,7 @@ const FRAMING_HEADERS: [&str; 9] = [
     "transfer-encoding",
     "upgrade",
 ];
+const MAX_HEADERS_PER_STATUS: usize = 100;
 const RESERVED_PREFIXES: [&str; 2] = ["x-vault-", "x-strongroom-"];
 
 /// Response headers by status code.
@@ -38,8 +39,8 @@ pub enum CustomHeaderError {
     /// The header belongs to the API or to HTTP's framing.
     #[error("only the server can set the header {0:?}")]
     Reserved(String),
-    /// The header map is full.
-    #[error("there are too many headers")]
+    /// The status has too many headers.
+    #[error("a status can have at most {MAX_HEADERS_PER_STATUS} headers")]
     TooMany,
 }
 
@@ -93,9 +94,37 @@ impl CustomResponseHeaders {
         let value = HeaderValue::try_from(values.join("; "))
             .map_err(|_| CustomHeaderError::Value(name.to_owned()))?;
         let headers = self.0.entry(pattern).or_default();
-        headers
-            .try_insert(header, value)
-            .map_err(|_| CustomHeaderError::TooMany)?;
+        if headers.len() >= MAX_HEADERS_PER_STATUS {
+            return Err(CustomHeaderError::TooMany);
+        }
+        headers.insert(header, value);
         Ok(())
+    }
+
+    /// Sets the headers for the response's status; the most specific pattern wins. A console page
+    /// keeps its own headers, because a content security policy that was written for Vault's UI
+    /// would weaken or break it.
+    pub(super) fn apply<B>(&self, response: &mut Response<B>, is_console: bool) {
+        if self.0.is_empty() {
+            return;
+        }
+        let code = response.status().as_u16();
+        let patterns = [
+            StatusPattern::Any,
+            StatusPattern::Class(code / 100),
+            StatusPattern::Exact(code),
+        ];
+        let headers = response.headers_mut();
+        let may_set = |name: &HeaderName| {
+            !is_console || name == STRICT_TRANSPORT_SECURITY || !headers.contains_key(name)
+        };
+        let matching = patterns.iter().filter_map(|pattern| self.0.get(pattern));
+        let selected: Vec<_> = matching
+            .flatten()
+            .filter(|(name, _)| may_set(name))
+            .collect();
+        for (name, value) in selected {
+            headers.insert(name, value.clone());
+        }
     }
 }

@@ -11,8 +11,8 @@ use uuid::Uuid;
 use zeroize::Zeroizing;
 
 use super::{
-    ApiConnection, HttpServer, admit::AdmissionRequest, certificate, client, request,
-    snapshot_access,
+    ApiConnection, HttpServer, admit::AdmissionRequest, certificate, chroot, client, ocsp_path,
+    request, snapshot_access,
 };
 use crate::{
     dispatch::{self, ApiRequest, EndpointProperties, SnapshotAccess},
@@ -25,6 +25,8 @@ use crate::{
     state::core::Core,
     sys,
 };
+
+const NO_FORWARDING: &str = "x-vault-no-request-forwarding";
 
 /// The decoded head of a request. [`ApiRequest`] documents the fields.
 pub(super) struct RequestHead {
@@ -68,7 +70,11 @@ impl HttpServer {
         // Cannot fail: it is set only here.
         let _ = shared.client.set(client.ip());
 
-        let mut path = request::parse_path(&parts.uri)?;
+        let token = request::client_token(&headers);
+        self.apply_listener_options(&mut headers, token.as_deref())?;
+
+        let mut path = request::parse_path(&parts.uri)
+            .or_else(|error| ocsp_path::parse(&parts.method, &parts.uri).ok_or(error))?;
         let query = request::parse_query(&parts.uri);
         let operation = request::parse_operation(&parts.method, &headers, &query)?;
 
@@ -87,6 +93,11 @@ impl HttpServer {
             && dispatch::endpoint_properties(None, operation, &path).placement
                 == Placement::ThisNode
         {
+            if self.listener_options.chroot_namespace.is_some()
+                && (wants_help || !chroot::is_status_request(operation, &path))
+            {
+                return Err(dispatch::root_only_error());
+            }
             namespace.clear();
         }
         if !namespace.is_empty() {
@@ -111,7 +122,7 @@ impl HttpServer {
             wants_help,
             snapshot,
             query,
-            token: request::client_token(&headers),
+            token,
             headers,
             client,
             certificates,
@@ -119,6 +130,29 @@ impl HttpServer {
             shared,
             accepts_shares_without_token,
         })
+    }
+
+    fn apply_listener_options(
+        &self,
+        headers: &mut HeaderMap,
+        token: Option<&String>,
+    ) -> Result<(), ApiError> {
+        let options = &self.listener_options;
+        if let Some(max_bytes) = options.max_token_header_size
+            && token.is_some_and(|token| token.len() > max_bytes)
+        {
+            return Err(ApiError::BadRequest(format!(
+                "the token is longer than this listener's max_token_header_size of {max_bytes} bytes"
+            )));
+        }
+        if let Some(chroot) = &options.chroot_namespace {
+            chroot.confine(headers)?;
+        }
+        if options.chroot_namespace.is_some() || options.redact_addresses {
+            // A redirect reveals the leader's address, whose listener may serve another namespace.
+            headers.remove(NO_FORWARDING);
+        }
+        Ok(())
     }
 
     /// Builds a request whose body is not read, or is streamed, with its query as its fields and a
@@ -177,7 +211,7 @@ impl RequestHead {
     pub(super) fn into_request(self, request_id: RequestId, fields: RequestFields) -> ApiRequest {
         // Cannot fail: it is set only here.
         let _ = self.shared.id.set(Uuid::from_bytes(request_id.bytes()));
-        let no_forwarding = request::first_header(&self.headers, "x-vault-no-request-forwarding");
+        let no_forwarding = request::first_header(&self.headers, NO_FORWARDING);
         ApiRequest {
             operation: self.operation,
             path: self.path,

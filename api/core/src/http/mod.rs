@@ -29,12 +29,15 @@ mod json_limits;
 mod limits;
 mod metrics;
 mod monitor;
+mod ocsp_path;
 mod options;
 pub mod pages;
 mod read;
+mod redact;
 mod redirect;
 pub mod request;
 mod request_id;
+mod request_log;
 mod secondary;
 mod serve;
 mod settings;
@@ -108,12 +111,28 @@ impl<B> RequestBody for B where
 struct HttpServer {
     node: Arc<dyn LocalNode>,
     settings: HttpSettings,
+    listener_options: ListenerApiOptions,
+    node_options: NodeApiOptions,
     /// Requests come from a follower, and are never forwarded again.
     from_follower: bool,
     /// Timers for the deadlines of HTTP/2 requests, each of which is a task of its own.
     timers: TimerPool,
     /// The routes outside `/v1`.
     console_router: axum::Router,
+}
+
+impl HttpServer {
+    fn new(node: Arc<dyn LocalNode>, settings: HttpSettings) -> Self {
+        Self {
+            console_router: pages::router(settings.has_console),
+            node,
+            settings,
+            listener_options: ListenerApiOptions::default(),
+            node_options: NodeApiOptions::default(),
+            from_follower: false,
+            timers: TimerPool::default(),
+        }
+    }
 }
 
 /// Serves the API over any version of HTTP. Clones share its state.
@@ -124,7 +143,8 @@ impl Service {
     /// The API for clients.
     #[must_use]
     pub fn client_api(node: Arc<dyn LocalNode>, settings: HttpSettings) -> Self {
-        Self::new(node, settings, false)
+        let listener_options = ListenerApiOptions::default();
+        Self::client_api_with_options(node, settings, listener_options, NodeApiOptions::default())
     }
 
     /// The API for clients, with optional behavior.
@@ -132,25 +152,22 @@ impl Service {
     pub fn client_api_with_options(
         node: Arc<dyn LocalNode>,
         settings: HttpSettings,
-        _listener_options: ListenerApiOptions,
-        _node_options: NodeApiOptions,
+        listener_options: ListenerApiOptions,
+        node_options: NodeApiOptions,
     ) -> Self {
-        Self::new(node, settings, false)
+        Self(Arc::new(HttpServer {
+            listener_options,
+            node_options,
+            ..HttpServer::new(node, settings)
+        }))
     }
 
     /// The API for requests that a follower sent to this node as the leader.
     #[must_use]
     pub fn follower_api(node: Arc<dyn LocalNode>, settings: HttpSettings) -> Self {
-        Self::new(node, settings, true)
-    }
-
-    fn new(node: Arc<dyn LocalNode>, settings: HttpSettings, from_follower: bool) -> Self {
         Self(Arc::new(HttpServer {
-            console_router: pages::router(settings.has_console),
-            node,
-            settings,
-            from_follower,
-            timers: TimerPool::default(),
+            from_follower: true,
+            ..HttpServer::new(node, settings)
         }))
     }
 
@@ -163,10 +180,16 @@ impl Service {
     ) -> Response<HttpResponseBody> {
         // The console checks the origin of its forms itself.
         let is_console = pages::is_console_path(request.uri().path());
-        if self.0.from_follower || is_console || !request.headers().contains_key(header::ORIGIN) {
-            return self.handle_without_cors(request, connection).await;
-        }
-        Box::pin(cross_origin::handle_cors_request(self, request, connection)).await
+        let ignores_origin = self.0.from_follower || is_console;
+        let mut response = if ignores_origin || !request.headers().contains_key(header::ORIGIN) {
+            self.handle_without_cors(request, connection).await
+        } else {
+            Box::pin(cross_origin::handle_cors_request(self, request, connection)).await
+        };
+        let custom_headers = &self.0.listener_options.custom_response_headers;
+        custom_headers.apply(&mut response, is_console);
+        self.0.node_options.set_headers(response.headers_mut());
+        response
     }
 
     /// Like [`Service::handle`], but ignores the `Origin` header.
@@ -180,6 +203,7 @@ impl Service {
         let started_at = Instant::now();
 
         let is_streamed = snapshot::may_be_streamed(request.uri().path())
+            && server.listener_options.chroot_namespace.is_none()
             && request::namespace(request.headers()).is_ok_and(|path| path.is_empty());
         let (max_duration, timers) = if is_streamed {
             // This deadline is much later than the others, so it must not share their timer pool.
@@ -246,6 +270,9 @@ impl Service {
             decision.set_headers(&mut response);
         }
         request_metrics().record_response(server.from_follower, response.status, &shared);
+        if let Some(level) = server.node_options.log_requests_level {
+            request_log::log_completed(level, &shared, response.status);
+        }
         response.into_http()
     }
 
@@ -268,21 +295,28 @@ impl Service {
         let must_drain = admit::must_drain_body(&head) && !body.is_end_stream();
         let mut unread_body = Some(body);
         let outcome = match cleaned_path {
-            Some(cleaned_path) => Ok(redirect(&cleaned_path, head.uri.query())),
-            None => match self
-                .0
-                .decode_head(head, connection, deadline, Arc::clone(&shared))
-            {
-                Ok(head) if head.is_streamed() => {
-                    let body = unread_body
-                        .take()
-                        .map_or_else(BodyStream::empty, BodyStream::new);
-                    return Box::pin(self.0.serve_snapshot(head, body, must_drain, connection))
-                        .await;
+            Some(cleaned_path) if ocsp_path::parse(&head.method, &head.uri).is_none() => {
+                Ok(redirect(&cleaned_path, head.uri.query()))
+            }
+            Some(_) | None => {
+                match self
+                    .0
+                    .decode_head(head, connection, deadline, Arc::clone(&shared))
+                {
+                    Ok(head) if head.is_streamed() => {
+                        let body = unread_body
+                            .take()
+                            .map_or_else(BodyStream::empty, BodyStream::new);
+                        return Box::pin(self.0.serve_snapshot(head, body, must_drain, connection))
+                            .await;
+                    }
+                    Ok(head) if self.0.listener_options.redacts() => {
+                        Box::pin(self.0.serve_redacted(head, &mut unread_body, connection)).await
+                    }
+                    Ok(head) => self.0.serve(head, &mut unread_body, connection).await,
+                    Err(error) => Err(error),
                 }
-                Ok(head) => self.0.serve(head, &mut unread_body, connection).await,
-                Err(error) => Err(error),
-            },
+            }
         };
 
         if must_drain && let Some(body) = unread_body {

@@ -1,6 +1,6 @@
 //! The optional behavior of a listener. All of it is off by default.
 
-use http::HeaderValue;
+use http::{HeaderMap, HeaderValue};
 
 use super::{ChrootNamespace, CustomResponseHeaders};
 
@@ -34,4 +34,16 @@ pub struct NodeApiOptions {
     pub log_requests_level: Option<tracing::Level>,
     /// As a follower, forward requests to the leader instead of executing them.
     pub disable_standby_reads: bool,
+}
+
+impl NodeApiOptions {
+    /// Adds the response headers that identify this node.
+    pub(super) fn set_headers(&self, headers: &mut HeaderMap) {
+        if let Some(hostname) = &self.hostname_header {
+            headers.insert("x-vault-hostname", hostname.clone());
+        }
+        if let Some(node_id) = &self.node_id_header {
+            headers.insert("x-vault-raft-node-id", node_id.clone());
+        }
+    }
 }

@@ -170,6 +170,12 @@ impl ConsoleApiClient {
         ))
     }
 
+    /// Whether the listener has `chroot_namespace`.
+    #[must_use]
+    pub fn is_confined(&self) -> bool {
+        self.service.0.listener_options.chroot_namespace.is_some()
+    }
+
     /// Milliseconds since the Unix epoch.
     #[must_use]
     pub fn now_ms(&self) -> u64 {

@@ -24,6 +24,7 @@ use crate::{
         hsm_outage,
         response::HttpResponse,
     },
+    ports::NodeRole,
     state::{core::Core, namespaces},
     sys::{
         self,
@@ -108,7 +109,25 @@ impl HttpServer {
             dispatch::enforce_rate_limit(&self.node, core, &request, endpoint).await?;
         }
 
-        // 6. Execute it as a read if possible, and otherwise as a write.
+        // 6. So does the listener's confinement to a namespace.
+        if let Some(chroot) = &self.listener_options.chroot_namespace {
+            let deadline = leader_wait_deadline(request.deadline);
+            if Box::pin(dispatch::leaves_namespace(
+                core,
+                &request,
+                chroot.path(),
+                deadline,
+            ))
+            .await?
+            {
+                let refusal = ApiError::permission_denied();
+                return self
+                    .execute(core, &request, DispatchMode::Reject(&refusal))
+                    .await;
+            }
+        }
+
+        // 7. Execute it as a read if possible, and otherwise as a write.
         let outcome = self
             .try_serve_as_read(core, &mut request, &body, endpoint)
             .await?;
@@ -246,6 +265,13 @@ impl HttpServer {
         endpoint: EndpointProperties,
         consistency: &ReadConsistency,
     ) -> bool {
+        if self.node_options.disable_standby_reads
+            && !consistency.stale
+            && self.node.role() != NodeRole::Leader
+            && !failover::is_node_local(request.operation, &request.path, &request.headers)
+        {
+            return false;
+        }
         // The token was used up or revoked by an earlier attempt of the request, so this attempt
         // only fetches the stored response, as a write does. A DR secondary is exempt, because its
         // admission sets `cached_token` for no request.

@@ -145,6 +145,7 @@ impl HttpServer {
     /// Whether to try executing the write here, and sending only its command to the leader.
     fn can_prepare_on_follower(&self, request: &ApiRequest, endpoint: EndpointProperties) -> bool {
         !self.from_follower
+            && !self.node_options.disable_standby_reads
             && !request.no_forwarding
             && endpoint.placement == Placement::AnyNode
             && matches!(self.node.role(), NodeRole::Follower { .. })
