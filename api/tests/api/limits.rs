@@ -452,7 +452,7 @@ async fn stale_reads_are_requested_and_marked() {
         ),
         (
             "no index",
-            vec![("x-vault-index", "e30=".to_owned())],
+            vec![stale.clone(), ("x-vault-index", "e30=".to_owned())],
             400,
             400,
         ),

@@ -17,6 +17,13 @@ use serde_json::Value;
 
 use crate::support::{Cluster, request};
 
+/// Top-level fields that Vault has and the recorded server lacks. `clients.rs` tests them.
+const NEWER_VAULT_FIELDS: [&str; 3] = [
+    "ha_connection_healthy",
+    "mount_type",
+    "removed_from_cluster",
+];
+
 #[tokio::test]
 async fn responses_match_vault() {
     let folder =
@@ -93,7 +100,13 @@ async fn replay(vector: &Value) -> Result<(), String> {
     if method == "HEAD" {
         return Ok(());
     }
-    same(&wanted["body"], &response.json(), "body")
+    let mut body = response.json();
+    if let Some(fields) = body.as_object_mut() {
+        fields.retain(|name, _| {
+            !NEWER_VAULT_FIELDS.contains(&name.as_str()) || wanted["body"].get(name).is_some()
+        });
+    }
+    same(&wanted["body"], &body, "body")
 }
 
 /// Where `got` is not what was recorded.

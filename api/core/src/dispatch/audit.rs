@@ -166,14 +166,21 @@ async fn log_response(
     trail: Option<&AuditTrail<'_>>,
     outcome: Result<RequestOutcome, ApiError>,
 ) -> Result<FinalResponse, ApiError> {
+    let mount_type = routed.target.map(|target| target.mount.kind.as_str());
+    let with_mount_type = |mut committed: FinalResponse| {
+        committed
+            .response
+            .add_mount_type(mount_type.unwrap_or_default());
+        Ok(committed)
+    };
     match outcome {
         Ok(RequestOutcome::Handled(mut response, final_response)) => {
             if let Some(trail) = trail {
                 Box::pin(wait_for_audit_record(routed, trail.log_response(&response))).await?;
             }
             let final_response = final_response.map_or_else(
-                || response.take_final_response(&routed.request.request_id),
-                Ok,
+                || response.take_final_response(&routed.request.request_id, mount_type),
+                with_mount_type,
             );
             // Emptied so that the drop wipes it faster: `zeroize` wipes a vector's elements byte by
             // byte, and its spare capacity as a block.
@@ -190,7 +197,7 @@ async fn log_response(
                 ))
                 .await?;
             }
-            Ok(final_response)
+            with_mount_type(final_response)
         }
         // The request is executed again, here or on the leader, and gets its response record then.
         // `Overtaken` is a write conflict.

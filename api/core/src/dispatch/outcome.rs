@@ -62,12 +62,17 @@ impl PipelineResponse {
     pub(super) fn take_final_response(
         &mut self,
         request_id: &RequestId,
+        mount_type: Option<&str>,
     ) -> Result<FinalResponse, ApiError> {
         let id = request_id.to_string();
         let rendered = if self.handler_response.refusal.is_some() || self.wrap_info.is_some() {
             self.render(&id)?
         } else {
-            response::HttpResponse::from_response_zero_copy(&mut self.handler_response, &id)?
+            response::HttpResponse::from_response_zero_copy(
+                &mut self.handler_response,
+                &id,
+                mount_type,
+            )?
         };
         Ok(FinalResponse {
             response: rendered,

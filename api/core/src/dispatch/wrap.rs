@@ -52,9 +52,10 @@ impl Execution<'_> {
             return Err(ApiError::bad_request("this response cannot be wrapped"));
         }
 
-        let rendered = response::HttpResponse::from_response(
+        let rendered = response::HttpResponse::from_mount_response(
             handler_response,
             &self.routed.request.request_id.to_string(),
+            Some(&self.target.mount.kind),
         )?;
         let accessor = match (&effects.issued_token, &handler_response.data) {
             (Some(issued), _) => issued.entry.accessor.clone(),

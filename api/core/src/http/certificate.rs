@@ -42,7 +42,8 @@ pub(super) fn client_certificates(
         return Ok(connection.certificates());
     }
     match headers.get(name) {
-        Some(value) if !value.is_empty() => decode(value),
+        // Apache sends `(null)` for a client without a certificate.
+        Some(value) if !value.is_empty() && value != "(null)" => decode(value),
         Some(_) | None => Ok(Certificates::default()),
     }
 }
@@ -72,30 +73,59 @@ fn malformed_error() -> ApiError {
     ApiError::BadRequest("failed to parse the client certificate".to_owned())
 }
 
-/// Decodes the formats that load balancers use: PEM, DER in base64, between colons (RFC 9440),
-/// several separated by commas, and all of these percent-encoded.
+/// Decodes the formats that load balancers use: PEM, DER or PEM in base64, between colons (RFC
+/// 9440), several separated by commas, all of these percent-encoded, and Envoy's.
 fn decode(value: &HeaderValue) -> Result<Certificates, ApiError> {
     let text = value.to_str().map_err(|_| malformed_error())?;
     if text.len() > MAX_CHAIN_BYTES {
         return Err(malformed_error());
     }
+    let text = if text.starts_with("By=") || text.starts_with("Hash=") {
+        envoy_chain(text).ok_or_else(malformed_error)?
+    } else {
+        text
+    };
     // `+` is not decoded as a space: it belongs to base64.
     let text = percent_encoding::percent_decode_str(text);
     let text = text.decode_utf8().map_err(|_| malformed_error())?;
     if text.contains("-----BEGIN") {
         // Line breaks may have become spaces, which the reader ignores.
-        let chain = pem::certificates(&text.replace(',', "\n")).map_err(|_| malformed_error())?;
-        return Ok(chain
-            .iter()
-            .map(|certificate| certificate.to_vec())
-            .collect());
+        return decode_pem(&text.replace(',', "\n")).map(Into::into);
     }
-    let decode = |certificate: &str| {
-        let certificate: String = certificate.split_whitespace().collect();
-        let der = encoding::base64(certificate.trim_matches(':')).map_err(|_| malformed_error())?;
-        Ok(der.to_vec())
-    };
-    text.split(',').map(decode).collect()
+    let mut chain = Vec::new();
+    for encoded in text.split(',') {
+        let encoded: String = encoded.split_whitespace().collect();
+        let bytes = encoding::base64(encoded.trim_matches(':')).map_err(|_| malformed_error())?;
+        // Only at the start: a DER certificate could carry another one's PEM in a field.
+        if bytes.trim_ascii_start().starts_with(b"-----BEGIN") {
+            chain.extend(decode_pem(&String::from_utf8_lossy(&bytes))?);
+        } else {
+            chain.push(bytes.to_vec());
+        }
+    }
+    Ok(chain.into())
+}
+
+fn decode_pem(text: &str) -> Result<Vec<Vec<u8>>, ApiError> {
+    let chain = pem::certificates(text).map_err(|_| malformed_error())?;
+    Ok(chain.iter().map(|der| der.to_vec()).collect())
+}
+
+/// The `Chain` or `Cert` of Envoy's `x-forwarded-client-cert`. It must directly follow `Hash`,
+/// because the later fields have text that the client has chosen. A header with the elements of
+/// several proxies is refused, because the client may have written the first.
+fn envoy_chain(text: &str) -> Option<&str> {
+    let (_, rest) = text.split_once("Hash=")?;
+    if rest.contains("Hash=") {
+        return None;
+    }
+    let values = rest.split(';').skip(1).map_while(|field| {
+        let value = field
+            .strip_prefix("Cert=")
+            .or_else(|| field.strip_prefix("Chain="))?;
+        value.strip_prefix('"')?.strip_suffix('"')
+    });
+    values.last()
 }
 
 #[cfg(test)]
@@ -123,6 +153,20 @@ mod tests {
             ("AAEC%2F%2B8%3D", 1),
             (":AAEC/+8=:", 1),
             ("AAEC/+8=,AAEC/+8=", 2),
+            (&BASE64.encode(PEM.repeat(2)), 2),
+            (
+                &format!(r#"By=a;Hash=0;Cert="{escaped}";Subject="O=a,CN=b""#),
+                1,
+            ),
+            (
+                &format!(r#"Hash=0;Cert="{escaped}";Chain="{escaped}{escaped}""#),
+                2,
+            ),
+            (&format!(r#"Hash=0;URI=a;Cert="{escaped}""#), 0),
+            (
+                &format!(r#"Hash=0;Cert="{escaped}";URI=a,Hash=1;Cert="{escaped}""#),
+                0,
+            ),
             ("AAEC/+8", 0),
             ("-----BEGIN CERTIFICATE-----", 0),
         ] {
@@ -144,6 +188,7 @@ mod tests {
             ("10.0.0.0/8", None, "AAEC/+8=", "own"),
             ("10.0.0.0/8", Some(&header), "AAEC/+8=", "forwarded"),
             ("10.0.0.0/8", Some(&header), "", "none"),
+            ("10.0.0.0/8", Some(&header), "(null)", "none"),
             ("10.0.0.8/32", Some(&header), "AAEC/+8=", "own"),
         ] {
             let forwarded = ForwardedFor {

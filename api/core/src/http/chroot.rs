@@ -3,7 +3,7 @@
 //! Invariant: the node that has the client's connection enforces it alone. The leader gets an
 //! ordinary request with a namespace header, so its release and configuration do not matter.
 
-use http::{HeaderMap, HeaderValue, header};
+use http::{HeaderMap, HeaderValue};
 use strongroom_kit::Operation;
 
 use super::request;
@@ -53,8 +53,6 @@ impl ChrootNamespace {
         let full_path = [self.path(), &request::namespace(headers)?].concat();
         let value = HeaderValue::try_from(full_path).map_err(|_| namespaces::not_found())?;
         headers.insert(request::NAMESPACE, value);
-        // A header that `Connection` names may be dropped on the way to the leader.
-        headers.remove(header::CONNECTION);
         Ok(())
     }
 }

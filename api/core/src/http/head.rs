@@ -5,7 +5,7 @@
 use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
-use http::{HeaderMap, request::Parts};
+use http::{HeaderMap, Method, Uri, request::Parts};
 use strongroom_kit::{Operation, Placement, RequestFields, time::UnixMillis};
 use uuid::Uuid;
 use zeroize::Zeroizing;
@@ -23,7 +23,7 @@ use crate::{
     },
     ports::RequestId,
     state::core::Core,
-    sys,
+    sys::{self, diagnostics::metrics},
 };
 
 const NO_FORWARDING: &str = "x-vault-no-request-forwarding";
@@ -73,8 +73,7 @@ impl HttpServer {
         let token = request::client_token(&headers);
         self.apply_listener_options(&mut headers, token.as_deref())?;
 
-        let mut path = request::parse_path(&parts.uri)
-            .or_else(|error| ocsp_path::parse(&parts.method, &parts.uri).ok_or(error))?;
+        let mut path = self.decode_path(&parts.method, &parts.uri)?;
         let query = request::parse_query(&parts.uri);
         let operation = request::parse_operation(&parts.method, &headers, &query)?;
 
@@ -103,6 +102,9 @@ impl HttpServer {
         if !namespace.is_empty() {
             path.insert_str(0, &namespace);
         }
+        if self.listener_options.metrics_only && (path != metrics::PATH || wants_help) {
+            return Err(sys::unsupported_path_error());
+        }
 
         let listener_setting = (!from_follower).then_some(self.settings.shares_suffice);
         let accepts_shares_without_token = sys::seal::shares::resolve_unauthenticated_access(
@@ -130,6 +132,15 @@ impl HttpServer {
             shared,
             accepts_shares_without_token,
         })
+    }
+
+    fn decode_path(&self, method: &Method, uri: &Uri) -> Result<String, ApiError> {
+        if let Some(metrics_path) = &self.listener_options.metrics_path
+            && metrics_path == uri.path()
+        {
+            return Ok(metrics::PATH.to_owned());
+        }
+        request::parse_path(uri).or_else(|error| ocsp_path::parse(method, uri).ok_or(error))
     }
 
     fn apply_listener_options(

@@ -286,6 +286,7 @@ impl Service {
         let cleaned_path = clean_path(request.uri().path());
         if cleaned_path.is_none()
             && !self.0.from_follower
+            && !self.0.listener_options.metrics_only
             && pages::is_console_path(request.uri().path())
         {
             return Box::pin(pages::serve_page(self, request, connection)).await;

@@ -20,6 +20,10 @@ pub struct ListenerApiOptions {
     pub custom_response_headers: CustomResponseHeaders,
     /// Longest token, bytes. Without it, only the limit on a request's whole head applies.
     pub max_token_header_size: Option<usize>,
+    /// Serve nothing but the metrics.
+    pub metrics_only: bool,
+    /// Another URL path for `/v1/sys/metrics`, such as `/metrics`.
+    pub metrics_path: Option<String>,
 }
 
 /// The optional top-level settings, which apply to all listeners of a node.

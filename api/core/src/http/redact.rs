@@ -25,7 +25,7 @@ use crate::{
         error::{ApiError, HttpErrorMapping as _, Recipient, is_unauthenticated},
         response::HttpResponse,
     },
-    state::token::WRAPPING_POLICY,
+    state::response_wrapping::is_wrapping_token,
     sys::diagnostics::metrics,
 };
 
@@ -118,9 +118,7 @@ impl HttpServer {
         let check = slot.run_until_evicted(async {
             let cached = core.tokens().lookup(core.storage(), token).await.ok()??;
             let entry = &cached.entry;
-            if !entry.allows_address(client)
-                || entry.policies.iter().any(|name| name == WRAPPING_POLICY)
-            {
+            if !entry.allows_address(client) || is_wrapping_token(entry) {
                 return None;
             }
             core.effective_policies(&cached, self.node.now_ms())

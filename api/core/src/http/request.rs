@@ -30,6 +30,9 @@ const MAX_UNCOUNTED_KIB: usize = 16;
 /// `serde_json` parses an object whose first field has this name as a number. A secret with such a
 /// field would be changed, or could not be parsed again once it is stored.
 const RESERVED_NAME: &str = "$serde_json::private::Number";
+/// `v1:` in base64, with which Vault Enterprise's `X-Vault-Index` begins. Clients keep sending their
+/// last one after a cut-over.
+const ENTERPRISE_INDEX_PREFIX: &str = "djE6";
 /// Longest path, bytes.
 const MAX_PATH_BYTES: usize = 8 << 10;
 /// Identifies the request through forwarding and retries; a client may set it for its own retries.
@@ -112,7 +115,9 @@ fn has_list_parameter(query: &[(String, String)]) -> Result<bool, ApiError> {
 fn require_merge_patch(headers: &HeaderMap) -> Result<Operation, ApiError> {
     match media_type(headers) {
         None => Err(ApiError::BadRequest("mime: no media type".to_owned())),
-        Some("application/merge-patch+json") => Ok(Operation::Patch),
+        Some(name) if name.eq_ignore_ascii_case("application/merge-patch+json") => {
+            Ok(Operation::Patch)
+        }
         Some(_) => Err(ApiError::UnsupportedMediaType),
     }
 }
@@ -202,8 +207,9 @@ pub(crate) fn parse_body(
     // Editors on Windows begin a file with a byte order mark, which RFC 8259 §8.1 lets a parser
     // ignore.
     let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
-    let is_form =
-        media_type(headers) == Some("application/x-www-form-urlencoded") && !form::is_json(body);
+    let is_form = media_type(headers)
+        .is_some_and(|name| name.eq_ignore_ascii_case("application/x-www-form-urlencoded"))
+        && !form::is_json(body);
     let kib = if is_form {
         bounds.limits.check_form(body, bounds.has_token)?
     } else {
@@ -360,10 +366,6 @@ pub(crate) fn read_consistency(headers: &HeaderMap) -> Result<ReadConsistency, A
     };
     let decode_error = |name: &str| ApiError::BadRequest(format!("failed to decode \"{name}\""));
 
-    let index = match header_text("x-vault-index") {
-        "" => None,
-        index => Some(parse_vault_index(index).ok_or_else(|| decode_error("X-Vault-Index"))?),
-    };
     let when_behind = match header_text("x-vault-inconsistent") {
         "" | "await-state" => LagBehavior::Wait,
         "fail" => LagBehavior::Fail,
@@ -375,6 +377,19 @@ pub(crate) fn read_consistency(headers: &HeaderMap) -> Result<ReadConsistency, A
         "stale" => true,
         _ => return Err(decode_error("X-Strongroom-Consistency")),
     };
+
+    let mut index = None;
+    if !header_text("x-vault-index").is_empty() {
+        let values = headers.get_all("x-vault-index").iter();
+        let mut texts = values.map(|value| value.to_str().unwrap_or("?").trim());
+        if let Some(text) = texts.find(|text| !text.starts_with(ENTERPRISE_INDEX_PREFIX)) {
+            index = parse_vault_index(text);
+            // Only a stale read depends on the index.
+            if index.is_none() && stale {
+                return Err(decode_error("X-Vault-Index"));
+            }
+        }
+    }
 
     Ok(ReadConsistency {
         stale,
@@ -754,9 +769,13 @@ mod tests {
         for (name, value, want) in [
             ("x-vault-request", "true", Some(ReadConsistency::default())),
             ("x-vault-index", "", Some(ReadConsistency::default())),
-            ("x-vault-index", "zz", None),
-            ("x-vault-index", "e30=", None),
-            ("x-vault-index", word.as_str(), None),
+            ("x-vault-index", "zz", Some(ReadConsistency::default())),
+            ("x-vault-index", "e30=", Some(ReadConsistency::default())),
+            (
+                "x-vault-index",
+                word.as_str(),
+                Some(ReadConsistency::default()),
+            ),
             ("x-vault-index", text.as_str(), Some(at(3))),
             ("x-vault-index", number.as_str(), Some(at(3))),
             (

@@ -28,15 +28,20 @@ pub(crate) fn client_token(headers: &HeaderMap) -> Option<Zeroizing<String>> {
     let vault_token = first_header(headers, "x-vault-token")
         .and_then(|value| value.to_str().ok())
         .filter(|value| !value.is_empty());
+    // A proxy may have added a header with another scheme.
     let bearer = || {
-        let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
-        let (scheme, token) = value.split_once(' ')?;
-        if !scheme.eq_ignore_ascii_case("bearer") {
-            return None;
-        }
-        Some(token.trim()).filter(|token| !token.is_empty())
+        headers
+            .get_all(header::AUTHORIZATION)
+            .iter()
+            .find_map(bearer_token)
     };
     vault_token
         .or_else(bearer)
         .map(|token| Zeroizing::new(token.to_owned()))
+}
+
+fn bearer_token(authorization: &HeaderValue) -> Option<&str> {
+    let (scheme, token) = authorization.to_str().ok()?.split_once(' ')?;
+    let token = token.trim();
+    (scheme.eq_ignore_ascii_case("bearer") && !token.is_empty()).then_some(token)
 }

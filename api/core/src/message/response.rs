@@ -46,6 +46,9 @@ const DATA_ONLY_ENVELOPE: [&[u8]; 3] = [
     br#"","lease_id":"","renewable":false,"lease_duration":0,"data":"#,
     b",\"wrap_info\":null,\"warnings\":null,\"auth\":null}\n",
 ];
+/// The end of an envelope, around the mount's type. No supported type needs escaping.
+const MOUNT_TYPE_OPENING: &[u8] = br#","mount_type":""#;
+const MOUNT_TYPE_CLOSING: &[u8] = b"\"}\n";
 /// From this size on, copying the data costs more than sending the body in parts.
 const ZERO_COPY_MIN_BYTES: usize = 8 << 10;
 const REQUEST_ID_LEN: usize = uuid::fmt::Hyphenated::LENGTH;
@@ -62,7 +65,8 @@ pub(crate) fn to_json_object(value: &impl Serialize) -> Result<Map<String, Value
 
 /// The envelope's own fields. A field of `data` that is repeated at the top level must not replace
 /// one of them.
-const ENVELOPE_FIELDS: [&str; 8] = [
+const ENVELOPE_FIELDS: [&str; 9] = [
+    "mount_type",
     field_names::REQUEST_ID,
     field_names::LEASE_ID,
     field_names::RENEWABLE,
@@ -152,6 +156,15 @@ impl HttpResponse {
         response: &kit::Response,
         request_id: &str,
     ) -> Result<Self, ApiError> {
+        Self::from_mount_response(response, request_id, None)
+    }
+
+    /// Like [`Self::from_response`], with `mount_type` in the envelope.
+    pub(crate) fn from_mount_response(
+        response: &kit::Response,
+        request_id: &str,
+        mount_type: Option<&str>,
+    ) -> Result<Self, ApiError> {
         let is_empty = response.data.is_none()
             && response.auth.is_none()
             && response.warnings.is_empty()
@@ -167,7 +180,7 @@ impl HttpResponse {
                     .set_header(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
                 zeroizing_bytes(data.to_vec())
             }
-            _ => zeroizing_bytes(encode_envelope(response, request_id, None)?.0),
+            _ => zeroizing_bytes(encode_envelope(response, request_id, None, mount_type)?.0),
         };
         Ok(http_response)
     }
@@ -177,15 +190,16 @@ impl HttpResponse {
     pub(crate) fn from_response_zero_copy(
         response: &mut kit::Response,
         request_id: &str,
+        mount_type: Option<&str>,
     ) -> Result<Self, ApiError> {
         let is_long = |data: &&mut ZeroizingVec| {
             data.len() >= ZERO_COPY_MIN_BYTES && response.envelope == Envelope::Usual
         };
         let Some(data) = response.data.as_mut().filter(is_long).map(mem::take) else {
-            return Self::from_response(response, request_id);
+            return Self::from_mount_response(response, request_id, mount_type);
         };
         let mut http_response = Self::from_status_and_headers(response, StatusCode::OK)?;
-        let (envelope, data_offset) = encode_envelope(response, request_id, None)?;
+        let (envelope, data_offset) = encode_envelope(response, request_id, None, mount_type)?;
         let mut before = Bytes::from(envelope);
         let after = before.split_off(data_offset);
         let parts = [before, Bytes::from_owner(ZeroizingBody(data)), after];
@@ -217,8 +231,9 @@ impl HttpResponse {
     /// Renders the response that is returned in place of a wrapped one.
     pub(crate) fn from_wrap_info(wrap_info: &WrapInfo) -> Result<Self, ApiError> {
         let mut http_response = Self::empty(StatusCode::OK);
-        http_response.body =
-            zeroizing_bytes(encode_envelope(&kit::Response::default(), "", Some(wrap_info))?.0);
+        http_response.body = zeroizing_bytes(
+            encode_envelope(&kit::Response::default(), "", Some(wrap_info), None)?.0,
+        );
         Ok(http_response)
     }
 
@@ -304,6 +319,24 @@ impl HttpResponse {
         Ok(response)
     }
 
+    /// Adds `mount_type` to an envelope that lacks it. A committed response is stored without, so
+    /// that it matches [`DATA_ONLY_ENVELOPE`], which all releases share.
+    pub(crate) fn add_mount_type(&mut self, mount_type: &str) {
+        let [opening, ..] = DATA_ONLY_ENVELOPE;
+        if self.body.starts_with(opening)
+            && !self.body.ends_with(MOUNT_TYPE_CLOSING)
+            && let Some(fields) = self.body.strip_suffix(b"}\n")
+        {
+            let parts = [
+                fields,
+                MOUNT_TYPE_OPENING,
+                mount_type.as_bytes(),
+                MOUNT_TYPE_CLOSING,
+            ];
+            self.body = zeroizing_bytes(parts.concat());
+        }
+    }
+
     pub(crate) fn set_header(&mut self, name: HeaderName, value: HeaderValue) {
         self.headers.insert(name, value);
     }
@@ -335,6 +368,7 @@ fn encode_envelope(
     response: &kit::Response,
     request_id: &str,
     wrap_info: Option<&WrapInfo>,
+    mount_type: Option<&str>,
 ) -> Result<(Vec<u8>, usize), ApiError> {
     let null: &[u8] = b"null";
     let data = response.data.as_ref().map_or(null, |data| data.as_slice());
@@ -350,7 +384,7 @@ fn encode_envelope(
         .map_or(null, |warnings| warnings.as_slice());
 
     let mut body = Vec::with_capacity(
-        data.len() + auth.len() + warnings.len() + wrap_info.len() + response.lease_id.len() + 192,
+        data.len() + auth.len() + warnings.len() + wrap_info.len() + response.lease_id.len() + 224,
     );
     body.push(b'{');
     if response.envelope == Envelope::AlsoAtTop {
@@ -398,7 +432,14 @@ fn encode_envelope(
         body.push(b',');
         push_field(&mut body, name, value);
     }
-    body.extend_from_slice(b"}\n");
+    match mount_type {
+        Some(name) => {
+            for part in [MOUNT_TYPE_OPENING, name.as_bytes(), MOUNT_TYPE_CLOSING] {
+                body.extend_from_slice(part);
+            }
+        }
+        None => body.extend_from_slice(b"}\n"),
+    }
     Ok((body, data_end))
 }
 
@@ -523,7 +564,7 @@ mod tests {
                     .with_warning("w")
             };
             let want = HttpResponse::from_response(&response, "id").unwrap();
-            let (head, body) = HttpResponse::from_response_zero_copy(&mut response, "id")
+            let (head, body) = HttpResponse::from_response_zero_copy(&mut response, "id", None)
                 .unwrap()
                 .into_http()
                 .into_parts();
@@ -579,7 +620,8 @@ mod tests {
             auth: Some(Zeroizing::new(b"{}".to_vec())),
             ..kit::Response::default()
         };
-        let (encoded, _) = encode_envelope(&response, "id", Some(&WrapInfo::default())).unwrap();
+        let (encoded, _) =
+            encode_envelope(&response, "id", Some(&WrapInfo::default()), None).unwrap();
         let fields: Map<String, Value> = serde_json::from_slice(&encoded).unwrap();
         let ResponseEnvelope {
             lease_id,

@@ -37,13 +37,13 @@ const UNSEAL_TRIAL_TIMEOUT: Duration = Duration::from_secs(15);
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use strongroom_kit::Operation::Read;
     vec![
-        read("nodes",                      read_all_nodes,    "Returns the health report of every node")
+        read("nodes",                       read_all_nodes,    "Returns the health report of every node")
             .vault_equivalents("n", &[(Read, "storage/raft/autopilot/state")]),
-        read("nodes/{name}",               read_node,         "Returns the health report of one node")
+        read("nodes/{+name}",               read_node,         "Returns the health report of one node")
             .vault_equivalents("n", &[(Read, "storage/raft/autopilot/state")]),
-        read("nodes/{name}/unseal-trial",  read_unseal_trial, "Tests whether a node could auto-unseal if it were restarted")
+        read("nodes/{+name}/unseal-trial",  read_unseal_trial, "Tests whether a node could auto-unseal if it were restarted")
             .vault_equivalents("n", &[(Read, "storage/raft/autopilot/state")]),
-        read("nodes/{name}/restart-check", restart_check,     "Checks whether it is safe to restart or drain a node, and returns an error with the reasons if it is not")
+        read("nodes/{+name}/restart-check", restart_check,     "Checks whether it is safe to restart or drain a node, and returns an error with the reasons if it is not")
             .vault_equivalents("n", &[(Read, "storage/raft/autopilot/state")]),
     ]
 }

@@ -591,12 +591,12 @@ async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Respon
         "server_time_utc": node.now_ms() / 1000,
         "version": VERSION,
         "enterprise": false,
+        "removed_from_cluster": status.removed_from_cluster,
         "echo_duration_ms": 0,
         "clock_skew_ms": 0,
         "replication_primary_canary_age_ms": 0,
     }))?;
     for (name, is_set) in [
-        ("removed_from_cluster", status.removed_from_cluster),
         ("storage_damaged", is_damaged),
         ("seal_proof_failed", has_failed_proof),
         ("audit_failing", is_audit_failing),
@@ -606,8 +606,8 @@ async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Respon
             body.insert(name.to_owned(), true.into());
         }
     }
-    if has_no_leader {
-        body.insert("ha_connection_healthy".to_owned(), false.into());
+    if has_no_leader || (standby && status.initialized && !status.sealed) {
+        body.insert("ha_connection_healthy".to_owned(), (!has_no_leader).into());
     }
     if let (Some(name), Some(id)) = (status.cluster_name, status.cluster_id) {
         body.insert("cluster_name".to_owned(), name.into());
