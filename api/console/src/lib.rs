@@ -135,7 +135,7 @@ pub fn router() -> Router {
         .route("/ui/cluster/upgrade", get(cluster::show_upgrade))
         .route("/ui/cluster/snapshots", get(cluster::show_snapshots))
         .route(
-            "/ui/cluster/nodes/{name}",
+            "/ui/cluster/nodes/{*name}",
             get(cluster::show_node).post(cluster::change_node),
         )
         .route("/ui/vault/auth/{*path}", get(oidc::handle_callback))

@@ -128,6 +128,10 @@ impl ConsoleApi for ConsoleApiAdapter {
         self.0.now_ms()
     }
 
+    fn is_in_root_namespace(&self) -> bool {
+        !self.0.is_confined()
+    }
+
     fn stores_sessions(&self) -> bool {
         self.0.is_active(Feature::ConsoleSessions)
     }

@@ -182,7 +182,8 @@ pub(crate) async fn handle_get(
     cx: Cx<'_>,
     OcspRequestPath { request }: OcspRequestPath,
 ) -> Result<Response, Failure> {
-    match encoding::base64(&request) {
+    // The server converts a request that contains `//` to the URL-safe alphabet.
+    match encoding::base64(&request).or_else(|_| encoding::base64_url(&request)) {
         Ok(der) => respond(cx, &der).await,
         Err(_) => OcspErrorStatus::Malformed.to_response(),
     }

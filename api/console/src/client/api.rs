@@ -33,6 +33,10 @@ pub trait ConsoleApi: Send + Sync + 'static {
     fn namespace(&self) -> &str {
         ""
     }
+    /// Whether requests go to the root namespace. On a listener with `chroot_namespace`, none does.
+    fn is_in_root_namespace(&self) -> bool {
+        self.namespace().is_empty()
+    }
 }
 
 /// The API handle that every request must have among its extensions.

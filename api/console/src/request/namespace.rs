@@ -103,6 +103,10 @@ impl ConsoleApi for NamespacedConsoleApi {
     fn namespace(&self) -> &str {
         &self.namespace
     }
+
+    fn is_in_root_namespace(&self) -> bool {
+        self.namespace.is_empty() && self.api.is_in_root_namespace()
+    }
 }
 
 /// The label that shows the current namespace.

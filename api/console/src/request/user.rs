@@ -378,7 +378,7 @@ impl ConsoleUser {
             NavigationArea::Secrets => true,
             NavigationArea::Access => self.preloaded_capabilities.allows_any(&ACCESS_AREA_PATHS),
             NavigationArea::Cluster => {
-                self.api.namespace().is_empty()
+                self.api.is_in_root_namespace()
                     && (self.preloaded_capabilities.allows_any(&CLUSTER_AREA_PATHS)
                         || self
                             .preloaded_capabilities

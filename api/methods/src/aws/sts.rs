@@ -175,7 +175,7 @@ fn validate_headers<'a>(
     require(
         headers
             .get("content-type")
-            .is_none_or(|content_type| content_type.starts_with(FORM)),
+            .is_none_or(|content_type| content_type.to_ascii_lowercase().starts_with(FORM)),
         "the Content-Type of the signed request must be application/x-www-form-urlencoded",
     )?;
 

@@ -118,7 +118,7 @@ async fn check_cluster_port(url: &str, tls: &ClientTlsSettings) -> (CheckStatus,
     let Some((_, address)) = address.and_then(|address| address.split_once("://")) else {
         return (
             CheckStatus::Warn,
-            "it is unsealed, but has no leader".to_owned(),
+            "it is unsealed, but has no leader or redacts its address".to_owned(),
         );
     };
     let connected = tokio::time::timeout(TIMEOUT, TcpStream::connect(address)).await;

@@ -11,7 +11,7 @@
 //! 1. A joint configuration (the first of the two steps of a membership change) is completed, such
 //!    as one that a former leader left behind.
 //! 2. If several nodes have the same name, the highest Raft ID is the current one: an older learner
-//!    with that name is dropped.
+//!    with that name is dropped. So is a silent one whose host and address a newer node has.
 //! 3. A voter that is marked as a non-voter is demoted.
 //! 4. Nodes of a new version replace voters of an old one when there are enough of them
 //!    ([`upgrade`]).
@@ -137,7 +137,7 @@ pub(crate) struct AutopilotView {
 pub(crate) enum AutopilotAction {
     /// Complete a membership change: leave the joint configuration for the new set of voters.
     FinishJointConsensus,
-    /// Remove a learner that a newer node with the same name has replaced.
+    /// Remove a learner that a newer node has replaced.
     DropLearner(u64),
     /// Promote a learner and remove the voters that it replaces.
     Promote { id: u64, replaces: Vec<u64> },
@@ -257,11 +257,26 @@ impl AutopilotView {
         self.learners().find(|id| {
             let learner_name = self.peer_info(*id).map(|info| &info.name);
             *id != self.leader
-                && self
-                    .membership
-                    .nodes()
-                    .any(|(other, info)| other > id && Some(&info.name) == learner_name)
+                && self.membership.nodes().any(|(other, info)| {
+                    other > id
+                        && (Some(&info.name) == learner_name
+                            || self.has_taken_place_of(*other, *id))
+                })
         })
+    }
+
+    /// Whether `new` responds where `old` used to run, as when a node without `node_id` has lost its
+    /// disk. The address alone is no proof: Kubernetes gives a stopped pod's address to another.
+    fn has_taken_place_of(&self, new: u64, old: u64) -> bool {
+        let (Some(new_info), Some(old_info)) = (self.peer_info(new), self.peer_info(old)) else {
+            return false;
+        };
+        !old_info.hostname.is_empty()
+            && old_info.hostname == new_info.hostname
+            && old_info.cluster_addr == new_info.cluster_addr
+            && self.is_responsive(new)
+            && !self.is_responsive(old)
+            && self.time_since_contact(old) > self.settings().last_contact_threshold
     }
 
     fn demote_voter_marked_non_voter(&self) -> Option<AutopilotAction> {

@@ -876,3 +876,26 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_silent_learner_is_dropped_if_a_newer_node_has_its_host_and_address() {
+    let on = |mut node: Node, hostname: &str, address: &str| {
+        node.info.hostname = hostname.to_owned();
+        node.info.cluster_addr = address.to_owned();
+        node
+    };
+    for (hostname, address, silence, is_dropped) in [
+        ("h", "a:1", LONG, true),
+        ("h", "a:1", FRESH * 2, false),
+        ("h", "a:2", LONG, false),
+        ("other", "a:1", LONG, false),
+    ] {
+        let old = on(node(3, "old").silent_for(silence), "h", "a:1");
+        let new = on(node(4, "new"), hostname, address);
+        let action = planned(&[&[1, 2, 4]], &[node(1, "a"), node(2, "b"), old, new]);
+        assert_eq!(
+            action,
+            is_dropped.then_some(AutopilotAction::DropLearner(3))
+        );
+    }
+}

@@ -90,7 +90,7 @@ impl EngineSpec {
 
         // The exception is `sys`, which has more endpoints in the root namespace.
         let is_namespace_sys =
-            mount.trim_end_matches('/') == "sys" && !user.api.namespace().is_empty();
+            mount.trim_end_matches('/') == "sys" && !user.api.is_in_root_namespace();
         let mount_type = if is_namespace_sys {
             "ns_system"
         } else {

@@ -67,7 +67,7 @@ pub(crate) async fn render_login_page(
                 dl.properties {
                     dt { "State" }
                     dd { @if status.sealed { b.error { "Sealed" } } @else { "Unsealed" } }
-                    dt { "Version" } dd { (status.version) }
+                    @if !status.version.is_empty() { dt { "Version" } dd { (status.version) } }
                 }
                 (page::warnings(&response.body))
             }

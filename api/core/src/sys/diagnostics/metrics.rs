@@ -82,7 +82,8 @@ pub(crate) fn metrics_response(
 fn negotiate_format(requested: &str, accept: Option<&HeaderValue>) -> Option<MetricsFormat> {
     let accept = accept
         .and_then(|value| value.to_str().ok())
-        .unwrap_or_default();
+        .unwrap_or_default()
+        .to_ascii_lowercase();
     match requested {
         "prometheus" => Some(MetricsFormat::Prometheus),
         "" if accept.starts_with("application/openmetrics-text")
@@ -114,6 +115,7 @@ mod tests {
                 Some("application/openmetrics-text;version=1.0.0,*/*"),
                 Some(Prometheus),
             ),
+            (None, Some("Prometheus/Telemetry"), Some(Prometheus)),
             (None, Some("application/json"), Some(Json)),
         ] {
             let accept = accept.map(HeaderValue::from_static);
