@@ -24,6 +24,10 @@ TERRAFORM_PROVIDER_VERSION=5.9.0
 KUBERNETES_VERSION=1.34
 SEAWEEDFS_VERSION=4.18
 ACTIONLINT_VERSION=1.7.12
+SOPS_VERSION=3.13.1
+COSIGN_VERSION=3.0.4
+OPENTOFU_VERSION=1.11.5
+NOMAD_VERSION=1.11.3
 # Oldest compiler that builds the workspace; the same as `rust-version` in Cargo.toml.
 RUST_MINIMUM=1.90
 # The one that is installed where there is none: the lints are those of this version.
@@ -241,28 +245,28 @@ ensure_actionlint() {
   micromamba create -q -y -p "$prefix" -c conda-forge "actionlint=$ACTIONLINT_VERSION" >&2
 }
 
-# Exports $STRONGROOM_TEST_VAULT, the path of real Vault: the one that is set already, or conda-forge's. Fails if there is neither.
-ensure_vault() {
-  local prefix=$STRONGROOM_TOOLS/vault-$VAULT_VERSION
-  [ -z "${STRONGROOM_TEST_VAULT:-}" ] || return 0
-  if [ ! -x "$prefix/bin/vault" ]; then
+# ensure_test_program PROGRAM PACKAGE VERSION: exports $STRONGROOM_TEST_<PROGRAM>, the program's path: the one that is set already, or
+# conda-forge's. Fails if there is neither.
+ensure_test_program() {
+  local variable=STRONGROOM_TEST_${1^^} prefix=$STRONGROOM_TOOLS/$2-$3
+  [ -z "${!variable:-}" ] || return 0
+  if [ ! -x "$prefix/bin/$1" ]; then
     command -v micromamba >/dev/null || return 1
-    say "installing Vault $VAULT_VERSION into $prefix"
-    micromamba create -q -y -p "$prefix" -c conda-forge "vault=$VAULT_VERSION" >&2 || return 1
+    say "installing $2 $3 into $prefix"
+    micromamba create -q -y -p "$prefix" -c conda-forge "$2=$3" >&2 || return 1
   fi
-  export STRONGROOM_TEST_VAULT=$prefix/bin/vault
+  export "$variable=$prefix/bin/$1"
 }
 
-# Exports $STRONGROOM_TEST_WEED, the path of SeaweedFS: the one that is set already, or conda-forge's. Fails if there is neither.
-ensure_seaweedfs() {
-  local prefix=$STRONGROOM_TOOLS/seaweedfs-$SEAWEEDFS_VERSION
-  [ -z "${STRONGROOM_TEST_WEED:-}" ] || return 0
-  if [ ! -x "$prefix/bin/weed" ]; then
-    command -v micromamba >/dev/null || return 1
-    say "installing SeaweedFS $SEAWEEDFS_VERSION into $prefix"
-    micromamba create -q -y -p "$prefix" -c conda-forge "seaweedfs=$SEAWEEDFS_VERSION" >&2 || return 1
-  fi
-  export STRONGROOM_TEST_WEED=$prefix/bin/weed
+ensure_vault() { ensure_test_program vault vault "$VAULT_VERSION"; }
+ensure_seaweedfs() { ensure_test_program weed seaweedfs "$SEAWEEDFS_VERSION"; }
+
+# The test of a program that cannot be installed is skipped.
+ensure_third_party_clients() {
+  ensure_test_program sops go-sops "$SOPS_VERSION" || true
+  ensure_test_program cosign cosign "$COSIGN_VERSION" || true
+  ensure_test_program tofu opentofu "$OPENTOFU_VERSION" || true
+  ensure_test_program nomad nomad "$NOMAD_VERSION" || true
 }
 
 # Exports $STRONGROOM_TEST_TERRAFORM, a prefix with bin/terraform and a filesystem mirror of its Vault provider in plugins/: the one that is set

@@ -78,7 +78,7 @@ STAGES = (
     Stage("fips", RUST, "the FIPS build: Clippy, known answers, and clusters shared with the default build", BUILD, tier="full", alone=True),
     Stage("peers-full", CLIENTS, "the slowest tests with other servers, and migrations from a second source", BUILD, tier="full"),
     Stage("oracle", RUST, "generated access-control cases against real Vault; needs conda-forge", BUILD, tier="full"),
-    Stage("clients", CLIENTS, "Terraform and Vault's agent, proxy and CLI against three nodes; needs conda-forge", BUILD, tier="full"),
+    Stage("clients", CLIENTS, "Terraform, Nomad, sops, cosign, OpenTofu and Vault's own clients; needs conda-forge", BUILD, tier="full"),
     Stage("buckets", CLIENTS, "snapshots in SeaweedFS, an S3 server that checks signatures; needs conda-forge", BUILD, tier="full"),
     Stage("simulation", FAULTS, "the deterministic simulation of Raft, and Clippy on it", tier="full", alone=True),
     Stage("modules", CLIENTS, "the PKCS#11 modules of p11-kit and NSS; needs root", BUILD, tier="full"),

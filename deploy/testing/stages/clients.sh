@@ -116,6 +116,7 @@ run_buckets() {
 prepare_clients() {
   ensure_vault || skip "needs Vault $VAULT_VERSION: micromamba and conda-forge, or its path in STRONGROOM_TEST_VAULT"
   ensure_terraform || skip 'needs Terraform and its Vault provider: micromamba and conda-forge, or their prefix in STRONGROOM_TEST_TERRAFORM'
+  ensure_third_party_clients
   ensure_packages "${RUN_PACKAGES[@]}" postgresql
   need_pytest
 }
@@ -123,6 +124,7 @@ run_clients() {
   local code=0
   ensure_vault
   ensure_terraform
+  ensure_third_party_clients
   python_tests pytest -- -p no:warnings --timeout=600 -k "${CLIENT_TESTS:-}" node/tests/clients | tee "$WORK/output" || code=$?
   if grep -aq '^Terraform: ' "$WORK/output"; then record summary "$(grep -a '^Terraform: ' "$WORK/output")"; fi
   return $code

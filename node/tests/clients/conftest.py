@@ -1,4 +1,4 @@
-"""Vault's own clients against three nodes behind HAProxy. With STRONGROOM_TEST_CONTROL=1, against a Vault development server instead."""
+"""Vault's clients against three nodes behind HAProxy. With STRONGROOM_TEST_CONTROL=1, against a Vault development server instead."""
 
 import json
 import os
@@ -13,6 +13,8 @@ from cluster import HSM, MODULE, Api, Cluster, run
 from servers import dev_server, free_port, running, stand_in
 
 CONTROL = os.environ.get("STRONGROOM_TEST_CONTROL") == "1"
+# Precedes a command that must not run as root.
+UNPRIVILEGED = ["/usr/bin/setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups"] if os.geteuid() == 0 else []
 
 
 def pytest_runtest_setup(item):
@@ -41,9 +43,14 @@ def vault_dev_server(binary, mock):
         yield Api(vault.address, vault.token)
 
 
+def program_path(name):
+    variable = f"STRONGROOM_TEST_{name.upper()}"
+    return os.environ.get(variable) or pytest.skip(f"needs the path of {name} in {variable}")
+
+
 @pytest.fixture(scope="session")
 def vault_binary():
-    return os.environ.get("STRONGROOM_TEST_VAULT") or pytest.skip("needs Vault's path in STRONGROOM_TEST_VAULT")
+    return program_path("vault")
 
 
 @pytest.fixture(scope="session")
@@ -93,6 +100,24 @@ def client_env(server, tmp_path):
     return env if server.ca is True else env | {"VAULT_CACERT": server.ca}
 
 
+@pytest.fixture
+def program(client_env, mock, tmp_path):
+    """`program(NAME, VARIABLE=…)` returns a function that runs a command line, and returns its output or, with `fails`, its errors."""
+
+    def program(name, **variables):
+        path = program_path(name)
+        env = client_env | no_egress(mock) | variables
+
+        def run_line(line, fails=False):
+            result = subprocess.run([path, *line.split()], cwd=tmp_path, env=env, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120)
+            assert (result.returncode != 0) == fails, f"{name} {line}\n{result.stdout}{result.stderr}"
+            return result.stderr if fails else result.stdout
+
+        return run_line
+
+    return program
+
+
 @pytest.fixture(scope="session")
 def material(tmp_path_factory, mock):
     """A CA certificate with its keys, a CSR, and a Google service account key."""
@@ -110,15 +135,14 @@ def material(tmp_path_factory, mock):
 def postgres():
     """The address of a PostgreSQL server that trusts every user. Creating a static role changes a password, so it needs one."""
     programs = max(Path("/usr/lib/postgresql").glob("*/bin"), default=None) or pytest.skip("needs PostgreSQL")
-    # PostgreSQL refuses to run as root.
-    user = ["/usr/bin/setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups"] if os.geteuid() == 0 else []
     with tempfile.TemporaryDirectory(dir="/tmp") as home:
         os.chmod(home, 0o777)
         data, port = f"{home}/data", free_port()
-        subprocess.run([*user, programs / "initdb", "--no-sync", "--no-locale", "-A", "trust", "-U", "admin", data], cwd=home, check=True, capture_output=True)
+        initdb = [*UNPRIVILEGED, programs / "initdb", "--no-sync", "--no-locale", "-A", "trust", "-U", "admin", data]
+        subprocess.run(initdb, cwd=home, check=True, capture_output=True)
         # The timeout lets it shut down although the server under test keeps connections open.
         options = ["-p", str(port), "-h", "127.0.0.1", "-k", "", "-F", "-c", "idle_session_timeout=5s"]
-        with running([*user, programs / "postgres", "-D", data, *options], port, "ready to accept connections", graceful=True):
+        with running([*UNPRIVILEGED, programs / "postgres", "-D", data, *options], port, "ready to accept connections", graceful=True):
             users = "CREATE USER periodic; CREATE USER scheduled; CREATE USER oracle"
             subprocess.run([programs / "psql", f"postgresql://admin@127.0.0.1:{port}/postgres", "-c", users], check=True, capture_output=True)
             yield f"127.0.0.1:{port}"

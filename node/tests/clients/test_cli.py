@@ -59,6 +59,8 @@ SCENARIOS = {
         ("vault pki reissue -issuer_name=next cli-root/issuer/root cli-ca/issuer/ca cli-ca", r"issuer_name +next"),
         # The exit code is the worst verdict: 4 is critical, here because the CA expires soon.
         ("vault pki health-check cli-root; test $? = 4", r"ca_validity_period"),
+        # This mount also has the root's certificate, without its key and therefore without a CRL.
+        ("vault pki health-check cli-ca; test $? = 4", r"^ok +/cli-ca/issuer/\S+/crl "),
     ],
     "transit": [
         ("vault secrets enable -path=cli-transit transit", r"Success"),
