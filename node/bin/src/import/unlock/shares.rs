@@ -86,7 +86,7 @@ fn read_line(input: &mut dyn Read) -> io::Result<Option<ShareBytes>> {
     for _ in 0..MAX_INPUT_BYTES {
         let is_end = input.read(&mut byte)? == 0;
         let is_blank = line.trim_ascii().is_empty();
-        if is_end || (byte == *b"\n" && !is_blank) {
+        if is_end || (matches!(byte, [b'\n' | b'\r']) && !is_blank) {
             return Ok((!is_blank).then_some(line));
         }
         line.extend(byte);
@@ -160,6 +160,7 @@ mod tests {
         let shares = split(&[5; 32], 3, 2).unwrap();
         let (one, two) = (hex::encode(&*shares[0]), BASE64.encode(&*shares[2]));
         assert_eq!(key(2, &format!("\n{one}\r\n\n {two}")), Ok(vec![5; 32]));
+        assert_eq!(key(2, &format!("\u{feff}{one}\r{two}\r")), Ok(vec![5; 32]));
         assert_eq!(key(1, &BASE64.encode([5; 32])), Ok(vec![5; 32]));
         for (input, expected) in [
             (format!("{one}\n"), "too few"),
