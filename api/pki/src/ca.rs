@@ -422,7 +422,8 @@ async fn create_root(
         None,
         None,
         LeafNotAfterBehavior::Err,
-    )?;
+    )
+    .await?;
     let max_path_length = parse_path_length(params.max_path_length);
     let mut extensions = params.ca_extensions(max_path_length, 0)?;
 
@@ -561,7 +562,8 @@ async fn generate_csr(
         None,
         None,
         LeafNotAfterBehavior::Err,
-    )?;
+    )
+    .await?;
 
     let mut registry = IssuerKeyRegistry::load(cx).await?;
     let CaKey {
@@ -625,7 +627,7 @@ pub(crate) async fn sign_intermediate(
     let signer = SigningIssuer::load(cx, issuer_ref, "issuing-certificates").await?;
     let issuer = x509::parse_certificate(&signer.certificate_der)?;
     let max_path_length = allowed_path_length(&issuer, parse_path_length(params.max_path_length))?;
-    let mut template = intermediate_template(cx, &params, &role, &csr, &signer)?;
+    let mut template = intermediate_template(cx, &params, &role, &csr, &signer).await?;
 
     let subject = if params.use_csr_values {
         csr.subject().as_raw().to_vec()
@@ -691,7 +693,7 @@ pub(crate) async fn sign_intermediate(
     Ok(response)
 }
 
-fn intermediate_template(
+async fn intermediate_template(
     cx: Cx<'_>,
     params: &SignIntermediateRequest,
     role: &PkiRole,
@@ -723,7 +725,8 @@ fn intermediate_template(
         ..params.requested_fields()
     };
     let mut template =
-        CertificateTemplate::build(cx, role, &requested, Some(csr), Some(&issuer), behavior)?;
+        CertificateTemplate::build(cx, role, &requested, Some(csr), Some(&issuer), behavior)
+            .await?;
 
     if template.is_truncated {
         let warning =

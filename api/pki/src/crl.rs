@@ -1,7 +1,8 @@
 //! Builds and serves an issuer's complete and delta CRLs.
 //!
-//! Signed CRLs are not stored. Storage has the revocations and each CRL's [state](crate::crl_log)
-//! (its number and time), and a node builds and signs a CRL when it is requested.
+//! Storage has the revocations and each CRL's [state](crate::crl_log) (its number and time), and a
+//! node builds and signs a CRL when it is requested. The only signed CRLs that are stored are the
+//! imported ones of issuers that cannot sign another.
 //!
 //! Invariants
 //! - The number, times and entries of a CRL are determined by stored data, so all nodes agree on
@@ -133,19 +134,28 @@ pub(crate) async fn current_crl(cx: Cx<'_>, issuer_ref: &str, kind: CrlKind) -> 
         return result;
     }
 
-    let signer = Box::pin(load_crl_signer(cx, &registry, id, crl_id)).await?;
+    let Some((id, issuer)) = Box::pin(find_crl_signer(cx, &registry, id, crl_id)).await? else {
+        return load_imported_crl(cx, crl_id, kind).await;
+    };
+    let signer = SigningIssuer {
+        id,
+        certificate_der: issuer.certificate_der()?,
+        key: Box::pin(load_private_key(cx, &issuer.key_id)).await?,
+        issuer,
+    };
     let result = Box::pin(build_crl(cx, &signer, &inputs, kind, &mut cache)).await?;
     cache.store(inputs.version, result.clone());
     result
 }
 
-/// Issuers with the same subject and key share a CRL, and any of them may sign it.
-async fn load_crl_signer(
+/// Issuers with the same subject and key share a CRL, and any of them may sign it. Returns such an
+/// issuer with its ID.
+pub(crate) async fn find_crl_signer(
     cx: Cx<'_>,
     registry: &IssuerKeyRegistry,
     preferred_id: &str,
     crl_id: &str,
-) -> Result<SigningIssuer, Failure> {
+) -> Result<Option<(String, PkiIssuer)>, Failure> {
     let mut ids = vec![preferred_id];
     ids.extend(registry.issuers.keys().map(String::as_str));
     for id in ids {
@@ -154,18 +164,35 @@ async fn load_crl_signer(
             && issuer.has_usage("crl-signing")
             && !issuer.key_id.is_empty()
         {
-            return Ok(SigningIssuer {
-                id: id.to_owned(),
-                certificate_der: issuer.certificate_der()?,
-                key: load_private_key(cx, &issuer.key_id).await?,
-                issuer,
-            });
+            return Ok(Some((id.to_owned(), issuer)));
         }
     }
-    Err(Failure::bad_request(
-        "cannot sign the CRL: no issuer with this subject and key has both the crl-signing usage \
-         and its private key in this mount",
-    ))
+    Ok(None)
+}
+
+/// The storage path of the last CRL that another server signed. Version 0.2.0 never reads it, so it
+/// is written at every feature level.
+pub(crate) fn imported_crl_path(crl_id: &str, kind: CrlKind) -> String {
+    match kind {
+        CrlKind::Complete => format!("imported-crl/{crl_id}"),
+        CrlKind::Delta => format!("imported-delta-crl/{crl_id}"),
+    }
+}
+
+async fn load_imported_crl(cx: Cx<'_>, crl_id: &str, kind: CrlKind) -> CrlBuildResult {
+    let der = cx
+        .store
+        .read(&imported_crl_path(crl_id, kind), false)
+        .await?;
+    // `vault pki health-check` skips an issuer if the error contains "unable to find".
+    let der = der.ok_or_else(|| {
+        Failure::bad_request(
+            "unable to find a signer, so cannot sign the CRL: no issuer with this subject and key \
+             has both the crl-signing usage and its private key in this mount",
+        )
+    })?;
+    // A time that never comes, so that the response has no `Last-Modified`.
+    Ok(Arc::new(SignedCrl::new(der.to_vec(), i64::MAX)))
 }
 
 /// Builds and signs a CRL. The caller caches an inner error, which would recur for this version,

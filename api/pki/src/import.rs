@@ -13,14 +13,16 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use strongroom_kit::{Cx, Failure, RequestFields, fields, pem, time::UnixMillis};
 
 use crate::{
+    asn1::DELTA_CRL_INDICATOR,
     authorities::{
         ISSUER_USAGES, IssuerKeyRegistry, PkiIssuer, compute_crl_id, put_key,
         recompute_issuer_keys_and_chains,
     },
     cert_store,
+    crl::{self, CrlKind},
     crl_log::{self, ImportedCrlState},
     expiry_index,
-    keys::PkiPrivateKey,
+    keys::{PkiPrivateKey, oid_equals},
     revocation_store,
     settings::PkiUrlsConfig,
     x509,
@@ -32,6 +34,7 @@ pub use crate::acme::import::{
 #[doc(hidden)]
 #[allow(deprecated)]
 pub use crate::compat::import::*;
+pub use crate::origin::PkiMountOrigin;
 
 /// The CRL ID of revocations that are on no issuer's CRL.
 const UNASSIGNED_CRL_ID: &str = "unassigned";
@@ -343,4 +346,32 @@ fn parse_urls(url_fields: &RequestFields) -> Result<PkiUrlsConfig, Failure> {
 /// Stores the fields of `config/urls`. Unlike the endpoint, it accepts URLs without a scheme.
 pub fn urls(cx: Cx<'_>, url_fields: &RequestFields) -> Result<(), Failure> {
     cx.store.put("", &parse_urls(url_fields)?)
+}
+
+/// Whether the issuer exists, and no issuer of the mount can sign its CRL. Call it after
+/// [`PkiMountImport::finish`].
+pub async fn lacks_crl_signer(cx: Cx<'_>, issuer_id: &str) -> Result<bool, Failure> {
+    let Some(issuer) = cx.store.get::<PkiIssuer>(issuer_id).await? else {
+        return Ok(false);
+    };
+    let registry = IssuerKeyRegistry::load(cx).await?;
+    let signer = crl::find_crl_signer(cx, &registry, issuer_id, &issuer.crl_id).await?;
+    Ok(signer.is_none())
+}
+
+/// Stores a complete or delta CRL in DER, which is served while the issuer [`lacks_crl_signer`].
+pub async fn last_crl(cx: Cx<'_>, issuer_id: &str, der: &[u8]) -> Result<(), Failure> {
+    let (_, parsed) = x509_parser::parse_x509_crl(der)
+        .map_err(|_| Failure::bad_request("failed to parse the CRL"))?;
+    let mut extensions = parsed.extensions().iter();
+    let is_delta = extensions.any(|extension| oid_equals(&extension.oid, DELTA_CRL_INDICATOR));
+    let kind = if is_delta {
+        CrlKind::Delta
+    } else {
+        CrlKind::Complete
+    };
+    let issuer = cx.store.get_or_not_found::<PkiIssuer>(issuer_id).await?;
+    let path = crl::imported_crl_path(&issuer.crl_id, kind);
+    cx.store.write(path, Some(der.to_vec().into()), false);
+    Ok(())
 }

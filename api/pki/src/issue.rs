@@ -17,6 +17,7 @@ use crate::{
     authorities::{LeafNotAfterBehavior, SigningIssuer, effective_urls, issuer_in_path},
     cert_store, constraints,
     keys::{PkiKeyType, PkiPrivateKey},
+    origin::PkiMountOrigin,
     revocation,
     role::{self, PkiRole},
     template::{self, CertificateTemplate, RequestedCertificateFields},
@@ -276,6 +277,10 @@ pub(crate) async fn issue_certificate(
             warnings.push(warning.to_owned());
         }
         PkiKeyType::parse(&role.key_type, role.key_bits)?
+    } else if PkiMountOrigin::load(cx).await? == PkiMountOrigin::Vault {
+        return Err(Failure::bad_request(
+            "in a mount from Vault, a role with the key type \"any\" only signs CSRs",
+        ));
     } else if params.key_type.is_empty() {
         return Err(Failure::bad_request(
             "a role with the key type \"any\" cannot generate a key; set key_type in the request \
@@ -290,7 +295,7 @@ pub(crate) async fn issue_certificate(
         user_ids: params.user_ids.clone(),
         ..params.requested_fields()
     };
-    let mut template = build_template(cx, &role, &requested, None, &signer)?;
+    let mut template = build_template(cx, &role, &requested, None, &signer).await?;
     let key = PkiPrivateKey::generate(key_type).await?;
     template.warnings.extend(warnings);
     let public_key_der = key.public_key_der()?;
@@ -316,7 +321,7 @@ async fn load_signer(cx: Cx<'_>, role: &PkiRole) -> Result<SigningIssuer, Failur
     SigningIssuer::load(cx, issuer_ref, "issuing-certificates").await
 }
 
-fn build_template(
+async fn build_template(
     cx: Cx<'_>,
     role: &PkiRole,
     requested: &RequestedCertificateFields,
@@ -325,7 +330,7 @@ fn build_template(
 ) -> Result<CertificateTemplate, Failure> {
     let issuer = x509::parse_certificate(&signer.certificate_der)?;
     let behavior = signer.issuer.leaf_not_after;
-    CertificateTemplate::build(cx, role, requested, csr, Some(&issuer), behavior)
+    CertificateTemplate::build(cx, role, requested, csr, Some(&issuer), behavior).await
 }
 
 /// Decodes a PEM-encoded CSR to DER. The errors follow Vault's.
@@ -386,7 +391,7 @@ pub(crate) async fn sign_csr(cx: Cx<'_>, params: SignCsrRequest) -> Result<Respo
         user_ids: params.user_ids.clone(),
         ..params.requested_fields()
     };
-    let mut template = build_template(cx, &role, &requested, Some(&csr), &signer)?;
+    let mut template = build_template(cx, &role, &requested, Some(&csr), &signer).await?;
     template
         .warnings
         .extend(csr_override_warnings(&role, &requested));
@@ -465,6 +470,7 @@ pub(crate) async fn sign_verbatim(
         ..PkiRole::unrestricted()
     };
 
+    let origin = PkiMountOrigin::load(cx).await?;
     if !params.role.is_empty() {
         let named_role = load_role(cx, &params.role).await?;
         role.ttl = named_role.ttl;
@@ -473,6 +479,14 @@ pub(crate) async fn sign_verbatim(
         role.generate_lease = named_role.generate_lease;
         role.issuer_ref = named_role.issuer_ref;
         role.not_before_duration = named_role.not_before_duration;
+        if origin == PkiMountOrigin::OpenBao
+            && !cx
+                .request
+                .fields
+                .contains_key("basic_constraints_valid_for_non_ca")
+        {
+            role.basic_constraints_valid_for_non_ca = named_role.basic_constraints_valid_for_non_ca;
+        }
     }
 
     let der = decode_csr_pem(&params.csr)?;
@@ -483,7 +497,7 @@ pub(crate) async fn sign_verbatim(
         exclude_cn_from_sans: true,
         ..params.requested_fields()
     };
-    let mut template = build_template(cx, &role, &requested, Some(&csr), &signer)?;
+    let mut template = build_template(cx, &role, &requested, Some(&csr), &signer).await?;
     template
         .warnings
         .extend(csr_override_warnings(&role, &requested));
@@ -491,6 +505,11 @@ pub(crate) async fn sign_verbatim(
     let mut extra_extensions = verbatim_extensions(&csr);
     for extension in csr.extensions() {
         if let ParsedExtension::BasicConstraints(constraints) = extension.parsed_extension() {
+            if constraints.ca && origin == PkiMountOrigin::Vault {
+                return Err(Failure::bad_request(
+                    "the CSR requests a CA certificate, which only sign-intermediate issues",
+                ));
+            }
             if constraints.ca {
                 template.warnings.push(format!(
                     "{IGNORED_CONSTRAINTS_WARNING}: only sign-intermediate issues CA certificates"

@@ -23,6 +23,7 @@
 //! | `tidy_settings.rs`, `tidy_bounds.rs` | what tidy removes; its limits and cutoff times |
 //! | `expiry.rs`, `expiry_index.rs`, `time_index.rs` | removing expired certificates; their indexes by expiry; indexes by time |
 //! | `import.rs` | the records of another server, for `strongroom operator import` |
+//! | `origin.rs` | the server from which a mount was imported, and whose rules it keeps |
 //! | `cpu_work.rs` | which work runs in the CPU pool |
 //! | `acme/` | the ACME server (RFC 8555) |
 //!
@@ -76,6 +77,7 @@ mod keys;
 mod name_rules;
 mod name_syntax;
 mod ocsp;
+mod origin;
 mod revocation;
 mod revocation_store;
 mod role;

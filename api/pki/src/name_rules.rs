@@ -6,6 +6,7 @@ use strongroom_kit::{Failure, glob};
 use crate::{
     asn1::{self, SubjectAltNames},
     name_syntax::{is_hostname, is_wildcard_label},
+    origin::PkiMountOrigin,
     role::PkiRole,
 };
 
@@ -14,6 +15,7 @@ pub(crate) struct RoleNameRules<'a> {
     pub(crate) role: &'a PkiRole,
     /// The display name of the caller's token.
     pub(crate) display_name: &'a str,
+    pub(crate) origin: PkiMountOrigin,
 }
 
 /// A requested DNS name or email address, split into its parts.
@@ -132,14 +134,23 @@ impl RoleNameRules<'_> {
         }
         let is_bare_domain = name.full_name.eq_ignore_ascii_case(domain)
             || (name.is_email && name.host.eq_ignore_ascii_case(domain));
+        // Vault and OpenBao compare the parent domain in its exact case, and OpenBao also a glob.
+        let is_subdomain = name.is_subdomain_of(domain)
+            && (!self.origin.is_imported()
+                || name.host.ends_with(domain)
+                || name.host.eq_ignore_ascii_case(domain));
+        let matches_glob = || {
+            if self.origin == PkiMountOrigin::OpenBao {
+                return glob::matches(domain, name.full_name);
+            }
+            glob::matches(
+                &domain.to_ascii_lowercase(),
+                &name.full_name.to_ascii_lowercase(),
+            )
+        };
         (role.allow_bare_domains && is_bare_domain)
-            || (role.allow_subdomains && name.is_subdomain_of(domain))
-            || (role.allow_glob_domains
-                && domain.contains('*')
-                && glob::matches(
-                    &domain.to_ascii_lowercase(),
-                    &name.full_name.to_ascii_lowercase(),
-                ))
+            || (role.allow_subdomains && is_subdomain)
+            || (role.allow_glob_domains && domain.contains('*') && matches_glob())
     }
 
     /// Checks the common name against the role's `cn_validations` and name rules.
@@ -312,7 +323,12 @@ mod tests {
 
     fn allowed(role: &PkiRole, name: &str) -> bool {
         let display_name = "me@corp.test";
-        RoleNameRules { role, display_name }.allows(name)
+        RoleNameRules {
+            role,
+            display_name,
+            origin: PkiMountOrigin::Strongroom,
+        }
+        .allows(name)
     }
 
     #[test]

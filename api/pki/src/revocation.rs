@@ -73,49 +73,94 @@ pub(crate) async fn revoke_and_commit(cx: Cx<'_>, serial: &str, der: &[u8]) -> R
     cx.store.commit_now().await
 }
 
-/// Revokes a certificate that an issuer of this mount has signed. If `serial` is already revoked,
-/// returns that revocation without verifying `der`.
-async fn revoke_certificate(
-    cx: Cx<'_>,
-    serial: &str,
-    der: &[u8],
-) -> Result<CertificateRevocation, Failure> {
-    if let Some(existing) = cx.store.get::<CertificateRevocation>(serial).await? {
-        return Ok(existing);
-    }
+/// How a certificate relates to the issuers of the mount.
+enum CertificateLineage {
+    /// It is the certificate of the issuer with this ID.
+    IsIssuer(String),
+    /// Its issuer has the CRL with this ID.
+    SignedBy(String),
+    /// Its issuer is not in the mount.
+    Orphan { default_crl_id: Option<String> },
+}
 
+async fn find_lineage(cx: Cx<'_>, der: &[u8]) -> Result<CertificateLineage, Failure> {
     let certificate = x509::parse_certificate(der)?;
+    let registry = IssuerKeyRegistry::load(cx).await?;
     let mut crl_id = None;
-    for id in IssuerKeyRegistry::load(cx).await?.issuers.keys() {
+    let mut default_crl_id = None;
+    for id in registry.issuers.keys() {
         let Some(issuer) = cx.store.get::<PkiIssuer>(id).await? else {
             continue;
         };
         let issuer_der = issuer.certificate_der()?;
         if issuer_der == der {
-            return Err(Failure::BadRequest(format!(
-                "issuer {id} cannot be put on its own CRL"
-            )));
+            return Ok(CertificateLineage::IsIssuer(id.clone()));
         }
         if crl_id.is_none()
             && x509::is_signed_by(&certificate, &x509::parse_certificate(&issuer_der)?)
         {
             crl_id = Some(issuer.crl_id);
+        } else if *id == registry.default_issuer {
+            default_crl_id = Some(issuer.crl_id);
         }
     }
+    Ok(match crl_id {
+        Some(crl_id) => CertificateLineage::SignedBy(crl_id),
+        None => CertificateLineage::Orphan { default_crl_id },
+    })
+}
 
-    let crl_id = crl_id.ok_or_else(|| {
-        Failure::bad_request(
-            "no issuer of this mount has signed the certificate; to revoke it, import the CA that \
-             did, with its key",
-        )
-    })?;
-    add_to_crl(
-        cx,
-        serial,
-        certificate.validity().not_after.timestamp(),
-        &crl_id,
-    )
-    .await
+/// Revokes a certificate that an issuer of this mount has signed, or that the mount stores, and
+/// returns the revocation with any warning. If `serial` is already revoked, returns that revocation
+/// even if `der` is neither.
+///
+/// As in Vault, a certificate whose issuer was deleted goes on the default issuer's CRL. Revoking
+/// it again after its issuer has returned moves it to that issuer's CRL.
+async fn revoke_certificate(
+    cx: Cx<'_>,
+    serial: &str,
+    der: &[u8],
+) -> Result<(CertificateRevocation, Option<&'static str>), Failure> {
+    let existing = cx.store.get::<CertificateRevocation>(serial).await?;
+    let is_stored = cert_store::get(cx, serial).await?.as_deref() == Some(der);
+    let mut warning = None;
+    let crl_id = match (existing, Box::pin(find_lineage(cx, der)).await?) {
+        (Some(existing), CertificateLineage::SignedBy(crl_id))
+            if is_stored && existing.crl_id != crl_id =>
+        {
+            let removed = vec![revocation_store::remove(cx, serial, &existing)];
+            let scope = crl_log::CrlScope::Complete;
+            crl_log::record_change(cx, &existing.crl_id, None, removed, scope).await?;
+            crl_id
+        }
+        (Some(existing), _) => return Ok((existing, None)),
+        (None, CertificateLineage::SignedBy(crl_id)) => crl_id,
+        (None, CertificateLineage::IsIssuer(id)) => {
+            return Err(Failure::BadRequest(format!(
+                "issuer {id} cannot be put on its own CRL"
+            )));
+        }
+        (
+            None,
+            CertificateLineage::Orphan {
+                default_crl_id: Some(crl_id),
+            },
+        ) if is_stored => {
+            warning = Some(
+                "the certificate's issuer is not in this mount, so it is on the default issuer's \
+                 CRL, where clients may not look; import its issuer, and revoke it again",
+            );
+            crl_id
+        }
+        (None, CertificateLineage::Orphan { .. }) => {
+            return Err(Failure::bad_request(
+                "no issuer of this mount has signed the certificate; to revoke it, import the CA \
+                 that did, with its key",
+            ));
+        }
+    };
+    let revocation = add_to_crl(cx, serial, x509::not_after(der)?, &crl_id).await?;
+    Ok((revocation, warning))
 }
 
 /// Adds a serial number to a CRL, without checking which issuer signed the certificate.
@@ -205,8 +250,8 @@ pub(crate) async fn revoke_lease(cx: Cx<'_>, lease_data: PkiLeaseData) -> Result
         return Ok(());
     }
     match revoke_and_commit(cx, &lease_data.serial_number, &der).await {
-        // `BadRequest` means that the issuer was deleted. There is no CRL to add to, so a retry
-        // cannot succeed.
+        // `BadRequest` means that the issuer was deleted and the mount has no default. There is no
+        // CRL to add to, so a retry cannot succeed.
         Ok(()) | Err(Failure::BadRequest(_)) => Ok(()),
         Err(other) => Err(other),
     }
@@ -307,7 +352,7 @@ async fn buffer_revocation(
         )));
     }
 
-    let revocation = revoke_certificate(cx, &serial, &der).await?;
+    let (revocation, warning) = revoke_certificate(cx, &serial, &der).await?;
     // `revoke_certificate` verifies the signature only if the revocation is new. Otherwise `der`
     // may be forged and must not be stored: tidy trusts the expiry of a stored certificate, so an
     // early one would make it remove the revocation.
@@ -332,11 +377,13 @@ async fn buffer_revocation(
         }
     }
 
-    Response::from_data(&RevokeCertificateResponse {
+    let mut response = Response::from_data(&RevokeCertificateResponse {
         revocation_time: time::ms_to_secs(revocation.revoked_at_ms),
         revocation_time_rfc3339: time::ms_to_rfc3339(revocation.revoked_at_ms),
         state: "revoked",
-    })
+    })?;
+    response.warnings.extend(warning.map(str::to_owned));
+    Ok(response)
 }
 
 /// Handles `revoke`, which needs no proof of possession.

@@ -16,6 +16,7 @@ use crate::{
     keys,
     name_rules::{RoleNameRules, parse_other_sans},
     name_syntax::{is_dns_name, uri_host},
+    origin::PkiMountOrigin,
     role::{self, PkiRole},
     settings::PkiUrlsConfig,
     time,
@@ -58,7 +59,7 @@ pub(crate) struct CertificateTemplate {
 impl CertificateTemplate {
     /// Checks the request against the role and builds the template. `issuer_certificate` is `None`
     /// when generating a root CA or a CSR, both of which are self-signed.
-    pub(crate) fn build(
+    pub(crate) async fn build(
         cx: Cx<'_>,
         role: &PkiRole,
         params: &RequestedCertificateFields,
@@ -69,6 +70,7 @@ impl CertificateTemplate {
         let rules = RoleNameRules {
             role,
             display_name: cx.request.caller.map_or("", |caller| caller.display_name),
+            origin: PkiMountOrigin::load(cx).await?,
         };
         let (common_name, sans) = requested_names(role, params, csr)?;
         if !common_name.is_empty() {
@@ -111,7 +113,7 @@ impl CertificateTemplate {
             );
         }
 
-        let not_before = resolve_not_before(cx, role, params, &mut warnings)?;
+        let not_before = resolve_not_before(cx, rules.origin, role, params, &mut warnings)?;
         let ValidityEnd {
             not_after,
             is_truncated,
@@ -264,17 +266,27 @@ fn requested_names(
 /// The start of the validity period, in seconds since the Unix epoch.
 fn resolve_not_before(
     cx: Cx<'_>,
+    origin: PkiMountOrigin,
     role: &PkiRole,
     params: &RequestedCertificateFields,
     warnings: &mut Vec<String>,
 ) -> Result<i64, Failure> {
     let now = time::ms_to_secs(cx.request.now_ms);
-    let backdate_secs = i64::try_from(role.not_before_duration.0).unwrap_or(i64::MAX);
+    let backdate_secs = match role.not_before_duration.0 {
+        // In Vault and OpenBao, 0 selects the default.
+        0 if origin.is_imported() => 30,
+        seconds => i64::try_from(seconds).unwrap_or(i64::MAX),
+    };
     let earliest = now.saturating_sub(backdate_secs);
     if !role.not_before.is_empty() {
         return time::parse_rfc3339(&role.not_before);
     }
     if params.not_before.is_empty() {
+        return Ok(earliest);
+    }
+    if origin.ignores_not_before(cx.request.path) {
+        let warning = "not_before is ignored, as on the server from which this mount was imported";
+        warnings.push(warning.to_owned());
         return Ok(earliest);
     }
 

@@ -28,6 +28,7 @@ use crate::{
     issue::{CertificateDraft, check_csr_key},
     name_rules::RoleNameRules,
     name_syntax::is_hostname,
+    origin::PkiMountOrigin,
     revocation,
     revocation_store::CertificateRevocation,
     role::{DEFAULT_KEY_USAGE, PkiRole},
@@ -188,9 +189,10 @@ async fn try_new_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     }
 
     let role = effective_role(cx, directory).await?;
+    let origin = PkiMountOrigin::load(cx).await?;
     for identifier in &mut payload.identifiers {
         identifier.value = identifier.value.to_ascii_lowercase();
-        identifier.validate(&role)?;
+        identifier.validate(&role, origin)?;
     }
 
     let expires = now_secs(cx) + ORDER_TTL_SECS;
@@ -222,10 +224,14 @@ async fn try_new_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
 
 impl AcmeIdentifier {
     /// Checks the syntax of the identifier, and that the role allows it.
-    fn validate(&self, role: &PkiRole) -> Result<(), AcmeProblem> {
+    fn validate(&self, role: &PkiRole, origin: PkiMountOrigin) -> Result<(), AcmeProblem> {
         // An ACME client has no token, and so no display name.
         let display_name = "";
-        let rules = RoleNameRules { role, display_name };
+        let rules = RoleNameRules {
+            role,
+            display_name,
+            origin,
+        };
         let mut names = asn1::SubjectAltNames::default();
         match self.kind.as_str() {
             "dns" if is_hostname(&self.value) && !self.value.ends_with('.') => {
@@ -445,6 +451,7 @@ async fn try_finalize_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     let no_fields = RequestedCertificateFields::default();
     let mut template =
         CertificateTemplate::build(cx, &role, &no_fields, Some(&csr), Some(&issuer), behavior)
+            .await
             .map_err(to_acme_error)?;
     // A role's `not_after` overrides its TTLs, so the ACME `max_ttl` is applied again.
     let max_not_after = now_secs(cx).saturating_add_unsigned(directory.config.max_ttl.0);

@@ -7,6 +7,7 @@
 
 mod acme;
 mod issuers;
+mod last_crls;
 mod roles;
 mod settings;
 #[cfg(test)]
@@ -14,14 +15,24 @@ mod tests;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use strongroom_kit::{Secret, ZeroizingVec};
-use strongroom_pki::import::PkiMountImport;
+use strongroom_pki::import::{PkiMountImport, PkiMountOrigin};
 
 use crate::{
-    FindingEffect, ImportError, error::ConversionError, job::MountJob,
+    FindingEffect, ImportError, SourceProduct, error::ConversionError, job::MountJob,
     source::json_record::JsonRecord,
 };
 
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
+    let origin = match job.source.product() {
+        SourceProduct::Vault => PkiMountOrigin::Vault,
+        SourceProduct::OpenBao => PkiMountOrigin::OpenBao,
+    };
+    job.convert_atomically("config", || {
+        job.run_in_engine(async |cx| {
+            origin.save(cx);
+            Ok(())
+        })
+    })?;
     // Settings are converted before the issuers, because each change of a setting would rebuild the
     // issuers' CRLs.
     settings::convert(job)?;
@@ -69,7 +80,7 @@ fn convert_certificates(
     if mount_import.orphans() > 0 {
         let reason = format!(
             "the issuers of {} revoked certificates are not in the mount; they are on the default \
-             issuer's CRL, and stay there if their issuer is imported later",
+             issuer's CRL, until you import their issuer and revoke them again",
             mount_import.orphans()
         );
         job.add_finding(FindingEffect::Changed, "revoked/", reason);
@@ -81,6 +92,9 @@ fn convert_certificates(
     job.convert_atomically("config/issuers", move || {
         job.run_in_engine(async move |cx| mount_import.finish(cx, all_revocations_imported).await)
     })?;
+    if all_revocations_imported {
+        last_crls::convert(job)?;
+    }
     Ok(())
 }
 
