@@ -359,19 +359,26 @@ impl LdapAuthConfig {
         if !self.certificate.is_empty() || self.client_tls_key.is_some() {
             self.tls_config().map_err(Failure::BadRequest)?;
         }
+        Ok(())
+    }
 
-        let user_filter = filter::fill_template(
-            &self.userfilter,
-            &[("UserAttr", "cn"), ("Username", "name")],
-        );
+    fn validate_filters(&self, feature_level: u32) -> Result<(), Failure> {
+        let render = |field: &str, template: &str, value: (&str, &str)| {
+            let values = [value, ("Username", "firstname.lastname")];
+            let text = filter::render_template(template, &values)
+                .map_err(|cause| Failure::BadRequest(format!("invalid '{field}': {cause}")))?;
+            let is_extended = filter::fill_template(template, &values).is_none();
+            Feature::ExtendedSyntax.require_for(field, is_extended, feature_level)?;
+            Ok::<_, Failure>(text)
+        };
+        let user_filter = render("userfilter", &self.userfilter, ("UserAttr", "cn"))?;
         require(
-            user_filter.as_deref().and_then(filter::parse).is_some(),
-            "invalid 'userfilter'",
+            filter::parse(&user_filter).is_some(),
+            "invalid 'userfilter': expected one LDAP filter in parentheses",
         )?;
         // As in Vault, the syntax of `groupfilter` is checked only when it is used.
-        let group_filter =
-            filter::fill_template(&self.groupfilter, &[("UserDN", ""), ("Username", "")]);
-        require(group_filter.is_some(), "invalid 'groupfilter'")
+        let user_dn = ("UserDN", "cn=firstname.lastname,dc=example");
+        render("groupfilter", &self.groupfilter, user_dn).map(drop)
     }
 }
 
@@ -414,6 +421,7 @@ pub(super) async fn write_config(
     // Normalize and validate the token settings.
     config.settle_at(cx.store.feature_level())?;
     config.validate()?;
+    config.validate_filters(cx.store.feature_level())?;
     config.check_feature_level(cx.store.feature_level())?;
     cx.store.put("", &config)?;
     let mut response = Response::default();

@@ -302,16 +302,17 @@ impl<'a> LdapUserLookup<'a> {
         } else {
             ["(&({{.UserAttr}}={{.Username}})", userfilter, ")"].concat()
         };
+        let other_name = format!("-{name}-");
         let filter_for =
             |name| filter::from_template(&template, &[("UserAttr", attribute), ("Username", name)]);
         let filter = filter_for(name)?;
-        let empty_name_filter = filter_for("")?;
+        let other_name_filter = filter_for(&other_name)?;
 
         // The comparisons that contain the name are those that differ between the two filters.
-        let pairs = filter.equalities.iter().zip(&empty_name_filter.equalities);
+        let pairs = filter.equalities.iter().zip(&other_name_filter.equalities);
         let name_equalities: Vec<_> = pairs
-            .filter_map(|(with_name, without_name)| {
-                (with_name != without_name).then_some(with_name)
+            .filter_map(|(with_name, with_other_name)| {
+                (with_name != with_other_name).then_some(with_name)
             })
             .collect();
         let mut requested_attributes: BTreeSet<_> = name_equalities

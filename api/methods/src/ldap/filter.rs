@@ -6,6 +6,7 @@
 
 use std::io;
 
+use strongroom_kit::{Failure, template::UsernameTemplate};
 use yasna::{DERWriter, Tag, construct_der};
 
 const MAX_DEPTH: usize = 32;
@@ -32,9 +33,29 @@ pub(super) fn fill_template(template: &str, values: &[(&str, &str)]) -> Option<S
     Some(text)
 }
 
+/// Like [`fill_template`], but also evaluates pipelines, conditions and the rest of Go's syntax.
+pub(super) fn render_template(template: &str, values: &[(&str, &str)]) -> Result<String, Failure> {
+    if let Some(text) = fill_template(template, values) {
+        return Ok(text);
+    }
+    // Only what RFC 4515 requires is escaped, so that a template can compare a DN with a literal.
+    let (names, escaped): (Vec<&str>, Vec<String>) = values
+        .iter()
+        .map(|(name, value)| (*name, escape(value, "\0()*\\")))
+        .unzip();
+    let fields: Vec<_> = names
+        .iter()
+        .copied()
+        .zip(escaped.iter().map(String::as_str))
+        .collect();
+    UsernameTemplate::parse(template, &names)?.render(&fields, 0)
+}
+
 /// Fills `template` with `values` and parses the result.
 pub(super) fn from_template(template: &str, values: &[(&str, &str)]) -> io::Result<LdapFilter> {
-    let filter = fill_template(template, values).as_deref().and_then(parse);
+    let filter = render_template(template, values)
+        .ok()
+        .and_then(|text| parse(&text));
     filter.ok_or_else(|| io::Error::other("userfilter or groupfilter is not a valid LDAP filter"))
 }
 
@@ -243,6 +264,20 @@ mod tests {
     fn redundant_parentheses_change_nothing() {
         let encoded = |text| parse(text).unwrap().encoded;
         assert_eq!(encoded("((&((a=b))(c=d)))"), encoded("(&(a=b)(c=d))"));
+    }
+
+    #[test]
+    fn go_syntax_is_evaluated_on_escaped_values() {
+        let name = "cn=a*)(b=\\";
+        for template in [
+            "(uid= {{- .N -}} )",
+            r#"(uid={{ .N | printf "%s" }})"#,
+            "{{ if .N }}(uid={{ .N }}){{ else }}(a=b){{ end }}",
+        ] {
+            let filter = from_template(template, &[("N", name)]).unwrap();
+            assert_eq!(filter.equalities, [("uid".to_owned(), name.to_owned())]);
+        }
+        assert!(render_template("(uid={{ .Other }})", &[("N", name)]).is_err());
     }
 
     proptest::proptest! {

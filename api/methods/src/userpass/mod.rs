@@ -21,7 +21,9 @@ use strongroom_kit::{
     with_token_settings, write,
 };
 
-use self::password::{PasswordHashPermit, is_acceptable_bcrypt, is_any_bcrypt, is_too_costly};
+use self::password::{
+    PasswordHashPermit, is_acceptable_bcrypt, is_any_bcrypt, is_identified_by_bcrypt, is_too_costly,
+};
 use crate::policies::{are_same_policies, policies_as_text};
 
 mod password;
@@ -257,7 +259,7 @@ async fn login(
     }
     attempt.record_success(cx);
     // Replace a bcrypt hash with argon2id while the password is available.
-    if is_any_bcrypt(user.hash.reveal()) {
+    if is_any_bcrypt(user.hash.reveal()) && is_identified_by_bcrypt(password.reveal()) {
         user.hash = PasswordHashPermit::acquire().await?.hash(password).await?;
         cx.store.put(&name, &user)?;
     }

@@ -122,6 +122,12 @@ pub(super) fn is_too_costly(hash: &str) -> bool {
     HashParts::from_str(hash).is_ok_and(|parts| parts.get_cost() > 16)
 }
 
+/// Whether a match with a bcrypt hash proves that `typed` is the password itself. bcrypt reads 72
+/// bytes of the password, repeated with a NUL after each copy, so other texts can match too.
+pub(super) fn is_identified_by_bcrypt(typed: &str) -> bool {
+    typed.len() < 72 && !typed.contains('\0')
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -289,3 +289,23 @@ fn only_logins_are_open() {
         .collect();
     assert_eq!(open, ["login/{name}"]);
 }
+
+#[tokio::test]
+async fn a_text_that_only_bcrypt_confuses_with_the_password_does_not_replace_it() {
+    let long = "p".repeat(72);
+    for (password, typed) in [
+        (long.as_str(), format!("{long}\n")),
+        ("p", "p\0p".to_owned()),
+    ] {
+        let mount = mount();
+        let hash = bcrypt::hash_with_salt(password, 4, [0; 16])
+            .unwrap()
+            .to_string();
+        mount
+            .run(Write, "users/bob", json!({"password_hash": hash}))
+            .await
+            .unwrap();
+        assert!(log_in(&mount, "bob", &typed).await.is_ok());
+        assert!(log_in(&mount, "bob", password).await.is_ok());
+    }
+}
