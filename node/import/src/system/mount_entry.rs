@@ -110,11 +110,21 @@ impl SourceMountEntry {
             )));
         }
         let new_mount = if self.is_auth {
-            layout::auth_method(namespace, &self.path, &self.mount_type)?
+            layout::auth_method(namespace, &self.path, &self.mount_type)
         } else {
-            layout::secrets_engine(namespace, &self.path, &self.mount_type)?
+            layout::secrets_engine(namespace, &self.path, &self.mount_type)
         };
-        self.apply_to(new_mount)
+        // The endpoints answer as Vault does, which suggests that a plugin could be installed.
+        if let Err(failure) = &new_mount
+            && failure.to_string().contains("plugin not found")
+        {
+            return Err(ConversionError::Skipped(format!(
+                "Strongroom does not have the type {}, and runs no plugins; keep its clients on \
+                 the source",
+                self.mount_type
+            )));
+        }
+        self.apply_to(new_mount?)
     }
 
     /// Whether the mount runs an external plugin. A plugin in the catalog replaces a built-in one

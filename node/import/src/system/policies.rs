@@ -11,7 +11,7 @@ use strongroom_kit::{Cx, case::Case as _};
 
 use super::into_fatal_error;
 use crate::{
-    FindingEffect, ImportError,
+    FindingEffect, ImportError, SourceProduct,
     error::ConversionError,
     job::{ConversionContext, MountJob, SourceNamespace},
     source::{ConversionStatus, json_record::JsonRecord},
@@ -163,6 +163,9 @@ fn parse_policy(
     let parsed = policy
         .parse(name)
         .map_err(|error| ConversionError::Skipped(error.to_string()))?;
+    // Vault has no such setting, and always allows slashes.
+    policy.allow_slashes_in_identity_templates |=
+        job.source.product() == SourceProduct::Vault && parsed.is_templated();
     if stored.take::<bool>("AllowWildcardsInIdentityTemplates")? && parsed.is_templated() {
         return Err(ConversionError::skipped(
             "it allows wildcards in identity templates",

@@ -62,6 +62,16 @@ pub(super) fn mark_and_report(job: &MountJob<'_, '_>) {
             );
         }
     }
+    if records.contains("core/raft/autopilot/configuration") {
+        let reason = "the source has its own autopilot settings, such as cleanup_dead_servers and \
+                      min_quorum; set those that fit this cluster with operator raft autopilot \
+                      set-config";
+        job.add_finding(
+            FindingEffect::Changed,
+            "storage/raft/autopilot/configuration",
+            reason,
+        );
+    }
     // A keyring whose rotation settings cannot be parsed counts as having the default ones.
     if has_custom_rotation_config(&records).unwrap_or(false) {
         let reason = "the source has its own settings for rotating the barrier key; set them with \

@@ -27,6 +27,7 @@ mod constraints;
 mod equivalents;
 mod explain;
 mod index;
+mod outline;
 mod pattern;
 mod rules;
 mod spelling;
@@ -41,6 +42,7 @@ pub use strongroom_kit::hcl::HclError as PolicyError;
 pub use self::{
     acl::Acl,
     explain::{ExplainedRule, Explanation},
+    outline::AclRuleOutline,
     spelling::RequestPath,
     stored::{StoredPolicy, clean_name},
     subject::PolicySubject,
@@ -101,6 +103,11 @@ impl AclPolicy {
     #[must_use]
     pub fn text(&self) -> &str {
         &self.text
+    }
+
+    /// Whether a rule has a setting such as `mfa_methods = []`, which version 0.2.0 cannot parse.
+    pub(crate) fn has_empty_restriction(&self) -> bool {
+        self.rules.iter().any(|rule| rule.has_empty_restriction)
     }
 
     /// Whether the rules depend on the caller's identity. Tokens with the same policies can share

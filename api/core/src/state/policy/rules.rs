@@ -33,6 +33,8 @@ pub(super) struct PolicyRule {
     pub(super) template: PathTemplate,
     pub(super) capabilities: Capabilities,
     pub(super) constraints: Option<Box<RuleConstraints>>,
+    /// Whether a setting [`is_empty_restriction`].
+    pub(super) has_empty_restriction: bool,
 }
 
 pub(super) fn parse(text: &str) -> Result<Vec<PolicyRule>, PolicyError> {
@@ -68,6 +70,7 @@ fn parse_rule(
     let template = PathTemplate::parse(&path.name).map_err(|message| path.error(message))?;
     let mut capabilities = Capabilities::default();
     let mut constraints = RuleConstraints::default();
+    let mut has_empty_restriction = false;
     for setting in settings {
         match setting.name.as_str() {
             "capabilities" => {
@@ -96,6 +99,7 @@ fn parse_rule(
             "max_wrapping_ttl" => constraints.max_wrapping_ttl = parse_seconds(setting)?,
             // `subscribe_event_types` restricts `subscribe`, which grants nothing here.
             "comment" | "subscribe_event_types" => {}
+            _ if is_empty_restriction(setting) => has_empty_restriction = true,
             name @ ("control_group"
             | "expiration"
             | "list_scan_response_keys_filter_path"
@@ -128,7 +132,17 @@ fn parse_rule(
         template,
         capabilities,
         constraints: (constraints != RuleConstraints::default()).then(|| Box::new(constraints)),
+        has_empty_restriction,
     })
+}
+
+/// Whether `setting` is not supported, but has the value with which it restricts nothing.
+fn is_empty_restriction(setting: &HclItem) -> bool {
+    match setting.name.as_str() {
+        "mfa_methods" => setting.list().is_ok_and(|methods| methods.is_empty()),
+        "pagination_limit" => setting.node.to_json() == 0,
+        _ => false,
+    }
 }
 
 fn parse_capability(name: &str) -> Option<Capabilities> {

@@ -103,7 +103,7 @@ impl CaseFoldedPath {
 /// The suffix of a path in which handlers may ignore case. Auth methods ignore it in the names of
 /// their roles, users and groups. So everything after the first segment of the mount's path counts,
 /// and a new auth method is covered without an entry here.
-fn case_insensitive_suffix(local: &str) -> &str {
+pub(super) fn case_insensitive_suffix(local: &str) -> &str {
     let suffix = match local.split_once('/') {
         Some(("auth", rest)) => {
             let mount_relative = rest.split_once('/').filter(|(mount, _)| *mount != "token");

@@ -8,7 +8,7 @@ mod versioned;
 use strongroom_engines::import::kv_v1_secret;
 use strongroom_kit::{StorageWrite, ZeroizingVec};
 
-use crate::{ImportError, error::ConversionError, job::MountJob};
+use crate::{ImportError, error::ConversionError, job::MountJob, source::json_record::JsonRecord};
 
 /// The maximum length, in bytes, of a storage path after `logical/<uuid>/`.
 const MAX_PATH_LEN: usize = 4096 - 45;
@@ -71,6 +71,19 @@ fn put_secret_data(
              raise that setting",
         );
     }
+    if write.value.as_ref().is_some_and(|json| is_too_deep(json)) {
+        job.report_difference(
+            subject,
+            "it can be read, but not patched or written again, because it is nested more than 127 \
+             levels deep",
+        );
+    }
     job.put(write);
     Ok(())
+}
+
+/// Whether `json` exceeds the parser's depth limit. Few secrets have enough brackets to be parsed.
+fn is_too_deep(json: &[u8]) -> bool {
+    let mut brackets = json.iter().filter(|byte| matches!(byte, b'{' | b'['));
+    brackets.nth(127).is_some() && JsonRecord::parse(json).is_err()
 }

@@ -1,0 +1,56 @@
+//! The differences that apply to every mount of a type, because they depend on requests and not on
+//! stored settings.
+
+use strongroom_api::mounts::Mount;
+
+use crate::{FindingEffect, job::MountJob};
+
+pub(super) fn report(job: &MountJob<'_, '_>) {
+    let mount = &job.mount.target;
+    let add = |reason: &str| job.add_finding(FindingEffect::Changed, &mount.path, reason);
+    if let Some(reason) = difference_of_type(mount) {
+        add(reason);
+    }
+    if !mount.config.delegated_auth_accessors.is_empty() {
+        add("delegated_auth_accessors has no effect");
+    }
+}
+
+fn difference_of_type(mount: &Mount) -> Option<&'static str> {
+    let lockout = mount.config.user_lockout_config.as_ref();
+    let is_lockout_disabled = lockout.is_some_and(|lockout| lockout.lockout_disable);
+    Some(match mount.kind.as_str() {
+        "approle" if !is_lockout_disabled => {
+            "wrong secret IDs never lock a role; replace custom secret IDs that can be guessed"
+        }
+        "aws" => "logins with a presigned GET request, and config/rotate-root, are not supported",
+        "cert" => {
+            "a renewal also needs the same common name; a client certificate of version 1 or \
+             with CA:TRUE is refused under name constraints; a load balancer's own certificate \
+             never logs in"
+        }
+        "database" => {
+            "quotes, semicolons and similar characters in generated usernames become -; without \
+             revocation_statements, a MySQL user is dropped on every host, and a PostgreSQL user \
+             who owns objects loses the right to log in"
+        }
+        "gcp" => "config/rotate-root is not supported",
+        "github" => "its tokens cannot be renewed, because personal access tokens are not stored",
+        "jwt" | "oidc" => {
+            "a JWT is refused if it has a crit header, if its RSA key has fewer than 2048 bits, \
+             or if the key's use, alg or curve does not fit; test a login from each issuer"
+        }
+        "kubernetes" => "the result of a TokenReview is reused for two seconds",
+        "ldap" => {
+            "userfilter must find the typed name by equality; users/ and groupfilter use the \
+             entry's userattr instead of the typed name; a renewal does not detect a changed \
+             password; connection_timeout is capped at 10s, and request_timeout at 30s"
+        }
+        "pki" => {
+            "internationalized names must be sent in Punycode; a wildcard that covers a CA's \
+             excluded domain is refused; an issuer that loses crl-signing after the import \
+             serves no CRL"
+        }
+        _ => return None,
+    })
+}
