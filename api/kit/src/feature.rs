@@ -77,6 +77,9 @@ pub enum Feature {
     SkippedConversions,
     /// A managed AES key records its IV source and its largest plaintext.
     ManagedKeyCapabilities,
+    /// LDAP filters have Go's template syntax, and policies may have an empty `mfa_methods` or
+    /// `pagination_limit`.
+    ExtendedSyntax,
     /// A rate limit quota counts requests by entity, or all together.
     QuotaGrouping,
     /// The lease of a batch token records the token's expiry, and is renewable until then.
@@ -109,6 +112,7 @@ impl Feature {
             | Self::BatchTokenLeases
             | Self::SealKeyUsage
             | Self::PausedRestore
+            | Self::ExtendedSyntax
             | Self::SkippedConversions
             | Self::ManagedKeyCapabilities
             | Self::LoadedSnapshots => 3,
@@ -136,6 +140,7 @@ impl Feature {
             Self::BatchTokenLeases => "renewing the leases of batch tokens",
             Self::StrictPolicies => "strict policies",
             Self::SealKeyUsage => "counting the encryptions of seal keys",
+            Self::ExtendedSyntax => "this syntax",
             Self::PausedRestore => "restoring into the paused state",
             Self::LoadedSnapshots => "recovering secrets from a snapshot",
             Self::SkippedConversions => "counting skipped values",

@@ -3,7 +3,7 @@
 
 use crate::{
     ConversionReport, FindingEffect, ImportError, ImportRecordCounts, ImportSink, SourceSnapshot,
-    engines, identity,
+    differences, engines, identity,
     job::{ConversionContext, MountJob, SourceNamespace},
     methods,
     source::ConversionStatus,
@@ -43,6 +43,7 @@ pub fn convert(
         }
     }
     tokens::convert(&context, &namespaces)?;
+    differences::report(&context, &namespaces)?;
 
     let mut report = count_records(&context, &namespaces);
     report.findings = context.into_findings();

@@ -28,6 +28,7 @@
 
 mod compat;
 mod convert;
+mod differences;
 mod engines;
 mod error;
 mod identity;

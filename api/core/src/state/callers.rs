@@ -142,6 +142,25 @@ impl Core {
         Err(StorageError::from(StoreError::Busy).into())
     }
 
+    /// The identity policies that a lookup shows, or `None` if the token has expired or was
+    /// revoked. A token of a disabled entity has none, but is found, because it works again when
+    /// the entity is enabled.
+    pub(crate) async fn identity_policies_for_lookup(
+        &self,
+        entry: &TokenEntry,
+        now_ms: u64,
+    ) -> Result<Option<Vec<String>>, ApiError> {
+        let mut policies = self.load_effective_policies(entry, now_ms).await?;
+        if policies.is_none() && !entry.entity_id.is_empty() {
+            let mut without_entity = entry.clone();
+            without_entity.entity_id.clear();
+            policies = self
+                .load_effective_policies(&without_entity, now_ms)
+                .await?;
+        }
+        Ok(policies.map(|policies| policies.identity_policies.clone()))
+    }
+
     async fn compile_acl(
         &self,
         mounts: &MountTable,

@@ -104,7 +104,13 @@ async fn write_policy(
         ));
     }
     let parsed = policy.parse(&name);
-    parsed.map_err(|error| Failure::BadRequest(format!("failed to parse policy: {error}")))?;
+    let parsed =
+        parsed.map_err(|error| Failure::BadRequest(format!("failed to parse policy: {error}")))?;
+    Feature::ExtendedSyntax.require_for(
+        "mfa_methods or pagination_limit",
+        parsed.has_empty_restriction(),
+        cx.store.feature_level(),
+    )?;
     hcl::require_level(&policy.policy, cx.store.feature_level())?;
     if let Ok(items) = hcl::parse(&policy.policy) {
         require_level_for_ttls(&items, cx.store.feature_level())?;

@@ -157,22 +157,22 @@ async fn lookup(
     if token.reveal().is_empty() {
         return describe_caller_token(cx);
     }
-    match cx
+    let bad_token = || Failure::DeniedBecause("bad token".to_owned());
+    let cached_token = cx
         .engine
-        .caller_for_token(token.reveal(), cx.request.now_ms)
+        .token(token.reveal())
         .await?
-    {
-        Some(authenticated) => {
-            let policies = &authenticated.effective_policies.identity_policies;
-            Ok(Data(describe_token(
-                &authenticated.cached_token.entry,
-                encoding::trimmed(token.reveal()),
-                policies,
-                cx.request.now_ms,
-            )))
-        }
-        None => Err(Failure::DeniedBecause("bad token".to_owned())),
-    }
+        .ok_or_else(bad_token)?;
+    let entry = &cached_token.entry;
+    let now_ms = cx.request.now_ms;
+    let core = cx.engine.core()?;
+    let policies = match core.effective_policies(&cached_token, now_ms).await? {
+        Some(policies) => Some(policies.identity_policies.clone()),
+        None => Box::pin(core.identity_policies_for_lookup(entry, now_ms)).await?,
+    };
+    let policies = policies.ok_or_else(bad_token)?;
+    let token = encoding::trimmed(token.reveal());
+    Ok(Data(describe_token(entry, token, &policies, now_ms)))
 }
 
 /// The storage ID (the token's HMAC) and entry of the token with this accessor, whether or not it
@@ -194,31 +194,21 @@ async fn find_by_accessor(
         .map(|stored_token| (id, stored_token)))
 }
 
-/// Like [`find_by_accessor`], but fails unless the token is valid, and also returns its identity
-/// policies.
-async fn require_valid_by_accessor(
-    cx: Cx<'_, Sys>,
-    accessor: &str,
-) -> Result<(String, StoredToken, Vec<String>), Failure> {
-    let invalid = || Failure::bad_request_multierror("invalid accessor");
-    let (id, stored_token) = find_by_accessor(cx, accessor).await?.ok_or_else(invalid)?;
-    let core = cx.engine.core()?;
-    let effective_policies = core
-        .load_effective_policies(&stored_token.entry, cx.request.now_ms)
-        .await?;
-    let policies = effective_policies
-        .ok_or_else(invalid)?
-        .identity_policies
-        .clone();
-    Ok((id, stored_token, policies))
+fn invalid_accessor() -> Failure {
+    Failure::bad_request_multierror("invalid accessor")
 }
 
 async fn lookup_accessor(
     cx: Cx<'_, Sys>,
     params: AccessorOperationRequest,
 ) -> Result<Data<TokenLookupResponse>, Failure> {
-    let (_, StoredToken { entry, .. }, policies) =
-        require_valid_by_accessor(cx, &params.accessor).await?;
+    let found = find_by_accessor(cx, &params.accessor).await?;
+    let (_, StoredToken { entry, .. }) = found.ok_or_else(invalid_accessor)?;
+    let core = cx.engine.core()?;
+    let policies = core
+        .identity_policies_for_lookup(&entry, cx.request.now_ms)
+        .await?
+        .ok_or_else(invalid_accessor)?;
     Ok(Data(describe_token(
         &entry,
         "",
@@ -267,7 +257,12 @@ async fn renew_accessor(
     cx: Cx<'_, Sys>,
     params: AccessorOperationRequest,
 ) -> Result<Response, Failure> {
-    let (id, stored_token, _) = require_valid_by_accessor(cx, &params.accessor).await?;
+    let found = find_by_accessor(cx, &params.accessor).await?;
+    let (id, stored_token) = found.ok_or_else(invalid_accessor)?;
+    let core = cx.engine.core()?;
+    core.load_effective_policies(&stored_token.entry, cx.request.now_ms)
+        .await?
+        .ok_or_else(invalid_accessor)?;
     let mut batch = Batch::default();
     batch.check(
         stored_token.path,
