@@ -34,6 +34,8 @@ mod error;
 mod identity;
 mod job;
 mod methods;
+#[cfg(test)]
+mod old_version_tests;
 mod report;
 pub mod snapshot;
 mod source;

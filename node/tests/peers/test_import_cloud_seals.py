@@ -114,11 +114,17 @@ def with_gcpckms(share, data_keys):
         key_info = b"\x08\x01" + field(3, f"{GOOGLE_KEY}/cryptoKeyVersions/1".encode()) + field(5, wrapped)
         return field(1, AESGCM(key).encrypt(nonce, plaintext, None)) + field(2, nonce) + field(5, key_info)
 
+    return with_seal("gcpckms", share, envelope)
+
+
+def with_seal(kind, share, envelope):
+    """Replaces a Shamir seal that has one share. `envelope` encrypts a value as the new seal does."""
+
     def change(members):
         records = {path: b"".join(value) for path, *value in (parts(record, 1) for record in parts(members["state.bin"], 0))}
         blob = next(parts(records[b"core/hsm/barrier-unseal-keys"], 1))
         records[b"core/hsm/barrier-unseal-keys"] = envelope(AESGCM(base64.b64decode(share)).decrypt(blob[:12], blob[12:], None))
-        records[b"core/seal-config"] = records[b"core/seal-config"].replace(b'"shamir"', b'"gcpckms"')
+        records[b"core/seal-config"] = records[b"core/seal-config"].replace(b'"shamir"', f'"{kind}"'.encode())
         members["state.bin"] = b"".join(sized(field(1, path) + field(2, value)) for path, value in records.items())
         sums = "".join(f"{hashlib.sha256(members[name]).hexdigest()}  {name}\n" for name in ["meta.json", "state.bin"])
         members["SHA256SUMS.sealed"] = envelope(sums.encode())

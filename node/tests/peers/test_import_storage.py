@@ -1,0 +1,73 @@
+"""Sources on file and Consul storage."""
+
+import json
+import subprocess
+from contextlib import contextmanager
+from urllib.parse import quote
+
+import pytest
+from file_sources import imported_directory, losses, program, storage_server
+from servers import Vault, free_port, running, wait_for
+from test_import_seals import assert_refused, dry_run
+
+NAMES = ["a", "a/b", "b.temp", "a123456789", "_c/_d", ".e", "é ü", "Case", "case", "100%"]
+# Its storage path ends with a slash, which a file name cannot.
+ISSUER = "identity/oidc/config"
+
+
+def fill(source):
+    source.write("sys/mounts/kv", type="kv")
+    for name in NAMES:
+        source.write(f"kv/{quote(name)}", name=name)
+    source.write(ISSUER, issuer="https://bank.test")
+
+
+def assert_filled(imported):
+    assert losses(imported) == []
+    client = Vault(imported.target.address, imported.source.token)
+    assert [client.read(f"kv/{quote(name)}")["name"] for name in NAMES] == NAMES
+
+
+def stamps(directory):
+    return {path: path.stat().st_ctime_ns for path in [directory, *directory.rglob("*")]}
+
+
+def test_a_directory_is_imported_and_not_changed(tmp_path):
+    with storage_server(program("STRONGROOM_TEST_VAULT"), tmp_path) as source:
+        fill(source)
+    before = stamps(tmp_path / "data")
+    with imported_directory(source, tmp_path / "data") as imported:
+        assert_filled(imported)
+        assert imported.target.read(ISSUER)["issuer"] == "https://bank.test"
+    assert stamps(tmp_path / "data") == before
+    assert_refused(dry_run(tmp_path), "no core/_keyring")
+
+
+@contextmanager
+def consul(home):
+    ports = {"dns": -1, "grpc": -1, "serf_wan": -1, **{name: free_port() for name in ["http", "serf_lan", "server"]}}
+    config = home / "consul.json"
+    config.write_text(json.dumps({"disable_update_check": True, "bind_addr": "127.0.0.1", "node_name": "one", "ports": ports}))
+    address = f"127.0.0.1:{ports['http']}"
+    with running([program("STRONGROOM_TEST_CONSUL"), "agent", "-dev", f"-config-file={config}"], ports["http"]):
+        wait_for(lambda: Vault(f"http://{address}").http("PUT", "/v1/kv/ready").ok)
+        wait_for(lambda: Vault(f"http://{address}").ask("GET", "health/node/one"))
+        yield address
+
+
+@pytest.mark.full_tier
+def test_consul_storage_is_imported_as_the_manual_describes(tmp_path):
+    vault = program("STRONGROOM_TEST_VAULT")
+    with consul(tmp_path) as address:
+        stanza = f'"consul" {{\naddress = "{address}"\npath = "vault/"\n}}\n'
+        with storage_server(vault, tmp_path, f"storage {stanza}") as source:
+            fill(source)
+        (tmp_path / "copy.hcl").write_text(f'storage_source {stanza}storage_destination "file" {{ path = "vault-copy" }}')
+        subprocess.run([vault, "operator", "migrate", "-config=copy.hcl"], cwd=tmp_path, check=True)
+        # The way back remains.
+        with storage_server(vault, tmp_path, f"storage {stanza}", source) as restarted:
+            assert restarted.read("kv/a") == {"name": "a"}
+    with imported_directory(source, tmp_path / "vault-copy") as imported:
+        assert_filled(imported)
+        # `vault operator migrate` takes this record for a folder.
+        assert not imported.target.read(ISSUER)["issuer"]
