@@ -27,6 +27,8 @@ ACTIONLINT_VERSION=1.7.12
 SOPS_VERSION=3.13.1
 COSIGN_VERSION=3.0.4
 OPENTOFU_VERSION=1.11.5
+CONSUL_VERSION=1.7.3
+OLD_VAULT_VERSION=v1.1.3
 NOMAD_VERSION=1.11.3
 # Oldest compiler that builds the workspace; the same as `rust-version` in Cargo.toml.
 RUST_MINIMUM=1.90
@@ -245,10 +247,10 @@ ensure_actionlint() {
   micromamba create -q -y -p "$prefix" -c conda-forge "actionlint=$ACTIONLINT_VERSION" >&2
 }
 
-# ensure_test_program PROGRAM PACKAGE VERSION: exports $STRONGROOM_TEST_<PROGRAM>, the program's path: the one that is set already, or
+# ensure_test_program PROGRAM PACKAGE VERSION [NAME]: exports $STRONGROOM_TEST_<NAME or PROGRAM>, the program's path: the one that is set already, or
 # conda-forge's. Fails if there is neither.
 ensure_test_program() {
-  local variable=STRONGROOM_TEST_${1^^} prefix=$STRONGROOM_TOOLS/$2-$3
+  local variable=STRONGROOM_TEST_${4:-${1^^}} prefix=$STRONGROOM_TOOLS/$2-$3
   [ -z "${!variable:-}" ] || return 0
   if [ ! -x "$prefix/bin/$1" ]; then
     command -v micromamba >/dev/null || return 1
@@ -260,6 +262,12 @@ ensure_test_program() {
 
 ensure_vault() { ensure_test_program vault vault "$VAULT_VERSION"; }
 ensure_seaweedfs() { ensure_test_program weed seaweedfs "$SEAWEEDFS_VERSION"; }
+
+# The sources of the full tier's import tests, which are skipped without them.
+ensure_import_sources() {
+  ensure_test_program consul consul "$CONSUL_VERSION" || true
+  ensure_test_program vault vault "$OLD_VAULT_VERSION" OLD_VAULT || true
+}
 
 # The test of a program that cannot be installed is skipped.
 ensure_third_party_clients() {

@@ -86,7 +86,7 @@ run_hvac() {
 }
 
 prepare_peers() {
-  ensure_packages openssl slapd
+  ensure_packages openssl slapd softhsm2 opensc
   need_pytest
   ensure_moto
   # Without Vault, the migration tests that need it are skipped.
@@ -99,8 +99,8 @@ peer_tests() {
 }
 run_peers() { peer_tests 'not full_tier'; }
 
-prepare_peers_full() { prepare_peers; }
-run_peers_full() { peer_tests full_tier; }
+prepare_peers_full() { prepare_peers; ensure_import_sources; }
+run_peers_full() { ensure_import_sources; peer_tests full_tier; }
 
 prepare_buckets() {
   ensure_seaweedfs || skip "needs SeaweedFS $SEAWEEDFS_VERSION: micromamba and conda-forge, or the path of weed in STRONGROOM_TEST_WEED"

@@ -184,7 +184,7 @@ pub(super) fn parse_stanza(
             "is not supported, and its data cannot be read in place. To migrate: replace this \
              block with storage \"raft\" { path = \"…\" } on an empty directory, run `strongroom \
              operator init`, then copy from the running Vault with `strongroom migrate -from=URL` \
-             (docs/start/migrate.md), or import a Raft snapshot (docs/start/import.md)"
+             (docs/start/migrate.md), or import its storage (docs/start/import.md)"
         } else {
             "is not a known storage type; use storage \"raft\""
         };
