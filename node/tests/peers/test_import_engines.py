@@ -247,7 +247,7 @@ def test_ssh_signs_with_the_same_ca(moved):
 
 
 def test_unused_otps_are_reported_and_invalid(moved):
-    assert list(moved.findings("ssh/", "changed")) == ["otp/"]
+    assert {"otp/", "roles/otp"} <= moved.findings("ssh/", "changed").keys()
     assert not succeeds(moved.target.write, "ssh/verify", otp=moved.held.otp)
 
 
