@@ -79,8 +79,8 @@ fn lease_duration_secs(stored: &[u8]) -> Result<Option<u64>, Failure> {
 /// Parses a stored secret. `null` is treated as an empty object.
 pub(crate) fn parse_secret(stored: &[u8]) -> Result<RequestFields, Failure> {
     let data: Option<serde_json::Map<_, _>> = serde_json::from_slice(stored).map_err(|error| {
-        // Only an import stores such a secret.
-        if error.to_string().starts_with("recursion limit") {
+        // Only an import stores such a secret. Skipping a value has no depth limit.
+        if error.is_syntax() && serde_json::from_slice::<serde::de::IgnoredAny>(stored).is_ok() {
             return Failure::bad_request("the stored secret is nested more than 127 levels deep");
         }
         Failure::Internal("a stored secret is not a JSON object".to_owned())

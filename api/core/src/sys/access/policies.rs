@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Cx, Data, Endpoint, Failure, KeyList, NamePath, Page, Response, Secret, TopLevelData,
+    Cx, Data, Endpoint, Failure, Feature, KeyList, NamePath, Page, Response, Secret, TopLevelData,
     Transaction, UnsupportedField, case::Case as _, delete, delete_record, duration, encoding, hcl,
     list, list_records, password, read, write,
 };
