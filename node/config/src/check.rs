@@ -9,17 +9,18 @@ use strongroom_base::environment::Environment;
 use strongroom_core::mounts::LeaseLimits;
 
 use super::{
-    ListenerConfig, LogFormat, LogLevel, SealSettings, ServerConfig,
+    ListenerConfig, LogFormat, LogLevel, RaftStorageConfig, SealSettings, ServerConfig,
     addresses::{NodeUrl, default_route_ip, expand_and_parse, without_path},
-    entropy, ignored_settings, kms, listener, log,
+    audit, cluster_ciphers, entropy, ignored_settings, kms, listener, log,
     report::{ConfigReport, SettingOrigin},
+    requests,
     seals::{self, SealStanzas},
     section::{ConfigSection, WithOrigin},
     service_registration,
     setting::{Setting, settings},
     storage,
     syntax::ConfigEntry,
-    telemetry,
+    telemetry, user_lockout,
 };
 
 settings! {
@@ -37,6 +38,9 @@ settings! {
     /// Threads that one kind of [CPU-intensive work](../operations/production.md#cpu) can use at a
     /// time, from 1 to 1024
     CPU_POOL_THREADS = Setting::with_default_text("cpu_pool_threads", "the number of processors minus one, and at least 1");
+    /// Do not cache stored values, whatever `cache_size` says. Reads become slower. Tokens,
+    /// policies, the mount table and data keys stay in memory
+    DISABLE_CACHE: bool = Setting::new("disable_cache", false);
     /// Do not lock memory. Set it only if the host has no swap, or only encrypted swap
     DISABLE_MLOCK: bool = Setting::new("disable_mlock", false).env("DISABLE_MLOCK");
     /// How long a [DR primary that starts](../operations/disaster-recovery.md#a-primary-asks-before-it-serves)
@@ -62,6 +66,9 @@ settings! {
     /// [Require](../concepts/policies.md#strict-policies) `sudo` to merge entities, and check
     /// wildcard rules over endpoints that Vault lacks. Use the same value on all nodes
     STRICT_POLICIES = Setting::with_default_text("strict_policies", "`true` from feature level 3, or after an import");
+    /// [Discard a lease](../concepts/leases.md#failed-revocations) that still cannot be revoked
+    /// this long after its end; at least `48h`. Use the same value on all nodes
+    REMOVE_IRREVOCABLE_LEASE_AFTER = Setting::with_default_text("remove_irrevocable_lease_after", "never");
     /// File to write the process ID to at startup
     PID_FILE = Setting::with_default_text("pid_file", "none");
     /// Serve the [web console](../operations/console.md) at `/ui`
@@ -85,28 +92,11 @@ pub(super) fn build_config(
     let strict_policies = top.take_bool(STRICT_POLICIES, report);
     reject_ha_storage(&mut top, report);
     let all_seals = || seals.iter().flat_map(SealStanzas::iter);
-    if let Some(storage) = &storage
-        && all_seals().any(|seal| seal.hsm().is_some())
-        && storage.is_temporary
-    {
-        report.add_error(
-            &SettingOrigin::Unlocated,
-            "storage \"inmem\" cannot record rejected PINs, and a few of them lock an HSM: use \
-             storage \"raft\" with seal \"pkcs11\"",
-        );
+    if let (Some(storage), Some(seals)) = (&storage, &seals) {
+        reject_hsm_without_pin_guard(storage, seals, report);
     }
 
-    let api_addr = top
-        .take_string(API_ADDR, report)
-        .or_else(|| legacy_api_addr(environment))
-        .or(advertised.api_addr);
-    let cluster_addr = top
-        .take_string(CLUSTER_ADDR, report)
-        .or(advertised.cluster_addr);
-    let api_url = resolve_api_url(api_addr, &listeners, report);
-    let service_registration =
-        service_registration::parse_stanza(&mut top, api_url.as_ref(), report);
-    let cluster_url = resolve_cluster_url(cluster_addr, api_url.as_ref(), report);
+    let (api_url, cluster_url) = take_node_urls(&mut top, advertised, &listeners, report);
     if let (Some(seals), Some(api_url)) = (&seals, &api_url) {
         reject_transit_seal_on_self(seals, api_url, report);
     }
@@ -115,9 +105,7 @@ pub(super) fn build_config(
     let cpu_pool_threads = top
         .take_number(CPU_POOL_THREADS, 1..=1024, report)
         .and_then(|threads| usize::try_from(threads).ok());
-    let cache_size = top
-        .take_number(CACHE_SIZE, 0..=1 << 32, report)
-        .filter(|entries| *entries > 0);
+    let cache_size = take_cache_size(&mut top, report);
     let levels = "trace, debug, info, warn or error";
     let log_level = take_enum(&mut top, LOG_LEVEL, levels, LogLevel::parse, report);
     let formats = "standard or json";
@@ -141,6 +129,11 @@ pub(super) fn build_config(
     let pid_file = top
         .take_string(PID_FILE, report)
         .map(|path| PathBuf::from(path.value));
+    let remove_irrevocable_lease_after = take_lease_removal_delay(&mut top, report);
+    let audit = audit::parse_stanzas(&mut top, report);
+    let user_lockout = user_lockout::parse_stanzas(&mut top, report);
+    let requests = requests::take_request_handling(&mut top, report);
+    let cluster_cipher_suites = cluster_ciphers::take_cipher_suites(&mut top, report);
     top.finish(ignored_settings::TOP_LEVEL, report);
 
     let seals = seals?;
@@ -153,6 +146,7 @@ pub(super) fn build_config(
         seal_name: seals.preferred.name,
         other_seals: seals.others,
         break_glass: seals.break_glass,
+        seal_health_check: seals.health_check,
         disable_sealwrap,
         strict_policies,
         dr_startup_wait,
@@ -171,8 +165,56 @@ pub(super) fn build_config(
         ui,
         pid_file,
         lease_limits,
+        remove_irrevocable_lease_after,
+        audit,
+        user_lockout,
+        requests,
+        cluster_cipher_suites,
         telemetry,
     })
+}
+
+/// The URLs that are advertised to clients and to other nodes.
+fn take_node_urls(
+    top: &mut ConfigSection,
+    advertised: storage::AdvertisedAddresses,
+    listeners: &[ListenerConfig],
+    report: &mut ConfigReport,
+) -> (Option<NodeUrl>, Option<NodeUrl>) {
+    let api_addr = top
+        .take_string(API_ADDR, report)
+        .or_else(|| legacy_api_addr(&top.environment))
+        .or(advertised.api_addr);
+    let cluster_addr = top
+        .take_string(CLUSTER_ADDR, report)
+        .or(advertised.cluster_addr);
+    let api_url = resolve_api_url(api_addr, listeners, report);
+    let cluster_url = resolve_cluster_url(cluster_addr, api_url.as_ref(), report);
+    (api_url, cluster_url)
+}
+
+/// Returns 0 for `disable_cache`. As in Vault, `cache_size = 0` selects the default.
+fn take_cache_size(top: &mut ConfigSection, report: &mut ConfigReport) -> Option<u64> {
+    let entries = top.take_number(CACHE_SIZE, 0..=1 << 32, report);
+    if report.with_errors_as_warnings(|report| top.take_bool_or_default(DISABLE_CACHE, report)) {
+        return Some(0);
+    }
+    entries.filter(|entries| *entries > 0)
+}
+
+fn take_lease_removal_delay(
+    top: &mut ConfigSection,
+    report: &mut ConfigReport,
+) -> Option<Duration> {
+    const MIN_DELAY: Duration = Duration::from_secs(48 * 3600);
+    let parse = |text: &str| {
+        crate::values::parse_duration(text).filter(|delay| delay.is_zero() || *delay >= MIN_DELAY)
+    };
+    let expected = "0, or a duration of at least 48h";
+    let delay = report.with_errors_as_warnings(|report| {
+        top.take_parsed(REMOVE_IRREVOCABLE_LEASE_AFTER, expected, parse, report)
+    })?;
+    (!delay.value.is_zero()).then_some(delay.value)
 }
 
 /// Returns `None` for an unlimited wait.
@@ -204,6 +246,20 @@ fn reject_transit_seal_on_self(seals: &SealStanzas, api_url: &NodeUrl, report: &
         let message =
             "seal \"transit\": address points to this node; a sealed node cannot unseal itself";
         report.add_error(&SettingOrigin::Unlocated, message);
+    }
+}
+
+fn reject_hsm_without_pin_guard(
+    storage: &RaftStorageConfig,
+    seals: &SealStanzas,
+    report: &mut ConfigReport,
+) {
+    if storage.is_temporary && seals.iter().any(|seal| seal.hsm().is_some()) {
+        report.add_error(
+            &SettingOrigin::Unlocated,
+            "storage \"inmem\" cannot record rejected PINs, and a few of them lock an HSM: use \
+             storage \"raft\" with seal \"pkcs11\"",
+        );
     }
 }
 

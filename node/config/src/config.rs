@@ -3,10 +3,14 @@
 use std::{net::SocketAddr, path::PathBuf};
 
 use crate::{
-    ListenerConfig, LogFormat, LogLevel, NamedSealSettings, RaftStorageConfig, SealSettings,
-    SealStanzas, TelemetryConfig, UnixListenerConfig,
+    ListenerConfig, LogFormat, LogLevel, NamedSealSettings, RaftStorageConfig,
+    RequestHandlingConfig, SealHealthCheck, SealSettings, SealStanzas, TelemetryConfig,
+    UnixListenerConfig,
 };
-use strongroom_core::mounts::LeaseLimits;
+use strongroom_core::{
+    audit::NodeAuditConfig,
+    mounts::{LeaseLimits, NodeLockoutConfig},
+};
 use strongroom_telemetry::log_file::LogFileOptions;
 
 /// A node's validated configuration.
@@ -29,6 +33,7 @@ pub struct ServerConfig {
     /// The operator has declared the cluster's seal keys lost: the node waits for the shares of the
     /// break-glass key.
     pub break_glass: bool,
+    pub seal_health_check: SealHealthCheck,
     /// While this node is the leader, mount data is written without seal wrap.
     pub disable_sealwrap: bool,
     /// Whether the rules of strict policies apply (`docs/concepts/policies.md`). If `None`, they
@@ -45,7 +50,7 @@ pub struct ServerConfig {
     /// Least severe level that is logged.
     pub log_level: LogLevel,
     /// Size of the storage cache, in entries that count as 512 bytes each. If `None`, it is derived
-    /// from the available memory.
+    /// from the available memory. 0 is `disable_cache`.
     pub cache_size: Option<u64>,
     /// The number of threads that each kind of CPU-intensive work may use at a time. If `None`, it
     /// is derived from the number of processors.
@@ -68,6 +73,14 @@ pub struct ServerConfig {
     pub pid_file: Option<PathBuf>,
     /// `default_lease_ttl` and `max_lease_ttl`.
     pub lease_limits: LeaseLimits,
+    /// How long after its end a lease that cannot be revoked is discarded. `None`: never.
+    pub remove_irrevocable_lease_after: Option<std::time::Duration>,
+    /// The audit settings at load time. A running node may have reloaded different ones since.
+    pub audit: NodeAuditConfig,
+    pub user_lockout: NodeLockoutConfig,
+    pub requests: RequestHandlingConfig,
+    /// The suites that the cluster port may use. Empty means all.
+    pub cluster_cipher_suites: Vec<rustls::SupportedCipherSuite>,
     /// `telemetry`.
     pub telemetry: TelemetryConfig,
 }
@@ -83,6 +96,7 @@ impl ServerConfig {
             },
             others: self.other_seals.clone(),
             break_glass: self.break_glass,
+            health_check: self.seal_health_check,
         }
     }
 

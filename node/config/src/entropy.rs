@@ -34,7 +34,7 @@ pub(super) fn parse_stanza(
         } else if !has_hsm {
             report.add_error(&section.origin, "entropy \"seal\" needs seal \"pkcs11\"");
         }
-        section.finish(&[("seal_name", "entropy is drawn from every HSM")], report);
+        section.finish(crate::ignored_settings::ENTROPY, report);
     }
     is_enabled
 }

@@ -26,9 +26,6 @@ settings! {
     ENDPOINT = Setting::with_default_text("endpoint", "`https://cloudkms.googleapis.com`");
 }
 
-const IGNORED_SETTINGS: &[(&str, &str)] =
-    &[("user_agent", "the user agent is always `strongroom`")];
-
 pub(super) fn parse_stanza(reader: SealStanzaReader<'_>) -> Option<SealSettings> {
     let mut cloud = CloudSealReader::new(reader);
     // A domain-scoped project has the form `example.com:name`.
@@ -44,6 +41,6 @@ pub(super) fn parse_stanza(reader: SealStanzaReader<'_>) -> Option<SealSettings>
     cloud.finish(
         CloudSealKey::Google(GoogleKmsKey { project, path }),
         ENDPOINT,
-        IGNORED_SETTINGS,
+        crate::ignored_settings::GOOGLE_SEAL,
     )
 }

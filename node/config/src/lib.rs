@@ -14,10 +14,12 @@
 #![allow(missing_docs, reason = "an internal crate")]
 
 mod addresses;
+mod audit;
 mod aws_seal;
 mod azure_seal;
 mod check;
 mod cloud_seal;
+mod cluster_ciphers;
 mod config;
 pub mod discovery;
 mod entropy;
@@ -38,8 +40,10 @@ mod pkcs11_seal;
 mod pkcs11_settings;
 mod pkcs11_uri;
 mod report;
+mod requests;
 mod sanitized;
 mod seal;
+mod seal_health;
 mod seal_reader;
 mod seals;
 mod section;
@@ -53,6 +57,7 @@ mod syntax;
 mod telemetry;
 mod transit_seal;
 mod unix_listener;
+mod user_lockout;
 mod values;
 
 #[cfg(any(test, feature = "fuzz"))]
@@ -72,6 +77,8 @@ pub use self::{
     },
     model::*,
     report::{ConfigDiagnostic, SecretFile, ServerConfigError},
+    requests::RequestHandlingConfig,
+    seal_health::SealHealthCheck,
     seal_reader::SecretFileError,
     seals::{NamedSealSettings, SealStanzas},
     service_registration::{ConsulService, RegistryEntry, ServiceRegistration},

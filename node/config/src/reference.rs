@@ -6,15 +6,17 @@ use std::{any::Any, fmt::Debug, path::Path, time::Duration};
 use strongroom_base::environment::Environment;
 
 use super::{
-    aws_seal, azure_seal, check, entropy, google_seal, kms, listener, log, pkcs11_settings,
+    audit, aws_seal, azure_seal, check, cluster_ciphers, entropy, google_seal, ignored_settings,
+    kms, listener, log, pkcs11_settings,
     report::ConfigReport,
-    seals, service_registration,
+    requests, seal_health, seals, service_registration,
     setting::{DefaultDescription, Setting},
-    static_seal, storage, syntax, telemetry, transit_seal, unix_listener,
+    static_seal, storage, syntax, telemetry, transit_seal, unix_listener, user_lockout,
 };
 
 /// If this variable is set, the test rewrites the page instead of comparing it.
 const WRITE_DOCS_VARIABLE: &str = "STRONGROOM_WRITE_DOCS";
+const IGNORED_HEADER: &str = "| Stanza | Ignored settings | Reason |";
 
 /// A stanza's section of the reference page.
 struct StanzaDoc {
@@ -27,8 +29,12 @@ struct StanzaDoc {
 #[rustfmt::skip]
 fn stanzas() -> Vec<StanzaDoc> {
     let stanza = |heading, template, rows| StanzaDoc { heading, template, rows };
+    let top_level = [check::table(), requests::table(), audit::top_level_table(), cluster_ciphers::table()];
     vec![
-        stanza("Top level", "@", check::table()),
+        stanza("Top level", "@", top_level.into_iter().flatten().collect()),
+        stanza("`audit`", "audit \"file\" \"a\" {@}", audit::table()),
+        stanza("`user_lockout`", "user_lockout \"ldap\" {@}", user_lockout::table()),
+        stanza("Seal health checks", "seal \"shamir\" {@}", seal_health::table()),
         stanza("Log file", "@", log::table()),
         stanza("`listener \"tcp\"`", "listener \"tcp\" {@}", listener::table()),
         stanza("TLS of a listener", "listener \"tcp\" {@}", super::listener_tls::table()),
@@ -110,6 +116,24 @@ fn render_table(rows: &[SettingDocRow]) -> String {
     table
 }
 
+/// One row for the settings of a stanza that have the same reason.
+fn render_ignored_settings() -> String {
+    let mut table = format!("{IGNORED_HEADER}\n|---|---|---|");
+    for (stanza, settings) in ignored_settings::BY_STANZA {
+        let mut rows: Vec<(String, &str)> = Vec::new();
+        for (key, reason) in *settings {
+            match rows.iter_mut().find(|(_, other)| other == reason) {
+                Some((keys, _)) => *keys += &format!(", `{key}`"),
+                None => rows.push((format!("`{key}`"), *reason)),
+            }
+        }
+        for (keys, reason) in rows {
+            table += &format!("\n| {stanza} | {keys} | {reason} |");
+        }
+    }
+    table
+}
+
 #[test]
 fn the_reference_tables_match_the_declared_settings() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
@@ -125,10 +149,13 @@ fn the_reference_tables_match_the_declared_settings() {
             let found = stanzas.iter().position(|stanza| stanza.heading == heading);
             let found = found.unwrap_or_else(|| panic!("no settings are declared for {heading}"));
             parts.push(render_table(&stanzas.remove(found).rows));
+        } else if part.starts_with(IGNORED_HEADER) {
+            parts.push(render_ignored_settings());
         } else {
             parts.push(part.to_owned());
         }
     }
+    assert!(written.contains(IGNORED_HEADER));
     let missing: Vec<_> = stanzas.iter().map(|stanza| stanza.heading).collect();
     assert!(missing.is_empty(), "no `| Key |` table under {missing:?}");
 

@@ -110,6 +110,17 @@ impl ConfigReport {
         });
     }
 
+    /// Runs `parse`, and reports its errors as warnings. For settings that restrict nothing, and
+    /// with whose invalid values a released version starts.
+    pub(super) fn with_errors_as_warnings<T>(&mut self, parse: impl FnOnce(&mut Self) -> T) -> T {
+        let earlier = std::mem::take(&mut self.errors);
+        let parsed = parse(self);
+        for error in std::mem::replace(&mut self.errors, earlier) {
+            self.add_warning(&error.origin, format!("ignored: {}", error.message));
+        }
+        parsed
+    }
+
     /// Sorts both lists into reading order and removes duplicates.
     pub(super) fn sort(&mut self) {
         for list in [&mut self.errors, &mut self.warnings] {

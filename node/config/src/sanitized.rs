@@ -37,6 +37,14 @@ impl ServerConfig {
                 "default_lease_ttl".to_owned(),
                 self.lease_limits.default.into(),
             ),
+            (
+                "disable_cache".to_owned(),
+                (self.cache_size == Some(0)).into(),
+            ),
+            (
+                "disable_performance_standby".to_owned(),
+                self.requests.disable_standby_reads.into(),
+            ),
             ("disable_mlock".to_owned(), self.disable_mlock.into()),
             ("ui".to_owned(), self.ui.into()),
             ("listeners".to_owned(), listeners.chain(sockets).collect()),

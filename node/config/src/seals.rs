@@ -14,6 +14,7 @@ use super::{
     check::{BREAK_GLASS, ENABLE_MULTISEAL},
     report::{ConfigReport, SettingOrigin},
     seal::{from_environment, parse_by_type},
+    seal_health::{SealHealthCheck, take_health_check},
     section::ConfigSection,
     setting::{Setting, settings},
 };
@@ -49,6 +50,8 @@ pub struct SealStanzas {
     pub(super) others: Vec<NamedSealSettings>,
     /// See [`crate::ServerConfig::break_glass`].
     pub break_glass: bool,
+    /// The combined settings of the enabled seals.
+    pub health_check: SealHealthCheck,
 }
 
 impl SealStanzas {
@@ -82,6 +85,7 @@ impl SealStanzas {
 struct ParsedSealStanza {
     named: NamedSealSettings,
     priority: Option<u64>,
+    health_check: SealHealthCheck,
     origin: SettingOrigin,
 }
 
@@ -117,6 +121,11 @@ pub(super) fn parse_stanzas(
         }
     }
 
+    let enabled = stanzas.iter().filter(|stanza| !stanza.named.disabled);
+    let health_check = enabled
+        .map(|stanza| stanza.health_check)
+        .reduce(SealHealthCheck::combine);
+
     let mut named = stanzas.into_iter().map(|stanza| stanza.named).peekable();
     let first = match named.next_if(|named| !named.disabled) {
         Some(first) => first,
@@ -136,6 +145,7 @@ pub(super) fn parse_stanzas(
         preferred: first,
         others: named.collect(),
         break_glass,
+        health_check: health_check.unwrap_or_default(),
     })
 }
 
@@ -156,6 +166,7 @@ fn parse_stanza(
     let origin = section.origin.clone();
     let disabled = section.take_bool_or_default(DISABLED, report);
     let priority = section.take_number(PRIORITY, 1..=u64::MAX, report);
+    let health_check = take_health_check(&mut section, report);
 
     let name = section
         .take_string(NAME, report)
@@ -186,6 +197,7 @@ fn parse_stanza(
     Some(ParsedSealStanza {
         named,
         priority,
+        health_check,
         origin,
     })
 }

@@ -129,7 +129,7 @@ impl ConfigSection {
         first.filter(|entry| !matches!(entry.node.value, ConfigValue::Null))
     }
 
-    fn report_type_mismatch(
+    pub(super) fn report_type_mismatch(
         &self,
         key: &str,
         node: &ConfigNode,
@@ -337,20 +337,29 @@ impl ConfigSection {
         key: &'static str,
         report: &mut ConfigReport,
     ) -> Vec<WithOrigin<Vec<ConfigEntry>>> {
+        let entries = self.take_all(key).into_iter();
+        entries
+            .flat_map(|entry| self.blocks_of(key, entry.node, report))
+            .collect()
+    }
+
+    /// The blocks in `node`, the value of `key`. Any other value is an error.
+    pub(super) fn blocks_of(
+        &self,
+        key: &str,
+        node: ConfigNode,
+        report: &mut ConfigReport,
+    ) -> Vec<WithOrigin<Vec<ConfigEntry>>> {
         let mut blocks = Vec::new();
-        for entry in self.take_all(key) {
-            for node in flatten(entry.node) {
-                match node.value {
-                    ConfigValue::Block(entries) => {
-                        blocks.push(WithOrigin::new(entries, node.origin))
-                    }
-                    ConfigValue::Null => {}
-                    ConfigValue::Bool(_)
-                    | ConfigValue::Number(_)
-                    | ConfigValue::Text(_)
-                    | ConfigValue::List(_) => {
-                        self.report_type_mismatch(key, &node, "a block", report);
-                    }
+        for node in flatten(node) {
+            match node.value {
+                ConfigValue::Block(entries) => blocks.push(WithOrigin::new(entries, node.origin)),
+                ConfigValue::Null => {}
+                ConfigValue::Bool(_)
+                | ConfigValue::Number(_)
+                | ConfigValue::Text(_)
+                | ConfigValue::List(_) => {
+                    self.report_type_mismatch(key, &node, "a block", report);
                 }
             }
         }

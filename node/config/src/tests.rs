@@ -564,12 +564,12 @@ uii = true
 #[test]
 fn vaults_other_settings_are_warnings() {
     let text = format!(
-        "{GOOD}disable_cache = true\nplugin_directory = \"/p\"\nlicense_path = \"x\"\nplugin \"kms\" \"pkcs11\" {{\n}}\n"
+        "{GOOD}disable_indexing = true\nplugin_directory = \"/p\"\nlicense_path = \"x\"\nplugin \"kms\" \"pkcs11\" {{\n}}\n"
     );
     let loaded = load_text(&text, &[]).unwrap();
     let said = short(&loaded.warnings).join("\n");
     for name in [
-        "disable_cache",
+        "disable_indexing",
         "plugin_directory",
         "license_path",
         "plugin",
@@ -1077,7 +1077,10 @@ fn a_development_server_takes_more_settings_and_no_other_storage() {
     let alone = load_development(&settings, &[], &none).unwrap();
     assert_eq!(alone.config.api_addr, "http://127.0.0.1:8300");
     assert!(alone.warnings.is_empty(), "{:?}", alone.warnings);
-    let more = files.write("more.hcl", "log_level = \"debug\"\ndisable_cache = true\n");
+    let more = files.write(
+        "more.hcl",
+        "log_level = \"debug\"\ndisable_indexing = true\n",
+    );
     let with_more = load_development(&settings, &[more], &none).unwrap();
     assert_eq!(with_more.config.log_level, LogLevel::Debug);
     assert_eq!(with_more.warnings.len(), 1, "{:?}", with_more.warnings);

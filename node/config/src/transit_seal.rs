@@ -163,7 +163,9 @@ pub(super) fn parse_stanza(mut reader: SealStanzaReader<'_>) -> Option<TransitSe
     }
 
     let failed = reader.report.errors.len() > initial_error_count;
-    reader.section.finish(&[], reader.report);
+    reader
+        .section
+        .finish(crate::ignored_settings::TRANSIT_SEAL, reader.report);
     if failed {
         return None;
     }

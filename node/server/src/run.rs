@@ -37,7 +37,7 @@ use crate::{
         stage::FatalError,
     },
     net::{
-        listen,
+        cluster_ciphers, listen,
         listener_tls::{ListenTlsError, ReloadableTls, TlsReloadTrigger},
         unix,
     },
@@ -45,7 +45,7 @@ use crate::{
     process::{
         harden::{self, HardenError, MemoryLocking},
         hostname, low_priority, memory,
-        options::{listener_settings, shared_limits},
+        options::{listener_settings, node_api_options, shared_limits},
         scheduling, systemd, task_span,
     },
     registration, reload,
@@ -89,6 +89,7 @@ enum ServeError {
 pub fn run(config: Arc<ServerConfig>, development: Option<DevServerOptions<'_>>) -> ExitCode {
     strongroom_telemetry::install();
     strongroom_raft::set_cache_size(memory::cache_bytes(config.cache_size));
+    cluster_ciphers::restrict(&config.cluster_cipher_suites);
     // This must precede the start of other threads, which inherit the policy.
     scheduling::use_batch_scheduling();
     strongroom_kit::cpu_pool::configure(
@@ -212,6 +213,7 @@ fn build_shared_state(
     Ok(Arc::new(SharedNodeState {
         config: Arc::clone(config),
         seals: watch::Sender::new(config.seals()),
+        audit: watch::Sender::new(config.audit.clone()),
         hsm,
         seal_key_usage: Arc::default(),
         phase: ArcSwap::from_pointee(initial_phase(config)),

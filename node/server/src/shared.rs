@@ -9,6 +9,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use strongroom_config::{SealSettings, SealStanzas, ServerConfig};
 use strongroom_core::{
     RequestLimits,
+    audit::NodeAuditConfig,
     ports::{
         BodyStream, InitError, InitRequest, InitResult, JoinError, JoinRequest, SnapshotError,
     },
@@ -134,6 +135,8 @@ pub(crate) struct SharedNodeState {
     pub(crate) config: Arc<ServerConfig>,
     /// The `seal` stanzas of `config`, or those of the latest reload.
     pub(crate) seals: watch::Sender<SealStanzas>,
+    /// The audit settings of `config`, or those of the latest reload.
+    pub(crate) audit: watch::Sender<NodeAuditConfig>,
     pub(crate) hsm: Hsm,
     pub(crate) seal_key_usage: Arc<SealKeyUsage>,
     pub(crate) phase: ArcSwap<NodePhase>,
@@ -184,6 +187,7 @@ impl SharedNodeState {
         HostHandle {
             config: Arc::clone(&self.config),
             seals: self.seals.clone(),
+            audit: self.audit.clone(),
             hsm: self.hsm.clone(),
         }
     }

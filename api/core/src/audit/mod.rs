@@ -1,8 +1,8 @@
 //! The audit log: records each request before it changes anything, and each response before it is
 //! sent.
 //!
-//! In: the details of each request and its response, and the stored table of devices. Out: lines in
-//! files, syslog or sockets, in the format of Vault's audit log.
+//! In: the details of each request and its response, the stored table of devices, and the node's
+//! configuration. Out: lines in files, syslog or sockets, in the format of Vault's audit log.
 //!
 //! Invariants
 //! - A record counts as written when one of the devices that it matches has written it, or if it
@@ -17,6 +17,7 @@
 
 mod buffer;
 mod chain;
+mod declared;
 mod errors;
 mod filter;
 #[cfg(any(test, feature = "fuzz"))]
@@ -34,7 +35,10 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, LazyLock, Mutex, PoisonError, Weak},
+    sync::{
+        Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -49,6 +53,7 @@ use strongroom_kit::{
 use tokio::{sync::oneshot, time::timeout};
 
 use self::{
+    declared::AuditDeviceSources,
     measure::METRICS,
     record::{AuditCallerCache, AuditFormatter, FormattedRecord},
     settings::{AuditDeviceSettings, AuditTarget},
@@ -56,6 +61,7 @@ use self::{
     writer::{AuditWriteTicket, AuditWriter},
 };
 pub use self::{
+    declared::{AuditConfigError, NodeAuditConfig},
     record::{
         AuditAuth, AuditMount, AuditRecord, AuditResponse, AuditWrapInfo, AuthKey, operation,
     },
@@ -114,6 +120,14 @@ impl AuditTable {
             ));
         }
         Ok(())
+    }
+
+    /// The path and the file of each device that writes one.
+    fn files(&self) -> Vec<(String, PathBuf)> {
+        self.devices
+            .iter()
+            .filter_map(|(name, device)| Some((name.clone(), device.file_path()?)))
+            .collect()
     }
 }
 
@@ -176,11 +190,7 @@ impl AuditDeviceRecord {
             error,
         };
 
-        let other_files: Vec<_> = table
-            .devices
-            .iter()
-            .filter_map(|(name, device)| Some((name.clone(), device.file_path()?)))
-            .collect();
+        let other_files = table.files();
         let own_file = self.file_path();
         let check = {
             let unusable = unusable.clone();
@@ -271,15 +281,26 @@ impl From<AuditError> for Failure {
 /// Sends audit records to the enabled devices of this node.
 pub struct AuditBroker {
     devices: ArcSwap<ActiveAuditDevices>,
-    /// See [`AuditBroker::inherit_devices`]. The lock also serializes changes of `devices`.
-    previous_devices: Mutex<Vec<Weak<ActiveAuditDevice>>>,
+    /// The lock also serializes changes of `devices`.
+    inputs: Mutex<AuditBrokerInputs>,
+    /// The version of the mount table that the imported salts were read with.
+    imported_salts_version: AtomicU64,
     write_timeout: Duration,
+}
+
+#[derive(Default)]
+struct AuditBrokerInputs {
+    sources: AuditDeviceSources,
+    /// See [`AuditBroker::inherit_devices`].
+    inherited: Vec<Weak<ActiveAuditDevice>>,
 }
 
 #[derive(Default)]
 struct ActiveAuditDevices {
     /// Raft log index of the table that they were built from.
     version: u64,
+    /// Increases whenever the devices are rebuilt.
+    generation: u64,
     all: Vec<Arc<ActiveAuditDevice>>,
     headers: BTreeMap<String, AuditedHeader>,
 }
@@ -290,7 +311,7 @@ struct ActiveAuditDevice {
     stored: AuditDeviceRecord,
     /// `None` if this version cannot parse the stored configuration, or the thread could not be
     /// started. The device then writes no records.
-    output: Option<(AuditDeviceSettings, AuditWriter)>,
+    output: Option<(AuditDeviceSettings, Arc<AuditWriter>)>,
     hasher: hash::AuditHasher,
     caller_cache: AuditCallerCache,
 }
@@ -306,7 +327,8 @@ impl AuditBroker {
         LazyLock::force(&METRICS);
         Self {
             devices: ArcSwap::default(),
-            previous_devices: Mutex::default(),
+            inputs: Mutex::default(),
+            imported_salts_version: AtomicU64::new(0),
             write_timeout,
         }
     }
@@ -379,57 +401,94 @@ impl AuditBroker {
             .iter()
             .map(Arc::downgrade)
             .collect();
-        *self
-            .previous_devices
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = devices;
+        self.inputs().inherited = devices;
     }
 
-    /// Replaces the devices by those of `table`, whose log index is `version`. Unchanged devices
-    /// keep running. Older versions are ignored.
+    /// Replaces the stored devices by those of `table`, whose log index is `version`. Unchanged
+    /// devices keep running. Older versions are ignored.
     pub fn apply_table(&self, version: u64, table: &AuditTable) {
         // Checked before taking the lock, because every request calls this.
         if version <= self.version() {
             return;
         }
 
-        let mut previous = self
-            .previous_devices
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        let current = self.devices.load();
-        if version <= current.version {
+        let mut inputs = self.inputs();
+        if version > inputs.sources.stored_version {
+            inputs.sources.stored = table.clone();
+            inputs.sources.stored_version = version;
+            self.rebuild(&inputs);
+            inputs.inherited.clear();
+        }
+    }
+
+    /// Replaces the settings of the node's configuration. Its devices must have their salts.
+    pub(crate) fn apply_config(&self, config: NodeAuditConfig) {
+        let mut inputs = self.inputs();
+        inputs.sources.config = Arc::new(config);
+        self.rebuild(&inputs);
+    }
+
+    /// Offers declared devices the salts of the devices that an import could not enable. `version`
+    /// is that of the mount table; older versions are ignored.
+    pub(crate) fn apply_imported_salts(&self, version: u64, salts: &BTreeMap<String, Secret>) {
+        let is_newer = || version > self.imported_salts_version.load(Ordering::Acquire);
+        // Checked before taking the lock, because every request calls this.
+        if !is_newer() {
             return;
         }
+        let mut inputs = self.inputs();
+        if is_newer() && inputs.sources.imported_salts != *salts {
+            inputs.sources.imported_salts.clone_from(salts);
+            self.rebuild(&inputs);
+        }
+        self.imported_salts_version
+            .fetch_max(version, Ordering::Release);
+    }
 
-        let previous: Vec<_> = previous
-            .drain(..)
-            .filter_map(|device| device.upgrade())
-            .collect();
+    /// The settings of the node's configuration.
+    pub(crate) fn config(&self) -> Arc<NodeAuditConfig> {
+        Arc::clone(&self.inputs().sources.config)
+    }
+
+    /// The devices of the node's configuration, with the salts that they use now.
+    pub(crate) fn declared_devices(&self) -> BTreeMap<String, AuditDeviceRecord> {
+        self.inputs().sources.declared_devices()
+    }
+
+    fn inputs(&self) -> MutexGuard<'_, AuditBrokerInputs> {
+        self.inputs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn rebuild(&self, AuditBrokerInputs { sources, inherited }: &AuditBrokerInputs) {
+        let current = self.devices.load();
+        let mut existing = current.all.clone();
+        existing.extend(inherited.iter().filter_map(Weak::upgrade));
         let is_failing = self.is_failing();
-        let running = table.devices.iter().map(|(path, stored)| {
-            let is_unchanged = |running: &&Arc<ActiveAuditDevice>| {
-                running.path == *path && running.stored == *stored
-            };
-            match current.all.iter().chain(&previous).find(is_unchanged) {
-                Some(running) => Arc::clone(running),
-                None => {
-                    let running = ActiveAuditDevice::start(path, stored, self.write_timeout);
-                    if is_failing && let Some((_, writer)) = &running.output {
-                        // The new device may have the same fault as the others.
-                        writer.mark_failing();
-                    }
-                    Arc::new(running)
+        let declared = sources.declared_devices();
+        let running = sources
+            .stored_devices()
+            .chain(&declared)
+            .map(|(path, stored)| {
+                let is_unchanged = |running: &&Arc<ActiveAuditDevice>| {
+                    running.path == *path && running.stored == *stored
+                };
+                if let Some(running) = existing.iter().find(is_unchanged) {
+                    return Arc::clone(running);
                 }
-            }
-        });
+                let running = ActiveAuditDevice::start(path, stored, self.write_timeout, &existing);
+                if is_failing && let Some((_, writer)) = &running.output {
+                    // The new device may have the same fault as the others.
+                    writer.mark_failing();
+                }
+                Arc::new(running)
+            });
 
-        let devices = ActiveAuditDevices {
-            version,
+        self.devices.store(Arc::new(ActiveAuditDevices {
+            version: sources.stored_version,
+            generation: current.generation + 1,
             all: running.collect(),
-            headers: table.headers.clone(),
-        };
-        self.devices.store(Arc::new(devices));
+            headers: sources.stored.headers.clone(),
+        }));
     }
 
     /// Writes the request record. After an error, the request must not be executed.
@@ -467,7 +526,7 @@ impl AuditBroker {
         (
             queued,
             CachedRequestRecords {
-                devices_version: devices.version,
+                devices_generation: devices.generation,
                 records: cached_records,
             },
         )
@@ -482,7 +541,7 @@ impl AuditBroker {
         cached: Option<&CachedRequestRecords>,
     ) -> Result<(), AuditError> {
         let devices = self.devices.load_full();
-        let cached = cached.filter(|cached| cached.devices_version == devices.version);
+        let cached = cached.filter(|cached| cached.devices_generation == devices.generation);
         let mut queued = QueuedAuditRecord::new(&METRICS.response);
 
         for (device_index, device) in devices.matching(record) {
@@ -586,9 +645,8 @@ async fn any_written(tickets: &[AuditWriteTicket]) -> bool {
 
 /// The formatted request record for each matching device. The response record reuses most of it.
 pub(crate) struct CachedRequestRecords {
-    /// The log index of the audit table. Holding the devices instead would keep the file of a
-    /// disabled device open.
-    devices_version: u64,
+    /// Holding the devices instead would keep the file of a disabled device open.
+    devices_generation: u64,
     /// Each with the index of its device, because filters may select other devices for the
     /// response.
     records: Vec<(usize, FormattedRecord)>,
@@ -635,11 +693,30 @@ impl ActiveAuditDevices {
 }
 
 impl ActiveAuditDevice {
-    fn start(path: &str, stored: &AuditDeviceRecord, write_timeout: Duration) -> Self {
+    /// Takes over the writer of a device in `predecessors` that has the same file, so that its hash
+    /// chain continues while requests in flight still use that device.
+    fn start(
+        path: &str,
+        stored: &AuditDeviceRecord,
+        write_timeout: Duration,
+        predecessors: &[Arc<Self>],
+    ) -> Self {
         let output =
             AuditDeviceSettings::parse(&stored.kind, &stored.options).and_then(|settings| {
+                let mut outputs = predecessors
+                    .iter()
+                    .filter_map(|device| device.output.as_ref());
+                if matches!(settings.target, AuditTarget::File { .. })
+                    && let Some((_, writer)) =
+                        outputs.find(|(other, _)| other.target == settings.target)
+                {
+                    return Ok((settings, Arc::clone(writer)));
+                }
                 let writer = AuditWriter::start(path, settings.target.clone(), write_timeout);
-                Ok((settings, writer.map_err(|error| error.to_string())?))
+                Ok((
+                    settings,
+                    Arc::new(writer.map_err(|error| error.to_string())?),
+                ))
             });
         if let Err(error) = &output {
             tracing::error!(device = path, error, "failed to start an audit device");

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use strongroom_config::{SealStanzas, ServerConfig};
+use strongroom_core::audit::NodeAuditConfig;
 use strongroom_seal::hsm::Hsm;
 use tokio::sync::watch;
 
@@ -11,6 +12,8 @@ pub(crate) struct HostHandle {
     pub(crate) config: Arc<ServerConfig>,
     /// The seals of `config`, or those that a reload has replaced them with.
     pub(crate) seals: watch::Sender<SealStanzas>,
+    /// The audit settings of `config`, or those of the latest reload.
+    pub(crate) audit: watch::Sender<NodeAuditConfig>,
     pub(crate) hsm: Hsm,
 }
 

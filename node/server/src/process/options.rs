@@ -1,8 +1,9 @@
 //! Converts the configuration into the options of the other crates.
 
+use http::HeaderValue;
 use strongroom_base::VERSION;
-use strongroom_config::{ListenerConfig, ServerConfig};
-use strongroom_core::{HttpSettings, RequestLimits, core::ClusterIdentity};
+use strongroom_config::{ListenerConfig, LogLevel, ServerConfig};
+use strongroom_core::{HttpSettings, RequestLimits, core::ClusterIdentity, http::NodeApiOptions};
 use strongroom_raft::{AutopilotIntervals, PeerInfo, RaftIdentity, RaftOptions};
 
 use super::hostname;
@@ -28,6 +29,27 @@ pub(crate) fn listener_settings(
         forwarded_for: listener.forwarded_for.clone(),
         limits: limits.clone(),
     }
+}
+
+/// The API's options that are the same on all listeners.
+pub(crate) fn node_api_options(config: &ServerConfig) -> NodeApiOptions {
+    let requests = config.requests;
+    let mut options = NodeApiOptions::default();
+    if requests.sends_hostname_header {
+        options.hostname_header = HeaderValue::from_bytes(hostname().as_bytes()).ok();
+    }
+    if requests.sends_node_id_header {
+        options.node_id_header = HeaderValue::from_bytes(config.storage.node_id.as_bytes()).ok();
+    }
+    options.log_requests_level = requests.log_level.map(|level| match level {
+        LogLevel::Trace => tracing::Level::TRACE,
+        LogLevel::Debug => tracing::Level::DEBUG,
+        LogLevel::Info => tracing::Level::INFO,
+        LogLevel::Warn => tracing::Level::WARN,
+        LogLevel::Error => tracing::Level::ERROR,
+    });
+    options.disable_standby_reads = requests.disable_standby_reads;
+    options
 }
 
 /// The limits that all listeners share. The memory limits among them allow for the largest body

@@ -13,9 +13,7 @@ use base64::{
     engine::general_purpose::{STANDARD as BASE64, URL_SAFE_NO_PAD},
 };
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair, PublicKeyData, SubjectPublicKeyInfo};
-use rustls::{
-    ClientConfig, RootCertStore, ServerConfig, server::WebPkiClientVerifier, version::TLS13,
-};
+use rustls::{ClientConfig, RootCertStore, ServerConfig, server::WebPkiClientVerifier};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -28,6 +26,7 @@ use super::{
 };
 use crate::{
     keys::replication::{Authority, KnownSecondary, ReplicationState, Upstream},
+    net::cluster_ciphers,
     net::cluster_tls,
 };
 
@@ -144,7 +143,8 @@ pub(super) fn server_tls(authority: &Authority) -> Result<Arc<ServerConfig>, Rep
         &own,
     )?;
     let verifier = WebPkiClientVerifier::builder(Arc::new(roots(&authority.ca_certificate)?));
-    let mut config = ServerConfig::builder_with_protocol_versions(&[&TLS13])
+    let mut config = cluster_ciphers::server_builder()
+        .map_err(internal)?
         .with_client_cert_verifier(verifier.build().map_err(internal)?)
         .with_single_cert(vec![certificate], private_key(own.serialized_der()))
         .map_err(internal)?;
@@ -156,7 +156,8 @@ pub(super) fn server_tls(authority: &Authority) -> Result<Arc<ServerConfig>, Rep
 /// The secondary's TLS configuration. Fails if its private key does not match its certificate.
 pub(super) fn client_tls(upstream: &Upstream) -> Result<Arc<ClientConfig>, ReplicationError> {
     let chain = vec![der(&upstream.certificate)?.to_vec().into()];
-    let mut config = ClientConfig::builder_with_protocol_versions(&[&TLS13])
+    let mut config = cluster_ciphers::client_builder()
+        .map_err(internal)?
         .with_root_certificates(roots(&upstream.ca_certificate)?)
         .with_client_auth_cert(chain, private_key(&der(upstream.key.reveal())?))
         .map_err(internal)?;

@@ -9,10 +9,9 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, ServerConfig, SignatureScheme,
+    CertificateError, DigitallySignedStruct, ServerConfig, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
-    version::TLS13,
 };
 use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use strongroom_client::address::host_and_port;
@@ -27,7 +26,10 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 
 use super::{credentials::fingerprint, dial::MAX_ADDRESSES, error::Refusal, operations::Operation};
-use crate::keys::{core_parameters::error_text, replication::Upstream};
+use crate::{
+    keys::{core_parameters::error_text, replication::Upstream},
+    net::cluster_ciphers,
+};
 
 pub(super) const ALPN: &str = "strongroom-dr-check/1";
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -51,7 +53,7 @@ pub(super) fn server_tls(upstream: &Upstream) -> Result<Arc<ServerConfig>, Rever
     let der = |text: &str| encoding::base64(text).map_err(|_| ReverseLinkError::Encoding);
     let chain = vec![der(&upstream.certificate)?.to_vec().into()];
     let key = PrivatePkcs8KeyDer::from(der(upstream.key.reveal())?.to_vec());
-    let mut config = ServerConfig::builder_with_protocol_versions(&[&TLS13])
+    let mut config = cluster_ciphers::server_builder()?
         .with_no_client_auth()
         .with_single_cert(chain, key.into())?;
     config.alpn_protocols = vec![ALPN.into()];
@@ -110,7 +112,7 @@ async fn handshake(
     name: ServerName<'static>,
     certificate: &str,
 ) -> io::Result<()> {
-    let builder = ClientConfig::builder_with_protocol_versions(&[&TLS13]);
+    let builder = cluster_ciphers::client_builder().map_err(io::Error::other)?;
     let verifier = PinnedCertificate {
         fingerprint: certificate.to_owned(),
         algorithms: builder.crypto_provider().signature_verification_algorithms,

@@ -2,6 +2,7 @@
 
 pub(crate) mod audit_failover;
 pub(crate) mod autopilot;
+pub(crate) mod declared_audit;
 pub(crate) mod feature_level;
 mod keyring;
 pub(crate) mod readiness;

@@ -25,7 +25,10 @@ use strongroom_raft::Raft;
 use strongroom_seal::keyring::Keyring;
 use tokio::sync::Notify;
 
-use super::keyring::{self, LoadKeysError};
+use super::{
+    declared_audit,
+    keyring::{self, LoadKeysError},
+};
 use crate::{
     backup::continuous,
     cluster::staging::RestoreCoordinator,
@@ -107,13 +110,14 @@ pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring)
                 decrypted_keyring,
                 &bundle,
             );
+            let core = Arc::clone(&active_core.core);
             if let Some(previous_core) = previous_core.upgrade() {
-                active_core
-                    .core
-                    .audit()
-                    .inherit_devices(previous_core.audit());
+                core.audit().inherit_devices(previous_core.audit());
             }
-            previous_core = Arc::downgrade(&active_core.core);
+            previous_core = Arc::downgrade(&core);
+            // This must precede the first request.
+            let mut audit_settings = supervisor.host.audit.subscribe();
+            core.set_audit_config(&audit_settings.borrow_and_update());
             let keys = Arc::clone(&active_core.keys);
 
             // This must precede the first write: backups and DR replication rely on the timestamps
@@ -135,6 +139,7 @@ pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring)
             let state = supervisor.cluster.raft.state();
             tokio::select! {
                 _ = state.wait_for_restore(bundle.restores) => {}
+                never = declared_audit::apply_reloads(&core, audit_settings) => match never {},
                 () = keyring::reload_on_change(
                     &supervisor.host,
                     &supervisor.key_store,
@@ -312,9 +317,16 @@ fn build_core(
             cluster.raft.clone(),
         )))
     };
+    if host.config.cache_size == Some(0) {
+        core.storage().disable_value_caches();
+    }
+    let core = core
+        .with_lease_limits(host.config.lease_limits)
+        .with_lockout(host.config.user_lockout.clone())
+        .with_irrevocable_lease_removal(host.config.remove_irrevocable_lease_after);
     ActiveCore {
         restores: bundle.restores,
-        core: Arc::new(core.with_lease_limits(host.config.lease_limits)),
+        core: Arc::new(core),
         keys,
     }
 }

@@ -18,6 +18,7 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use strongroom_base::{clock, errors::format_chain};
+use strongroom_config::SealHealthCheck;
 use strongroom_core::ports::{SealCheck, UnsealCheck};
 use strongroom_raft::LogIndex;
 use strongroom_seal::hsm::{Hsm, SealHealth};
@@ -31,20 +32,33 @@ use crate::{
     process::jittered,
 };
 
-/// The delay between two trials while all seals are healthy. A trial makes three HSM calls.
-const HEALTHY_TRIAL_INTERVAL: Duration = Duration::from_secs(60);
-/// The delay before the first trial, and after a failed one.
+/// The minimum time between two reinitializations of the HSM.
+const REINITIALIZE_INTERVAL: Duration = Duration::from_secs(60);
+/// The longest delay between two checks of whether a trial is due. A trial makes three HSM calls.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The result of the last trial. Its `why` fields hold the reason for a failure.
 pub(crate) type LastUnsealTrial = ArcSwapOption<UnsealCheck>;
 
-/// The last trial in which every seal was healthy.
+/// The last trial that produced a result.
 #[derive(Clone, Copy)]
-struct HealthyTrial {
+struct FinishedTrial {
     finished_at: Instant,
     /// Log index of the keys that were tested.
     index: LogIndex,
+    /// Whether every seal was healthy.
+    is_healthy: bool,
+}
+
+/// The time from a trial to the next one of the same keys. `is_suspect` is whether a seal shows a
+/// fault now.
+fn trial_interval(check: SealHealthCheck, was_healthy: bool, is_suspect: bool) -> Duration {
+    match (was_healthy, is_suspect) {
+        (true, false) => check.interval,
+        (true, true) => Duration::ZERO,
+        // The loop's own delay is part of the interval.
+        (false, _) => check.unhealthy_interval.saturating_sub(RETRY_INTERVAL),
+    }
 }
 
 /// Opens the keys of unavailable seals as soon as they are available again. Never returns.
@@ -67,27 +81,37 @@ pub(crate) async fn run(
         return std::future::pending().await;
     }
 
-    let mut last_healthy: Option<HealthyTrial> = None;
+    let mut last_finished: Option<FinishedTrial> = None;
     let mut last_reinitialized: Option<Instant> = None;
     loop {
-        tokio::time::sleep(jittered(RETRY_INTERVAL)).await;
+        let check = host.seals.borrow().health_check;
+        let delay = RETRY_INTERVAL
+            .min(check.interval)
+            .min(check.unhealthy_interval);
+        tokio::time::sleep(jittered(delay)).await;
         let bundle = key_store.bundle.load_full();
-        let is_recently_healthy = last_healthy.is_some_and(|trial| {
-            trial.finished_at.elapsed() < HEALTHY_TRIAL_INTERVAL && trial.index == bundle.index
-        });
         // A restore or a rotation has replaced the keys.
         let keys_changed =
             || serving.active_core().is_none() || key_store.bundle.load().index != bundle.index;
         let is_suspect = !host.hsm.unavailable_seals(&bundle.config).is_empty()
             || !host.hsm.encryption_failures(&bundle.config).is_empty()
-            || key_store.seal_health() != SealHealth::Ok
-            || key_store.seal_proof_failure().is_some();
-        if keys_changed() || (is_recently_healthy && !is_suspect) {
+            || key_store.seal_health() != SealHealth::Ok;
+        let is_recent = last_finished.is_some_and(|trial| {
+            trial.index == bundle.index
+                && trial.finished_at.elapsed() < trial_interval(check, trial.is_healthy, is_suspect)
+        });
+        // A failed proof blocks seal wrap until a trial passes, so no setting delays that trial.
+        if keys_changed() || (is_recent && key_store.seal_proof_failure().is_none()) {
             continue;
         }
 
         let previous = last_trial.load_full();
-        let outcome = run_unseal_trial(&host.hsm, &bundle).await;
+        let outcome =
+            tokio::time::timeout(check.timeout, run_unseal_trial(&host.hsm, &bundle)).await;
+        let outcome = outcome.unwrap_or_else(|_| {
+            let reason = "the seal did not respond within health_check_timeout";
+            Err(UnsealTrialError::Inconclusive(reason.to_owned()))
+        });
         let reason = outcome.as_ref().err().map(ToString::to_string);
         let trial = try_each_seal(&host.hsm, &bundle, reason, previous.as_deref()).await;
         if keys_changed() {
@@ -96,7 +120,8 @@ pub(crate) async fn run(
 
         log_changes(&trial, previous.is_none());
         let is_healthy = trial.why.is_none() && trial.seals.iter().all(|seal| seal.why.is_none());
-        last_healthy = is_healthy.then(|| HealthyTrial {
+        last_finished = Some(FinishedTrial {
+            is_healthy,
             finished_at: Instant::now(),
             index: bundle.index,
         });
@@ -114,7 +139,7 @@ pub(crate) async fn run(
         // Skip that while the HSM is disconnected: `seal` is then already reconnecting.
         let is_connected = host.hsm.health_for(Some(&bundle.config)) == SealHealth::Ok;
         let is_due =
-            last_reinitialized.is_none_or(|instant| instant.elapsed() >= HEALTHY_TRIAL_INTERVAL);
+            last_reinitialized.is_none_or(|instant| instant.elapsed() >= REINITIALIZE_INTERVAL);
         if is_connected && is_due && key_store.seal_proof_failure().is_some() {
             last_reinitialized = Some(Instant::now());
             host.hsm.reinitialize().await;

@@ -12,13 +12,25 @@ use strongroom_kit::{Cx, Endpoint, Failure, TopLevelData, delete, random, read, 
 use strongroom_responses::audit::AuditDeviceResponse;
 
 use crate::{
-    audit::{AuditDeviceRecord, AuditTable, AuditedHeader, MAX_HEADERS},
+    audit::{AuditBroker, AuditDeviceRecord, AuditTable, AuditedHeader, MAX_HEADERS},
     state::import_state::ImportState,
+    sys::Sys,
 };
+
+/// A request context that knows the audit devices of the executing node.
+pub(crate) trait AuditContext: Sync + 'static {
+    fn audit(&self) -> Result<&AuditBroker, Failure>;
+}
+
+impl AuditContext for Sys {
+    fn audit(&self) -> Result<&AuditBroker, Failure> {
+        Ok(self.core()?.audit())
+    }
+}
 
 /// The audit endpoints. Paths are relative to `sys/`.
 #[rustfmt::skip]
-pub(crate) fn endpoints<E: Sync + 'static>() -> Vec<Endpoint<E>> {
+pub(crate) fn endpoints<E: AuditContext>() -> Vec<Endpoint<E>> {
     vec![
         read  ("audit",                                    list_devices,   "Lists the enabled audit devices").sudo(),
         write ("audit/{*path}",                            enable_device,  "Enables an audit device").with_side_effects().sudo(),
@@ -35,11 +47,18 @@ async fn load_audit_table(cx: Cx<'_, impl Sync>) -> Result<AuditTable, Failure> 
     Ok(cx.store.get("").await?.unwrap_or_default())
 }
 
+/// The stored devices, and those of this node's configuration. Must not be stored.
+async fn load_with_declared(cx: Cx<'_, impl AuditContext>) -> Result<AuditTable, Failure> {
+    let mut table = load_audit_table(cx).await?;
+    table.devices.extend(cx.engine.audit()?.declared_devices());
+    Ok(table)
+}
+
 async fn list_devices(
-    cx: Cx<'_, impl Sync>,
+    cx: Cx<'_, impl AuditContext>,
     (): (),
 ) -> Result<TopLevelData<BTreeMap<String, AuditDeviceResponse>>, Failure> {
-    let devices = load_audit_table(cx)
+    let devices = load_with_declared(cx)
         .await?
         .devices
         .into_iter()
@@ -84,12 +103,14 @@ struct EnableAuditDeviceRequest {
 }
 
 async fn enable_device(
-    cx: Cx<'_, impl Sync>,
+    cx: Cx<'_, impl AuditContext>,
     params: EnableAuditDeviceRequest,
 ) -> Result<(), Failure> {
     let path = params.path.trim_matches('/');
-    let mut table = load_audit_table(cx).await?;
-    table.check_can_enable(path).map_err(Failure::BadRequest)?;
+    let existing = load_with_declared(cx).await?;
+    existing
+        .check_can_enable(path)
+        .map_err(Failure::BadRequest)?;
 
     let mut import: ImportState = cx.store.get("").await?.unwrap_or_default();
     // If an import from Vault or OpenBao could not enable a device at this path, reuse that
@@ -109,6 +130,8 @@ async fn enable_device(
         salt,
     };
 
+    let allowed = cx.engine.audit()?.config().check_api_creation(&device);
+    allowed.map_err(|error| Failure::BadRequest(error.to_string()))?;
     if let Some(timeout) = device.options.get("write_timeout") {
         strongroom_kit::duration::require_level(
             "write_timeout",
@@ -117,20 +140,27 @@ async fn enable_device(
         )?;
     }
     device
-        .probe(&table)
+        .probe(&existing)
         .await
         .map_err(|error| Failure::BadRequest(error.to_string()))?;
+    let mut table = load_audit_table(cx).await?;
     table.devices.insert(path.to_owned(), device);
     cx.store.put("", &table)
 }
 
 async fn disable_device(
-    cx: Cx<'_, impl Sync>,
+    cx: Cx<'_, impl AuditContext>,
     AuditDevicePath { path }: AuditDevicePath,
 ) -> Result<(), Failure> {
     let mut table = load_audit_table(cx).await?;
-    if table.devices.remove(path.trim_matches('/')).is_some() {
+    let path = path.trim_matches('/');
+    if table.devices.remove(path).is_some() {
         cx.store.put("", &table)?;
+    } else if cx.engine.audit()?.config().devices().contains_key(path) {
+        return Err(Failure::bad_request(
+            "this audit device is declared in the server's configuration; remove its stanza and \
+             send SIGHUP",
+        ));
     }
     Ok(())
 }
@@ -152,14 +182,14 @@ struct AuditHashResponse {
 }
 
 async fn hash_input(
-    cx: Cx<'_, impl Sync>,
+    cx: Cx<'_, impl AuditContext>,
     AuditHashRequest { path, input }: AuditHashRequest,
 ) -> Result<TopLevelData<AuditHashResponse>, Failure> {
     if input.reveal().is_empty() {
         return Err(Failure::bad_request("the \"input\" parameter is empty"));
     }
     let path = path.trim_matches('/');
-    let table = load_audit_table(cx).await?;
+    let table = load_with_declared(cx).await?;
     let Some(device) = table.devices.get(path) else {
         return Err(Failure::BadRequest(format!(
             "unknown audit backend \"{path}/\""
@@ -249,6 +279,13 @@ mod tests {
     };
 
     use super::*;
+
+    impl AuditContext for () {
+        fn audit(&self) -> Result<&AuditBroker, Failure> {
+            static BROKER: std::sync::OnceLock<AuditBroker> = std::sync::OnceLock::new();
+            Ok(BROKER.get_or_init(AuditBroker::default))
+        }
+    }
 
     #[tokio::test]
     async fn audit_endpoints_respond_like_vault() {

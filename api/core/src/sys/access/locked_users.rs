@@ -74,7 +74,7 @@ async fn list_locked_users(
         let mount_storage = MountStorage::new(core.storage(), mount);
         let store = Transaction::new(&mount_storage);
         let users =
-            lockout::locked_users(&store, mount.to_engine_view().lockout, cx.request.now_ms)
+            lockout::locked_users(&store, core.lockout().for_mount(mount), cx.request.now_ms)
                 .await?;
         if !users.is_empty() {
             mount_accessors.push(MountLockedUsers {
