@@ -15,6 +15,7 @@ use strongroom_telemetry::log_file::LogFileOptions;
 use super::*;
 
 mod cloud_seals;
+mod top_level;
 mod vault_files;
 
 const GOOD: &str = r#"

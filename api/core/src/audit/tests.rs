@@ -1,3 +1,4 @@
+mod declared;
 mod secrets;
 mod targets;
 

@@ -26,8 +26,7 @@ use super::{
 };
 use crate::{
     keys::replication::{Authority, KnownSecondary, ReplicationState, Upstream},
-    net::cluster_ciphers,
-    net::cluster_tls,
+    net::{cluster_ciphers, cluster_tls},
 };
 
 /// The DNS name in the certificate of every node of a primary.
