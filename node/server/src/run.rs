@@ -263,7 +263,7 @@ async fn start_tcp_listeners(
                 node,
                 settings,
                 listener.api_options.clone(),
-                Default::default(),
+                node_api_options(&shared.config),
             ),
             stop.clone(),
         ));
@@ -298,7 +298,7 @@ async fn start_unix_listeners(
                 node,
                 settings,
                 listener.http.api_options.clone(),
-                Default::default(),
+                node_api_options(&shared.config),
             ),
             stop.clone(),
         ));
