@@ -157,12 +157,13 @@ pub async fn locked_users(
 /// case the auth method does not have that user yet.
 pub fn lock(cx: Cx<'_>, name: &str, last_failure_ms: u64) -> Result<(), Failure> {
     let mount = &cx.request.mount;
-    let Some(lockout) = mount.lockout else {
+    if mount.lockout.is_none() {
         return Ok(());
-    };
+    }
     let name = name.legacy_lowercase();
     let failures = FailedLogins {
-        count: lockout.threshold,
+        // The server's configuration, which the importer does not know, may raise the threshold.
+        count: u64::MAX,
         last_ms: last_failure_ms,
     };
     cx.store

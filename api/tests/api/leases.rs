@@ -390,6 +390,29 @@ async fn a_mount_goes_when_it_has_revoked_everything() {
 }
 
 #[tokio::test]
+async fn an_irrevocable_lease_is_discarded_only_after_the_delay_and_many_attempts() {
+    let delay = crate::support::IRREVOCABLE_LEASE_REMOVAL.as_secs();
+    for (error, kept_through, gone_after) in [
+        (Failure::Refused("no".to_owned()), vec![700; 8], vec![delay]),
+        (Failure::Away("no".to_owned()), vec![delay], vec![700; 8]),
+    ] {
+        let things = LeaseFixture::new(1).await;
+        let lease = things.lease(&things.lab.root).await;
+        things.set_revocation_error(Some(error));
+        things.post("revoke", json!({ "lease_id": lease })).await;
+        for seconds in kept_through {
+            things.advance_secs(seconds).await;
+        }
+        assert_eq!(things.irrevocable_leases().await[0]["lease_id"], lease);
+        for seconds in gone_after {
+            things.advance_secs(seconds).await;
+        }
+        things.assert_no_lease_records();
+        assert_eq!(things.credential_count(), 1);
+    }
+}
+
+#[tokio::test]
 async fn what_cannot_be_revoked_is_tried_again_and_can_be_given_up() {
     for revocation_error in [
         Failure::Refused("no".to_owned()),

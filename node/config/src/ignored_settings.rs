@@ -5,72 +5,74 @@
 //!
 //! Source: the configuration pages and structures of Vault 1.21/2.0 and OpenBao 2.7.
 
-const NO_SUCH_FEATURE: &str = "Strongroom does not have this feature";
-const NO_PLUGINS: &str = "external plugins are not supported";
+const NO_PLUGINS: &str = "all engines, auth methods and seals are built in; no plugin is run";
+const FIXED_LIMITS: &str = "fixed limits on requests in flight always apply";
+const NO_HCP: &str = "a node never connects to the HashiCorp Cloud Platform";
+const GO_ONLY: &str = "it is a debugging aid for a server written in Go";
+const ALWAYS_CLUSTERED: &str = "Raft needs the cluster port; a single node is a cluster of one";
+const NO_SENTINEL: &str = "there are no Sentinel policies";
+const NO_RAW: &str = "sys/raw does not exist";
+const NO_EXPERIMENTS: &str = "there are no experimental features to switch on";
 const NO_LICENSE: &str = "no license is required";
-const AUDIT_BY_API: &str = "audit devices are enabled through the API";
-const NO_SUCH_ENDPOINT: &str = "the endpoint that it controls does not exist";
 const UNIX_ONLY: &str = "it applies only to listener \"unix\"";
-const CACHES_ALWAYS_CONSISTENT: &str = "caches are bounded and always consistent";
-const AUTO_TUNED: &str = "it is tuned automatically";
 const NO_VENDOR_SINK: &str =
     "this vendor's API is not built in; let its agent scrape sys/metrics or receive StatsD";
 const NO_LEASE_METRICS: &str = "no metric groups leases by expiry time";
 const NO_MOUNT_METRICS: &str = "there are no rollback metrics";
 const CORS_BY_API: &str = "as in Vault, CORS is configured in sys/config/cors";
-const UNSUPPORTED: &str = "it is not supported";
 
 /// At the top level.
 pub(super) const TOP_LEVEL: &[(&str, &str)] = &[
-    ("adaptive_overload_protection", AUTO_TUNED),
-    ("administrative_namespace_path", NO_SUCH_FEATURE),
-    ("allow_audit_log_prefixing", AUDIT_BY_API),
-    ("allow_unauthenticated_workflows", NO_SUCH_FEATURE),
-    ("audit", AUDIT_BY_API),
+    ("adaptive_overload_protection", FIXED_LIMITS),
     (
-        "cluster_cipher_suites",
-        "the cluster port uses only TLS 1.3",
+        "administrative_namespace_path",
+        "the cluster's own sys/ endpoints are served only in the root namespace",
     ),
     (
-        "default_max_request_duration",
-        "set max_request_duration in the listener",
+        "allow_unauthenticated_workflows",
+        "OpenBao's sys/workflows does not exist",
     ),
-    ("detect_deadlocks", AUTO_TUNED),
-    ("disable_cache", CACHES_ALWAYS_CONSISTENT),
-    ("disable_clustering", "a single node is a cluster of one"),
-    ("disable_indexing", NO_SUCH_FEATURE),
+    ("cloud", NO_HCP),
+    ("detect_deadlocks", GO_ONLY),
+    ("disable_clustering", ALWAYS_CLUSTERED),
     (
-        "disable_performance_standby",
-        "every node serves reads, and reads are never stale",
+        "disable_indexing",
+        "DR replication follows the Raft log, and keeps no Merkle index",
     ),
-    ("disable_printable_check", NO_SUCH_FEATURE),
-    ("disable_sentinel_trace", NO_SUCH_FEATURE),
-    ("disable_ssct_tokens", NO_SUCH_FEATURE),
     (
-        "disable_standby_reads",
-        "every node serves reads, and reads are never stale",
+        "disable_printable_check",
+        "paths with control characters are always rejected",
     ),
-    ("enable_post_unseal_trace", AUTO_TUNED),
-    ("enable_raw_endpoint", NO_SUCH_ENDPOINT),
-    ("enable_response_header_hostname", UNSUPPORTED),
-    ("enable_response_header_raft_node_id", UNSUPPORTED),
-    ("enable_ui", "set ui"),
+    ("disable_sentinel_trace", NO_SENTINEL),
     (
-        "enable_unauthenticated_access",
-        "set disable_unauthed_generate_root_endpoints and disable_unauthed_rekey_endpoints in a \
-         listener",
+        "disable_ssct_tokens",
+        "a new token carries no index, and is valid on every node at once",
     ),
-    ("experiments", NO_SUCH_FEATURE),
-    ("feature_flags", NO_SUCH_FEATURE),
-    ("hcp_link", NO_SUCH_FEATURE),
-    ("imprecise_lease_role_tracking", AUTO_TUNED),
-    ("initialize", "use the init API or `operator init`"),
-    ("introspection_endpoint", NO_SUCH_ENDPOINT),
+    ("enable_post_unseal_trace", GO_ONLY),
+    ("enable_raw_endpoint", NO_RAW),
+    ("enable_ui", "the setting is called ui"),
+    ("experiments", NO_EXPERIMENTS),
+    ("feature_flags", NO_EXPERIMENTS),
+    ("hcp_link", NO_HCP),
+    (
+        "imprecise_lease_role_tracking",
+        "leases are not counted by role",
+    ),
+    (
+        "initialize",
+        "a node does not initialize itself; use `operator init`, then send the requests",
+    ),
+    (
+        "introspection_endpoint",
+        "sys/internal/inspect does not exist",
+    ),
     ("license", NO_LICENSE),
     ("license_entitlement", NO_LICENSE),
     ("license_path", NO_LICENSE),
-    ("log_requests_level", "audit devices record requests"),
-    ("observations", NO_SUCH_FEATURE),
+    (
+        "observations",
+        "there is no observation ledger; audit devices record requests",
+    ),
     ("plugin", NO_PLUGINS),
     ("plugin_auto_download", NO_PLUGINS),
     ("plugin_auto_register", NO_PLUGINS),
@@ -80,20 +82,27 @@ pub(super) const TOP_LEVEL: &[(&str, &str)] = &[
     ("plugin_file_permissions", NO_PLUGINS),
     ("plugin_file_uid", NO_PLUGINS),
     ("plugin_tmpdir", NO_PLUGINS),
-    ("post_unseal_trace_directory", AUTO_TUNED),
-    ("raw_storage_endpoint", NO_SUCH_ENDPOINT),
-    ("remove_irrevocable_lease_after", UNSUPPORTED),
-    ("replication", UNSUPPORTED),
-    ("reporting", NO_SUCH_FEATURE),
-    ("request_limiter", AUTO_TUNED),
-    ("sentinel", NO_SUCH_FEATURE),
-    ("unsafe_allow_api_audit_creation", AUDIT_BY_API),
-    ("unsafe_cross_namespace_identity", NO_SUCH_FEATURE),
+    ("post_unseal_trace_directory", GO_ONLY),
+    ("raw_storage_endpoint", NO_RAW),
+    (
+        "replication",
+        "it tunes Vault's log shipper; DR replication is configured through sys/replication",
+    ),
+    ("reporting", "no license or usage reports are sent"),
+    (
+        "reporting_scan_directory",
+        "sys/reporting/scan does not exist",
+    ),
+    ("request_limiter", FIXED_LIMITS),
+    ("sentinel", NO_SENTINEL),
+    (
+        "unsafe_cross_namespace_identity",
+        "a group's members are always in its own namespace",
+    ),
     (
         "unsafe_relative_paths",
         "relative paths are always rejected",
     ),
-    ("user_lockout", "tune the auth method: user_lockout_config"),
 ];
 
 const AGENT_ONLY: &str = "it applies only to the listeners of Vault Agent and Vault Proxy";
@@ -166,13 +175,16 @@ pub(super) const LISTENER: &[(&str, &str)] = &[
 
 /// In `storage "raft"`.
 pub(super) const STORAGE: &[(&str, &str)] = &[
-    ("disable_clustering", "a single node is a cluster of one"),
+    ("disable_clustering", ALWAYS_CLUSTERED),
     ("ha_enabled", "Raft storage is always highly available"),
     (
         "max_mount_and_namespace_table_entry_size",
         "the mount table is one entry per mount",
     ),
-    ("max_transaction_size", AUTO_TUNED),
+    (
+        "max_transaction_size",
+        "a transaction is one Raft entry, which max_entry_size limits",
+    ),
     (
         "raft_log_verification_interval",
         "every read of the log is checked",
@@ -181,7 +193,7 @@ pub(super) const STORAGE: &[(&str, &str)] = &[
         "raft_log_verifier_enabled",
         "every read of the log is checked",
     ),
-    ("raft_wal", "the log has its own engine"),
+    ("raft_wal", "the Raft log is always stored in segment files"),
 ];
 
 /// In `seal "pkcs11"`.
@@ -194,19 +206,15 @@ pub(super) const PKCS11_SEAL: &[(&str, &str)] = &[
         "default_key_label",
         "every wrapped value identifies its key",
     ),
-    ("health_check_enabled", "the HSM is always monitored"),
-    ("health_check_interval", "the HSM is always monitored"),
-    (
-        "health_check_interval_unhealthy",
-        "the HSM is always monitored",
-    ),
-    ("health_check_timeout", "the HSM is always monitored"),
     (
         "hmac_default_key_label",
         "every wrapped value identifies its key",
     ),
-    ("max_sessions", "set max_parallel"),
-    ("recover", NO_SUCH_FEATURE),
+    (
+        "max_sessions",
+        "the number of sessions follows from max_parallel",
+    ),
+    ("recover", "a lost seal is replaced with break_glass"),
 ];
 
 /// In `telemetry`.
@@ -233,6 +241,30 @@ pub(super) const TELEMETRY: &[(&str, &str)] = &[
     ("stackdriver_location", NO_VENDOR_SINK),
     ("stackdriver_namespace", NO_VENDOR_SINK),
     ("stackdriver_project_id", NO_VENDOR_SINK),
+];
+
+/// In `seal "transit"`.
+pub(super) const TRANSIT_SEAL: &[(&str, &str)] =
+    &[("key_id_prefix", "seals are told apart by their name")];
+
+/// In `seal "gcpckms"`.
+pub(super) const GOOGLE_SEAL: &[(&str, &str)] =
+    &[("user_agent", "the user agent is always `strongroom`")];
+
+/// In `entropy "seal"`.
+pub(super) const ENTROPY: &[(&str, &str)] = &[("seal_name", "entropy is drawn from every HSM")];
+
+/// All lists, for the reference page.
+#[cfg(test)]
+pub(super) const BY_STANZA: &[(&str, &[(&str, &str)])] = &[
+    ("Top level", TOP_LEVEL),
+    ("`listener`", LISTENER),
+    ("`telemetry`", TELEMETRY),
+    ("`storage`", STORAGE),
+    ("`seal \"pkcs11\"`", PKCS11_SEAL),
+    ("`seal \"transit\"`", TRANSIT_SEAL),
+    ("`seal \"gcpckms\"`", GOOGLE_SEAL),
+    ("`entropy`", ENTROPY),
 ];
 
 /// Storage backends of Vault and OpenBao that are not supported.

@@ -14,6 +14,7 @@ use super::{
     addresses::{expand_and_parse, parse_bind_address},
     ignored_settings, listener_api, listener_tls,
     report::{ConfigReport, SettingOrigin},
+    requests::{ListenerDefaults, take_listener_defaults},
     section::{ConfigSection, LabelledBlock},
     setting::{Setting, settings},
     unix_listener,
@@ -85,6 +86,7 @@ pub(super) fn parse_stanzas(
     top: &mut ConfigSection,
     report: &mut ConfigReport,
 ) -> (Vec<ListenerConfig>, Vec<UnixListenerConfig>) {
+    let defaults = take_listener_defaults(top, report);
     let blocks = top.take_labelled("listener", report);
     if blocks.is_empty() {
         report.add_error(
@@ -98,7 +100,7 @@ pub(super) fn parse_stanzas(
     for block in blocks {
         let origin = block.origin.clone();
         if block.label == "unix" {
-            let unix = parse_unix_listener(top, block, report);
+            let unix = parse_unix_listener(top, block, defaults, report);
             let path = &unix.socket.path;
             if unix_listeners
                 .iter()
@@ -113,7 +115,7 @@ pub(super) fn parse_stanzas(
             continue;
         }
 
-        let Some(listener) = parse_tcp_listener(top, block, report) else {
+        let Some(listener) = parse_tcp_listener(top, block, defaults, report) else {
             continue;
         };
         for earlier in &listeners {
@@ -151,6 +153,7 @@ pub(super) fn parse_stanzas(
 fn parse_unix_listener(
     top: &ConfigSection,
     block: LabelledBlock,
+    defaults: ListenerDefaults,
     report: &mut ConfigReport,
 ) -> UnixListenerConfig {
     let mut section = top.subsection("listener \"unix\"", block.origin, block.entries);
@@ -162,13 +165,14 @@ fn parse_unix_listener(
     }
 
     let address = SocketAddr::new(UnixListenerConfig::CLIENT_IP, 0);
-    let http = parse_http_settings(section, address, Reachability::LocalOnly, report);
+    let http = parse_http_settings(section, address, Reachability::LocalOnly, defaults, report);
     UnixListenerConfig { socket, http }
 }
 
 fn parse_tcp_listener(
     top: &ConfigSection,
     block: LabelledBlock,
+    defaults: ListenerDefaults,
     report: &mut ConfigReport,
 ) -> Option<ListenerConfig> {
     if block.label != "tcp" {
@@ -193,7 +197,7 @@ fn parse_tcp_listener(
     } else {
         Reachability::Network
     };
-    let listener = parse_http_settings(section, listen_address, reachability, report);
+    let listener = parse_http_settings(section, listen_address, reachability, defaults, report);
 
     let address = address?;
     let cluster_address = match configured_cluster_address {
@@ -222,11 +226,13 @@ fn parse_http_settings(
     mut section: ConfigSection,
     address: SocketAddr,
     reachability: Reachability,
+    defaults: ListenerDefaults,
     report: &mut ConfigReport,
 ) -> ListenerConfig {
     let max_request_size = take_max_request_size(&mut section, report);
     let json_limits = super::json_limits::take_json_limits(&mut section, report);
     let max_request_duration = take_timeout(&mut section, MAX_REQUEST_DURATION, report)
+        .or(defaults.max_request_duration)
         .unwrap_or(MAX_REQUEST_DURATION.default);
     let timeouts = HttpTimeouts {
         read_header: take_timeout(&mut section, HTTP_READ_HEADER_TIMEOUT, report)
@@ -240,7 +246,7 @@ fn parse_http_settings(
     let forwarded_for = take_forwarded_for(&mut section, report);
     let proxy_protocol = take_proxy_protocol(&mut section, report);
     let metrics_access = super::telemetry::take_metrics_access(&mut section, report);
-    let requires_token = [
+    let [root_requires_token, rekey_requires_token] = [
         DISABLE_UNAUTHED_GENERATE_ROOT_ENDPOINTS,
         DISABLE_UNAUTHED_REKEY_ENDPOINTS,
     ]
@@ -256,9 +262,11 @@ fn parse_http_settings(
         proxy_protocol.is_some() || !forwarded_for.authorized_addrs.is_empty();
     let has_only_local_clients =
         reachability == Reachability::LocalOnly && !is_behind_load_balancer;
-    let [for_root_token, for_rekey] = requires_token.map(|requires_token| {
-        requires_token.map_or(has_only_local_clients, |requires_token| !requires_token)
-    });
+    let accepts_shares = |requires_token: Option<bool>, is_enabled: bool| {
+        requires_token.map_or(has_only_local_clients || is_enabled, |required| !required)
+    };
+    let for_root_token = accepts_shares(root_requires_token, defaults.share_access.for_root_token);
+    let for_rekey = accepts_shares(rekey_requires_token, defaults.share_access.for_rekey);
 
     ListenerConfig {
         address,

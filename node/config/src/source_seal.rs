@@ -73,6 +73,7 @@ pub fn load_source_seal(
     let name = section.take_string(NAME, &mut report);
     section.seal_name = name.map(|name| name.value).filter(|name| name != seal_type);
     // Discard settings that do not affect decryption.
+    crate::seal_health::take_health_check(&mut section, &mut report);
     for key in [PRIORITY.key, "key_id_prefix"] {
         section.take_all(key);
     }

@@ -1,4 +1,4 @@
-//! On SIGHUP, rereads the configuration and applies its `seal` stanzas.
+//! On SIGHUP, rereads the configuration and applies its audit settings and `seal` stanzas.
 //!
 //! Whether the cluster then changes its seal key is decided in
 //! [`seal_key`](super::rotation::seal_key), as after a restart.
@@ -16,7 +16,9 @@ use strongroom_config::{self as config, LoadedConfig, SealStanzas, ServerConfigE
 use strongroom_seal::hsm::{self, HsmError};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::{keys::seals::build_seals, process::hsm_helper, shared::SharedNodeState};
+use crate::{
+    keys::seals::build_seals, process::hsm_helper, shared::SharedNodeState, tasks::declared_audit,
+};
 
 /// Why the seals are unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -25,7 +27,7 @@ enum ReloadError {
     ManualUnseal,
     #[error("the configuration specifies a different data directory, which requires a restart")]
     OtherDataDirectory,
-    #[error(transparent)]
+    #[error("the configuration is invalid, so the audit settings are unchanged too")]
     Config(#[from] ServerConfigError),
     #[error(transparent)]
     Seals(#[from] HsmError),
@@ -55,6 +57,7 @@ async fn reload_seals(shared: &SharedNodeState) -> Result<(), ReloadError> {
     let loaded =
         tokio::task::spawn_blocking(move || config::load(&paths, &Environment::from_process()));
     let LoadedConfig { config, warnings } = loaded.await??;
+    declared_audit::reload(&shared.audit, &config.audit).await;
 
     let before = shared.seals.borrow().clone();
     let after = config.seals();

@@ -91,11 +91,11 @@ fn good_and_bad_files() {
     // Vault users bring such lines along.
     fs::write(
         &file,
-        format!("ui = true\nplugin_directory = \"/x\"\ndisable_cache = true\n{text}"),
+        format!("ui = true\nplugin_directory = \"/x\"\ndisable_indexing = true\n{text}"),
     )
     .unwrap();
     let warned = validate(&file).ok();
-    for key in ["plugin_directory", "disable_cache"] {
+    for key in ["plugin_directory", "disable_indexing"] {
         assert!(warned.all().contains(key), "{}", warned.all());
     }
     for (args, code) in [

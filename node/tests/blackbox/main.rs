@@ -72,6 +72,7 @@ mod snapshots;
 mod starting;
 mod strangers;
 mod strict_policies;
+mod top_level_settings;
 mod tutorial;
 mod upgrade;
 mod values;

@@ -142,7 +142,10 @@ impl<'a> Execution<'a> {
             rights: self.capabilities,
             caller: caller
                 .map(|caller| context::to_engine_caller(caller, &cubbyhole_owner, namespace)),
-            mount: mount.to_engine_view(),
+            mount: strongroom_kit::RequestMount {
+                lockout: self.routed.core.lockout().for_mount(mount),
+                ..mount.to_engine_view()
+            },
             identities: &NamespaceIdentities {
                 storage,
                 mounts,

@@ -256,7 +256,7 @@ pub(super) fn explain_audit_failure(routed: &RoutedRequest<'_>, error: ApiError)
     ApiError::Refused(format!(
         "{AuditError}: a DR secondary uses the audit devices of its primary; the server log names \
          the destination of each device that fails; make one of them accept records from the \
-         nodes of this cluster, then try again"
+         nodes of this cluster, or add an audit stanza and send SIGHUP, then try again"
     ))
 }
 

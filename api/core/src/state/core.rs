@@ -1,6 +1,9 @@
 //! [`Core`]: the state that works on decrypted data. It exists only while the node is unsealed.
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use tokio::sync::{Mutex, MutexGuard, Notify};
 
@@ -9,11 +12,11 @@ use super::{
     audit_budget::AuditBudget,
     effective_policies::PolicyCache,
     loaded_snapshot::LoadedSnapshotSlot,
-    mounts::{LeaseLimits, MountTable, MountTableCache},
+    mounts::{LeaseLimits, MountTable, MountTableCache, NodeLockoutConfig},
     token::TokenCache,
 };
 use crate::{
-    audit::{AuditBroker, AuditRecord},
+    audit::{AuditBroker, AuditRecord, NodeAuditConfig},
     message::error::ApiError,
     ports::{Barrier, Kms, KmsError, RequestId, SealWrap, Store},
     storage::{Storage, StorageError},
@@ -44,6 +47,8 @@ pub struct Core {
     audit_budget: AuditBudget,
     attempts: OperatorAttempts,
     loaded_snapshot: LoadedSnapshotSlot,
+    lockout: NodeLockoutConfig,
+    irrevocable_lease_removal: Option<Duration>,
     kms: Option<Arc<dyn Kms>>,
     cluster: ClusterIdentity,
 }
@@ -68,6 +73,8 @@ impl Core {
             audit_budget: AuditBudget::default(),
             attempts: OperatorAttempts::default(),
             loaded_snapshot: LoadedSnapshotSlot::default(),
+            lockout: NodeLockoutConfig::default(),
+            irrevocable_lease_removal: None,
             kms: None,
             cluster,
         }
@@ -78,6 +85,36 @@ impl Core {
     pub fn with_lease_limits(mut self, limits: LeaseLimits) -> Self {
         self.mounts = MountTableCache::new(limits);
         self
+    }
+
+    /// Sets the user lockout settings that apply in addition to a mount's own.
+    #[must_use]
+    pub fn with_lockout(mut self, lockout: NodeLockoutConfig) -> Self {
+        self.lockout = lockout;
+        self
+    }
+
+    pub(crate) fn lockout(&self) -> &NodeLockoutConfig {
+        &self.lockout
+    }
+
+    /// Sets how long after its end a lease that cannot be revoked is discarded. `None`: never.
+    #[must_use]
+    pub fn with_irrevocable_lease_removal(mut self, delay: Option<Duration>) -> Self {
+        self.irrevocable_lease_removal = delay;
+        self
+    }
+
+    pub(crate) fn irrevocable_lease_removal(&self) -> Option<Duration> {
+        self.irrevocable_lease_removal
+    }
+
+    /// Applies the audit settings of the node's configuration. A device's salt is derived from the
+    /// keyring, so it is the same on all nodes.
+    pub fn set_audit_config(&self, config: &NodeAuditConfig) {
+        let barrier = self.storage.barrier();
+        let salt = |path: &str| barrier.hmac("declared-audit-device", path.as_bytes());
+        self.audit.apply_config(config.clone().with_salts(salt));
     }
 
     /// Enables managed keys.

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A pending revocation remains until its engine reports success, an operator forces its removal,
-//!   or its mount no longer exists.
+//!   its mount no longer exists, or it keeps failing after `remove_irrevocable_lease_after`.
 //! - A rejected revocation blocks no others, and is retried with exponential backoff. An
 //!   unreachable external system delays only the revocations in its own *queue*; there is one for
 //!   each mount and external system.
@@ -44,6 +44,9 @@ const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(600);
 /// The maximum length of the stored error message.
 const MAX_ERROR_CHARS: usize = 240;
+/// The number of failures before `remove_irrevocable_lease_after` applies. Time alone proves
+/// nothing: the cluster may have been stopped, or the lease imported.
+const MIN_ATTEMPTS_BEFORE_DISCARD: u32 = 6;
 const ERRORS_METRIC: &str = "vault.expire.lease_expiration.error";
 
 static REVOKE_TIMER: Timer = Timer::new(
@@ -97,6 +100,9 @@ pub(crate) async fn attempt_revocation(
             return Ok(RevocationOutcome::Revoked);
         };
 
+        let is_overdue = core
+            .irrevocable_lease_removal()
+            .is_some_and(|delay| revocation.pending_since + delay < UnixMillis(now_ms));
         let (mut batch, result) = match revoke_in_engine(core, &revocation, now_ms, deadline).await
         {
             Ok(batch) => (batch, RevocationOutcome::Revoked),
@@ -109,7 +115,9 @@ pub(crate) async fn attempt_revocation(
                 | Failure::OutcomeUnknown),
             ) => return Err(error),
             Err(Failure::Overtaken) => continue,
-            Err(error @ Failure::Away(_)) => {
+            // An overdue revocation gets its own backoff. Otherwise the queue of a system that is
+            // gone would get only one attempt a minute.
+            Err(error @ Failure::Away(_)) if !is_overdue => {
                 (Batch::default(), RevocationOutcome::Unreachable(error))
             }
             Err(error) => (Batch::default(), RevocationOutcome::Rejected(error)),
@@ -126,6 +134,12 @@ pub(crate) async fn attempt_revocation(
             .metric_label();
         match &result {
             RevocationOutcome::Revoked => delete_pending(queue_path, &mut batch),
+            RevocationOutcome::Rejected(_)
+                if is_overdue && revocation.attempts >= MIN_ATTEMPTS_BEFORE_DISCARD =>
+            {
+                Box::pin(announce_discard(core, &revocation, now_ms, deadline)).await?;
+                delete_pending(queue_path, &mut batch);
+            }
             RevocationOutcome::Rejected(_) | RevocationOutcome::Unreachable(_) => {
                 record_failure(queue_path, revocation, &result, now_ms, &mut batch)?;
             }
@@ -141,6 +155,22 @@ pub(crate) async fn attempt_revocation(
         return Ok(result);
     }
     Err(ApiError::Overtaken)
+}
+
+/// Audits the lease's ID, which the server log must not contain, as a forced revocation.
+async fn announce_discard(
+    core: &Core,
+    revocation: &PendingRevocation,
+    now_ms: u64,
+    deadline: Instant,
+) -> Result<(), ApiError> {
+    let path = format!("sys/leases/revoke-force/{}", revocation.id);
+    core.audit_event(&path, now_ms, deadline).await?;
+    tracing::warn!(
+        mount_uuid = revocation.mount.as_str(),
+        "discarding a lease because of remove_irrevocable_lease_after; its secret may stay valid"
+    );
+    Ok(())
 }
 
 fn record_metrics(outcome: &RevocationOutcome, namespace: String) {

@@ -93,6 +93,12 @@ impl Storage {
         }
     }
 
+    /// Stops caching parsed and unwrapped values: `disable_cache`.
+    pub fn disable_value_caches(&self) {
+        self.caches.parsed.set_capacity(0);
+        self.caches.unwrapped.set_capacity(0);
+    }
+
     /// Empties the cache of unwrapped values.
     pub(crate) fn clear_unwrapped_cache(&self) {
         self.caches.unwrapped.clear();

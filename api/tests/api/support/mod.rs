@@ -862,6 +862,9 @@ impl SealWrap for TestWrap {
     }
 }
 
+/// `remove_irrevocable_lease_after` of all nodes.
+pub(crate) const IRREVOCABLE_LEASE_REMOVAL: Duration = Duration::from_secs(1000 * 86_400);
+
 /// One node. Tests set its status through the flags.
 pub(crate) struct TestNode {
     cluster: Arc<Cluster>,
@@ -891,12 +894,15 @@ impl TestNode {
         Arc::new(Self {
             cluster: Arc::clone(cluster),
             id,
-            core: Arc::new(Core::new(
-                Arc::new(store),
-                Arc::new(TestBarrier(Arc::clone(cluster))),
-                Arc::new(TestWrap(Arc::clone(cluster))),
-                identity,
-            )),
+            core: Arc::new(
+                Core::new(
+                    Arc::new(store),
+                    Arc::new(TestBarrier(Arc::clone(cluster))),
+                    Arc::new(TestWrap(Arc::clone(cluster))),
+                    identity,
+                )
+                .with_irrevocable_lease_removal(Some(IRREVOCABLE_LEASE_REMOVAL)),
+            ),
             sealed: AtomicBool::new(false),
             initialized: AtomicBool::new(true),
             leaving: AtomicBool::new(false),

@@ -243,7 +243,7 @@ fn configurations_are_checked() {
     let data = dir.path().join("data");
     let good = format!(
         "listener \"tcp\" {{\n tls_disable = true\n}}\nstorage \"raft\" {{\n path = {:?}\n node_id = \"n\"\n}}\nseal \
-         \"pkcs11\" {{\n lib = \"/etc/hostname\"\n slot = 1\n pin = \"1\"\n key_label = \"k\"\n}}\ndisable_cache = true\n",
+         \"pkcs11\" {{\n lib = \"/etc/hostname\"\n slot = 1\n pin = \"1\"\n key_label = \"k\"\n}}\nlicense_path = 1\n",
         data.display().to_string()
     );
     std::fs::write(&path, &good).unwrap();
@@ -254,7 +254,7 @@ fn configurations_are_checked() {
     assert_eq!(
         outcome.out,
         format!(
-            "warning: {shown}:14:1: disable_cache has no effect: caches are bounded and always consistent\nSuccess! The configuration is valid.\n"
+            "warning: {shown}:14:1: license_path has no effect: no license is required\nSuccess! The configuration is valid.\n"
         )
     );
     let outcome = execute(&line("seal-reset-pin-guard"), &[], "");

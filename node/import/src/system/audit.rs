@@ -125,7 +125,7 @@ fn convert_device(
     };
     if entry.take::<String>("table")? == "audit-config" {
         let reason = "the device was declared in the source's configuration file; here it is \
-                      managed through sys/audit";
+                      managed through sys/audit, unless you declare it too";
         job.report_difference(subject, reason);
     }
 

@@ -33,13 +33,14 @@ use rustls::{
         danger::{ClientCertVerified, ClientCertVerifier},
     },
     sign::CertifiedKey,
-    version::TLS13,
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use sha2::{Digest as _, Sha256};
 use strongroom_raft::RaftId;
 use strongroom_seal::keyring::Keyring;
 use zeroize::Zeroizing;
+
+use super::cluster_ciphers;
 
 /// A newly generated cluster CA.
 pub(crate) struct ClusterCa {
@@ -58,6 +59,8 @@ pub(crate) enum ClusterTlsError {
     Ca(#[source] rustls::Error),
     #[error("the cluster CA in the keyring cannot verify peers")]
     Verifier(#[from] rustls::server::VerifierBuilderError),
+    #[error("cluster_cipher_suites allows no usable suite")]
+    CipherSuites(#[source] rustls::Error),
 }
 
 /// Server and client side of the cluster port.
@@ -128,13 +131,15 @@ pub(crate) fn node_tls(
         name,
     });
 
-    let mut server = ServerConfig::builder_with_protocol_versions(&[&TLS13])
+    let mut server = cluster_ciphers::server_builder()
+        .map_err(ClusterTlsError::CipherSuites)?
         .with_client_cert_verifier(Arc::clone(&identity) as Arc<dyn ClientCertVerifier>)
         .with_cert_resolver(Arc::clone(&identity) as Arc<dyn ResolvesServerCert>);
     server.alpn_protocols = alpn.iter().map(|a| a.as_bytes().to_vec()).collect();
 
     // `dangerous` is only needed to install the verifier: `identity` delegates to rustls' own.
-    let client = ClientConfig::builder_with_protocol_versions(&[&TLS13])
+    let client = cluster_ciphers::client_builder()
+        .map_err(ClusterTlsError::CipherSuites)?
         .dangerous()
         .with_custom_certificate_verifier(Arc::clone(&identity) as Arc<dyn ServerCertVerifier>)
         .with_client_cert_resolver(Arc::clone(&identity) as Arc<dyn ResolvesClientCert>);

@@ -2,6 +2,7 @@
 
 mod activity;
 mod client_stream;
+pub(crate) mod cluster_ciphers;
 pub(crate) mod cluster_tls;
 mod connection;
 pub(crate) mod forward;

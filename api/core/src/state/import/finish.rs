@@ -15,13 +15,14 @@ use super::{
     put_setting,
 };
 use crate::{
-    audit::{AuditDeviceRecord, AuditTable, AuditedHeader, MAX_HEADERS},
+    audit::{AuditDeviceRecord, AuditTable, AuditedHeader, MAX_HEADERS, NodeAuditConfig},
     state::{
+        core::Core,
         effective_policies,
         import_state::{ImportPhase, ImportState},
         mounts::MountTable,
     },
-    storage::{Batch, Storage},
+    storage::Batch,
 };
 
 /// The total time for testing all devices, so that the request finishes before its deadline.
@@ -49,13 +50,16 @@ pub(crate) struct PeerDeviceTestResults {
 /// Tests the audit devices of the import in progress on this node. Returns the errors by device
 /// path.
 pub(crate) async fn test_devices(
-    storage: &Storage,
+    core: &Core,
     table: &MountTable,
 ) -> Result<BTreeMap<String, String>, Failure> {
-    let (progress, _) = ImportProgress::read(storage).await?.unwrap_or_default();
+    let (progress, _) = ImportProgress::read(core.storage())
+        .await?
+        .unwrap_or_default();
+    let config = core.audit().config();
     let mut tests = Vec::new();
     for (path, pending) in &progress.devices {
-        tests.push(test_device(path, pending, table.audit_table()));
+        tests.push(test_device(path, pending, table.audit_table(), &config));
     }
     let outcomes = join_all(tests).await;
     let outcomes_by_path = progress.devices.keys().zip(outcomes);
@@ -67,13 +71,13 @@ pub(crate) async fn test_devices(
 /// Marks `import` as loaded, and builds the command that stores it. `items` is the number of items
 /// that the client has sent.
 pub(crate) async fn finish(
-    storage: &Storage,
+    core: &Core,
     table: &MountTable,
     import: &mut ImportState,
     (id, items): (&str, u64),
     peer_results: &PeerDeviceTestResults,
 ) -> Result<Batch, Failure> {
-    let (progress, progress_index) = ImportProgress::read_for_import(storage, id).await?;
+    let (progress, progress_index) = ImportProgress::read_for_import(core.storage(), id).await?;
     if progress.items != items || progress.offset != 0 {
         return Err(Failure::BadRequest(format!(
             "the import is incomplete: {items} items were sent, and {} are stored",
@@ -86,7 +90,8 @@ pub(crate) async fn finish(
     import.items = progress.items;
     let mut audit = AuditTable::clone(table.audit_table());
     add_headers(progress.headers, &mut audit, import);
-    add_devices(progress.devices, peer_results, &mut audit, import).await;
+    let config = core.audit().config();
+    add_devices(progress.devices, peer_results, &config, &mut audit, import).await;
 
     let mut batch = Batch::default();
     if audit != *table.audit_table() {
@@ -124,12 +129,17 @@ fn add_headers(headers: BTreeMap<String, bool>, audit: &mut AuditTable, import: 
 async fn add_devices(
     devices: BTreeMap<String, PendingDevice>,
     peer_results: &PeerDeviceTestResults,
+    config: &NodeAuditConfig,
     audit: &mut AuditTable,
     import: &mut ImportState,
 ) {
     let deadline = Instant::now() + DEVICE_TEST_TIMEOUT;
     for (path, pending) in devices {
-        let test_result = timeout_at(deadline, Box::pin(test_device(&path, &pending, audit))).await;
+        let test_result = timeout_at(
+            deadline,
+            Box::pin(test_device(&path, &pending, audit, config)),
+        )
+        .await;
         let test_result = test_result.unwrap_or_else(|_| Err("its test timed out".to_owned()));
         let peer_failure = peer_results.failures.get(&path).cloned();
         match test_result.and_then(|device| peer_failure.map_or(Ok(device), Err)) {
@@ -160,6 +170,7 @@ async fn test_device(
     path: &str,
     pending: &PendingDevice,
     audit: &AuditTable,
+    config: &NodeAuditConfig,
 ) -> Result<AuditDeviceRecord, String> {
     let request: ImportedDeviceSettings = serde_json::from_str(pending.request.reveal())
         .map_err(|_| "its settings are malformed".to_owned())?;
@@ -171,6 +182,9 @@ async fn test_device(
         options: request.options.unwrap_or_default(),
         salt: pending.salt.clone(),
     };
+    config
+        .check_api_creation(&device)
+        .map_err(|error| error.to_string())?;
     device
         .probe(audit)
         .await

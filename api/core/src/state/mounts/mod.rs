@@ -13,6 +13,7 @@
 
 mod by_namespace;
 mod changes;
+mod lockout;
 mod queue;
 pub(crate) mod seal_wrap;
 mod table;
@@ -22,11 +23,12 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Endpoints, Failure, TtlCalculation, request::LockoutConfig};
+use strongroom_kit::{Endpoints, Failure, TtlCalculation};
 
 pub(crate) use self::table::bump_version_if_settings_change;
 use self::timers::RouteTimers;
 pub use self::{
+    lockout::NodeLockoutConfig,
     table::{MountError, MountTable, MountTableCache},
     timers::ROUTE_METRICS,
 };
@@ -368,7 +370,8 @@ impl Mount {
         self.kind == "kv" && version.is_some_and(|version| version == "2")
     }
 
-    /// The description of the mount that its engine gets with a request.
+    /// The description of the mount that its engine gets with a request. Its `lockout` lacks the
+    /// node's settings, which the pipeline adds for handlers.
     pub(crate) fn to_engine_view(&self) -> strongroom_kit::RequestMount<'_> {
         let ttl_limits = self.ttl_limits();
         strongroom_kit::RequestMount {
@@ -378,29 +381,8 @@ impl Mount {
             default_lease_ttl: ttl_limits.default,
             max_lease_ttl: ttl_limits.longest,
             seal_wrap: self.seal_wrap,
-            lockout: self.lockout(),
+            lockout: NodeLockoutConfig::default().for_mount(self),
         }
-    }
-
-    /// The effective user lockout settings, or `None` if lockout is disabled.
-    fn lockout(&self) -> Option<LockoutConfig> {
-        let default = LockoutConfig::default();
-        let Some(configured) = &self.config.user_lockout_config else {
-            return Some(default);
-        };
-        if configured.lockout_disable {
-            return None;
-        }
-        let or_default =
-            |configured: u64, default: u64| if configured == 0 { default } else { configured };
-        Some(LockoutConfig {
-            threshold: or_default(configured.lockout_threshold, default.threshold),
-            duration: or_default(configured.lockout_duration, default.duration),
-            counter_reset: or_default(
-                configured.lockout_counter_reset_duration,
-                default.counter_reset,
-            ),
-        })
     }
 
     /// Fails for a mount that only a newer version can serve. This version does not change such a

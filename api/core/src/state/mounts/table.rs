@@ -93,6 +93,7 @@ impl MountTable {
     /// Brings the running audit devices up to date with this table.
     pub(crate) fn configure_audit(&self, broker: &audit::AuditBroker) {
         broker.apply_table(self.audit.mod_index, &self.audit.value);
+        broker.apply_imported_salts(self.version, &self.import.value.unused_salts);
     }
 
     pub(crate) fn quotas(&self) -> &Quotas {

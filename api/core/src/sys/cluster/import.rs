@@ -93,7 +93,7 @@ struct ImportStatusResponse {
 }
 
 impl ImportStatusResponse {
-    fn new(import: &ImportState, table: &MountTable) -> Self {
+    fn new(sys: &Sys, import: &ImportState, table: &MountTable) -> Self {
         Self {
             state: match import.phase {
                 _ if import.paused_restore.is_some() => "paused",
@@ -113,11 +113,19 @@ impl ImportStatusResponse {
             batches: import.batches,
             items: import.items,
             warnings: import.warnings.clone(),
-            unaudited: !import.unused_salts.is_empty() && table.audit_table().devices.is_empty(),
+            unaudited: is_unaudited(sys, import, table),
             contents: Vec::new(),
             version: VERSION,
         }
     }
+}
+
+/// Whether the source had audit devices that could not be enabled, and this node has none.
+fn is_unaudited(sys: &Sys, import: &ImportState, table: &MountTable) -> bool {
+    let has_declared = sys
+        .core()
+        .is_ok_and(|core| !core.audit().config().devices().is_empty());
+    !import.unused_salts.is_empty() && table.audit_table().devices.is_empty() && !has_declared
 }
 
 /// Fails unless the caller has a root token, and returns that token's salted ID. `sudo` is not
@@ -151,7 +159,7 @@ async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<ImportStatusResp
     require_root_token(sys)?;
     let storage = sys.core()?.storage();
     let table = sys.mounts().await?;
-    let mut status = ImportStatusResponse::new(table.import_state(), &table);
+    let mut status = ImportStatusResponse::new(sys, table.import_state(), &table);
     if table.import_state().paused_restore.is_some() {
         status.contents = vec!["a paused restore".to_owned()];
     } else if table.import_state().phase == ImportPhase::None {
@@ -203,6 +211,7 @@ async fn begin_import(
         table = sys.mounts().await?;
         if !is_empty {
             return Ok(Data(ImportStatusResponse::new(
+                sys,
                 table.import_state(),
                 &table,
             )));
@@ -224,7 +233,7 @@ async fn begin_import(
         began_ms: cx.request.now_ms,
         ..ImportState::default()
     };
-    let status = ImportStatusResponse::new(&new_import, &table);
+    let status = ImportStatusResponse::new(sys, &new_import, &table);
     let batch = import::begin::begin(sys.core()?.storage(), &table, new_import).await?;
     commit_now(sys, batch).await?;
     tracing::info!(
@@ -269,9 +278,8 @@ async fn test_audit_devices(
 ) -> Result<Data<ImportAuditTestResponse>, Failure> {
     let sys = cx.engine;
     require_root_and_modifiable(sys).await?;
-    let storage = sys.core()?.storage();
     let table = sys.mounts().await?;
-    let failures = Box::pin(import::finish::test_devices(storage, &table)).await?;
+    let failures = Box::pin(import::finish::test_devices(sys.core()?, &table)).await?;
     Ok(Data(ImportAuditTestResponse { failures }))
 }
 
@@ -332,7 +340,7 @@ async fn finish_import(
     let table = sys.mounts().await?;
     let mut state = ImportState::clone(table.import_state());
     if state.phase == ImportPhase::Loaded && state.id == id && state.items == items {
-        return Ok(Data(ImportStatusResponse::new(&state, &table)));
+        return Ok(Data(ImportStatusResponse::new(sys, &state, &table)));
     }
 
     state.loaded_ms = cx.request.now_ms;
@@ -344,15 +352,14 @@ async fn finish_import(
         .warnings
         .extend(warn_if_seal_wrap_inactive(sys, has_seal_wrapped_mounts).warnings);
 
-    let storage = sys.core()?.storage();
     let member_tests = Box::pin(test_audit_devices_on_members(cx)).await?;
     let expected = (id.as_str(), items);
     let batch =
-        import::finish::finish(storage, &table, &mut state, expected, &member_tests).await?;
+        import::finish::finish(sys.core()?, &table, &mut state, expected, &member_tests).await?;
     commit_now(sys, batch).await?;
     tracing::info!(id = id.as_str(), items, "an import was loaded");
     let table = sys.mounts().await?;
-    Ok(Data(ImportStatusResponse::new(&state, &table)))
+    Ok(Data(ImportStatusResponse::new(sys, &state, &table)))
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
@@ -390,8 +397,7 @@ async fn activate_import(
     if !id.is_empty() && id != state.id {
         return Err(Failure::bad_request("the loaded import has another ID"));
     }
-    // `unused_salts` has an entry for each of the source's audit devices that could not be enabled.
-    if !state.unused_salts.is_empty() && table.audit_table().devices.is_empty() {
+    if is_unaudited(sys, &state, &table) {
         return Err(Failure::bad_request(
             "the source audited its requests, and none of its audit devices could be enabled; \
              enable an audit device, then activate the import",
@@ -406,7 +412,7 @@ async fn activate_import(
     state.store(&table, &mut batch)?;
     // Commit with the response, so that a retry gets that response instead of an error.
     sys.commit_with_response(batch);
-    Ok(Data(ImportStatusResponse::new(&state, &table)))
+    Ok(Data(ImportStatusResponse::new(sys, &state, &table)))
 }
 
 /// Stores `state`, from which the pause has been removed. An import that was not activated when the
@@ -419,7 +425,7 @@ fn activate_restore(
     let mut batch = Batch::default();
     state.store(table, &mut batch)?;
     sys.commit_with_response(batch);
-    let mut status = ImportStatusResponse::new(state, table);
+    let mut status = ImportStatusResponse::new(sys, state, table);
     if !state.is_unactivated() {
         status.state = "active";
     }
@@ -428,8 +434,10 @@ fn activate_restore(
 
 async fn discard_import(cx: SysContext<'_>, (): ()) -> Result<Data<ImportStatusResponse>, Failure> {
     discard_round(cx, None).await?;
-    let table = cx.engine.mounts().await?;
+    let sys = cx.engine;
+    let table = sys.mounts().await?;
     Ok(Data(ImportStatusResponse::new(
+        sys,
         table.import_state(),
         &table,
     )))
