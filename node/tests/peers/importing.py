@@ -66,6 +66,13 @@ class Imported:
         """Subjects and reasons. `effect`: disabled, not_imported or changed."""
         return {one["subject"]: one["reason"] for one in self.report["findings"] if one["mount"] == mount and effect in (None, one["effect"])}
 
+    def verify(self, token=None):
+        """The exit code and the report of `-verify-against`."""
+        flags = ("-format=json", f"-verify-against={self.source.address}")
+        done = self.target.cli("operator", "import", *flags, STRONGROOM_FROM_TOKEN=token or self.source.token)
+        assert done.stdout, done.stderr
+        return done.returncode, json.loads(done.stdout)
+
     def differences(self, path, ignore=()):
         """The fields that the source returns for `path` and the target returns otherwise. Empty values are equal to missing ones."""
         old, new = self.source.read(path), self.target.read(path)

@@ -1,0 +1,138 @@
+//! Compares the tokens of a namespace, and the capabilities of its policies.
+//!
+//! A source evaluates a policy only for a token, and creating one would be a write. So existing
+//! tokens stand in for their policies, by their accessors.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+use strongroom_kit::case::Case as _;
+
+use super::{fields::text, servers::ComparedServers};
+use crate::migrate::{
+    rules,
+    server::{MigrateError, MigratedFields, ReadOnlyLookup},
+};
+
+/// A token's own policies, and those of its entity and groups.
+fn policies_of(token: &MigratedFields) -> BTreeSet<String> {
+    let lists = ["policies", "identity_policies"]
+        .into_iter()
+        .filter_map(|name| token.get(name)?.as_array());
+    lists
+        .flatten()
+        .filter_map(Value::as_str)
+        .map(|name| name.fold_case())
+        .collect()
+}
+
+impl ComparedServers {
+    pub(super) fn compare_tokens(&mut self, namespace: &str) -> Result<(), MigrateError> {
+        let patterns_by_policy = self.read_policy_paths(namespace)?;
+        let mut unchecked: BTreeSet<&String> = patterns_by_policy.keys().collect();
+        let mut checked = BTreeSet::new();
+        for accessor in self.list(&format!("{namespace}auth/token/accessors/"))? {
+            let Some(token) = self.compare_token(namespace, &accessor)? else {
+                continue;
+            };
+            let policies = policies_of(&token);
+            let patterns = policies
+                .iter()
+                .filter_map(|name| patterns_by_policy.get(name));
+            let patterns: Vec<&str> = patterns.flatten().map(String::as_str).collect();
+            // One token stands for all with the same policies and, for templates, the same entity.
+            let is_templated = patterns.iter().any(|pattern| pattern.contains("{{"));
+            let entity_id = if is_templated {
+                text(&token, "entity_id")
+            } else {
+                ""
+            };
+            let combination = (policies, entity_id.to_owned());
+            if patterns.is_empty()
+                || combination.0.contains("root")
+                || checked.contains(&combination)
+            {
+                continue;
+            }
+            // A source refuses to evaluate the token of a disabled or deleted entity.
+            let owner_id = text(&token, "entity_id");
+            let entity = self.read_identity(namespace, "entity/id", owner_id)?;
+            if !owner_id.is_empty() && entity.get("disabled") != Some(&Value::Bool(false)) {
+                continue;
+            }
+            let paths = self.sample_paths(namespace, &entity, &patterns)?;
+            if self.compare_capabilities(namespace, &accessor, &combination.0, &paths)? {
+                for name in &combination.0 {
+                    unchecked.remove(name);
+                }
+                checked.insert(combination);
+            }
+        }
+        for name in unchecked {
+            let reason = "capabilities of policies that no usable token has on both servers";
+            self.report.skip(reason, &format!("{namespace}{name}"));
+        }
+        Ok(())
+    }
+
+    /// Returns the source's token if both servers have it.
+    fn compare_token(
+        &mut self,
+        namespace: &str,
+        accessor: &str,
+    ) -> Result<Option<MigratedFields>, MigrateError> {
+        let path = format!("{namespace}auth/token/accessors/{accessor}");
+        let body = json!({ "accessor": accessor });
+        let pair = self.fetch(&path, |server| {
+            server.look_up(namespace, ReadOnlyLookup::Token, &body)
+        })?;
+        let pair = pair.unwrap_or_default();
+        let mut ignored = vec!["ttl", "issue_time"];
+        match &pair {
+            [None, Some(new)] if policies_of(new).contains("root") => {
+                self.report.skip(
+                    "accessors of root tokens that only the target has",
+                    accessor,
+                );
+                return Ok(None);
+            }
+            // The target returns those of the wrapped response.
+            [Some(old), _] if policies_of(old).contains("response-wrapping") => {
+                ignored.extend(["path", "creation_time"]);
+            }
+            _ => {}
+        }
+        Ok(self
+            .compare_expiring(&path, pair, &ignored)
+            .map(|[old, _]| old))
+    }
+
+    /// The paths that each policy mentions on either server.
+    fn read_policy_paths(
+        &mut self,
+        namespace: &str,
+    ) -> Result<BTreeMap<String, BTreeSet<String>>, MigrateError> {
+        let folder = format!("{namespace}sys/policies/acl/");
+        let mut paths = BTreeMap::new();
+        for name in self
+            .list_all(&folder)?
+            .into_iter()
+            .filter(|name| name != "root")
+        {
+            let path = format!("{folder}{name}");
+            let [Some(old), Some(new)] = self.read_listed(&path)? else {
+                continue;
+            };
+            match [old, new].map(|policy| rules::parse(text(&policy, "policy"))) {
+                [Some(old), Some(new)] => {
+                    let patterns = old.into_iter().chain(new).map(|rule| rule.path);
+                    paths.insert(name, patterns.collect());
+                }
+                _ => self
+                    .report
+                    .add_unreadable(&path, "its rules cannot be parsed"),
+            }
+        }
+        Ok(paths)
+    }
+}
