@@ -1,6 +1,8 @@
 //! `sys/import`: an incomplete import never serves, a rehearsal changes no other system, and
 //! activation closes the way in.
 
+mod outage;
+
 use serde_json::{Value, json};
 use strongroom_api::{
     VERSION,

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Failure, Secret, StoredRecord};
+use strongroom_kit::{Failure, Secret, StoredRecord, outage::CutOverOutage};
 
 /// The phase of an import.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,6 +60,13 @@ pub(crate) struct ImportState {
     /// activated. The other fields are the snapshot's, and describe an earlier import or none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) paused_restore: Option<String>,
+    /// The moment whose data was imported, while TTLs remain to be extended. For that long, expired
+    /// credentials are refused but not removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) outage_start_ms: Option<u64>,
+    /// By how much TTLs are extended. Set by the activation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) outage_length_ms: Option<u64>,
 }
 
 impl StoredRecord for ImportState {
@@ -67,6 +74,17 @@ impl StoredRecord for ImportState {
 }
 
 impl ImportState {
+    /// The outage, from the activation until TTLs have been extended by it.
+    pub(crate) fn outage_to_extend_by(&self) -> Option<CutOverOutage> {
+        if self.is_unactivated() {
+            return None;
+        }
+        Some(CutOverOutage {
+            start_ms: self.outage_start_ms?,
+            length_ms: self.outage_length_ms?,
+        })
+    }
+
     /// Whether the data is incomplete, so that no client and no background job may use it.
     pub(crate) fn is_incomplete(&self) -> bool {
         matches!(self.phase, ImportPhase::Loading | ImportPhase::Discarding)

@@ -28,6 +28,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The maximum number of requests to discard an import, that is, to delete its data. Each request
 /// deletes for a few seconds.
 const MAX_DISCARD_REQUESTS: usize = 10_000;
+/// How often the state is read, [`RETRY_DELAY`] apart, while the cluster extends TTLs.
+const MAX_EXTENSION_POLLS: u32 = 1800;
 /// The exit code after a second Ctrl-C.
 const EXIT_CODE_INTERRUPTED: i32 = 130;
 
@@ -48,6 +50,11 @@ pub(super) struct ClusterImportStatus {
     pub(super) begin_time: Option<String>,
     pub(super) finish_time: Option<String>,
     pub(super) activation_time: Option<String>,
+    /// Whether TTLs remain to be extended by the outage.
+    #[serde(default)]
+    pub(super) extension_pending: bool,
+    /// The seconds by which the activation extends TTLs.
+    pub(super) outage: Option<u64>,
     pub(super) batches: u64,
     pub(super) items: u64,
     pub(super) warnings: Vec<String>,
@@ -58,6 +65,12 @@ pub(super) struct ClusterImportStatus {
     pub(super) contents: Vec<String>,
     /// The server's version, which must be this program's.
     pub(super) version: String,
+}
+
+impl ClusterImportStatus {
+    fn is_extending(&self) -> bool {
+        self.state == "active" && self.extension_pending
+    }
 }
 
 #[derive(Deserialize)]
@@ -156,12 +169,21 @@ impl ImportClient {
         sha256: &str,
         product: &str,
         version: &str,
+        outage_start_ms: Option<u64>,
     ) -> Result<String, CliError> {
-        let body = json!({ "version": VERSION, "product": product, "product_version": version });
+        let body = json!({
+            "version": VERSION,
+            "product": product,
+            "product_version": version,
+            "outage_start_ms": outage_start_ms,
+        });
         let action = format!("begin/{sha256}");
-        Ok(self
-            .call_while_discarding(&action, &body, "Error starting the import")?
-            .id)
+        let status = self.call_while_discarding(&action, &body, "Error starting the import")?;
+        if outage_start_ms.is_some() && !status.extension_pending {
+            let reason = "The cluster's leader does not support -extend-ttls.";
+            return Err(CliError::Remote(reason.to_owned()));
+        }
+        Ok(status.id)
     }
 
     pub(super) fn send_batch(
@@ -181,15 +203,50 @@ impl ImportClient {
     }
 
     /// Activates the import `id`, or the loaded one if `id` is empty. From then on the cluster
-    /// revokes leases and rotates credentials.
-    pub(super) fn activate(&mut self, id: &str) -> Result<ClusterImportStatus, CliError> {
-        let before = self.status()?;
+    /// revokes leases and rotates credentials. Returns when it has extended TTLs, if it does.
+    pub(super) fn activate(
+        &mut self,
+        id: &str,
+        outage_secs: Option<u64>,
+    ) -> Result<ClusterImportStatus, CliError> {
+        let mut status = self.status()?;
+        // A repeated command only waits.
+        if !status.is_extending() || outage_secs.is_some() || !id.is_empty() {
+            status = self.request_activation(&status, id, outage_secs)?;
+        }
+        for _ in 0..MAX_EXTENSION_POLLS {
+            if !status.is_extending() {
+                return Ok(status);
+            }
+            self.check_interrupt()?;
+            std::thread::sleep(RETRY_DELAY);
+            match self.api.get_raw(IMPORT_PATH, &[]) {
+                Ok(body) => status = parse_status(&body)?,
+                Err(error) if is_transient(&error) => {}
+                Err(error) => {
+                    return Err(error.with_context("Activated, but error reading the state"));
+                }
+            }
+        }
+        Err(CliError::Remote(
+            "The import is activated, but the cluster has not confirmed that TTLs are extended. \
+             See the leader's log, and `strongroom operator import -status`."
+                .to_owned(),
+        ))
+    }
+
+    fn request_activation(
+        &mut self,
+        before: &ClusterImportStatus,
+        id: &str,
+        outage_secs: Option<u64>,
+    ) -> Result<ClusterImportStatus, CliError> {
         let import_id = if id.is_empty() {
             before.id.as_str()
         } else {
             id
         };
-        let body = json!({ "id": import_id });
+        let body = json!({ "id": import_id, "outage": outage_secs });
         let activated = self.call("activate", &body, "Error activating the import");
         // If the response was lost, the server rejects the retry although the import is active.
         activated.or_else(|failure| match self.status() {

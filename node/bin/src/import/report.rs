@@ -3,6 +3,8 @@
 //! Each record of the source is *converted*, *unneeded* (Strongroom has no use for it), or
 //! *reported* in a finding. A *rehearsal* is an import that is tried out and never activated.
 
+use std::time::Duration;
+
 use serde::Serialize;
 use strongroom_cli::{
     CliError, CommandContext,
@@ -13,8 +15,9 @@ use strongroom_import::{
     ConversionReport, FindingEffect, ImportFinding, ImportRecordCounts, SourceProduct,
     SourceSnapshot,
 };
+use strongroom_kit::duration::format_go;
 
-use super::cluster::ClusterImportStatus;
+use super::{cluster::ClusterImportStatus, outage::OutageForecast};
 
 /// The maximum number of subjects (the affected paths or names) that the text report lists for one
 /// reason in one mount.
@@ -35,6 +38,15 @@ pub(super) struct ImportOutcome {
     pub(super) state: String,
     /// The server's warnings, and the reason if the activation was skipped.
     pub(super) warnings: Vec<String>,
+    /// In a dry run, what expires in the expected outage, and then in longer ones.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) outage_forecast: Vec<OutageForecast>,
+    /// With `-extend-ttls`, when the outage began.
+    #[serde(skip)]
+    pub(super) outage_start_ms: Option<u64>,
+    /// The seconds by which the activation has extended TTLs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    outage: Option<u64>,
 }
 
 impl ImportOutcome {
@@ -52,7 +64,16 @@ impl ImportOutcome {
             id: String::new(),
             state: DRY_RUN_STATE.to_owned(),
             warnings: Vec::new(),
+            outage_forecast: Vec::new(),
+            outage_start_ms: None,
+            outage: None,
         }
+    }
+
+    pub(super) fn record_activation(&mut self, status: ClusterImportStatus) {
+        self.state = status.state;
+        self.warnings = status.warnings;
+        self.outage = status.outage;
     }
 }
 
@@ -68,6 +89,10 @@ pub(super) fn print(cx: &mut CommandContext<'_>, outcome: &ImportOutcome) -> Res
         format_counts(&outcome.report)
     );
     text += &format_findings(&outcome.report.findings);
+    text += &format_forecast(&outcome.outage_forecast);
+    if let Some(seconds) = outcome.outage {
+        text += &format!("\nTTLs were extended by {}.\n", format_seconds(seconds));
+    }
     text += &format_footer(&outcome.state, &outcome.warnings);
     cx.print(&text)
 }
@@ -82,6 +107,11 @@ pub(super) fn print_status(
 
     let source = format!("{} {}", status.product, status.product_version);
     let time = |time: &Option<String>| time.clone().unwrap_or_default();
+    let extension = match (status.extension_pending, status.outage) {
+        (true, None) => "at activation".to_owned(),
+        (true, Some(_)) => "in progress".to_owned(),
+        (false, outage) => outage.map(format_seconds).unwrap_or_default(),
+    };
     let rows = [
         ("State", status.state.clone()),
         ("ID", status.id.clone()),
@@ -90,6 +120,7 @@ pub(super) fn print_status(
         ("Started", time(&status.begin_time)),
         ("Loaded", time(&status.finish_time)),
         ("Activated", time(&status.activation_time)),
+        ("TTL Extension", extension),
         ("Items", status.items.to_string()),
     ];
     let rows: Vec<_> = rows
@@ -115,6 +146,39 @@ fn format_counts(report: &ConversionReport) -> String {
     rows.extend(report.mounts.iter().map(|(path, counts)| row(path, counts)));
     rows.push(row("Total", &report.total));
     render_table(&rows)
+}
+
+fn format_seconds(seconds: u64) -> String {
+    format_go(Duration::from_secs(seconds))
+}
+
+fn format_forecast(forecasts: &[OutageForecast]) -> String {
+    let Some(expected) = forecasts.first() else {
+        return String::new();
+    };
+    let headings = [
+        "Outage",
+        "Tokens",
+        "Wrapping Tokens",
+        "Leases",
+        "Secret IDs",
+    ];
+    let mut rows = vec![headings.map(str::to_owned).to_vec()];
+    for OutageForecast { seconds, expiring } in forecasts {
+        rows.push(vec![
+            format_seconds(*seconds),
+            expiring.tokens.to_string(),
+            expiring.wrapping_tokens.to_string(),
+            expiring.leases.to_string(),
+            expiring.secret_ids.to_string(),
+        ]);
+    }
+    format!(
+        "\nExpect an outage of roughly {}; time a rehearsal to be sure. Without -extend-ttls, \
+         these expire in it:\n\n{}",
+        format_seconds(expected.seconds),
+        render_table(&rows)
+    )
 }
 
 /// Groups sorted findings by effect, and then by mount and reason.

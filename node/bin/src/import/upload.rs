@@ -114,7 +114,12 @@ fn convert_and_upload(
     outcome: &mut ImportOutcome,
     progress: &mut ProgressPrinter<'_>,
 ) -> Result<(), CliError> {
-    let id = cluster.begin(&outcome.sha256, &outcome.product, &outcome.product_version)?;
+    let id = cluster.begin(
+        &outcome.sha256,
+        &outcome.product,
+        &outcome.product_version,
+        outcome.outage_start_ms,
+    )?;
 
     let total = source.record_count() as u64;
     let records_done = &AtomicUsize::new(0);

@@ -13,6 +13,7 @@ pub(crate) mod finish;
 pub(crate) mod item;
 pub(crate) mod load;
 mod mounts;
+pub(crate) mod outage;
 pub(crate) mod progress;
 
 use strongroom_kit::{Failure, StoredRecord, response};

@@ -16,7 +16,9 @@ use std::{collections::BTreeMap, time::Duration};
 use futures_util::future::join_all;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Data, Endpoint, Failure, Feature, Placement::Leader, read, record, write};
+use strongroom_kit::{
+    Data, Endpoint, Failure, Feature, Placement::Leader, Seconds, read, record, write,
+};
 
 use super::nodes::read_from_node;
 use crate::{
@@ -77,6 +79,10 @@ struct ImportStatusResponse {
     finish_time: Option<String>,
     /// When the import was activated, in RFC 3339 format.
     activation_time: Option<String>,
+    /// Whether TTLs remain to be extended by the outage. The leader does that after the activation.
+    extension_pending: bool,
+    /// The length of the outage by which the activation extends TTLs, in seconds.
+    outage: Option<u64>,
     /// The number of stored batches.
     batches: u64,
     /// The number of stored items: mounts, records, tokens, leases and audit settings.
@@ -110,6 +116,8 @@ impl ImportStatusResponse {
             begin_time: token::format_timestamp(import.began_ms),
             finish_time: token::format_timestamp(import.loaded_ms),
             activation_time: token::format_timestamp(import.activated_ms),
+            extension_pending: import.outage_start_ms.is_some(),
+            outage: import.outage_length_ms.map(|ms| ms / 1000),
             batches: import.batches,
             items: import.items,
             warnings: import.warnings.clone(),
@@ -181,6 +189,9 @@ struct BeginImportRequest {
     product: String,
     /// The version of the product that wrote the snapshot.
     product_version: String,
+    /// When the source's data was saved, in milliseconds since the Unix epoch. If it is set, the
+    /// activation extends TTLs by the time since then.
+    outage_start_ms: Option<u64>,
 }
 
 async fn begin_import(
@@ -201,6 +212,11 @@ async fn begin_import(
         return Err(Failure::BadRequest(format!(
             "product and product_version must not exceed {MAX_PRODUCT_FIELD_BYTES} bytes"
         )));
+    }
+
+    if let Some(start_ms) = params.outage_start_ms {
+        Feature::OutageExtension.require(sys.core()?.storage().feature_level())?;
+        import::outage::check_start(start_ms, cx.request.now_ms)?;
     }
 
     // Discard an interrupted import first. If one request cannot delete all of it, the client
@@ -231,6 +247,7 @@ async fn begin_import(
         product_version: params.product_version,
         sha256: params.sha256,
         began_ms: cx.request.now_ms,
+        outage_start_ms: params.outage_start_ms,
         ..ImportState::default()
     };
     let status = ImportStatusResponse::new(sys, &new_import, &table);
@@ -367,11 +384,14 @@ async fn finish_import(
 struct ActivateImportRequest {
     /// If it is set, the request fails unless the loaded import has this ID.
     id: String,
+    /// For an import that extends TTLs, the length of the outage: at most 24 hours. Defaults to the
+    /// time since the source's data was saved.
+    outage: Option<Seconds>,
 }
 
 async fn activate_import(
     cx: SysContext<'_>,
-    ActivateImportRequest { id }: ActivateImportRequest,
+    ActivateImportRequest { id, outage }: ActivateImportRequest,
 ) -> Result<Data<ImportStatusResponse>, Failure> {
     let sys = cx.engine;
     require_root_token(sys)?;
@@ -380,6 +400,11 @@ async fn activate_import(
     if let Some(snapshot_id) = state.paused_restore.take() {
         if !id.is_empty() && id != snapshot_id {
             return Err(Failure::bad_request("the paused restore has another ID"));
+        }
+        if outage.is_some() {
+            return Err(Failure::bad_request(
+                "outage does not apply to a paused restore",
+            ));
         }
         return activate_restore(sys, &state, &table).map(Data);
     }
@@ -404,6 +429,11 @@ async fn activate_import(
         ));
     }
 
+    let requested_secs = outage.map(|outage| outage.0);
+    state.outage_length_ms = import::outage::length_ms(&state, requested_secs, cx.request.now_ms)?;
+    if state.outage_length_ms == Some(0) {
+        state.outage_start_ms = None;
+    }
     state.phase = ImportPhase::Active;
     state.activated_ms = cx.request.now_ms;
     state.root_tokens.clear();
