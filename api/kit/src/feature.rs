@@ -70,6 +70,8 @@ pub enum Feature {
     SealKeyUsage,
     /// A restore leaves the cluster paused, as an import does.
     PausedRestore,
+    /// An import stores the outage of its cut-over, by which the activation extends TTLs.
+    OutageExtension,
     /// Snapshots are loaded for reading and recovering secrets, and policies have the `recover`
     /// capability.
     LoadedSnapshots,
@@ -112,6 +114,7 @@ impl Feature {
             | Self::BatchTokenLeases
             | Self::SealKeyUsage
             | Self::PausedRestore
+            | Self::OutageExtension
             | Self::ExtendedSyntax
             | Self::SkippedConversions
             | Self::ManagedKeyCapabilities
@@ -141,6 +144,7 @@ impl Feature {
             Self::StrictPolicies => "strict policies",
             Self::SealKeyUsage => "counting the encryptions of seal keys",
             Self::ExtendedSyntax => "this syntax",
+            Self::OutageExtension => "extending TTLs by the outage",
             Self::PausedRestore => "restoring into the paused state",
             Self::LoadedSnapshots => "recovering secrets from a snapshot",
             Self::SkippedConversions => "counting skipped values",

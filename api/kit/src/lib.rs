@@ -56,6 +56,7 @@ pub mod lockout;
 pub mod managed;
 #[doc(hidden)]
 pub mod ocsp;
+pub mod outage;
 pub mod page;
 pub mod password;
 pub mod pem;

@@ -27,6 +27,7 @@ use super::{
     equivalent::{AddedEndpointRequest, VaultEquivalents},
     fields::{RawField, RequestFields},
     json_schema::json_schema_for,
+    outage::CutOverOutage,
     page::paginated_schema,
     pem, reference,
     unsupported::{self, UnsupportedField},
@@ -369,6 +370,7 @@ pub struct Endpoints<E = ()> {
     resolve_role: Option<ErasedHandler<E, String>>,
     revoke_lease: Option<ErasedHandler<E, ()>>,
     renew_lease: Option<ErasedHandler<E, Lease>>,
+    extend_by_outage: Option<ErasedHandler<E, ()>>,
     periodic: Option<(Duration, ErasedHandler<E, ()>)>,
 }
 
@@ -440,6 +442,7 @@ impl<E: Sync + 'static> Endpoints<E> {
             resolve_role: None,
             revoke_lease: None,
             renew_lease: None,
+            extend_by_outage: None,
             periodic: None,
         };
 
@@ -596,6 +599,35 @@ impl<E: Sync + 'static> Endpoints<E> {
         match &self.renew_lease {
             Some(renew) => renew(cx, &to_raw_fields(internal)).await.map(Some),
             None => Ok(None),
+        }
+    }
+
+    /// Sets the handler that extends the engine's own expiring credentials when an import is
+    /// activated. It may be called again, and the periodic task does not run until it has finished.
+    #[must_use]
+    pub fn on_outage(mut self, extend: impl for<'a> Handler<'a, E, CutOverOutage, ()>) -> Self {
+        self.extend_by_outage = Some(ignore_unknown_fields(start(extend)));
+        self
+    }
+
+    /// Whether the table has an [outage handler](Endpoints::on_outage).
+    pub fn has_outage_handler(&self) -> bool {
+        self.extend_by_outage.is_some()
+    }
+
+    /// Calls the [outage handler](Endpoints::on_outage), if there is one.
+    pub async fn extend_by_outage(
+        &self,
+        cx: Cx<'_, E>,
+        outage: CutOverOutage,
+    ) -> Result<(), Failure> {
+        let fields = RequestFields::from(serde_json::Map::from_iter([
+            ("start_ms".to_owned(), Value::from(outage.start_ms)),
+            ("length_ms".to_owned(), Value::from(outage.length_ms)),
+        ]));
+        match &self.extend_by_outage {
+            Some(extend) => extend(cx, &to_raw_fields(&fields)).await,
+            None => Ok(()),
         }
     }
 

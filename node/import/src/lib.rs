@@ -31,6 +31,7 @@ mod convert;
 mod differences;
 mod engines;
 mod error;
+mod expiries;
 mod identity;
 mod job;
 mod methods;
@@ -49,6 +50,7 @@ pub use strongroom_api::import::ImportItem;
 pub use self::{
     convert::{ConversionOptions, convert},
     error::ImportError,
+    expiries::{ExpiringCredentials, SourceExpiries},
     job::ImportSink,
     report::{ConversionReport, FindingEffect, ImportFinding, ImportRecordCounts},
     source::{SourceProduct, SourceSnapshot},

@@ -9,5 +9,6 @@ pub mod seal_wrap;
 mod step;
 pub(crate) mod sweep;
 mod token_cleanup;
+mod ttl_extension;
 mod workers;
 mod wrapped_responses;

@@ -22,6 +22,7 @@ use super::{
     import_reminder::ImportReminder,
     step::{BATCH_SIZE, MAX_STEPS_PER_ROUND, commit_step, read_token_if_intact, step_deadline},
     token_cleanup::TokenCleanup,
+    ttl_extension::TtlExtension,
     workers::LeaderTasks,
 };
 use crate::{
@@ -57,6 +58,7 @@ pub struct ExpirySweeper {
     /// Log index of the import's state in the last round; 0: there was no import.
     import_version: u64,
     import_reminder: ImportReminder,
+    ttl_extension: TtlExtension,
 }
 
 impl ExpirySweeper {
@@ -83,6 +85,7 @@ impl ExpirySweeper {
                 ..ExpiryScan::default()
             };
             self.token_cleanup = TokenCleanup::default();
+            self.ttl_extension = TtlExtension::default();
         }
         if import.is_incomplete() {
             // Aborts the tasks, such as the deletion of a namespace.
@@ -96,6 +99,11 @@ impl ExpirySweeper {
             self.is_version_recorded = version_result.is_ok();
         }
         let cleanup_result = self.token_cleanup.run(core, now_ms).await;
+        if import.outage_start_ms.is_some() {
+            // What has expired may yet be extended, so it must not be removed.
+            Box::pin(self.ttl_extension.run(core, now_ms)).await?;
+            return version_result.and(cleanup_result);
+        }
         let expiry_result = self.expiry.run(core, now_ms).await;
         self.workers.schedule(core, now_ms).await?;
         version_result.and(expiry_result).and(cleanup_result)

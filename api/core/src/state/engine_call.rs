@@ -4,7 +4,7 @@ use std::{net::Ipv4Addr, time::Instant};
 
 use strongroom_kit::{
     Capabilities, Cx, Failure, Lease, Operation, RenewalParams, Request, RequestFields,
-    Transaction, with_external_timeout,
+    Transaction, outage::CutOverOutage, with_external_timeout,
 };
 
 use super::{
@@ -25,6 +25,8 @@ pub(crate) enum EngineCall<'a> {
     Renew(&'a RequestFields, RenewalParams),
     /// See [`with_periodic_task`](strongroom_kit::Endpoints::with_periodic_task).
     Periodic,
+    /// See [`on_outage`](strongroom_kit::Endpoints::on_outage).
+    Extend(CutOverOutage),
 }
 
 /// Runs `call` in the mount's engine. Returns the TTLs and internal data of a renewed lease, if the
@@ -50,7 +52,7 @@ pub(crate) async fn run(
             renewal = requested;
             internal_data
         }
-        EngineCall::Periodic => &no_fields,
+        EngineCall::Periodic | EngineCall::Extend(_) => &no_fields,
     };
 
     let early_commit = EarlyCommit::new(core.storage(), deadline, None);
@@ -92,6 +94,10 @@ pub(crate) async fn run(
         }
         EngineCall::Renew(internal_data, _) => {
             with_external_timeout(endpoints.renew_lease(cx, internal_data)).await?
+        }
+        EngineCall::Extend(outage) => {
+            endpoints.extend_by_outage(cx, outage).await?;
+            None
         }
         // No overall timeout: the task may have much to do, and bounds each step itself.
         EngineCall::Periodic => {

@@ -13,7 +13,7 @@ mod replication;
 pub(crate) mod seal;
 mod system;
 mod table;
-mod token;
+pub(crate) mod token;
 mod tools;
 mod vault_settings;
 

@@ -34,6 +34,7 @@ use crate::strict_logins;
 mod expiry;
 pub mod import;
 mod login;
+mod outage;
 mod secret_id;
 #[cfg(test)]
 mod tests;
@@ -72,6 +73,7 @@ pub(crate) fn endpoints() -> Endpoints {
         write ("tidy/secret-id",                         tidy::tidy,                        "Deletes expired secret IDs from storage, which also happens automatically").runs_on(Placement::Leader),
     ])
     .with_periodic_task(tidy::TIDY_INTERVAL, tidy::remove_all_expired)
+    .on_outage(outage::extend_secret_ids)
     .on_token_renewal(login::renew)
     .with_role_resolver(login::resolve_role_name)
 }

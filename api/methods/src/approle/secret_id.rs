@@ -94,7 +94,8 @@ impl AppRole {
         cx: Cx<'_>,
         secret_id: &Secret,
     ) -> Result<Option<SecretIdEntry>, Failure> {
-        self.find_secret_id_by_record_name(cx, hmac_uuid(self.key.reveal(), secret_id.reveal())?)
+        let name = hmac_uuid(self.key.reveal(), secret_id.reveal())?;
+        self.find_secret_id_by_record_name(cx, name, cx.request.now_ms)
             .await
     }
 
@@ -102,10 +103,11 @@ impl AppRole {
         &self,
         cx: Cx<'_>,
         record_name: String,
+        valid_at_ms: u64,
     ) -> Result<Option<SecretIdEntry>, Failure> {
         let storage_key = self.secret_id_storage_key(&record_name);
         let stored = cx.store.get::<SecretIdRecord>(&storage_key).await?;
-        let unexpired = stored.filter(|secret_id| secret_id.is_unexpired(cx.request.now_ms));
+        let unexpired = stored.filter(|secret_id| secret_id.is_unexpired(valid_at_ms));
         Ok(unexpired.map(|secret_id| SecretIdEntry {
             accessor: match secret_id.imported_accessor.as_str() {
                 "" => record_name,
@@ -321,13 +323,13 @@ pub(super) struct SecretIdRequest {
 }
 
 impl SecretIdRequest {
-    async fn find(&self, cx: Cx<'_>) -> Result<Option<SecretIdEntry>, Failure> {
+    async fn find(&self, cx: Cx<'_>, valid_at_ms: u64) -> Result<Option<SecretIdEntry>, Failure> {
         if self.secret_id.reveal().is_empty() {
             return Err(Failure::bad_request("missing secret_id"));
         }
-        require_role(cx, &self.name)
-            .await?
-            .find_secret_id(cx, &self.secret_id)
+        let role = require_role(cx, &self.name).await?;
+        let name = hmac_uuid(role.key.reveal(), self.secret_id.reveal())?;
+        role.find_secret_id_by_record_name(cx, name, valid_at_ms)
             .await
     }
 }
@@ -363,12 +365,13 @@ pub(super) async fn lookup_secret_id(
     cx: Cx<'_>,
     params: SecretIdRequest,
 ) -> Result<Option<Data<SecretIdResponse>>, Failure> {
-    let entry = params.find(cx).await?;
+    let entry = params.find(cx, cx.request.now_ms).await?;
     Ok(entry.map(|entry| Data(entry.into())))
 }
 
 pub(super) async fn destroy_secret_id(cx: Cx<'_>, params: SecretIdRequest) -> Result<(), Failure> {
-    if let Some(entry) = params.find(cx).await? {
+    // An expired one too, which activating an import could extend.
+    if let Some(entry) = params.find(cx, 0).await? {
         entry.destroy(cx);
     }
     Ok(())
@@ -385,7 +388,7 @@ pub(super) struct SecretIdAccessorRequest {
 }
 
 impl SecretIdAccessorRequest {
-    async fn find(self, cx: Cx<'_>) -> Result<SecretIdEntry, Failure> {
+    async fn find(self, cx: Cx<'_>, valid_at_ms: u64) -> Result<SecretIdEntry, Failure> {
         if self.secret_id_accessor.is_empty() {
             return Err(Failure::bad_request("missing secret_id_accessor"));
         }
@@ -395,7 +398,9 @@ impl SecretIdAccessorRequest {
             return Err(Failure::NotFound);
         }
         let name = role.record_name(cx, &accessor).await?;
-        let entry = role.find_secret_id_by_record_name(cx, name).await?;
+        let entry = role
+            .find_secret_id_by_record_name(cx, name, valid_at_ms)
+            .await?;
         let entry = entry.filter(|entry| entry.accessor == accessor);
         entry.ok_or(Failure::NotFound)
     }
@@ -405,13 +410,19 @@ pub(super) async fn lookup_by_accessor(
     cx: Cx<'_>,
     params: SecretIdAccessorRequest,
 ) -> Result<Data<SecretIdResponse>, Failure> {
-    Ok(Data(params.find(cx).await?.into()))
+    Ok(Data(params.find(cx, cx.request.now_ms).await?.into()))
 }
 
 pub(super) async fn destroy_by_accessor(
     cx: Cx<'_>,
     params: SecretIdAccessorRequest,
 ) -> Result<(), Failure> {
-    params.find(cx).await?.destroy(cx);
+    // Activating the import could extend an expired one.
+    let valid_at_ms = if cx.store.is_import_rehearsal() {
+        0
+    } else {
+        cx.request.now_ms
+    };
+    params.find(cx, valid_at_ms).await?.destroy(cx);
     Ok(())
 }

@@ -6,6 +6,7 @@
 
 mod cluster;
 mod dry_run;
+mod outage;
 mod report;
 mod unlock;
 mod upload;
@@ -15,11 +16,16 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use rustix::process::{Resource, getrlimit};
 use strongroom_base::{clock, errors::format_chain};
-use strongroom_cli::{CliError, CommandContext, options::RunCommand, progress::ProgressPrinter};
+use strongroom_cli::{
+    CliError, CommandContext,
+    migrate::{SourceTlsFlags, compare},
+    options::RunCommand,
+    progress::ProgressPrinter,
+};
 use strongroom_import::ConversionOptions;
 use strongroom_server::{MemoryLocking, harden};
 
-use self::{cluster::ImportClient, report::ImportOutcome};
+use self::{cluster::ImportClient, outage::OutageFlags, report::ImportOutcome};
 
 /// The exit code if something is not imported or is disabled.
 const EXIT_CODE_INCOMPLETE: u8 = 3;
@@ -48,6 +54,15 @@ pub(crate) struct ImportCommand {
     /// Delete an import that is not activated, and everything written since. Nothing is revoked.
     #[arg(long, conflicts_with_all = ["snapshot", "activate"])]
     discard: bool,
+    #[command(flatten)]
+    outage: OutageFlags,
+    /// Compare the imported cluster with the running source at this address, without changing
+    /// either. The source's token is read from STRONGROOM_FROM_TOKEN, or from standard input.
+    #[arg(long, value_name = "ADDRESS")]
+    #[arg(conflicts_with_all = ["snapshot", "activate", "status", "discard"])]
+    verify_against: Option<String>,
+    #[command(flatten)]
+    source_tls: SourceTlsFlags,
     /// The Raft snapshot, or the directory of a storage "file".
     #[arg(value_name = "SNAPSHOT")]
     snapshot: Option<PathBuf>,
@@ -55,17 +70,27 @@ pub(crate) struct ImportCommand {
 
 impl RunCommand for ImportCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        self.outage
+            .check_length_is_used(self.dry_run || self.activate)?;
+        if let Some(address) = self.verify_against {
+            return compare::run(cx, address, self.source_tls);
+        }
+        if self.source_tls.is_set() {
+            let reason = "The TLS flags of the source need -verify-against.";
+            return Err(CliError::Local(reason.to_owned()));
+        }
         if let Some(snapshot) = &self.snapshot {
             return self.import(cx, snapshot);
         }
         let status = if self.status {
             ImportClient::new(cx)?.status()?
         } else if self.activate {
-            ImportClient::new(cx)?.activate("")?
+            ImportClient::new(cx)?.activate("", self.outage.outage_secs)?
         } else if self.discard {
             ImportClient::new(cx)?.discard()?
         } else {
-            let reason = "A snapshot file, -status, -activate or -discard is required.";
+            let reason =
+                "A snapshot file, -status, -verify-against, -activate or -discard is required.";
             return Err(CliError::Local(reason.to_owned()));
         };
         report::print_status(cx, &status)
@@ -83,11 +108,16 @@ impl ImportCommand {
         let mut progress = ProgressPrinter::new(&mut *cx.err);
         let opened = unlock::open(snapshot, &self.seal, &mut progress)?;
 
+        let outage_start_ms = self.outage.start_ms(&opened.source)?;
         let options = ConversionOptions {
             seal_wrap: self.seal_wrap,
-            now_ms: clock::now_ms(),
+            now_ms: outage_start_ms.unwrap_or_else(clock::now_ms),
         };
         let mut outcome = ImportOutcome::new(&opened.source, opened.sha256);
+        outcome.outage_start_ms = outage_start_ms;
+        if self.dry_run {
+            outcome.outage_forecast = self.outage.forecast(&opened.source)?;
+        }
         match &mut cluster {
             None => outcome.report = dry_run::convert(&opened.source, options, &mut progress)?,
             Some(cluster) => {
@@ -103,8 +133,8 @@ impl ImportCommand {
                 Ok(())
             }
             Some(cluster) if self.activate => {
-                let status = cluster.activate(&outcome.id);
-                status.map(|status| outcome.state = status.state)
+                let status = cluster.activate(&outcome.id, self.outage.outage_secs);
+                status.map(|status| outcome.record_activation(status))
             }
             Some(_) | None => Ok(()),
         };

@@ -13,11 +13,22 @@ const ROOT_NAMESPACE_ONLY_ERRORS: [&str; 3] = [
     "operation unavailable in namespaces",
 ];
 
+/// Parts of the errors for an unknown or expired token or lease, and for a missing SSH CA.
+const NO_SUCH_OBJECT_ERRORS: [&str; 5] = [
+    "invalid accessor",
+    "bad token",
+    "invalid lease",
+    "haven't been configured",
+    "no default issuer",
+];
+
 /// An error of the server that a command handles specially.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum KnownServerError {
     /// The path exists only in the root namespace.
     RootNamespaceOnly,
+    /// What was looked up does not exist, although the status is not 404.
+    NoSuchObject,
     /// A DR secondary does not serve the path.
     DisabledOnSecondary,
     /// The server cannot parse the body as JSON.
@@ -40,6 +51,11 @@ impl KnownServerError {
             Some(Self::RootNamespaceOnly)
         } else if message.contains(DISABLED_ON_SECONDARY) {
             Some(Self::DisabledOnSecondary)
+        } else if NO_SUCH_OBJECT_ERRORS
+            .iter()
+            .any(|part| message.contains(part))
+        {
+            Some(Self::NoSuchObject)
         } else if message.contains("JSON input") {
             Some(Self::BodyNotJson)
         } else if message.contains("update_primary_addrs") {

@@ -15,6 +15,7 @@
 //!   method stays blocked.
 
 mod auth;
+pub mod compare;
 mod gate;
 mod identity;
 mod kv;
@@ -25,17 +26,16 @@ mod restrictions;
 mod rules;
 mod server;
 mod settings;
+mod source_access;
 mod system;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use serde::Serialize;
-use strongroom_base::environment::Environment;
-use strongroom_client::OutboundProxies;
 use strongroom_kit::case::Case as _;
-use zeroize::Zeroizing;
 
+pub use self::source_access::SourceTlsFlags;
 use self::{
     gate::LoginGate,
     mounts::MigratedMount,
@@ -45,11 +45,9 @@ use self::{
 };
 use super::{
     CliError, CommandContext,
-    api::CliClient,
     options::RunCommand,
     output::{self, OutputFormat},
 };
-use crate::connection::ServerOptions;
 
 /// Exit code of a run that completed without migrating everything.
 const EXIT_INCOMPLETE: u8 = 3;
@@ -60,15 +58,8 @@ pub struct MigrateCommand {
     /// Address of the source Vault or OpenBao server.
     #[arg(long, value_name = "ADDRESS")]
     from: String,
-    /// File with the CA certificates (PEM) to verify the source's certificate with.
-    #[arg(long, value_name = "FILE")]
-    from_ca_cert: Option<String>,
-    /// File with a client certificate (PEM) to present to the source.
-    #[arg(long, value_name = "FILE")]
-    from_client_cert: Option<String>,
-    /// File with the private key (PEM) of -from-client-cert.
-    #[arg(long, value_name = "FILE")]
-    from_client_key: Option<String>,
+    #[command(flatten)]
+    source_tls: SourceTlsFlags,
     /// Namespace of the source to copy.
     #[arg(long, value_name = "NAMESPACE")]
     from_namespace: Option<String>,
@@ -80,29 +71,8 @@ pub struct MigrateCommand {
 
 impl RunCommand for MigrateCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        let options = ServerOptions {
-            address: Some(self.from),
-            ca_cert: self.from_ca_cert,
-            client_cert: self.from_client_cert,
-            client_key: self.from_client_key,
-            namespace: self.from_namespace,
-            ..ServerOptions::default()
-        };
-        let mut source = CliClient::new(&options, &Environment::empty())?;
-        let proxies = OutboundProxies::from_variables(|name| cx.environment.get(name));
-        source.set_proxies(proxies.without_vault_proxy());
-
-        let token = cx.environment.get("STRONGROOM_FROM_TOKEN");
-        let token = cx
-            .secret_or_prompt(token, "Token for the source")
-            .map_err(|error| CliError::Local(format!("error reading token: {error}")))?;
-        if token.trim().is_empty() {
-            return Err(CliError::Local(
-                "Provide a token for the source, in STRONGROOM_FROM_TOKEN or on standard input."
-                    .to_owned(),
-            ));
-        }
-        source.set_token(Zeroizing::new(token.trim().to_owned()));
+        let mut source = self.source_tls.client(cx, self.from, self.from_namespace)?;
+        source.set_token(source_access::read_token(cx)?);
 
         let mut migration = ServerMigration {
             source: MigrationSource::new(source),

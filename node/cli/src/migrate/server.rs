@@ -113,6 +113,7 @@ impl MigrationClient {
             Err(error) if error.known_error() == Some(KnownServerError::RootNamespaceOnly) => {
                 Ok(None)
             }
+            Err(error) if error.known_error() == Some(KnownServerError::NoSuchObject) => Ok(None),
             Err(error) => Err(self.classify_error(&error)),
         }
     }
@@ -212,11 +213,47 @@ pub(super) fn list_recursively(
     Ok(listing)
 }
 
+/// A request that needs a body, and changes nothing.
+#[derive(Clone, Copy)]
+pub(super) enum ReadOnlyLookup {
+    Token,
+    Capabilities,
+    Lease,
+    SecretId,
+}
+
+/// A server that is only read.
 pub(super) struct MigrationSource(MigrationClient);
 
 impl MigrationSource {
     pub(super) fn new(api: CliClient) -> Self {
-        Self(MigrationClient::new("source", api))
+        Self::named("source", api)
+    }
+
+    pub(super) fn named(name: &'static str, api: CliClient) -> Self {
+        Self(MigrationClient::new(name, api))
+    }
+
+    /// Looks something up below `prefix`, a namespace or an AppRole role; `None` if it is unknown.
+    pub(super) fn look_up(
+        &mut self,
+        prefix: &str,
+        lookup: ReadOnlyLookup,
+        body: &Value,
+    ) -> Result<Option<MigratedFields>, MigrateError> {
+        let endpoint = match lookup {
+            ReadOnlyLookup::Token => "auth/token/lookup-accessor",
+            ReadOnlyLookup::Capabilities => "sys/capabilities-accessor",
+            ReadOnlyLookup::Lease => "sys/leases/lookup",
+            ReadOnlyLookup::SecretId => "secret-id-accessor/lookup",
+        };
+        let path = format!("{prefix}{endpoint}");
+        match self.0.send(|api| api.call(Method::PUT, &path, Some(body))) {
+            Ok(data) => Ok(data),
+            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
+            Err(error) if error.known_error() == Some(KnownServerError::NoSuchObject) => Ok(None),
+            Err(error) => Err(self.0.classify_error(&error)),
+        }
     }
 
     pub(super) fn read(&mut self, path: &str) -> Result<Option<MigratedFields>, MigrateError> {

@@ -72,7 +72,7 @@ pub(crate) struct LeaseEntry {
     /// The name of the external system that holds the credential; see [`Lease::system`].
     pub(super) system: String,
     /// The salted ID of the token that the lease is revoked with, or empty for none.
-    pub(super) token: String,
+    pub(crate) token: String,
     /// When the lease was issued. All times are in milliseconds since the Unix epoch.
     pub(crate) issued_ms: u64,
     pub(crate) expires_ms: u64,
@@ -302,7 +302,10 @@ pub(super) fn queue_revocation(
     Ok(revocation)
 }
 
-async fn read_text(storage: &Storage, path: &str) -> Result<Option<String>, StorageError> {
+pub(crate) async fn read_text(
+    storage: &Storage,
+    path: &str,
+) -> Result<Option<String>, StorageError> {
     let stored = storage.get(path, Layer::Barrier).await?;
     Ok(stored.map(|stored| String::from_utf8_lossy(&stored.value).into_owned()))
 }

@@ -380,7 +380,8 @@ async fn end_lease(cx: SysContext<'_>, id: &str) -> Result<Option<PendingRevocat
         committed.await?;
         return Ok(Some(revocation));
     }
-    if let Some((id, stored)) = token_for_lease(core, id, cx.request.now_ms).await? {
+    // An expired token too, which activating an import could extend.
+    if let Some((id, stored)) = token_for_lease(core, id, 0).await? {
         if token::revoke(core.storage(), &id, &stored.entry, &mut batch).await? {
             cx.engine.mark_policies_changed();
         }

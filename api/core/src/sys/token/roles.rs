@@ -50,13 +50,13 @@ pub(crate) struct TokenRole {
     /// The CIDR blocks that tokens can be used from. Empty means any address.
     pub(super) token_bound_cidrs: Vec<String>,
     /// A hard limit on the lifetime of tokens, which renewals cannot exceed. 0 means no such limit.
-    pub(super) token_explicit_max_ttl: Seconds,
+    pub(crate) token_explicit_max_ttl: Seconds,
     /// Whether to omit the `default` policy from tokens.
     pub(super) token_no_default_policy: bool,
     /// The maximum number of requests that a token can make. 0 means unlimited.
     pub(super) token_num_uses: u64,
     /// Makes tokens periodic: each renewal resets their TTL to this value. 0 means not periodic.
-    pub(super) token_period: Seconds,
+    pub(crate) token_period: Seconds,
     /// The type of the tokens. With `default-service` and `default-batch`, a request can choose the
     /// other type.
     #[schemars(extend("enum" = ["service", "batch", "default-service", "default-batch"]))]
