@@ -20,7 +20,7 @@ use serde_json::Value;
 use strongroom_kit::{
     Secret,
     crypto::Sha256,
-    encoding,
+    encoding, external_json,
     fetch_cache::{CacheMaxAges, FetchCache},
     remote::{OutboundRequest, Retry, ServerTrust},
 };
@@ -217,7 +217,7 @@ pub(crate) async fn fetch_json<T: DeserializeOwned>(
     let response = response.map_err(|error| Unavailable(format!("{source_name}: {error}")))?;
     if response.is_success() {
         let malformed = |_| Unavailable(format!("{source_name}: malformed response"));
-        return serde_json::from_slice(&response.body).map_err(malformed);
+        return external_json::decode(&response.body).map_err(malformed);
     }
     let reason = format!(
         "{source_name}: status {}{}",
@@ -234,7 +234,7 @@ pub(crate) async fn fetch_json<T: DeserializeOwned>(
 /// The codes in an error response of Google or Azure, each after a comma. Descriptions are left
 /// out, because they can quote the request.
 pub fn error_codes(body: &[u8]) -> String {
-    let body: Value = serde_json::from_slice(body).unwrap_or_default();
+    let body: Value = external_json::decode(body).unwrap_or_default();
     let is_code = |code: &&str| {
         code.len() <= 64
             && code

@@ -20,7 +20,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::json;
 use strongroom_kit::{
     Cx, Endpoints, Failure, Lease, NamePath, Placement, Response, Seconds, Secret, StoredRecord,
-    delete, delete_record, list, list_records, read, read_record, read_record_or_default,
+    delete, delete_record, external_json, list, list_records, read, read_record,
+    read_record_or_default,
     remote::{OutboundRequest, ServerTrust},
     response,
     template::UsernameTemplate,
@@ -297,7 +298,7 @@ fn parse_json_field<T: DeserializeOwned + Default>(field: &str, json: &str) -> R
     if json.trim().is_empty() {
         return Ok(T::default());
     }
-    serde_json::from_str(json)
+    external_json::decode(json.as_bytes())
         .map(Option::unwrap_or_default)
         .map_err(|error| Failure::BadRequest(format!("failed to unmarshal {field}: {error}")))
 }

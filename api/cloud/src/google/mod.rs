@@ -18,7 +18,7 @@ pub(crate) mod tests;
 use std::sync::Arc;
 
 use serde::{Deserialize, de::DeserializeOwned};
-use strongroom_kit::{Secret, encoding};
+use strongroom_kit::{Secret, encoding, external_json};
 use url::form_urlencoded::Serializer;
 
 pub use self::impersonation::Impersonation;
@@ -75,7 +75,7 @@ struct CredentialFileHeader {
 
 /// The parser's own message is not used, because it quotes values.
 fn parse_json<T: DeserializeOwned>(json: &str, expected: &str) -> Result<T, CredentialsError> {
-    serde_json::from_str(json).map_err(|_| Misconfigured(format!("not {expected}")))
+    external_json::decode(json.as_bytes()).map_err(|_| Misconfigured(format!("not {expected}")))
 }
 
 impl GoogleCredentials {

@@ -8,7 +8,7 @@ use std::{
 
 use serde::Deserialize;
 use strongroom_kit::{
-    Failure,
+    Failure, external_json,
     fetch_cache::{CacheMaxAges, FetchCache},
     remote::{OutboundError, OutboundRequest, Retry, ServerTrust},
 };
@@ -69,7 +69,7 @@ async fn fetch_discovery_document(url: &str, retry: Retry) -> Result<AzureTenant
     if response.status != 200 {
         return Err(OutboundError::Broken(format!("status {}", response.status)));
     }
-    let tenant = serde_json::from_slice::<AzureTenant>(&response.body).ok();
+    let tenant = external_json::decode::<AzureTenant>(&response.body).ok();
     // An empty issuer would match every token.
     let tenant = tenant.filter(|tenant| !id_from_issuer(&tenant.issuer).is_empty());
     tenant.ok_or_else(|| {

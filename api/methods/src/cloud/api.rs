@@ -13,7 +13,7 @@ use strongroom_cloud::{
     source::CredentialsError,
 };
 use strongroom_kit::{
-    Failure,
+    Failure, external_json,
     remote::{OutboundRequest, OutboundResponse, Retry, ServerTrust, is_loopback},
 };
 use url::Url;
@@ -131,7 +131,7 @@ impl<S: TokenSource> CloudJsonApi<'_, S> {
                 [] => b"null".as_slice(),
                 json => json,
             };
-            let decoded = serde_json::from_slice(json).map(Some);
+            let decoded = external_json::decode(json).map(Some);
             return decoded.map_err(|_| self.unavailable("malformed response"));
         }
         let error = format!("status {}{}", response.status, error_codes(&response.body));

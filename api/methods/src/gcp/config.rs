@@ -6,6 +6,7 @@ use serde_json::{Map, Value};
 use strongroom_cloud::google::GoogleCredentials;
 use strongroom_kit::{
     Cx, Failure, PartialUpdate, RequestFields, Response, Secret, StoredRecord, UnsupportedField,
+    external_json,
     fields::{self, StringMap},
 };
 
@@ -135,9 +136,11 @@ impl GcpConfig {
         json: Secret,
         response: &mut Response,
     ) -> Result<(), Failure> {
+        // Stored without a byte order mark, which older versions cannot parse.
+        let json = Secret::from(json.reveal().trim_start_matches('\u{feff}').to_owned());
         let is_empty = json.reveal().is_empty();
-        let key_file =
-            serde_json::from_str::<Map<_, _>>(if is_empty { "{}" } else { json.reveal() });
+        let text = if is_empty { "{}" } else { json.reveal() };
+        let key_file = external_json::decode::<Map<_, _>>(text.as_bytes());
         let key_file = key_file.map(RequestFields::from);
         let key_file = key_file
             .map_err(|_| Failure::bad_request("failed to read credentials: not a JSON key file"))?;

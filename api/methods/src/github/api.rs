@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, de::DeserializeOwned};
 use strongroom_kit::{
-    Failure,
+    Failure, external_json,
     remote::{OutboundRequest, Retry, ServerTrust},
 };
 
@@ -54,7 +54,7 @@ impl GitHubApi<'_> {
             response.body.as_slice()
         };
         match response.status {
-            200 => serde_json::from_slice(body)
+            200 => external_json::decode(body)
                 .map_err(|_| Failure::Refused("GitHub's response cannot be parsed".to_owned())),
             401 => Err(Failure::bad_request("GitHub rejected the token")),
             status if response.is_transient() => {

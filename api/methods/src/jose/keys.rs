@@ -13,6 +13,7 @@ use std::{
 use serde::Deserialize;
 use serde_json::Value;
 use strongroom_kit::{
+    external_json,
     fetch_cache::{CacheMaxAges, FetchCache},
     remote::{OutboundError, OutboundRequest, ServerTrust},
 };
@@ -129,7 +130,7 @@ pub(crate) async fn discover_provider(
         .concat();
         let json = fetch_uncached(&discovery_url, trust).await?;
         let malformed = |reason: &str| OutboundError::Broken(reason.to_owned());
-        let provider: OidcProviderMetadata = serde_json::from_slice(&json)
+        let provider: OidcProviderMetadata = external_json::decode(&json)
             .map_err(|_| malformed("the response is not an OIDC discovery document"))?;
         if provider.issuer.trim_end_matches('/') != url.trim_end_matches('/') {
             return Err(malformed(

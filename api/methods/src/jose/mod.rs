@@ -17,7 +17,7 @@ use serde::{
 use serde_json::Value;
 pub(crate) use strongroom_kit::jose::JwsAlgorithm;
 use strongroom_kit::{
-    encoding,
+    encoding, external_json,
     jose::{decode_base64url, strip_leading_zeros},
     pem,
 };
@@ -129,7 +129,7 @@ pub(crate) fn parse_jwks(json: &[u8]) -> Option<Vec<JwsVerificationKey>> {
     struct RawJwkSet {
         keys: Vec<Value>,
     }
-    let RawJwkSet { keys } = serde_json::from_slice(json).ok()?;
+    let RawJwkSet { keys } = external_json::decode(json).ok()?;
     let keys = keys.into_iter().take(MAX_KEYS);
     let keys = keys.filter_map(|key| serde_json::from_value::<RawJwk>(key).ok()?.into_key());
     Some(keys.collect())

@@ -11,7 +11,7 @@ use std::{
 
 use serde::{Deserialize, de::DeserializeOwned};
 use strongroom_kit::{
-    Secret, ZeroizingVec,
+    Secret, ZeroizingVec, external_json,
     fetch_cache::{CacheMaxAges, FetchCache},
     remote::{OutboundError, OutboundRequest},
 };
@@ -152,9 +152,9 @@ async fn post_with_method<T: DeserializeOwned>(
     let status = response.status;
     let unexpected = || OutboundError::Broken(format!("unexpected response with status {status}"));
     let mut rejection: ProviderErrorResponse =
-        serde_json::from_slice(&response.body).unwrap_or_default();
+        external_json::decode(&response.body).unwrap_or_default();
     if response.is_success() && rejection.error.is_empty() {
-        return serde_json::from_slice(&response.body)
+        return external_json::decode(&response.body)
             .map(Ok)
             .map_err(|_| unexpected());
     }

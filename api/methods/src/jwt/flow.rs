@@ -27,6 +27,7 @@ use serde_json::{Map, Value};
 use strongroom_kit::{
     Cx, Data, Failure, LoginGrant, Response, Secret, ZeroizingVec, addresses,
     crypto::Sha256,
+    external_json,
     fetch_cache::{CacheMaxAges, FetchCache},
     remote::{OutboundError, OutboundRequest},
 };
@@ -483,7 +484,7 @@ async fn add_userinfo(
     let trust = config.provider_trust();
     let call = OutboundRequest::get(&provider.userinfo_endpoint, &trust);
     let userinfo = match call.bearer(tokens.access_token.reveal()).send().await {
-        Ok(response) if response.is_success() => serde_json::from_slice(&response.body).ok(),
+        Ok(response) if response.is_success() => external_json::decode(&response.body).ok(),
         Ok(_) | Err(_) => None,
     };
     let userinfo: Option<Map<String, Value>> = userinfo;

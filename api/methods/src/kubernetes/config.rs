@@ -3,7 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Cx, Data, Failure, Feature, RequestFields, Response, Secret, StoredRecord, remote::ServerTrust,
+    Cx, Data, Failure, Feature, RequestFields, Response, Secret, StoredRecord, encoding,
+    remote::ServerTrust,
 };
 use zeroize::Zeroizing;
 
@@ -201,7 +202,11 @@ impl KubernetesAuthConfig {
         };
         pod_token.map_or_else(
             || client_jwt.to_owned().into(),
-            |pod_token| Zeroizing::new(pod_token).trim().to_owned().into(),
+            |pod_token| {
+                encoding::trimmed(&Zeroizing::new(pod_token))
+                    .to_owned()
+                    .into()
+            },
         )
     }
 }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use strongroom_kit::{
     crypto::Sha256,
+    external_json,
     fetch_cache::{CacheMaxAges, FetchCache},
     fields::StringMap,
     remote::{OutboundError, OutboundRequest, OutboundResponse, ServerTrust},
@@ -140,7 +141,7 @@ impl KubernetesAuthApi<'_> {
                 return Err(status_error(&response));
             }
             let review: TokenReview =
-                serde_json::from_slice(&response.body).map_err(|_| status_error(&response))?;
+                external_json::decode(&response.body).map_err(|_| status_error(&response))?;
             Ok(review.status.into_service_account(audiences))
         };
 
@@ -156,9 +157,9 @@ impl KubernetesAuthApi<'_> {
         &self,
         path: &str,
     ) -> Result<Arc<KubernetesObjectMeta>, KubernetesAuthApiError> {
-        #[derive(Default, Deserialize)]
-        #[serde(default)]
+        #[derive(Deserialize)]
         struct KubernetesApiObject {
+            /// Required: an object without labels would satisfy a selector that excludes some.
             metadata: KubernetesObjectMeta,
         }
         let fetch = async {
@@ -169,7 +170,7 @@ impl KubernetesAuthApi<'_> {
                 return Err(status_error(&response));
             }
             let object: KubernetesApiObject =
-                serde_json::from_slice(&response.body).map_err(|_| status_error(&response))?;
+                external_json::decode(&response.body).map_err(|_| status_error(&response))?;
             Ok(object.metadata)
         };
         METADATA_CACHE

@@ -59,3 +59,21 @@ async fn base64_may_have_line_breaks() {
         .await;
     assert_eq!(attempt["started"], true);
 }
+
+#[tokio::test]
+async fn a_policy_may_have_a_byte_order_mark_and_any_one_kind_of_line_end() {
+    let lab = Lab::new(1).await;
+    let token = lab.token(json!({ "policies": "p" })).await;
+    let rule = r#"path "kv/a" { capabilities = ["read"] }"#;
+    let mixed = json!({ "policy": format!("# a\n# b\r{rule}\n") });
+    let refused = lab.call(0, "POST sys/policy/p", &lab.root, mixed).await;
+    assert!(refused.error().contains("comment on line 2"), "{refused:?}");
+    for end in ["\r", "\r\n", "\n"] {
+        let policy = format!("\u{feff}# a{end}{rule}{end}");
+        lab.set("sys/policy/p", json!({ "policy": policy })).await;
+        assert_eq!(lab.codes("GET kv/a", &token).await, [200], "{end:?}");
+        let policy = format!("\u{feff}length = 8 # a{end}rule \"charset\" {{ charset = \"a\" }}");
+        lab.set("sys/policies/password/p", json!({ "policy": policy }))
+            .await;
+    }
+}

@@ -3,7 +3,7 @@
 
 use serde::Deserialize;
 use strongroom_kit::{
-    ZeroizingVec,
+    ZeroizingVec, external_json,
     remote::{OutboundRequest, OutboundResponse, Retry, ServerTrust, is_loopback},
     time,
 };
@@ -191,9 +191,9 @@ fn parse_credentials(
         #[serde(rename = "Expiration")]
         time: String,
     }
-    let credentials = serde_json::from_str(json)
+    let credentials = external_json::decode(json.as_bytes())
         .map_err(|_| Misconfigured(format!("{source_name}: the response has no access key")))?;
-    let expiry = serde_json::from_str::<Expiry>(json).ok();
+    let expiry = external_json::decode::<Expiry>(json.as_bytes()).ok();
     Ok(CredentialsWithExpiry {
         credentials,
         expires_at: expiry.and_then(|expiry| time::parse_secs(&expiry.time)),

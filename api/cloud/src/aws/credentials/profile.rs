@@ -106,7 +106,7 @@ fn merge_profile_section(text: &str, name: &str, profile: &mut Option<BTreeMap<S
     let mut is_in_section = false;
     for line in text
         .trim_start_matches('\u{feff}')
-        .lines()
+        .split(['\n', '\r'])
         .map(without_comment)
     {
         if let Some(section) = line
@@ -134,4 +134,19 @@ fn without_comment(line: &str) -> &str {
         .filter_map(|(index, _)| line.get(..index));
     let content = before.find(|before| before.is_empty() || before.ends_with(char::is_whitespace));
     content.unwrap_or(line).trim()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_profile_may_have_any_line_ends() {
+        for line_end in ["\n", "\r\n", "\r"] {
+            let text = ["\u{feff}# keys", "[a]", "key = 1", "[b]", "key = 2"].join(line_end);
+            let mut profile = None;
+            merge_profile_section(&text, "a", &mut profile);
+            assert_eq!(profile.unwrap()["key"].reveal(), "1");
+        }
+    }
 }

@@ -94,7 +94,7 @@ async fn write_policy(
     }
 
     let policy = StoredPolicy {
-        policy: decode_if_base64(params.policy),
+        policy: decode_policy(params.policy)?,
         allow_slashes_in_identity_templates: params.allow_slashes_in_identity_templates,
         disabled_reason: String::new(),
     };
@@ -153,6 +153,17 @@ async fn validated_stored_name(store: &Transaction<'_>, name: &str) -> Result<St
 
 fn has_empty_segment(name: &str) -> bool {
     name.split('/').any(str::is_empty)
+}
+
+/// Converts the text of a request to the form that is stored.
+fn decode_policy(text: String) -> Result<String, Failure> {
+    let text = hcl::line_ends::normalize(&decode_if_base64(text));
+    match hcl::line_ends::find_ambiguous_comment(&text) {
+        Some(error) => Err(Failure::BadRequest(format!(
+            "failed to parse policy: {error}"
+        ))),
+        None => Ok(text.to_string()),
+    }
 }
 
 /// Vault also accepts a base64-encoded policy.
@@ -279,7 +290,7 @@ async fn write_password_policy(
     cx: Cx<'_, impl Sync>,
     params: WritePasswordPolicyRequest,
 ) -> Result<Response, Failure> {
-    let policy = decode_if_base64(params.policy);
+    let policy = decode_policy(params.policy)?;
     if policy.is_empty() {
         return Err(Failure::bad_request_multierror("missing policy"));
     }

@@ -2,7 +2,7 @@
 
 use aws_lc_rs::digest::SHA256;
 use serde::Deserialize;
-use strongroom_kit::{Cx, Failure, ZeroizingVec, encoding};
+use strongroom_kit::{Cx, Failure, ZeroizingVec, encoding, external_json};
 
 use super::{
     certificates::{self, Ec2DocumentVerifier},
@@ -87,6 +87,6 @@ pub(super) async fn verify_document(
         }
     };
 
-    serde_json::from_slice(&content)
+    external_json::decode(&content)
         .map_err(|_| Failure::bad_request("what was signed is not an instance identity document"))
 }

@@ -52,6 +52,7 @@ impl Login {
                     "issuer": url, "authorization_endpoint": format!("{url}/authorize"), "token_endpoint": format!("{url}/token"),
                     "userinfo_endpoint": format!("{url}/userinfo"), "jwks_uri": format!("{url}/keys"),
                     "device_authorization_endpoint": format!("{url}/device"),
+                    "token_endpoint_auth_methods_supported": null,
                 }),
             ),
             "GET /keys" => MockResponse::new(200, json!({"keys": [self.signer.jwk()]})),
@@ -62,6 +63,7 @@ impl Login {
                 200,
                 json!({
                     "device_code": "device", "user_code": "ABCD", "verification_uri": format!("{url}/activate"), "interval": 7,
+                    "verification_uri_complete": null,
                 }),
             ),
             "POST /token" => self.exchange(asked, &url),

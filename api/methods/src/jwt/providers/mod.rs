@@ -13,7 +13,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Cx, Failure, Feature, Params as _, Secret,
+    Cx, Failure, Feature, Params as _, Secret, external_json,
     fields::RawField,
     remote::{OutboundRequest, OutboundResponse},
     with_external_timeout,
@@ -200,7 +200,7 @@ fn parse_response<T: DeserializeOwned>(
     response: &OutboundResponse,
 ) -> Result<T, Failure> {
     match response.status {
-        200 => serde_json::from_slice(&response.body)
+        200 => external_json::decode(&response.body)
             .map_err(|_| unavailable(api, "malformed response")),
         status @ 400..=404 => {
             tracing::warn!(
