@@ -7,28 +7,23 @@
 
 use std::{
     collections::BTreeMap,
-    net::IpAddr,
-    sync::Arc,
     time::{Duration, Instant},
 };
 
 use metrics::{counter, describe_counter};
-use moka::{policy::EvictionPolicy, sync::Cache};
 use strongroom_kit::time::UnixMillis;
 
 use super::{
     mounts::{Mount, MountTable},
     namespaces::Namespace,
-    quotas::{CachedLeaseCount, QuotaIndex, QuotaScope, Quotas, matches_path},
+    quotas::{CachedLeaseCount, QuotaIndex, QuotaScope, Quotas, RateLimitClient, matches_path},
     token::LEASES_FOLDER,
 };
 use crate::{
-    message::{client::client_network, error::ApiError, rate_limit_decision::RateLimitDecision},
+    message::{error::ApiError, rate_limit_decision::RateLimitDecision},
     storage::Storage,
 };
 
-/// The maximum number of clients that are tracked. The least recently seen one is evicted.
-const MAX_CLIENTS: u64 = 100_000;
 /// The minimum time between two counts of a quota's leases.
 const MIN_RECOUNT_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a count is at least this multiple of the time that the count took.
@@ -63,12 +58,12 @@ impl Quotas {
         quotas.get_key_value(best?.1)
     }
 
-    /// Counts a request from `address` to the full `path`, which is `relative_path` in the mount
+    /// Counts a request from `client` to the full `path`, which is `relative_path` in the mount
     /// with `mount_accessor`. Returns `None` if no quota applies.
     pub(crate) fn count_request(
         &self,
         mounts: &MountTable,
-        address: IpAddr,
+        client: RateLimitClient<'_>,
         (path, mount_accessor, relative_path, role): (&str, &str, &str, &str),
         now_ms: u64,
     ) -> Option<RateLimitDecision> {
@@ -88,18 +83,7 @@ impl Quotas {
             (mount_accessor, relative_path, role),
         )?;
 
-        let clients = self.counters.clients.get_or_init(|| {
-            Cache::builder()
-                .max_capacity(MAX_CLIENTS)
-                .eviction_policy(EvictionPolicy::lru())
-                .build()
-        });
-        let client = (name.clone(), client_network(address));
-        let window = clients.get_with(client, Arc::default);
-        let mut window = window.lock();
-        let decision = window.count_request(rate, UnixMillis(now_ms));
-        drop(window);
-
+        let decision = self.count_against(name, rate, client, UnixMillis(now_ms));
         if decision.is_rejected {
             count_violation(RATE_VIOLATIONS, name);
         }
@@ -205,7 +189,14 @@ mod tests {
     use strongroom_kit::Seconds;
 
     use super::*;
-    use crate::state::quotas::RateLimitQuota;
+    use crate::state::quotas::{RateLimitGrouping, RateLimitQuota};
+
+    fn sender(host: u8, entity_id: &str) -> RateLimitClient<'_> {
+        RateLimitClient {
+            address: [10, 0, 0, host].into(),
+            entity_id,
+        }
+    }
 
     fn rate(mount: &str, relative_path: &str, role: &str, rate: f64) -> RateLimitQuota {
         RateLimitQuota {
@@ -219,6 +210,8 @@ mod tests {
             interval: Seconds(10),
             block_interval: Seconds(0),
             inheritable: false,
+            group_by: RateLimitGrouping::Ip,
+            secondary_rate: None,
         }
     }
 
@@ -263,7 +256,7 @@ mod tests {
         ] {
             let decision = quotas.count_request(
                 &MountTable::default(),
-                [10, 0, 0, 1].into(),
+                sender(1, ""),
                 (path, mount, relative_path, role),
                 0,
             );
@@ -333,7 +326,7 @@ mod tests {
             let request = ("kv/a", "kv_1", "a", "");
             let decision = quotas.count_request(
                 &MountTable::default(),
-                [10, 0, 0, client].into(),
+                sender(client, ""),
                 request,
                 1_000_000 + at * 1000,
             );
@@ -344,6 +337,31 @@ mod tests {
                 decision.reset_secs,
             );
             assert_eq!(got, want, "{client} at {at} s");
+        }
+    }
+
+    #[test]
+    fn the_grouping_decides_which_requests_share_a_rate() {
+        let clients = [(1, "a"), (2, "a"), (1, "b"), (1, ""), (2, "")];
+        for (name, secondary_rate, expected) in [
+            ("ip", None, [9, 9, 8, 7, 8]),
+            ("none", None, [9, 8, 7, 6, 5]),
+            ("entity_then_ip", Some(3.0), [9, 8, 9, 2, 2]),
+            ("entity_then_none", Some(3.0), [9, 8, 9, 2, 1]),
+        ] {
+            let quota = RateLimitQuota {
+                group_by: RateLimitGrouping::from_name(name).unwrap(),
+                secondary_rate,
+                ..rate("", "", "", 10.0)
+            };
+            assert_eq!(quota.group_by.name(), name);
+            let mut quotas = Quotas::default();
+            let decisions = clients.map(|(host, entity)| {
+                quotas.count_against("q", &quota, sender(host, entity), UnixMillis(0))
+            });
+            assert_eq!(decisions.map(|decision| decision.remaining), expected);
+            quotas.rate_limits.insert("q".to_owned(), quota);
+            assert_eq!(quotas.require_level(2).is_ok(), name == "ip");
         }
     }
 }

@@ -4,8 +4,9 @@
 //! - Without quotas, the cost to a request is one check of an empty list.
 //! - A request is compared only with the quotas of its own mount and path, and of its enclosing
 //!   namespaces.
-//! - Each node counts the requests that it handles, by client address and in bounded memory. An
-//!   IPv6 /64 network is one client.
+//! - Each node counts the requests that it handles, in bounded memory. An IPv6 /64 network is one
+//!   client address.
+//! - A rate limit's counts and blocks last until that quota itself changes.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -14,16 +15,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-use moka::sync::Cache;
+use moka::{policy::EvictionPolicy, sync::Cache};
 use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Seconds, StoredRecord, time::UnixMillis};
+use strongroom_kit::{Failure, Feature, Seconds, StoredRecord, time::UnixMillis};
 
 use super::namespaces::Namespace;
-use crate::message::rate_limit_decision::RateLimitDecision;
+use crate::message::{client::client_network, rate_limit_decision::RateLimitDecision};
 
-/// All quotas as they are stored, and this node's counters since it loaded them.
+/// The maximum number of clients that are tracked. The least recently seen one is evicted.
+const MAX_CLIENTS: u64 = 100_000;
+
+/// All quotas as they are stored, and this node's counters.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Quotas {
@@ -98,7 +102,7 @@ pub(crate) struct QuotaScope {
 }
 
 /// Limits the number of requests that a client may send.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct RateLimitQuota {
     pub(crate) scope: QuotaScope,
     /// The number of requests allowed per `interval`.
@@ -108,6 +112,79 @@ pub(crate) struct RateLimitQuota {
     pub(crate) block_interval: Seconds,
     /// Whether a quota for a whole namespace also applies to its descendants.
     pub(crate) inheritable: bool,
+    #[serde(default, skip_serializing_if = "RateLimitGrouping::is_ip")]
+    pub(crate) group_by: RateLimitGrouping,
+    /// The rate of requests without an entity. `None` unless requests are grouped by entity.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) secondary_rate: Option<f64>,
+}
+
+/// Which requests share a rate limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum RateLimitGrouping {
+    #[default]
+    Ip,
+    None,
+    EntityThenIp,
+    EntityThenNone,
+}
+
+impl RateLimitGrouping {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
+        serde_json::from_value(name.into()).ok()
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Ip => "ip",
+            Self::None => "none",
+            Self::EntityThenIp => "entity_then_ip",
+            Self::EntityThenNone => "entity_then_none",
+        }
+    }
+
+    pub(crate) fn is_by_entity(self) -> bool {
+        matches!(self, Self::EntityThenIp | Self::EntityThenNone)
+    }
+
+    fn is_ip(&self) -> bool {
+        *self == Self::Ip
+    }
+}
+
+/// The sender of a request.
+#[derive(Clone, Copy)]
+pub(crate) struct RateLimitClient<'a> {
+    pub(crate) address: IpAddr,
+    /// Empty without a valid token, or if the token has no entity.
+    pub(crate) entity_id: &'a str,
+}
+
+/// Requests that are counted together.
+#[derive(PartialEq, Eq, Hash)]
+enum RateLimitGroup {
+    Address(IpAddr),
+    Entity(String),
+    Shared,
+}
+
+impl RateLimitQuota {
+    fn group_and_rate(&self, client: RateLimitClient<'_>) -> (RateLimitGroup, f64) {
+        if self.group_by.is_by_entity() && !client.entity_id.is_empty() {
+            return (
+                RateLimitGroup::Entity(client.entity_id.to_owned()),
+                self.rate,
+            );
+        }
+        let group = match self.group_by {
+            RateLimitGrouping::Ip | RateLimitGrouping::EntityThenIp => {
+                RateLimitGroup::Address(client_network(client.address))
+            }
+            RateLimitGrouping::None | RateLimitGrouping::EntityThenNone => RateLimitGroup::Shared,
+        };
+        (group, self.secondary_rate.unwrap_or(self.rate))
+    }
 }
 
 /// Limits the number of leases.
@@ -119,12 +196,35 @@ pub(crate) struct LeaseCountQuota {
     pub(crate) inheritable: bool,
 }
 
-/// The current window of each client, by quota name and client address.
-type ClientWindows = Cache<(String, IpAddr), Arc<Mutex<RateLimitWindow>>>;
+/// This node's request counts.
+struct RateLimitCounters {
+    /// By the name and revision of the quota, and by group.
+    windows: Cache<(String, u64, RateLimitGroup), Arc<Mutex<RateLimitWindow>>>,
+    /// For each quota, the log index at which this node first saw its present settings.
+    revisions: HashMap<String, u64>,
+}
+
+impl Default for RateLimitCounters {
+    fn default() -> Self {
+        Self {
+            windows: Cache::builder()
+                .max_capacity(MAX_CLIENTS)
+                .eviction_policy(EvictionPolicy::lru())
+                .build(),
+            revisions: HashMap::new(),
+        }
+    }
+}
+
+impl RateLimitCounters {
+    fn revision(&self, name: &str) -> u64 {
+        self.revisions.get(name).copied().unwrap_or_default()
+    }
+}
 
 #[derive(Default)]
 pub(super) struct QuotaCounters {
-    pub(super) clients: OnceLock<ClientWindows>,
+    requests: OnceLock<RateLimitCounters>,
     /// The lease count of each quota. It is locked during a recount, so that concurrent requests
     /// share one recount.
     pub(super) leases: OnceLock<HashMap<String, tokio::sync::Mutex<Option<CachedLeaseCount>>>>,
@@ -202,7 +302,7 @@ impl std::fmt::Debug for QuotaCounters {
 
 /// A client's requests in the current interval.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct RateLimitWindow {
+struct RateLimitWindow {
     started_at: UnixMillis,
     request_count: u64,
     blocked_until: UnixMillis,
@@ -260,6 +360,51 @@ pub(super) fn matches_path(pattern: &str, path: &str) -> bool {
 }
 
 impl Quotas {
+    /// Rejects quotas that some node of a cluster at `feature_level` may be unable to read.
+    pub(crate) fn require_level(&self, feature_level: u32) -> Result<(), Failure> {
+        let is_grouped = self
+            .rate_limits
+            .values()
+            .any(|quota| !quota.group_by.is_ip());
+        Feature::QuotaGrouping.require_for("group_by", is_grouped, feature_level)
+    }
+
+    /// Continues the counts of the rate limits that the write at `mod_index` left unchanged.
+    pub(super) fn inherit_counters(&self, previous: &Self, mod_index: u64) {
+        let Some(inherited) = previous.counters.requests.get() else {
+            return;
+        };
+        let revisions = self.rate_limits.iter().map(|(name, quota)| {
+            if previous.rate_limits.get(name) == Some(quota) {
+                (name.clone(), inherited.revision(name))
+            } else {
+                (name.clone(), mod_index)
+            }
+        });
+        self.counters.requests.get_or_init(|| RateLimitCounters {
+            windows: inherited.windows.clone(),
+            revisions: revisions.collect(),
+        });
+    }
+
+    /// Counts a request against the rate limit `name`.
+    pub(super) fn count_against(
+        &self,
+        name: &str,
+        quota: &RateLimitQuota,
+        client: RateLimitClient<'_>,
+        now: UnixMillis,
+    ) -> RateLimitDecision {
+        let counters = self
+            .counters
+            .requests
+            .get_or_init(RateLimitCounters::default);
+        let (group, rate) = quota.group_and_rate(client);
+        let key = (name.to_owned(), counters.revision(name), group);
+        let window = counters.windows.get_with(key, Arc::default);
+        window.lock().count_request(quota, rate, now)
+    }
+
     pub(super) fn rate_quota_index(&self) -> &QuotaIndex {
         let scopes = self
             .rate_limits
@@ -289,9 +434,10 @@ impl Quotas {
 }
 
 impl RateLimitWindow {
-    pub(super) fn count_request(
+    fn count_request(
         &mut self,
         quota: &RateLimitQuota,
+        rate: f64,
         now: UnixMillis,
     ) -> RateLimitDecision {
         let interval = Duration::from_secs(quota.interval.0.max(1));
@@ -313,7 +459,7 @@ impl RateLimitWindow {
             clippy::cast_sign_loss,
             reason = "a rate is positive, and the cast saturates for a large one"
         )]
-        let limit = (quota.rate.round() as u64).max(1);
+        let limit = (rate.round() as u64).max(1);
         let secs_until = |end: UnixMillis| end.0.saturating_sub(now.0).div_ceil(1000);
         let is_blocked = now < self.blocked_until;
         let is_rejected = is_blocked || self.request_count >= limit;

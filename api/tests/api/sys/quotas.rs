@@ -3,7 +3,10 @@
 use serde_json::{Value, json};
 
 use super::check;
-use crate::support::Cluster;
+use crate::support::{
+    Cluster,
+    lab::{Lab, issued_token},
+};
 
 #[tokio::test]
 async fn quotas_are_kept_with_their_mounts() {
@@ -50,15 +53,15 @@ async fn settings_that_are_not_enforced_are_refused() {
     let (none, quota) = (|| Value::Null, "sys/quotas/rate-limit/q");
     #[rustfmt::skip]
     check(&nodes[0], &token, &[
-        ("POST", quota, json!({ "rate": 99, "group_by": "none" }), 400, json!("grouping mode \"none\" is not supported; requests are grouped by \"ip\"")),
-        ("POST", quota, json!({ "rate": 99, "group_by": "entity_then_ip", "secondary_rate": 3 }), 400, none()),
-        ("POST", quota, json!({ "rate": 99, "group_by": "entity_then_none" }), 400, none()),
+        ("POST", quota, json!({ "rate": 99, "group_by": "none", "secondary_rate": 3 }), 400, none()),
+        ("POST", quota, json!({ "rate": 99, "group_by": "entity_then_ip", "secondary_rate": -1 }), 400, none()),
         ("POST", quota, json!({ "rate": 99, "group_by": "IP" }), 400, json!("invalid grouping mode \"IP\"")),
         ("POST", quota, json!({ "rate": 99, "secondary_rate": "-1" }), 400, json!("secondary_rate needs a group_by that groups by entity")),
         ("GET", quota, none(), 404, none()),
         ("POST", quota, json!({ "rate": 99, "group_by": "" }), 204, none()),
         ("POST", quota, json!({ "rate": 99, "group_by": "ip", "secondary_rate": 0 }), 204, none()),
-        ("GET", quota, none(), 200, json!({ "data": { "group_by": "ip", "secondary_rate": 0 } })),
+        ("GET", quota, none(), 200, json!({ "data": { "group_by": "ip", "secondary_rate": 0.0 } })),
+        ("POST", quota, json!({ "rate": 99, "group_by": "none" }), 400, none()),
         ("POST", "sys/quotas/config", json!({ "absolute_rate_limit_exempt_paths": ["kv/a"] }), 400, none()),
         ("POST", "sys/quotas/config", json!({ "absolute_rate_limit_exempt_paths": [] }), 204, none()),
     ]).await;
@@ -152,4 +155,40 @@ async fn a_mount_issues_as_many_tokens_as_it_may() {
         ("POST", "auth/ar/login", login(), 200, none()),
         ("POST", "auth/ar/login", login(), 429, json!(refused)),
     ]).await;
+}
+
+#[tokio::test]
+async fn the_tokens_of_an_entity_share_its_rate() {
+    let lab = Lab::new(1).await;
+    lab.raise_level(3);
+    lab.role(json!({ "token_policies": "kv" })).await;
+    let quota = json!({ "path": "kv", "rate": 2, "interval": "1h", "group_by": "entity_then_ip", "secondary_rate": 1 });
+    lab.set("sys/quotas/rate-limit/q", quota).await;
+    for status in [200, 200, 429] {
+        let token = issued_token(&lab.log_in(0).await.json());
+        assert_eq!(lab.codes("GET kv/a", &token).await, [status]);
+    }
+    for status in [200, 429] {
+        assert_eq!(lab.codes("GET kv/a", &lab.root).await, [status]);
+    }
+}
+
+#[tokio::test]
+async fn a_block_lasts_until_its_own_quota_changes() {
+    let lab = Lab::new(2).await;
+    let quota = |path, rate| json!({ "path": path, "rate": rate, "interval": "1h", "block_interval": "1h" });
+    lab.set("sys/quotas/rate-limit/a", quota("kv", 1)).await;
+    lab.codes("GET sys/quotas/config", &lab.root).await;
+    for status in [200, 429] {
+        assert_eq!(lab.codes("GET kv/a", &lab.root).await, [status; 2]);
+    }
+    for (name, settings, status) in [
+        ("b", quota("cubbyhole", 5), 429),
+        ("a", quota("kv", 1), 429),
+        ("a", quota("kv", 2), 200),
+    ] {
+        lab.set(&format!("sys/quotas/rate-limit/{name}"), settings)
+            .await;
+        assert_eq!(lab.codes("GET kv/a", &lab.root).await, [status; 2]);
+    }
 }

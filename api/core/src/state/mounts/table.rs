@@ -434,6 +434,9 @@ impl MountTableCache {
             table.dr_role = role;
             table.audit = read_settings(storage, &cached.audit).await?;
             table.quotas = read_settings(storage, &cached.quotas).await?;
+            table
+                .quotas()
+                .inherit_counters(cached.quotas(), table.quotas.mod_index);
             table.web = read_settings(storage, &cached.web).await?;
             table.import = read_settings(storage, &cached.import).await?;
 

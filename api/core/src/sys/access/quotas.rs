@@ -15,7 +15,9 @@ use crate::{
     message::path::validate_path,
     state::{
         mounts::MountTable,
-        quotas::{LeaseCountQuota, QuotaConfig, QuotaScope, Quotas, RateLimitQuota},
+        quotas::{
+            LeaseCountQuota, QuotaConfig, QuotaScope, Quotas, RateLimitGrouping, RateLimitQuota,
+        },
     },
     sys::{Sys, SysContext},
 };
@@ -168,7 +170,7 @@ pub(crate) struct WriteRateLimitQuotaRequest {
     /// The namespace, mount, or path within a mount that the quota applies to. A trailing `*`
     /// matches a prefix within a mount. Empty means a global quota.
     path: String,
-    /// The number of requests that one client address may send per `interval`. Must be positive.
+    /// The number of requests that one group of clients may send per `interval`. Must be positive.
     rate: f64,
     /// The period over which requests are counted.
     #[schemars(extend("default" = 1))]
@@ -182,23 +184,36 @@ pub(crate) struct WriteRateLimitQuotaRequest {
     /// Whether a quota on a namespace also applies to its descendants. Defaults to true for a
     /// global quota, and to false otherwise.
     inheritable: Option<bool>,
-    /// How requests are grouped for counting. Only grouping by client address is supported.
-    #[schemars(extend("enum" = ["ip"], "default" = "ip"))]
+    /// Which requests share the rate: those of one client address, all, or those of one entity.
+    /// Requests without an entity are then grouped by address, or all together.
+    #[schemars(extend("enum" = ["ip", "none", "entity_then_ip", "entity_then_none"], "default" = "ip"))]
     group_by: String,
-    /// Must be 0. It applies only to grouping by entity, which is not supported.
+    /// With grouping by entity, the rate for requests that have no entity. 0 uses `rate`.
     secondary_rate: f64,
 }
 
 impl WriteRateLimitQuotaRequest {
-    fn check_grouping(&self) -> Result<(), Failure> {
-        Err(Failure::BadRequest(match self.group_by.as_str() {
-            "" | "ip" if self.secondary_rate == 0.0 => return Ok(()),
-            "" | "ip" => "secondary_rate needs a group_by that groups by entity".to_owned(),
-            mode @ ("none" | "entity_then_ip" | "entity_then_none") => {
-                format!("grouping mode {mode:?} is not supported; requests are grouped by \"ip\"")
-            }
-            mode => format!("invalid grouping mode {mode:?}"),
-        }))
+    fn grouping(&self) -> Result<RateLimitGrouping, Failure> {
+        match self.group_by.as_str() {
+            "" => Ok(RateLimitGrouping::Ip),
+            mode => RateLimitGrouping::from_name(mode)
+                .ok_or_else(|| Failure::BadRequest(format!("invalid grouping mode {mode:?}"))),
+        }
+    }
+
+    fn secondary_rate(&self, grouping: RateLimitGrouping) -> Result<Option<f64>, Failure> {
+        if self.secondary_rate == 0.0 {
+            return Ok(grouping.is_by_entity().then_some(self.rate));
+        }
+        if !grouping.is_by_entity() {
+            return Err(Failure::bad_request(
+                "secondary_rate needs a group_by that groups by entity",
+            ));
+        }
+        if !self.secondary_rate.is_finite() || self.secondary_rate < 0.0 {
+            return Err(Failure::bad_request("secondary_rate must be positive"));
+        }
+        Ok(Some(self.secondary_rate))
     }
 }
 
@@ -225,8 +240,8 @@ async fn read_rate_limit(
         rate: quota.rate,
         interval: quota.interval,
         block_interval: quota.block_interval,
-        group_by: "ip".to_owned(),
-        secondary_rate: 0,
+        group_by: quota.group_by.name().to_owned(),
+        secondary_rate: quota.secondary_rate.unwrap_or_default(),
         role: quota.scope.role,
         inheritable: quota.inheritable,
     }))
@@ -239,6 +254,7 @@ async fn write_rate_limit(
     let mut quotas = load_quotas(cx).await?;
     let mounts = cx.engine.core()?.mount_table().await?;
     add_rate_limit(&mut quotas, &mounts, params)?;
+    quotas.require_level(cx.store.feature_level())?;
     cx.store.put("", &quotas)
 }
 
@@ -251,7 +267,7 @@ pub(crate) fn add_rate_limit(
     if !params.rate.is_finite() || params.rate <= 0.0 {
         return Err(Failure::bad_request("'rate' is invalid"));
     }
-    params.check_grouping()?;
+    let group_by = params.grouping()?;
     let scope = resolve_scope(mounts, &params.path, &params.role)?;
     let rate = RateLimitQuota {
         inheritable: params.inheritable.unwrap_or(scope == QuotaScope::default()),
@@ -259,6 +275,8 @@ pub(crate) fn add_rate_limit(
         rate: params.rate,
         interval: Seconds(params.interval.or(1)),
         block_interval: params.block_interval,
+        group_by,
+        secondary_rate: params.secondary_rate(group_by)?,
     };
     let entry = (params.name, rate);
     insert_quota(&mut quotas.rate_limits, |rate| &rate.scope, mounts, entry)
