@@ -634,3 +634,19 @@ async fn revoking_one_lease_scans_no_pending_revocations() {
     lab.set("sys/leases/revoke-force/things", Value::Null).await;
     things.assert_no_lease_records();
 }
+
+#[tokio::test]
+async fn the_lease_of_a_batch_token_is_renewable_until_the_token_expires() {
+    let things = LeaseFixture::new(1).await;
+    let lab = &things.lab;
+    lab.raise_level(3);
+    let batch = json!({ "type": "batch", "ttl": 300, "policies": "all" });
+    let issued = things.thing(&lab.token(batch).await).await.json();
+    assert_eq!(issued["renewable"], true);
+    things.advance_secs(50).await;
+    for (increment, granted) in [(150, 150), (900, 250)] {
+        let body = json!({ "lease_id": issued["lease_id"], "increment": increment });
+        let renewed = lab.set("sys/leases/renew", body).await;
+        assert_eq!(renewed["lease_duration"], granted);
+    }
+}

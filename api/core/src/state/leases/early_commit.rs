@@ -19,7 +19,8 @@ use std::{
 
 use parking_lot::Mutex;
 use strongroom_kit::{
-    Failure, Lease, Response, TtlCalculation, lease::PROVISIONAL_LEASE_TIMEOUT, time::UnixMillis,
+    Failure, Feature, Lease, Response, TtlCalculation, lease::PROVISIONAL_LEASE_TIMEOUT,
+    time::UnixMillis,
 };
 
 use super::{
@@ -216,6 +217,12 @@ impl<'a> EarlyCommit<'a> {
 }
 
 impl LeaseOwner<'_> {
+    /// The remaining TTL of the caller's token, if it is a batch token that expires.
+    fn batch_token_ttl(&self) -> Option<u64> {
+        let token = &self.caller?.cached_token.entry;
+        (token.is_batch && token.expires_ms != 0).then(|| token.ttl_left(self.now_ms).max(1))
+    }
+
     /// Creates a lease entry without an expiry time. Makes `batch` conditional on the token and the
     /// mount that the lease will be revoked with.
     async fn new_entry(
@@ -237,6 +244,7 @@ impl LeaseOwner<'_> {
             renewed_ms: 0,
             ttl: 0,
             max_ttl: 0,
+            batch_token_ttl: None,
             renewable: lease.renewable,
             is_provisional: false,
             internal: parse_internal_data(&lease.internal)?,
@@ -258,7 +266,11 @@ impl LeaseOwner<'_> {
             }
             // A batch token is not stored, so the lease is tied to its parent instead.
             None => {
-                entry.renewable = false;
+                if storage.feature_level() >= Feature::BatchTokenLeases.level() {
+                    entry.batch_token_ttl = self.batch_token_ttl();
+                } else {
+                    entry.renewable = false;
+                }
                 if !cached_token.entry.parent.is_empty() {
                     let parent = token::read(storage, &cached_token.entry.parent).await?;
                     let parent = parent.ok_or_else(crate::message::error::invalid_token)?;
@@ -285,9 +297,8 @@ impl LeaseOwner<'_> {
             ..self.mount.ttl_limits()
         };
         let (mut ttl, warning) = lifetime.ttl()?;
-        let batch_token = self.caller.map(|caller| &caller.cached_token.entry);
-        if let Some(token) = batch_token.filter(|token| token.is_batch && token.expires_ms != 0) {
-            ttl = ttl.min(token.ttl_left(self.now_ms).max(1));
+        if let Some(limit) = self.batch_token_ttl() {
+            ttl = ttl.min(limit);
         }
 
         let (id, old_expires_ms, mut entry) = match provisional_lease {

@@ -81,6 +81,10 @@ pub(crate) struct LeaseEntry {
     /// In seconds, like `max_ttl`; see [`Lease`].
     pub(super) ttl: u64,
     pub(super) max_ttl: u64,
+    /// The TTL that the lease's batch token had left at the time of issue. It limits renewals,
+    /// because nothing revokes the lease when that token expires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) batch_token_ttl: Option<u64>,
     pub(crate) renewable: bool,
     /// Whether the lease is provisional ([`early_commit`]): its credential may not exist yet, and
     /// no client has received it. `false` once the lease is issued.

@@ -311,6 +311,7 @@ async fn renew_secret_lease(
         max_ttl: lease.max_ttl,
         increment,
         age: renewal.age,
+        explicit_max_ttl: entry.batch_token_ttl.unwrap_or_default(),
         ..mount.ttl_limits()
     };
     let (ttl, warning) = lifetime.ttl()?;
