@@ -11,6 +11,7 @@ use crate::{
     connections::load_connection,
     driver_api::map_rejection,
     records::{
+        connection::DatabaseConnection,
         role::DatabaseRole,
         static_role::{StaticAccountState, StaticRole, is_zero},
     },
@@ -141,6 +142,18 @@ pub(crate) async fn write_static_role(
     )?;
     normalize_credential_type(&mut role.credential_type)?;
     require_password_credential(&role.credential_type)?;
+
+    if old.as_ref().is_none_or(|old| old.db_name != role.db_name) {
+        let connection = cx.store.get::<DatabaseConnection>(&role.db_name).await?;
+        if connection.is_some_and(|connection| connection.username.as_ref() == Some(&role.username))
+        {
+            return Err(Failure::BadRequest(format!(
+                "username is the connection's own user, which a static role would lock out; \
+                 use rotate-root/{} to change its password",
+                role.db_name
+            )));
+        }
+    }
 
     let Some(old) = old else {
         // The first rotation proves that the user exists, and invalidates its previous password,

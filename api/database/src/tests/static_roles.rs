@@ -38,6 +38,10 @@ async fn a_schedule_replaces_the_period_and_its_window_is_kept() {
     for (more, error) in [
         (json!({}), "needs rotation_period or rotation_schedule"),
         (
+            json!({ "rotation_period": 60, "username": "admin" }),
+            "use rotate-root/db",
+        ),
+        (
             json!({ "rotation_period": 60, "rotation_schedule": "0 3 * * *" }),
             "mutually exclusive",
         ),
