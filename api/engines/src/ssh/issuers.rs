@@ -547,6 +547,9 @@ pub(super) async fn read_public_key(
     cx: Cx<'_>,
     params: SshIssuerPath,
 ) -> Result<RawResponse, Failure> {
+    if params.issuer_ref.is_empty() && default_issuer_id(cx.store).await?.is_none() {
+        return Err(Failure::NotFound);
+    }
     let issuer = resolve_issuer(cx.store, &params.issuer_ref).await?;
     Ok(RawResponse("text/plain", issuer.public_key.into_bytes()))
 }

@@ -105,6 +105,13 @@ pub(super) async fn generate_otp(
     let role =
         role.ok_or_else(|| Failure::BadRequest(format!("Role {:?} not found", params.role)))?;
 
+    if role.is_ca() {
+        // Without `-mode`, `vault ssh` switches to certificates when it finds the first words.
+        return Err(Failure::bad_request(
+            "key type unknown for one-time passwords: this role signs certificates",
+        ));
+    }
+
     let username = match (params.username.as_str(), role.default_user.as_str()) {
         ("", "") => {
             return Err(Failure::bad_request(
@@ -130,8 +137,7 @@ pub(super) async fn generate_otp(
         .get::<SshZeroAddressConfig>("")
         .await?
         .unwrap_or_default();
-    if role.is_ca() || !(zero_address_config.roles.contains(&params.role) || role.covers_host(host))
-    {
+    if !(zero_address_config.roles.contains(&params.role) || role.covers_host(host)) {
         return Err(Failure::bad_request(
             "Error validating IP: IP does not belong to role",
         ));

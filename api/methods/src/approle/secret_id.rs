@@ -394,15 +394,18 @@ impl SecretIdAccessorRequest {
         }
         let role = require_role(cx, &self.name).await?;
         let accessor = self.secret_id_accessor;
+        // Terraform and rotation scripts take these words to mean that the secret ID is gone.
+        let missing =
+            || Failure::NoRoute("failed to find accessor entry for secret_id_accessor".to_owned());
         if !is_generic_name(&accessor) || accessor.contains('.') {
-            return Err(Failure::NotFound);
+            return Err(missing());
         }
         let name = role.record_name(cx, &accessor).await?;
         let entry = role
             .find_secret_id_by_record_name(cx, name, valid_at_ms)
             .await?;
         let entry = entry.filter(|entry| entry.accessor == accessor);
-        entry.ok_or(Failure::NotFound)
+        entry.ok_or_else(missing)
     }
 }
 

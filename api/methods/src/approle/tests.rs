@@ -347,19 +347,16 @@ fn a_secret_id_is_found_by_itself_and_by_its_accessor() {
         })
     );
     let lookup = "role/web/secret-id-accessor/lookup";
+    let gone = "failed to find accessor entry for secret_id_accessor";
     assert_eq!(mount.data(Write, lookup, &by_accessor).unwrap(), shown);
     for (path, body, want) in [
         ("role/web/secret-id/lookup", r#"{"secret_id":"other"}"#, ""),
         ("role/web/secret-id/destroy", r#"{"secret_id":"other"}"#, ""),
-        (lookup, r#"{"secret_id_accessor":"../other"}"#, "not found"),
+        (lookup, r#"{"secret_id_accessor":"../other"}"#, gone),
         (lookup, "{}", "missing secret_id_accessor"),
         ("role/nope/secret-id", "{}", "role \"nope\" does not exist"),
         ("role/web/secret-id-accessor/destroy", &by_accessor, ""),
-        (
-            "role/web/secret-id-accessor/destroy",
-            &by_accessor,
-            "not found",
-        ),
+        ("role/web/secret-id-accessor/destroy", &by_accessor, gone),
     ] {
         assert_eq!(say(&mount, Write, path, body), want, "{path} {body}");
     }

@@ -5,6 +5,7 @@ mod browsers;
 mod caches;
 mod console_sessions;
 mod line_ends;
+mod matched_errors;
 mod mfa;
 mod monitor;
 mod namespaces;

@@ -115,6 +115,7 @@ async fn they_are_made_changed_and_found_by_header_and_by_path() {
         ("PATCH sys/namespaces/a", meta(json!({ "x": null, "z": "3" })), 200, NONE),
         ("POST a/sys/mounts/sys/tune", json!({ "description": "ours" }), 204, NONE),
         ("GET sys/namespaces/a", NONE, 200, meta(json!({ "x": null, "y": "2", "z": "3" }))),
+        ("PATCH sys/namespaces/a", meta(NONE), 200, meta(json!({ "y": null, "z": null }))),
         ("POST sys/namespaces/a", meta(json!({ "x": "1".repeat(9000) })), 400, json!("must not exceed")),
         ("POST a/sys/mounts/kv/tune", json!({ "description": "x".repeat(17_000) }), 400, json!("must not exceed")),
         ("POST a/sys/mounts/big", json!({ "type": "kv", "description": "x".repeat(17_000) }), 400, json!("must not exceed")),

@@ -301,6 +301,7 @@ struct PatchNamespaceRequest {
     /// The name of the child namespace.
     path: String,
     /// The metadata keys to change. A `null` value removes a key, and omitted keys are kept.
+    /// `null` in place of the map removes all keys.
     custom_metadata: serde_json::Map<String, serde_json::Value>,
 }
 
@@ -312,6 +313,9 @@ async fn patch_namespace(
     let system_mount = child_system_mount(cx, &table, &params.path)?;
     let mut system = system_mount.ok_or_else(|| Failure::bad_request("namespace not found"))?;
     let metadata = &mut system.state.custom_metadata;
+    if cx.request.fields.get("custom_metadata") == Some(&serde_json::Value::Null) {
+        metadata.clear();
+    }
     for (name, value) in params.custom_metadata {
         match value.as_str() {
             Some(text) => metadata.insert(name, text.to_owned()),

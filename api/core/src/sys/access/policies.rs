@@ -3,9 +3,9 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Cx, Data, Endpoint, Failure, Feature, KeyList, NamePath, Page, Response, Secret, TopLevelData,
-    Transaction, UnsupportedField, case::Case as _, delete, delete_record, duration, encoding, hcl,
-    list, list_records, password, read, write,
+    Cx, Data, Endpoint, Failure, Feature, IntoResponse as _, KeyList, NamePath, Page, Response,
+    Secret, TopLevelData, Transaction, UnsupportedField, case::Case as _, delete, delete_record,
+    duration, encoding, hcl, list, list_records, password, read, write,
 };
 use strongroom_responses::access::{AclPolicyResponse, LegacyAclPolicyResponse};
 
@@ -30,7 +30,7 @@ pub(crate) fn endpoints<E: Sync + 'static>() -> Vec<Endpoint<E>> {
         read  ("policy",                            list_policies_legacy,            "Lists the ACL policies (legacy form of `policies/acl`)"),
         list  ("policy/{*name}",                    list_policies_legacy,            "Lists the ACL policies (legacy form of `policies/acl`)")
             .vault_equivalents("policy/", &[(List, "policy")]),
-        read  ("policy/{*name}",                    read_policy_legacy,              "Reads an ACL policy (legacy form of `policies/acl`)"),
+        read  ("policy/{*name}",                    read_policy_legacy,              "Reads an ACL policy (legacy form of `policies/acl`)").response_schema::<LegacyAclPolicyResponse>(),
         write ("policy/{*name}",                    write_policy,                    "Creates or updates an ACL policy (legacy form of `policies/acl`)").field_aliases(&[("rules", "policy")]).changes_capabilities().unsupported(UNSUPPORTED_POLICY_FIELDS),
         delete("policy/{*name}",                    delete_policy,                   "Deletes an ACL policy (legacy form of `policies/acl`)").changes_capabilities(),
         list  ("policies/password",                 list_records::<PasswordPolicy>,  "Lists the password policies"),
@@ -206,16 +206,16 @@ async fn read_policy(
     }))
 }
 
-async fn read_policy_legacy(
-    cx: Cx<'_, impl Sync>,
-    name: NamePath,
-) -> Result<TopLevelData<LegacyAclPolicyResponse>, Failure> {
+async fn read_policy_legacy(cx: Cx<'_, impl Sync>, name: NamePath) -> Result<Response, Failure> {
+    if name.name.is_empty() {
+        return list_policies_legacy(cx, name).await?.answer();
+    }
     let Data(AclPolicyResponse {
         name,
         policy: rules,
         ..
     }) = read_policy(cx, name).await?;
-    Ok(TopLevelData(LegacyAclPolicyResponse { name, rules }))
+    TopLevelData(LegacyAclPolicyResponse { name, rules }).answer()
 }
 
 async fn list_policies(

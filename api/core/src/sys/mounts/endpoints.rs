@@ -255,8 +255,12 @@ async fn read_ui_mount(
         )));
     };
 
+    let mut described = MountResponse::from(&**mount);
+    let limits = mount.ttl_limits();
+    described.config.default_lease_ttl = limits.default;
+    described.config.max_lease_ttl = limits.longest;
     Ok(Data(UiMountResponse {
-        mount: (&**mount).into(),
+        mount: described,
         // The mount may belong to a descendant namespace.
         path: [
             namespace.local_path(mount.namespace.path()),
