@@ -197,7 +197,11 @@ pub(crate) async fn read_issuer_pem(
     cx: Cx<'_>,
     params: PkiIssuerPath,
 ) -> Result<RawResponse, Failure> {
-    let (_, _, issuer) = load_issuer(cx, &params.issuer_ref).await?;
+    let (_, _, issuer) = match load_issuer(cx, &params.issuer_ref).await {
+        // Terraform replaces a deleted root only if this error has the status 500.
+        Err(Failure::BadRequest(reason)) => return Err(Failure::Refused(reason)),
+        loaded => loaded?,
+    };
     let pem = issuer.certificate_pem()?.into_bytes();
     Ok(RawResponse("application/pem-certificate-chain", pem))
 }

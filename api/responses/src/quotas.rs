@@ -16,7 +16,7 @@ pub struct RateLimitQuotaResponse {
     /// The namespace, mount, or path within a mount that the quota applies to. A trailing `*`
     /// matches a prefix within a mount. Empty means a global quota.
     pub path: String,
-    /// The number of requests that one client address may send per `interval`. Must be positive.
+    /// The number of requests that one group of clients may send per `interval`. Must be positive.
     pub rate: f64,
     /// The period over which requests are counted, in seconds.
     pub interval: Seconds,
@@ -28,10 +28,21 @@ pub struct RateLimitQuotaResponse {
     pub role: String,
     /// Whether a quota on a namespace also applies to its descendants.
     pub inheritable: bool,
-    /// How requests are grouped for counting. Always `ip`.
+    /// Which requests share the rate: `ip`, `none`, `entity_then_ip` or `entity_then_none`.
     pub group_by: String,
-    /// Always 0, because grouping by entity is not supported.
-    pub secondary_rate: u8,
+    /// The rate for requests that have no entity. 0 unless requests are grouped by entity.
+    #[serde(serialize_with = "serialize_rate")]
+    #[schemars(with = "f64")]
+    pub secondary_rate: f64,
+}
+
+/// Writes zero without a fraction, for clients that decode it as an integer.
+fn serialize_rate<S: serde::Serializer>(rate: &f64, serializer: S) -> Result<S::Ok, S::Error> {
+    if *rate == 0.0 {
+        serializer.serialize_u8(0)
+    } else {
+        serializer.serialize_f64(*rate)
+    }
 }
 
 /// `sys/quotas/lease-count/{name}`.

@@ -106,7 +106,15 @@ async fn replay(vector: &Value) -> Result<(), String> {
             !NEWER_VAULT_FIELDS.contains(&name.as_str()) || wanted["body"].get(name).is_some()
         });
     }
-    same(&wanted["body"], &body, "body")
+    let mut wanted = wanted["body"].clone();
+    // Vault's preflight has the effective TTLs, and the recorded server's has 0.
+    if path.starts_with("sys/internal/ui/mounts/")
+        && let Some(config) = wanted.pointer_mut("/data/config")
+    {
+        config["default_lease_ttl"] = 2_764_800.into();
+        config["max_lease_ttl"] = 2_764_800.into();
+    }
+    same(&wanted, &body, "body")
 }
 
 /// Where `got` is not what was recorded.

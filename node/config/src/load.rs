@@ -6,6 +6,7 @@ use std::{
 };
 
 use strongroom_base::environment::Environment;
+use strongroom_kit::hcl::line_ends;
 use zeroize::Zeroizing;
 
 use super::{
@@ -280,6 +281,9 @@ fn parse_file(
             return None;
         }
     };
+    if let Some(comment) = line_ends::find_ambiguous_comment(&text) {
+        report.add_warning(&origin, comment.to_string());
+    }
     let name: Arc<str> = path.display().to_string().into();
     let source = ConfigSource {
         file_index,
@@ -292,9 +296,7 @@ fn parse_file(
 fn read_text(path: &Path) -> Result<Zeroizing<String>, FileError> {
     let bytes = read_limited_file(path, MAX_FILE_BYTES)?;
     let text = std::str::from_utf8(&bytes).map_err(|_| FileError::NotText)?;
-    Ok(Zeroizing::new(
-        text.trim_start_matches('\u{feff}').to_owned(),
-    ))
+    Ok(line_ends::normalize(text))
 }
 
 /// Merges a file's entries, which replace earlier entries of the same name except for

@@ -19,6 +19,7 @@ use crate::{
         core::Core,
         mount_storage::MountStorage,
         mounts::{Mount, MountTable},
+        quotas::RateLimitClient,
     },
     sys::LocalNode,
 };
@@ -31,15 +32,13 @@ pub(crate) async fn enforce_rate_limit(
     request: &ApiRequest,
     endpoint: EndpointProperties,
 ) -> Result<(), ApiError> {
-    let mounts = match endpoint.placement {
-        // Without a valid token, the request may be refused before anything else refreshes the
-        // mount table.
-        _ if request.cached_token.is_none() => current_mounts(core).await?,
-        // The request is about to be forwarded, so nothing else on this node refreshes the table.
-        Placement::Leader => current_mounts(core).await?,
-        // The table is refreshed when the request is executed.
-        Placement::ThisNode | Placement::AnyNode => core.mounts().cached(),
-    };
+    // Executing a request refreshes the mount table, but one that is refused or forwarded is not
+    // executed here.
+    let mut mounts = core.mounts().cached();
+    let may_be_refused = request.cached_token.is_none() || !mounts.quotas().rate_limits.is_empty();
+    if may_be_refused || endpoint.placement == Placement::Leader {
+        mounts = current_mounts(core).await?;
+    }
     let quotas = mounts.quotas();
     // An imported quota must not throttle its own import.
     if quotas.rate_limits.is_empty() || mounts.import_state().is_incomplete() {
@@ -79,13 +78,18 @@ pub(crate) async fn enforce_rate_limit(
         Some(_) | None => None,
     };
 
+    let token = request.cached_token.as_ref();
+    let client = RateLimitClient {
+        address: request.client.ip(),
+        entity_id: token.map_or("", |token| &token.entry.entity_id),
+    };
     let count_request = |path: &str| {
         let route = mounts.route(path).filter(|(mount, _)| !mount.tainted);
         let (accessor, relative_path) = route.map_or(("", path), |(mount, relative_path)| {
             (mount.accessor.as_str(), relative_path)
         });
         let quota_key = (path, accessor, relative_path, role.as_str());
-        quotas.count_request(&mounts, request.client.ip(), quota_key, node.now_ms())
+        quotas.count_request(&mounts, client, quota_key, node.now_ms())
     };
     // Counted against the quota of the namespace in which it is executed, or, if none applies, of
     // the one that it was sent to: a move to another namespace exempts no request from quotas.

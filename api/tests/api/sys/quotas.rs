@@ -60,7 +60,7 @@ async fn settings_that_are_not_enforced_are_refused() {
         ("GET", quota, none(), 404, none()),
         ("POST", quota, json!({ "rate": 99, "group_by": "" }), 204, none()),
         ("POST", quota, json!({ "rate": 99, "group_by": "ip", "secondary_rate": 0 }), 204, none()),
-        ("GET", quota, none(), 200, json!({ "data": { "group_by": "ip", "secondary_rate": 0.0 } })),
+        ("GET", quota, none(), 200, json!({ "data": { "group_by": "ip", "secondary_rate": 0 } })),
         ("POST", quota, json!({ "rate": 99, "group_by": "none" }), 400, none()),
         ("POST", "sys/quotas/config", json!({ "absolute_rate_limit_exempt_paths": ["kv/a"] }), 400, none()),
         ("POST", "sys/quotas/config", json!({ "absolute_rate_limit_exempt_paths": [] }), 204, none()),

@@ -7,7 +7,10 @@ use std::{collections::BTreeSet, net::IpAddr, path::PathBuf};
 
 use serde_json::Value;
 use strongroom_base::environment::{Environment, parse_bool};
-use strongroom_kit::remote::{OutboundRequest, ServerTrust};
+use strongroom_kit::{
+    encoding, external_json,
+    remote::{OutboundRequest, ServerTrust},
+};
 use url::Url;
 use zeroize::Zeroizing;
 
@@ -67,7 +70,7 @@ impl KubernetesDiscovery {
         let token = self.read_service_account_file("token").await?;
         let trust = ServerTrust::from_ca_pem(&self.read_service_account_file("ca.crt").await?);
         let request = OutboundRequest::get(url.as_str(), &trust)
-            .bearer(token.trim())
+            .bearer(encoding::trimmed(&token))
             .max_response_bytes(MAX_RESPONSE_BYTES);
         let response = request.send().await?;
         if !response.is_success() {
@@ -100,19 +103,17 @@ impl KubernetesDiscovery {
     }
 
     fn running_pod_addresses(&self, body: &[u8]) -> Option<BTreeSet<IpAddr>> {
-        let list: Value = serde_json::from_slice(body).ok()?;
+        let list: Value = external_json::decode(body).ok()?;
         let field = if self.host_network { "hostIP" } else { "podIP" };
         let address = |pod: &Value| {
             let status = pod.get("status")?;
             let address = status.get(field)?.as_str()?.parse().ok()?;
             (status.get("phase")? == "Running").then_some(address)
         };
-        Some(
-            list.get("items")?
-                .as_array()?
-                .iter()
-                .filter_map(address)
-                .collect(),
-        )
+        let pods = list.get("items")?;
+        if pods.is_null() {
+            return Some(BTreeSet::new());
+        }
+        Some(pods.as_array()?.iter().filter_map(address).collect())
     }
 }

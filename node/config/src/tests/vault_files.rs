@@ -18,6 +18,7 @@ fn hcl_1_and_its_json() {
     for text in [
         "listener \"tcp\"\n{ tls_disable = 1, max_request_size = 0x10, }\n\"storage\" raft { path = \"d\" \"node_id\" = \"n\" },",
         "\u{feff}listener tcp { # a\r\ntls_disable = 1 /* b */ max_request_size = 16 }\r\nstorage raft {\r\npath = \"d\"\r\nnode_id = \"n\" // c\r\n}",
+        "# a\rlistener tcp {\rtls_disable = 1\rmax_request_size = 16 }\rstorage raft {\rpath = \"d\"\rnode_id = \"n\" // c\r}\r",
         r#"{"listener": [{"tcp": {"tls_disable": 1, "max_request_size": 16,}},], "storage": {"raft": {"path": "d", "node_id": "n"}},}"#,
     ] {
         let config = config(text);
@@ -84,6 +85,7 @@ fn a_pin_is_taken_as_written() {
     let files = Files::new();
     for (content, want, warning) in [
         ("\u{feff}0123\r\n", "0123", ""),
+        ("0123\r", "0123", ""),
         ("0123 \n", "0123 ", "white space"),
         ("0123\n4567\n", "0123\n4567", "line break"),
         ("\"0123\"", "\"0123\"", "quotes"),

@@ -195,7 +195,8 @@ fn a_quota_that_cannot_be_enforced_stops_the_import() {
             .subjects(FindingEffect::NotImported)
             .is_empty()
     );
-    assert!(matches!(of("none"), Err(ImportError::Unsupported(_))));
+    assert!(of("entity_then_none").is_ok());
+    assert!(matches!(of("region"), Err(ImportError::Unsupported(_))));
 }
 
 #[test]

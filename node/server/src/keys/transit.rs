@@ -18,7 +18,7 @@ use serde_json::json;
 use strongroom_base::errors::format_chain;
 use strongroom_client::{HttpClient, HttpClientError, HttpClientSettings, OutboundProxies};
 use strongroom_config::{SecretFileError, TransitSealConfig};
-use strongroom_kit::Secret;
+use strongroom_kit::{Secret, external_json};
 use strongroom_seal::{
     hsm::{HsmError, RemoteKey},
     secret::SecretBytes,
@@ -254,7 +254,7 @@ async fn send(
     })?;
     let status = response.status();
     let body = Zeroizing::new(Vec::from(response.into_body()));
-    let parsed: TransitResponse = serde_json::from_slice(&body).unwrap_or_default();
+    let parsed: TransitResponse = external_json::decode(&body).unwrap_or_default();
     if status.is_success() {
         return Ok(parsed);
     }

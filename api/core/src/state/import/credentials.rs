@@ -186,6 +186,7 @@ impl ImportedLease {
             renewed_ms: self.renewed_ms,
             ttl: self.ttl,
             max_ttl: self.max_ttl,
+            batch_token_ttl: None,
             renewable: self.renewable,
             is_provisional: false,
             internal: self.internal,

@@ -340,7 +340,8 @@ impl DestinationFields {
             bucket: self.google_gcs_bucket,
             endpoint: self.google_endpoint,
             disable_tls: self.google_disable_tls,
-            secret: self.google_service_account_key,
+            // Older versions cannot parse a byte order mark.
+            secret: key.trim_start_matches('\u{feff}').to_owned().into(),
             ..Destination::default()
         })
     }

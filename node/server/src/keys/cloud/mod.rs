@@ -26,7 +26,7 @@ use strongroom_base::{clock, errors::format_chain};
 use strongroom_cloud::google::{AccessToken, CredentialsError};
 use strongroom_config::{CloudSealConfig, CloudSealKey};
 use strongroom_kit::{
-    ZeroizingVec,
+    ZeroizingVec, external_json,
     remote::{OutboundError, OutboundRequest, OutboundResponse, Retry, ServerTrust},
 };
 use strongroom_seal::{
@@ -217,12 +217,12 @@ fn json_with_secret(fields: &Value, name: &str, base64: &str) -> ZeroizingVec {
 
 /// Parses a JSON response. The parser's error message is dropped, because it quotes values.
 fn parse_response<T: DeserializeOwned>(response: &OutboundResponse) -> Result<T, CloudKmsError> {
-    serde_json::from_slice(&response.body).map_err(|_| CloudKmsError::MalformedResponse)
+    external_json::decode(&response.body).map_err(|_| CloudKmsError::MalformedResponse)
 }
 
 /// Returns the first error code at one of the JSON `pointers`, or an empty string.
 fn error_code(response: &OutboundResponse, pointers: &[&str]) -> String {
-    let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+    let body: Value = external_json::decode(&response.body).unwrap_or_default();
     let mut texts = pointers
         .iter()
         .filter_map(|pointer| body.pointer(pointer)?.as_str());
