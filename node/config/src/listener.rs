@@ -147,6 +147,15 @@ pub(super) fn parse_stanzas(
         let message = "without a listener \"tcp\" no other node can reach this one";
         report.add_warning(&SettingOrigin::Unlocated, message);
     }
+    let sockets = unix_listeners.iter().map(|listener| &listener.http);
+    let is_confined = |listener: &ListenerConfig| {
+        listener.api_options.chroot_namespace.is_some() || listener.api_options.metrics_only
+    };
+    if report.errors.is_empty() && listeners.iter().chain(sockets).all(is_confined) {
+        let message = "every listener has chroot_namespace or metrics_only, so none serves \
+            init, unseal, join or the other endpoints of the root namespace";
+        report.add_warning(&SettingOrigin::Unlocated, message);
+    }
     (listeners, unix_listeners)
 }
 
@@ -245,14 +254,15 @@ fn parse_http_settings(
 
     let forwarded_for = take_forwarded_for(&mut section, report);
     let proxy_protocol = take_proxy_protocol(&mut section, report);
-    let metrics_access = super::telemetry::take_metrics_access(&mut section, report);
+    let mut api_options = listener_api::take_api_options(&mut section, report);
+    let metrics_access =
+        super::telemetry::take_metrics_access(&mut section, &mut api_options, report);
     let [root_requires_token, rekey_requires_token] = [
         DISABLE_UNAUTHED_GENERATE_ROOT_ENDPOINTS,
         DISABLE_UNAUTHED_REKEY_ENDPOINTS,
     ]
     .map(|setting| section.take_bool(setting, report));
     let hides_replication_status = section.take_bool(DISABLE_REPLICATION_STATUS_ENDPOINTS, report);
-    let api_options = listener_api::take_api_options(&mut section, report);
     section.finish(ignored_settings::LISTENER, report);
 
     // By default, key shares are accepted without a token only if all clients are on this host,

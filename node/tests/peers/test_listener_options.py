@@ -55,7 +55,7 @@ def test_options_through_a_follower(cluster, family):
     assert call("POST", f"{mount}/a", {"v": "1"})[0] == 204
     assert leader.read(f"team/{mount}/a") == call("GET", f"{mount}/a")[2]["data"] == {"v": "1"}
     pytest.raises(Refused, leader.read, f"{mount}/a")
-    assert call("GET", "sys/storage/raft/configuration")[0] == 404
+    assert call("GET", "sys/storage/raft/configuration")[0] == 400
 
     assert call("GET", f"{mount}/b")[:2] == (404, "missing")
     assert call("GET", f"{mount}/a", token="x" * 500)[:2] == (403, "client")
@@ -65,3 +65,9 @@ def test_options_through_a_follower(cluster, family):
         status, _, body = call("GET", path, token=None)
         assert status == 200 and not body.get(field)
         assert leader.http("GET", f"/v1/{path}").json()[field]
+
+
+def test_a_listener_for_metrics_only(tmp_path):
+    telemetry = {"unauthenticated_metrics_access": True, "metrics_only": True, "metrics_path": "/metrics"}
+    with Server(tmp_path, listener={"telemetry": telemetry}, seal=SEAL).started("every listener has", graceful=False) as node:
+        assert [node.http("GET", path).status_code for path in ["/metrics", "/v1/sys/metrics", "/v1/sys/init"]] == [200, 200, 404]
