@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use strongroom_core::MetricsAccess;
+use strongroom_core::{MetricsAccess, http::ListenerApiOptions};
 use strongroom_telemetry::{MetricFilter, StatsdProtocol, StatsdSink};
 
 use super::{
@@ -52,6 +52,10 @@ settings! {
     UNAUTHENTICATED_METRICS_ACCESS: bool = Setting::new("unauthenticated_metrics_access", false);
     /// Reject all requests for `sys/metrics`
     DISALLOW_METRICS: bool = Setting::new("disallow_metrics", false);
+    /// Serve nothing but the metrics. From OpenBao
+    METRICS_ONLY: bool = Setting::new("metrics_only", false);
+    /// Another URL path for the metrics, such as `/metrics`. From OpenBao
+    METRICS_PATH = Setting::with_default_text("metrics_path", "none");
 }
 
 /// The top-level `telemetry` stanza.
@@ -211,12 +215,23 @@ fn take_usage_gauges(
 /// Parses the `telemetry` blocks of a listener.
 pub(super) fn take_metrics_access(
     listener: &mut ConfigSection,
+    options: &mut ListenerApiOptions,
     report: &mut ConfigReport,
 ) -> MetricsAccess {
     let mut access = MetricsAccess::default();
     for block in listener.take_blocks("telemetry", report) {
         let title = format!("{}: telemetry", listener.title);
         let mut section = listener.subsection(title, block.origin, block.value);
+        options.metrics_only |= section.take_bool_or_default(METRICS_ONLY, report);
+        if let Some(path) = section.take_string(METRICS_PATH, report) {
+            let uri = path.value.parse::<http::Uri>();
+            if !path.value.starts_with('/') || !uri.is_ok_and(|uri| uri.path() == path.value) {
+                let message = "metrics_path must be a URL path, such as \"/metrics\"";
+                report.add_error(&path.origin, format!("{}: {message}", section.title));
+            }
+            options.metrics_path = Some(path.value);
+        }
+
         let allow_unauthenticated =
             section.take_bool_or_default(UNAUTHENTICATED_METRICS_ACCESS, report);
         let disallow = section.take_bool_or_default(DISALLOW_METRICS, report);
