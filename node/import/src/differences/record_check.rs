@@ -9,7 +9,7 @@ use crate::{
     job::MountJob,
     source::{
         ConversionStatus,
-        json_record::{JsonRecord, TOKEN_TYPES, is_zero},
+        json_record::{JsonRecord, is_zero},
     },
 };
 
@@ -24,6 +24,7 @@ pub(super) struct RecordCheck {
 /// A converted record, as the source stored it.
 pub(super) struct CheckedRecord<'a> {
     stored: JsonRecord,
+    token_type: &'static str,
     pub(super) mount: &'a Mount,
     pub(super) dialect: SourceDialect,
 }
@@ -60,10 +61,7 @@ impl CheckedRecord<'_> {
 
     /// Whether the role or its mount selects batch tokens, always or by default.
     pub(super) fn issues_batch_tokens(&self) -> bool {
-        let number = self.field("token_type").as_u64();
-        let by_number = number.and_then(|number| TOKEN_TYPES.get(usize::try_from(number).ok()?));
-        let token_type = by_number.copied().unwrap_or(self.text("token_type"));
-        token_type.ends_with("batch") || self.mount.config.token_type.ends_with("batch")
+        self.token_type.ends_with("batch") || self.mount.config.token_type.ends_with("batch")
     }
 }
 
@@ -81,10 +79,11 @@ pub(super) fn run(job: &MountJob<'_, '_>, checks: &[RecordCheck]) -> Result<(), 
 fn run_below(job: &MountJob<'_, '_>, check: &RecordCheck, prefix: &str) -> Result<(), ImportError> {
     for name in job.source.relative_paths(prefix) {
         let path = [prefix, name].concat();
-        let Some(stored) = read_converted(job, &path)? else {
+        let Some(mut stored) = read_converted(job, &path)? else {
             continue;
         };
         let record = CheckedRecord {
+            token_type: stored.take_token_type().unwrap_or_default(),
             stored,
             mount: &job.mount.target,
             dialect: SourceDialect::of(job.context.source),
