@@ -97,6 +97,8 @@ pub(super) fn build_config(
     }
 
     let (api_url, cluster_url) = take_node_urls(&mut top, advertised, &listeners, report);
+    let service_registration =
+        service_registration::parse_stanza(&mut top, api_url.as_ref(), report);
     if let (Some(seals), Some(api_url)) = (&seals, &api_url) {
         reject_transit_seal_on_self(seals, api_url, report);
     }
