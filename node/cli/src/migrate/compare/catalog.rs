@@ -68,7 +68,7 @@ pub(super) fn ignored_fields(kind: &str, path: &str) -> &'static [&'static str] 
     match (kind, path) {
         ("system", "policies/acl/") => &["modified", "version"],
         ("identity", "entity/id/") => &["aliases"],
-        ("identity", "group/id/") => &["alias"],
+        ("identity", "group/id/") => &["alias", "modify_index"],
         ("identity", "entity-alias/id/") => &["local"],
         ("identity", "mfa/method/") => &["namespace_id", "namespace_path"],
         ("transit", "keys/") => &["kdf_mode"],

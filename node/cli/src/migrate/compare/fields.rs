@@ -25,6 +25,21 @@ const OMITTED_WHEN_EMPTY: [&str; 13] = [
     "user_lockout_config",
     "username_template",
 ];
+/// Fields that a source returns as empty if a record is older than they are. The target returns its
+/// default.
+const EMPTY_IN_OLD_RECORDS: [&str; 11] = [
+    "alias_name_source",
+    "connection_timeout",
+    "dereference_aliases",
+    "max_crl_entries",
+    "ocsp_cache_size",
+    "request_timeout",
+    "role_id",
+    "serial_number_source",
+    "signature_bits",
+    "userfilter",
+    "verify_connection",
+];
 /// Maps whose keys and values are the user's.
 const USER_MAPS: [&str; 12] = [
     "alias_metadata",
@@ -72,7 +87,8 @@ pub(super) fn compare(
             || ["token_", "allowed_", "bound_"]
                 .iter()
                 .any(|prefix| name.starts_with(prefix));
-        if source.contains_key(name) || may_be_omitted {
+        let is_unset = |old: &Value| is_empty(old) && EMPTY_IN_OLD_RECORDS.contains(&name.as_str());
+        if source.get(name).is_some_and(|old| !is_unset(old)) || may_be_omitted {
             comparison.different.push(name.clone());
         } else {
             comparison.only_on_target.push(name.clone());
