@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
-use strongroom_kit::{case::Case as _, glob};
+use strongroom_kit::{case::Case as _, glob, hcl::line_ends};
 
 use super::{
     MigrateError, ServerMigration,
@@ -142,6 +142,10 @@ impl ServerMigration {
     fn copy_acl_policy(&mut self, path: &str, name: &str) -> Result<(), MigrateError> {
         let mut policy = self.source.read_required(path)?;
         let text: String = parse_field(&policy, "policy")?;
+        // The target would end the comment there, and grant what the source ignores.
+        if let Some(comment) = line_ends::find_ambiguous_comment(&text) {
+            return Err(MigrateError::ItemFailed(comment.to_string()));
+        }
         let parse_error = || MigrateError::ItemFailed("its text could not be parsed".to_owned());
         let original = rules::parse(&text).ok_or_else(parse_error)?;
         if is_builtin_default_ceiling(name, &original) {
