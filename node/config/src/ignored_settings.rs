@@ -254,12 +254,22 @@ pub(super) const GOOGLE_SEAL: &[(&str, &str)] =
 /// In `entropy "seal"`.
 pub(super) const ENTROPY: &[(&str, &str)] = &[("seal_name", "entropy is drawn from every HSM")];
 
+/// In `service_registration "consul"`.
+pub(super) const CONSUL_REGISTRATION: &[(&str, &str)] = &[
+    ("path", "it applies only to storage"),
+    (
+        "reconcile_timeout",
+        "a lost registration is renewed at once",
+    ),
+];
+
 /// All lists, for the reference page.
 #[cfg(test)]
 pub(super) const BY_STANZA: &[(&str, &[(&str, &str)])] = &[
     ("Top level", TOP_LEVEL),
     ("`listener`", LISTENER),
     ("`telemetry`", TELEMETRY),
+    ("`service_registration`", CONSUL_REGISTRATION),
     ("`storage`", STORAGE),
     ("`seal \"pkcs11\"`", PKCS11_SEAL),
     ("`seal \"transit\"`", TRANSIT_SEAL),

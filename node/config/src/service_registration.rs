@@ -189,14 +189,7 @@ fn parse_consul(
 
     let service = take_consul_service(&mut section, api_url, report);
     let is_disabled = section.take_bool_or_default(DISABLE_REGISTRATION, report);
-    let ignored = [
-        ("path", "it applies only to storage"),
-        (
-            "reconcile_timeout",
-            "a lost registration is renewed at once",
-        ),
-    ];
-    section.finish(&ignored, report);
+    section.finish(crate::ignored_settings::CONSUL_REGISTRATION, report);
     (!is_disabled).then_some(ServiceRegistration {
         address,
         tls,
