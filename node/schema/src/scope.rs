@@ -241,6 +241,7 @@ pub(crate) const EXCLUDED_ENCODINGS: &[&str] = &[
     "api/identity/src/totp.rs",
     "api/engines/src/transit/",
     "api/kit/src/encoding.rs",
+    "api/kit/src/external_json.rs",
     "api/kit/src/pem.rs",
     "api/methods/src/cert/",
     "api/methods/src/jose/",
