@@ -61,11 +61,9 @@ impl PkiMountOrigin {
         match self {
             Self::Strongroom => false,
             Self::Vault => true,
-            Self::OpenBao => matches!(
+            Self::OpenBao => !matches!(
                 path.split('/').collect::<Vec<_>>().as_slice(),
-                ["sign-verbatim", ..]
-                    | ["root", "sign-intermediate", ..]
-                    | ["issuer", _, "sign-verbatim" | "sign-intermediate", ..]
+                ["issue", ..] | ["issuer", _, "issue", ..]
             ),
         }
     }

@@ -5,6 +5,12 @@ use super::{dialect::SourceDialect, record_check::RecordCheck};
 pub(super) const CHECKS: &[RecordCheck] = &[
     RecordCheck {
         records: &[("pki", "role/")],
+        applies: |role| role.has("not_before"),
+        reason: "its fixed not_before also applies when a CSR is signed, where OpenBao may have \
+                 used the current time",
+    },
+    RecordCheck {
+        records: &[("pki", "role/")],
         applies: |role| !role.has("enforce_hostnames"),
         reason: "with enforce_hostnames=false, a name with an underscore becomes a DNS SAN, and \
                  any other invalid SAN fails the request; the source omitted or refused both",

@@ -54,8 +54,8 @@ pub(crate) fn convert_settings(
         FindingEffect::Changed,
         "server configuration",
         "the server-wide default_lease_ttl, max_lease_ttl and user_lockout are in the source's \
-         configuration file, not in the snapshot; copy the TTLs to the configuration of every \
-         node, and the lockout settings to each auth method's user_lockout_config",
+         configuration file, not in the snapshot; copy them to the configuration of every \
+         node",
     );
     Ok(())
 }
