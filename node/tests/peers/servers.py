@@ -144,11 +144,11 @@ class Server(launcher.Node, Vault):
 
 
 @contextmanager
-def dev_server(binary, env=None):
+def dev_server(binary, env=None, flags=()):
     port = free_port()
     token = f"root-{port}"
     command = [binary, "server", "-dev", "-dev-no-store-token", f"-dev-root-token-id={token}", f"-dev-listen-address=127.0.0.1:{port}"]
-    with running(command, port, "Root Token:", env) as log:
+    with running([*command, *flags], port, "Root Token:", env) as log:
         yield Vault(f"http://127.0.0.1:{port}", token, log)
 
 
