@@ -73,6 +73,14 @@ class Imported:
         assert done.stdout, done.stderr
         return done.returncode, json.loads(done.stdout)
 
+    def assert_verified(self, *expected):
+        """Fails if `-verify-against` objects to a path that contains none of the `expected` texts."""
+        _, report = self.verify()
+        found = report["different"] | report["unreadable"]
+        unexpected = {path: text for path, text in found.items() if not any(part in path for part in expected)}
+        assert report["finished"]
+        assert not unexpected, unexpected
+
     def differences(self, path, ignore=()):
         """The fields that the source returns for `path` and the target returns otherwise. Empty values are equal to missing ones."""
         old, new = self.source.read(path), self.target.read(path)

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 from importing import Imported, empty_target, raft_server, run_import
-from servers import Vault, stand_in
+from servers import Vault, stand_in, wait_for
 
 SECRET = "a-value-that-no-report-may-hold"
 POLICY = 'path "kv/{{identity.entity.name}}/*" { capabilities = ["%s"] }'
@@ -23,6 +23,7 @@ def fill(source, prefix, url):
         write(f"sys/mounts/{kind}", type=kind)
     for name in ("deep/changed", "lost"):
         write(f"kv/{name}", **{SECRET: SECRET})
+    wait_for(lambda: source.cli("kv", "put", f"-namespace={prefix}", "kv2/old", f"v={SECRET}").returncode == 0)
     write("rabbitmq/config/connection", connection_uri=url, username="admin", password=SECRET, verify_connection=False)
     write("rabbitmq/config/lease", ttl="30m")
     write("rabbitmq/roles/r", tags="monitoring")
@@ -42,9 +43,10 @@ def estate(request, tmp_path_factory):
         if request.param == "openbao":
             source.write("sys/namespaces/team")
         held = fill(source, "team/" if request.param == "openbao" else "", url)
+        source.write("sys/quotas/rate-limit/all", rate=100000)
         rules = 'path "*" { capabilities = ["read", "list", "update", "sudo"] }\n'
         source.write("sys/policies/acl/most", policy=f'{rules}path "{held.prefix}kv/lost" {{ capabilities = ["deny"] }}')
-        held.limited = source.write("auth/token/create", policies=["most"])["auth"]["client_token"]
+        held.limited = source.write("auth/token/create", policies=["most"], no_default_policy=True)["auth"]["client_token"]
         assert source.cli("write", "-wrap-ttl=30m", "sys/wrapping/wrap", "a=b").returncode == 0
         held.snapshot = source.save_snapshot(tmp_path_factory.mktemp("cut-over") / "source.snap")
         yield held
@@ -89,6 +91,8 @@ def test_planted_differences_are_named_without_secrets(target, estate):
     moved, prefix = load(target, estate), estate.prefix
     target.write(f"{prefix}kv/deep/changed", **{SECRET: f"{SECRET} "})
     target.ask("DELETE", f"{prefix}kv/lost")
+    target.ask("DELETE", f"{prefix}kv2/metadata/old")
+    target.write(f"{prefix}kv2/data/old", data={"v": "another"})
     target.write(f"{prefix}kv2/data/added", data={"v": SECRET})
     target.write(f"{prefix}auth/approle/role/r", token_num_uses=3, role_id=f"{SECRET}2")
     target.write(f"{prefix}sys/policies/acl/app", policy=POLICY % "update")
@@ -96,8 +100,10 @@ def test_planted_differences_are_named_without_secrets(target, estate):
     code, report = moved.verify()
     assert code == 3
     assert SECRET not in json.dumps(report)
+    assert "created_time" in report["different"].pop(f"{prefix}kv2/metadata/old")
     assert {path.removeprefix(prefix): text.split(", for accessor")[0] for path, text in report["different"].items()} == {
         "kv/deep/changed": "the value differs",
+        "kv2/data/old?version=1": "the value differs",
         "kv/lost": "only on the source",
         "kv2/metadata/added": "only on the target",
         "auth/approle/role/r": "differs in token_num_uses",

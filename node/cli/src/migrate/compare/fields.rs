@@ -1,5 +1,4 @@
-//! Compares two responses with settings, which the products format differently. It is not for
-//! secrets, which must be identical.
+//! Compares two responses with settings, which the products format differently.
 
 use std::collections::BTreeSet;
 
@@ -130,6 +129,9 @@ fn is_same(name: &str, source: &Value, target: &Value) -> bool {
         _ if USER_MAPS.contains(&name) => false,
         // The defaults of the two servers.
         ("max_crl_entries", _, _) => *source == 100_000 && *target == -1,
+        // 0 selects the default, which a source fills in when it reads an old role.
+        ("signature_bits", _, _) => *source == 256 && *target == 0,
+        ("rate", _, _) => is_same_when_rounded(source, target),
         ("authorization_code", Value::Bool(true), Value::Null) => true,
         ("headers", Value::Object(old), Value::Object(new)) => {
             let is_kept = |name: &String| {
@@ -148,6 +150,30 @@ fn is_same(name: &str, source: &Value, target: &Value) -> bool {
         }
         (_, Value::String(old), Value::String(new)) => is_same_text(name, old, new),
         _ => false,
+    }
+}
+
+/// Whether two values are identical once their numbers are rounded to 64-bit floats.
+pub(super) fn is_same_when_rounded(source: &Value, target: &Value) -> bool {
+    match (source, target) {
+        (Value::Number(old), Value::Number(new)) => {
+            old.as_f64().is_some() && old.as_f64() == new.as_f64()
+        }
+        (Value::Array(old), Value::Array(new)) => {
+            old.len() == new.len()
+                && old
+                    .iter()
+                    .zip(new)
+                    .all(|(old, new)| is_same_when_rounded(old, new))
+        }
+        (Value::Object(old), Value::Object(new)) => {
+            old.len() == new.len()
+                && old.iter().all(|(name, old)| {
+                    new.get(name)
+                        .is_some_and(|new| is_same_when_rounded(old, new))
+                })
+        }
+        _ => source == target,
     }
 }
 

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{
     catalog::{self, ComparedEndpoint},
-    fields::{canonical_type, text},
+    fields::{canonical_type, is_same_when_rounded, text},
     servers::ComparedServers,
 };
 use crate::{
@@ -227,6 +227,12 @@ impl ComparedServers {
                             .add_unreadable(&subject, "neither server returns it");
                     }
                     Some([None, None]) => self.report.skip("values of deleted versions", mount),
+                    Some([Some(old), Some(new)])
+                        if old != new && is_same_when_rounded(&old, &new) =>
+                    {
+                        self.report
+                            .skip("digits that the source rounds off", &subject);
+                    }
                     pair => self.compare_secrets(&subject, pair.unwrap_or_default()),
                 }
             }

@@ -96,6 +96,10 @@ impl ComparedServers {
                 );
                 return Ok(None);
             }
+            // It is used up, and the source has not removed it yet.
+            [Some(old), None] if old.get("num_uses").is_some_and(|uses| *uses == -1) => {
+                return Ok(None);
+            }
             // The target returns those of the wrapped response.
             [Some(old), _] if policies_of(old).contains("response-wrapping") => {
                 ignored.extend(["path", "creation_time"]);
