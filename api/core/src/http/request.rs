@@ -30,8 +30,8 @@ const MAX_UNCOUNTED_KIB: usize = 16;
 /// `serde_json` parses an object whose first field has this name as a number. A secret with such a
 /// field would be changed, or could not be parsed again once it is stored.
 const RESERVED_NAME: &str = "$serde_json::private::Number";
-/// `v1:` in base64, with which Vault Enterprise's `X-Vault-Index` begins. Clients keep sending their
-/// last one after a cut-over.
+/// `v1:` in base64, with which Vault Enterprise's `X-Vault-Index` begins. Clients keep sending
+/// their last one after a cut-over.
 const ENTERPRISE_INDEX_PREFIX: &str = "djE6";
 /// Longest path, bytes.
 const MAX_PATH_BYTES: usize = 8 << 10;
