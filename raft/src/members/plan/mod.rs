@@ -265,8 +265,8 @@ impl AutopilotView {
         })
     }
 
-    /// Whether `new` responds where `old` used to run, as when a node without `node_id` has lost its
-    /// disk. The address alone is no proof: Kubernetes gives a stopped pod's address to another.
+    /// Whether `new` responds where `old` used to run, as when a node without `node_id` has lost
+    /// its disk. The address alone is no proof: Kubernetes gives a stopped pod's address to another.
     fn has_taken_place_of(&self, new: u64, old: u64) -> bool {
         let (Some(new_info), Some(old_info)) = (self.peer_info(new), self.peer_info(old)) else {
             return false;
