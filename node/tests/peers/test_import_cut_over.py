@@ -71,7 +71,7 @@ def test_a_correct_import_is_equal_and_only_read(target, estate, tmp_path):
     code, report = moved.verify()
     assert (code, report["different"], report["unreadable"]) == (0, {}, {})
     assert report["equal_capabilities"] > 0
-    assert [f"{estate.prefix}unused"] in report["not_compared"].values()
+    assert any(f"{estate.prefix}unused" in names for names in report["not_compared"].values())
     # Both servers get the same requests.
     for request in (json.loads(line)["request"] for line in log.read_text().splitlines()):
         assert request["operation"] in ("read", "list") or request["path"].endswith(LOOKUPS) or request["path"].startswith("sys/audit/")

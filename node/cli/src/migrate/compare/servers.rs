@@ -18,7 +18,7 @@ pub(super) struct ComparedServers {
 }
 
 impl ComparedServers {
-    /// The source's response and the target's. `None` if either fails, which is reported for `path`.
+    /// Both responses, the source's first. `None` if either fails, which is reported for `path`.
     pub(super) fn fetch<T>(
         &mut self,
         path: &str,
