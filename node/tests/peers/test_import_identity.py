@@ -111,6 +111,7 @@ def moved(request):
         for fill in (fill_identities, fill_mfa, fill_oidc):
             fill(source, held)
         with imported(source, "-activate") as done:
+            done.assert_verified(held.duo)
             done.held = held
             yield done
 

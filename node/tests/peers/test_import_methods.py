@@ -225,6 +225,7 @@ def moved(request):
     with raft_server(request.param) as source:
         held = fill(source)
         with imported(source, "-activate") as result:
+            result.assert_verified()
             yield result, held
 
 

@@ -175,6 +175,7 @@ def estate(request):
         fill_cross_signed(source)
         fill_others(source)
         with imported(source, "-activate") as done:
+            done.assert_verified()
             yield done, held
 
 
