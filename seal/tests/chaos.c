@@ -90,7 +90,10 @@ static char last_order[256];
 static long calls_left;
 static int dead;
 static int initialized_since_order;
-static int closed_since_order;
+static _Atomic int is_close_due;
+static _Atomic word session_slot;
+/* Calls share it, and "close" takes it alone: SoftHSM frees a session even while another thread uses it. */
+static pthread_rwlock_t sessions_lock = PTHREAD_RWLOCK_INITIALIZER;
 static long open_sessions;
 
 #include "chaos_profile.h"
@@ -125,7 +128,8 @@ static int disturb(int at, word *answer) {
   read_order(order, sizeof order);
   if (strcmp(order, last_order)) {
     strcpy(last_order, order);
-    initialized_since_order = closed_since_order = 0;
+    initialized_since_order = 0;
+    is_close_due = !strncmp(order, "close", 5);
     calls_left = sscanf(order, "rv %li %63s %ld", (long *)&code, name, &count) == 3 ? count : -1;
   }
   pthread_mutex_unlock(&lock);
@@ -204,6 +208,14 @@ static word swapped(const char *order, int at, word session, word key) {
   return found ? other : key;
 }
 
+/* Carries out a "close" order. */
+static void close_sessions(void) {
+  pthread_rwlock_wrlock(&sessions_lock);
+  if (is_close_due) real->entries[AT_C_CloseAllSessions](session_slot, 0, 0, 0, 0, 0, 0, 0);
+  is_close_due = 0;
+  pthread_rwlock_unlock(&sessions_lock);
+}
+
 /* Calls the real function, in the manner of the HSM that the profile and the order describe. */
 static word pass_on(int at, word a, word b, word c, word d, word e, word f, word g, word h) {
   static __thread unsigned char own_iv[16];
@@ -211,10 +223,7 @@ static word pass_on(int at, word a, word b, word c, word d, word e, word f, word
   static const unsigned char zeros[16];
   char order[256];
   read_order(order, sizeof order);
-  static word slot;
-  if (at == AT_C_OpenSession) slot = a;
-  if (!strncmp(order, "close", 5) && !__atomic_exchange_n(&closed_since_order, 1, __ATOMIC_SEQ_CST))
-    real->entries[AT_C_CloseAllSessions](slot, 0, 0, 0, 0, 0, 0, 0);
+  if (at == AT_C_OpenSession) session_slot = a;
   word refusal = profile_refusal(at, a, b, c);
   if (refusal) return refusal;
   struct typed *mechanism = (struct typed *)b;
@@ -270,7 +279,10 @@ static word pass_on(int at, word a, word b, word c, word d, word e, word f, word
     word answer;                                                                                          \
     record(AT_##name);                                                                                    \
     if (disturb(AT_##name, &answer)) return answer;                                                       \
+    if (is_close_due) close_sessions();                                                                   \
+    pthread_rwlock_rdlock(&sessions_lock);                                                                \
     answer = pass_on(AT_##name, a, b, c, d, e, f, g, h);                                                  \
+    pthread_rwlock_unlock(&sessions_lock);                                                                \
     if (answer == 0) account(AT_##name, b);                                                               \
     return answer;                                                                                        \
   }

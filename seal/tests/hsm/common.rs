@@ -37,12 +37,16 @@ pub fn isolated(test: &str, body: fn(Token)) {
     }
     let module = Path::new(Location::caller().file()).file_stem().unwrap();
     let test = format!("{}::{test}", module.display());
-    let dir = tempfile::tempdir().unwrap();
+    // Each login syncs the PIN guard, and a busy disk can take longer than a call's deadline.
+    let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+    let dir = dir.unwrap();
+    // `/dev/shm` may be mounted with `noexec`.
+    let libraries = tempfile::tempdir().unwrap();
     let token = Token {
         dir: dir.path().to_owned(),
     };
     token.init();
-    token.build_chaos();
+    token.build_chaos(&libraries.path().join("chaos.so"));
     token.imitate(&serde_json::json!({}));
     let output = token
         .command(std::env::current_exe().unwrap())
@@ -83,7 +87,7 @@ impl Token {
         }
     }
 
-    fn conf(&self) -> PathBuf {
+    pub fn conf(&self) -> PathBuf {
         self.dir.join("softhsm2.conf")
     }
 
@@ -137,18 +141,13 @@ impl Token {
 
     /// Runs pkcs11-tool, logged in, in a process of its own.
     pub fn tool(&self, arguments: &[&str]) -> String {
-        self.tool_on(TOKEN, arguments)
-    }
-
-    /// As [`Token::tool`], for the token with `label`.
-    pub fn tool_on(&self, label: &str, arguments: &[&str]) -> String {
         let output = self
             .command("pkcs11-tool")
             .args([
                 "--module",
                 MODULE,
                 "--token-label",
-                label,
+                TOKEN,
                 "--login",
                 "--pin",
                 PIN,
@@ -160,15 +159,16 @@ impl Token {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    fn build_chaos(&self) {
+    fn build_chaos(&self, library: &Path) {
         let status = Command::new("cc")
             .args(["-shared", "-fPIC", "-o"])
-            .arg(self.chaos())
+            .arg(library)
             .arg(in_crate("tests/chaos.c"))
             .args(["-ldl", "-lpthread"])
             .status()
             .unwrap();
         assert!(status.success());
+        std::os::unix::fs::symlink(library, self.chaos()).unwrap();
     }
 
     pub fn chaos(&self) -> PathBuf {

@@ -1,10 +1,13 @@
 //! Direct seal wrap on a real SoftHSM.
 
-use crate::common::{block_on, establish, isolated};
+use crate::{
+    common::{Token, block_on, establish, isolated},
+    isolation::helper_for,
+};
 use futures_util::future::join_all;
 use std::time::Duration;
 use strongroom_seal::{
-    hsm::{Hsm, HsmConfig, HsmError, Mechanism, NamedSeal, Seal, StaticKey},
+    hsm::{Hsm, HsmConfig, HsmError, Mechanism, NamedSeal, Seal},
     inspect::{ValueLayer, describe},
     wrap::{SealWrapper, is_direct, is_partial, wrapped_by},
 };
@@ -114,17 +117,21 @@ fn a_backlog_of_writes_shares_few_proofs() {
 #[test]
 fn background_work_waits_for_a_slow_seal() {
     isolated("background_work_waits_for_a_slow_seal", |token| {
-        let key = StaticKey::new("fast".to_owned(), [1; 32].into());
-        let fast = Seal::Static(vec![key.into()]);
+        let other = Token::at(&token.dir.join("fast"));
+        other.init();
+        let fast = HsmConfig {
+            helper: Some(helper_for(&other)),
+            call_deadline: Duration::from_secs(30),
+            ..other.config()
+        };
         let slow = HsmConfig {
             max_parallel: 8,
             call_deadline: Duration::from_secs(30),
             ..token.chaos_config()
         };
-        let slow = Seal::Hsm(Box::new(slow));
-        let seals = [("fast", fast), ("slow", slow)].map(|(name, seal)| NamedSeal {
+        let seals = [("fast", fast), ("slow", slow)].map(|(name, config)| NamedSeal {
             name: Some(name.to_owned()),
-            ..seal.into()
+            ..Seal::Hsm(Box::new(config)).into()
         });
         block_on(async {
             let hsm = Hsm::with_seals(seals.into(), false).unwrap();
@@ -134,7 +141,7 @@ fn background_work_waits_for_a_slow_seal() {
             let request = SealWrapper::new(hsm);
             let background = request.waiting_for_all_seals();
 
-            token.order("delay 2800 C_Encrypt");
+            token.order("hang C_Encrypt");
             let partial = async |wrapper: &SealWrapper| {
                 let wrapped = tokio::try_join!(
                     wrapper.wrap("p", b"value"),
@@ -143,7 +150,14 @@ fn background_work_waits_for_a_slow_seal() {
                 );
                 <[_; 3]>::from(wrapped.unwrap()).map(|stored| is_partial(&stored))
             };
-            let partial = tokio::join!(partial(&request), partial(&background));
+            let requests = async {
+                let partial = partial(&request).await;
+                // One more grace period, which outlasts any that background work could have.
+                assert!(is_partial(&request.hsm_seal("p", b"value").await.unwrap()));
+                token.order("");
+                partial
+            };
+            let partial = tokio::join!(requests, partial(&background));
             assert_eq!(partial, ([true; 3], [false; 3]));
         });
     });

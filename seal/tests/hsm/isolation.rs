@@ -30,11 +30,32 @@ pub(crate) fn helper_config() -> HsmHelperConfig {
     }
 }
 
+/// A helper that sees only `token`, so that it shares no file with another seal's SoftHSM.
+pub(crate) fn helper_for(token: &Token) -> HsmHelperConfig {
+    let mut helper = helper_config();
+    let program = std::mem::replace(&mut helper.program, "/bin/sh".into());
+    let wrapper = vec![
+        "-c".to_owned(),
+        r#"export SOFTHSM2_CONF="$0"; exec "$@""#.to_owned(),
+        token.conf().display().to_string(),
+        program.display().to_string(),
+    ];
+    helper.arguments = [wrapper, helper.arguments].concat();
+    helper
+}
+
 pub(crate) fn config(token: &Token) -> HsmConfig {
     HsmConfig {
         helper: Some(helper_config()),
-        call_deadline: Duration::from_secs(2),
         ..token.chaos_config()
+    }
+}
+
+/// For the tests that wait until a hang is noticed.
+fn impatient(token: &Token) -> HsmConfig {
+    HsmConfig {
+        call_deadline: Duration::from_secs(2),
+        ..config(token)
     }
 }
 
@@ -103,14 +124,15 @@ fn a_helper_that_crashes_hangs_freezes_or_leaks_is_replaced() {
         "a_helper_that_crashes_hangs_freezes_or_leaks_is_replaced",
         |token| {
             block_on(async {
-                let (hsm, blob) = opened(config(&token)).await;
-                // The order stays in force: the canary of the next helper does not encrypt.
+                let (hsm, blob) = opened(impatient(&token)).await;
                 for fault in ["signal 6", "hang", "signal 19", "leak 160"] {
                     let before = token.calls("C_Initialize");
                     token.order(&format!("{fault} C_EncryptInit"));
                     let wrapped = hsm.wrap_core("core/x", b"v").await;
                     assert!(wrapped.is_err() || fault.starts_with("leak"), "{fault}");
                     until(&hsm, fault, |_| token.calls("C_Initialize") > before).await;
+                    // The next helper's probe would meet the fault too.
+                    token.order("");
                     until(&hsm, fault, |health| *health == SealHealth::Ok).await;
                     assert_eq!(&*hsm.unwrap_core("core/x", &blob).await.unwrap(), b"value");
                 }
@@ -159,7 +181,7 @@ fn a_login_that_hangs_is_waited_for() {
     isolated("a_login_that_hangs_is_waited_for", |token| {
         block_on(async {
             token.order("hang C_Login");
-            let hsm = Hsm::start(config(&token)).unwrap();
+            let hsm = Hsm::start(impatient(&token)).unwrap();
             until(&hsm, "the hang", |health| {
                 *health == SealHealth::Stuck && token.calls("C_Login") == 1
             })

@@ -10,7 +10,7 @@ use strongroom_seal::{
 };
 
 use crate::{
-    common::{TOKEN, Token, block_on, in_crate, isolated, read_profile},
+    common::{Token, block_on, in_crate, isolated, read_profile},
     scenario::{Results, Scenario, initialize},
 };
 
@@ -127,7 +127,7 @@ fn orders_apply_on_top_of_a_profile() {
             token: &token,
             device: &profile["device"],
         };
-        scenario.prepare_seal_key(TOKEN, "seal");
+        scenario.prepare_seal_key("seal");
         block_on(async {
             let hsm = Hsm::start(scenario.config("seal")).unwrap();
             let keys = initialize(&hsm).await.unwrap();

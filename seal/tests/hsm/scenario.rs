@@ -18,11 +18,10 @@ use strongroom_seal::{
 
 use crate::{
     common::{PIN, TOKEN, Token, seal_config},
-    isolation::helper_config,
+    isolation::{helper_config, helper_for},
 };
 
 const FEATURE_LEVEL: u32 = 3;
-const SECOND_TOKEN: &str = "second";
 const LONG_PATH_BYTES: usize = 4000;
 const LARGE_VALUE_BYTES: usize = 100_000;
 /// Core parameters, such as a keyring, on both sides of every device's limit.
@@ -53,8 +52,7 @@ struct Stored {
 
 impl Scenario<'_> {
     pub(crate) async fn run(&self) -> Results {
-        self.token.add_token(SECOND_TOKEN);
-        self.prepare_seal_key(TOKEN, "seal");
+        self.prepare_seal_key("seal");
         let hsm = Hsm::start(self.config("seal")).unwrap();
         let keys = initialize(&hsm).await.unwrap();
         let key = hsm.capabilities(keys.active().unwrap()).await.unwrap();
@@ -118,7 +116,7 @@ impl Scenario<'_> {
     }
 
     /// Stands in for the vendor's tool.
-    fn make_key(&self, token: &str, kind: &str, label: &str) {
+    fn make_key(&self, kind: &str, label: &str) {
         let arguments = match kind {
             "aes" => ["--keygen", "aes:32", "--usage-decrypt"],
             "hmac" => ["--keygen", "GENERIC:32", "--usage-sign"],
@@ -130,17 +128,17 @@ impl Scenario<'_> {
         let mut arguments = vec![action, "--key-type", key_type, usage];
         arguments.extend(["--label", label, "--id", &id, "--sensitive", "--private"]);
         arguments.extend((kind == "rsa").then_some("--usage-sign"));
-        self.token.tool_on(token, &arguments);
+        self.token.tool(&arguments);
     }
 
     /// Makes the keys of a seal, unless the server can.
-    pub(crate) fn prepare_seal_key(&self, token: &str, label: &str) {
+    pub(crate) fn prepare_seal_key(&self, label: &str) {
         if self.generates_seal_keys() {
             return;
         }
         for kind in self.seal_key_kinds() {
             let suffix = if *kind == "hmac" { "-hmac" } else { "" };
-            self.make_key(token, kind, &format!("{label}{suffix}"));
+            self.make_key(kind, &format!("{label}{suffix}"));
         }
     }
 
@@ -170,7 +168,7 @@ impl Scenario<'_> {
         let is_requested = self.generates_seal_keys() || self.seal_key_kinds() == ["rsa"];
         let label = if is_requested { "seal" } else { "next" };
         if !is_requested {
-            self.prepare_seal_key(TOKEN, label);
+            self.prepare_seal_key(label);
         }
         let seals = || {
             let config = HsmConfig {
@@ -209,32 +207,43 @@ impl Scenario<'_> {
 
     /// Initializes with two tokens, and restarts with each of them missing in turn.
     async fn use_two_seals(&self) -> Outcome {
-        let seals = |tokens: [&str; 2]| {
-            let named = ["east", "west"].into_iter().zip(tokens);
-            let seals = named.map(|(name, token)| {
+        let other = Token::at(&self.token.dir.join("west"));
+        other.init();
+        let seals = |labels: [&str; 2]| {
+            let named = [("east", self.token), ("west", &other)]
+                .into_iter()
+                .zip(labels);
+            let seals = named.map(|((name, token), label)| {
                 let config = HsmConfig {
-                    token_label: Some(token.to_owned()),
-                    pin_guard: self.token.dir.join(format!("pin-guard-{name}.json")),
+                    token_label: Some(label.to_owned()),
+                    pin_guard: token.guard(),
+                    helper: Some(helper_for(token)),
                     ..self.config("paired")
                 };
                 seal(Some(name), config)
             });
             seals.collect()
         };
-        self.prepare_seal_key(TOKEN, "paired");
-        self.prepare_seal_key(SECOND_TOKEN, "paired");
+        self.prepare_seal_key("paired");
+        let west = Scenario {
+            token: &other,
+            device: self.device,
+        };
+        west.prepare_seal_key("paired");
 
-        let hsm = Hsm::with_seals(seals([TOKEN, SECOND_TOKEN]), false).unwrap();
+        let hsm = Hsm::with_seals(seals([TOKEN, TOKEN]), false).unwrap();
         let keys = initialize(&hsm).await;
         if keys.is_err() {
             hsm.shutdown().await;
         }
         let keys = or_refusal(keys)?;
+        // Opening does not wait long for the slower seal.
+        hsm.open_missing_parts().await;
         let stored = Stored::write(&hsm).await;
         hsm.shutdown().await;
 
-        for tokens in [[TOKEN, "missing"], ["missing", SECOND_TOKEN]] {
-            let hsm = restart(seals(tokens), &keys).await;
+        for labels in [[TOKEN, "missing"], ["missing", TOKEN]] {
+            let hsm = restart(seals(labels), &keys).await;
             stored.read(&hsm).await;
             hsm.shutdown().await;
         }
@@ -250,7 +259,7 @@ impl Scenario<'_> {
         let kind = label.trim_start_matches("managed-");
         let generate = self.has("generates", kind);
         if !generate {
-            self.make_key(TOKEN, kind, label);
+            self.make_key(kind, label);
         }
         let library = Library {
             name: "hsm".to_owned(),
