@@ -161,9 +161,14 @@ fn assert_operations(client: &Client, hsm: &Chaos) {
         for (length, chunks) in SIZES {
             let path = format!("{mode}/counted-{length}");
             let value = value(&path, length);
+            // Each session also proves the key once a second, which can add to every sample.
+            let expected = (chunks * usize::from(is_direct), usize::from(is_direct));
+            let counted = wait_for(&format!("{expected:?} for {path}"), TIMEOUT, || {
+                let counted = fewest_operations(hsm, || write(client, &path, &value));
+                (counted.0 <= expected.0 && counted.1 <= expected.1).then_some(counted)
+            });
             assert_eq!(
-                fewest_operations(hsm, || write(client, &path, &value)),
-                (chunks * usize::from(is_direct), usize::from(is_direct)),
+                counted, expected,
                 "a write of {path}, and the proof of the key after it"
             );
             assert_eq!(

@@ -459,6 +459,11 @@ fn a_fallback_is_a_warning_and_strict_refuses_it_without_sealing() {
     });
     cluster.start_node(1);
     cluster.wait_all();
+    // A login to the node's token could hide it from the node, so count the files.
+    let tokens = cluster.token(1).conf().with_file_name("tokens");
+    let token = tokens.read_dir().unwrap().next().unwrap().unwrap().path();
+    let files = || token.read_dir().unwrap().count();
+    let before = files();
     let refused = cluster
         .client(1)
         .put("sys/rotate/seal", &json!({}))
@@ -467,6 +472,8 @@ fn a_fallback_is_a_warning_and_strict_refuses_it_without_sealing() {
     wait_for(
         "the removal of the refused key",
         Duration::from_secs(30),
-        || (cluster.token(1).count_keys(&format!("{KEY_LABEL}-3")) == 0).then_some(()),
+        || (files() == before).then_some(()),
     );
+    assert!(cluster.terminate(1).success());
+    assert_eq!(cluster.token(1).count_keys(&format!("{KEY_LABEL}-3")), 0);
 }

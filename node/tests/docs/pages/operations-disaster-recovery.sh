@@ -118,10 +118,11 @@ follow_site_a
 
 # Another, in which the promotion reaches site A and demotes it. This time the reader has no batch token.
 despite 'has not caught up' succeeds "strongroom write -address=$SITE_B $DR/secondary/promote dr_operation_token=$DR_TOKEN"
-strongroom write -address="$SITE_B" kv/app value=discarded
+wait_for strongroom write -address="$SITE_B" kv/app value=discarded
 wait_for dr 1 '.mode == "secondary"'
 NEXT=$UNDO
 take primary/resume
+for node in 1 4; do wait_for api $node 'sys/health?drsecondarycode=200'; done
 SITE_B=$SITE_A at "$GENERATE" operation_token
 enter secondary/promote
 at "$GENERATE" operation_token

@@ -19,7 +19,7 @@ voters 3
 # `operator seal` stops at the loss of the quorum.
 seal() { VAULT_MAX_RETRIES=0 strongroom operator seal "-address=https://strongroom-$1.example.com:8200"; }
 despite 'Code: 503' succeeds 'seal 3'
-has_secret before
+despite 'Code: 503' has_secret before
 despite 'Code: 503' succeeds 'seal 2'
 has_no_leader() { [ "$(curl -s -o /dev/null -w '%{http_code}' --cacert ca.pem "$VAULT_ADDR/v1/sys/health")" = 474 ]; }
 wait_for has_no_leader
