@@ -19,7 +19,7 @@ use x509_parser::{
 use zeroize::Zeroizing;
 
 use crate::{
-    cert_store, cpu_work,
+    cert_store, cpu_work, imported_crl,
     keys::{self, PkiPrivateKey, PkiSignatureScheme},
     revocation_store::CertificateRevocation,
     settings::{PkiClusterConfig, PkiUrlsConfig, is_url},
@@ -184,6 +184,18 @@ impl StoredRecord for PkiIssuer {
 }
 
 impl PkiIssuer {
+    pub(crate) fn can_sign_crls(&self) -> bool {
+        self.has_usage("crl-signing") && !self.key_id.is_empty()
+    }
+
+    /// Stores an issuer whose key or usages may have changed.
+    pub(crate) async fn save(&self, cx: Cx<'_>, id: &str) -> Result<(), Failure> {
+        if self.can_sign_crls() {
+            imported_crl::delete(cx, &self.crl_id).await?;
+        }
+        cx.store.put(id, self)
+    }
+
     pub(crate) fn certificate_der(&self) -> Result<Vec<u8>, Failure> {
         BASE64_STANDARD
             .decode(&self.certificate)
@@ -588,7 +600,7 @@ pub(crate) async fn recompute_issuer_keys_and_chains(
                 chain,
                 ..issuer.clone()
             };
-            cx.store.put(id, &issuer)?;
+            issuer.save(cx, id).await?;
         }
     }
 

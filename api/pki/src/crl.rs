@@ -31,6 +31,7 @@ use crate::{
     crl_cache::{self, CrlBuildResult, CrlCacheGuard, CrlVersion, SignedCrl},
     crl_entries::{CrlEntrySpan, EncodedCrlEntries},
     crl_log::CrlStateRecord,
+    imported_crl,
     settings::{CrlConfig, duration_secs},
     time,
     x509::{self, CrlHeader},
@@ -161,8 +162,7 @@ pub(crate) async fn find_crl_signer(
     for id in ids {
         if let Some(issuer) = cx.store.get::<PkiIssuer>(id).await?
             && issuer.crl_id == crl_id
-            && issuer.has_usage("crl-signing")
-            && !issuer.key_id.is_empty()
+            && issuer.can_sign_crls()
         {
             return Ok(Some((id.to_owned(), issuer)));
         }
@@ -170,12 +170,11 @@ pub(crate) async fn find_crl_signer(
     Ok(None)
 }
 
-/// The storage path of the last CRL that another server signed. Version 0.2.0 never reads it, so it
-/// is written at every feature level.
+/// The storage path of the last CRL that another server signed.
 pub(crate) fn imported_crl_path(crl_id: &str, kind: CrlKind) -> String {
     match kind {
-        CrlKind::Complete => format!("imported-crl/{crl_id}"),
-        CrlKind::Delta => format!("imported-delta-crl/{crl_id}"),
+        CrlKind::Complete => imported_crl::complete_path(crl_id),
+        CrlKind::Delta => imported_crl::delta_path(crl_id),
     }
 }
 

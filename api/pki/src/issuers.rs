@@ -313,7 +313,7 @@ async fn apply_issuer_settings(
         ));
     }
 
-    cx.store.put(&id, &issuer)?;
+    issuer.save(cx, &id).await?;
     registry.save(cx)?;
     // The new settings may change the CRL's signature algorithm, or which issuer signs it.
     revocation::record_crl_rebuild(cx, &issuer.crl_id).await?;

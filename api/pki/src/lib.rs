@@ -70,6 +70,7 @@ mod expiry_index;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod import;
+mod imported_crl;
 mod issue;
 mod issuer_keys;
 mod issuers;

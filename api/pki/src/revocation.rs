@@ -14,7 +14,7 @@ use crate::{
     authorities::{IssuerKeyRegistry, PkiIssuer},
     cert_store, crl_lock,
     crl_log::{self, CrlStateRecord},
-    expiry_index,
+    expiry_index, imported_crl,
     keys::PkiPrivateKey,
     revocation_store::{self, CertificateRevocation},
     settings::CrlConfig,
@@ -159,6 +159,12 @@ async fn revoke_certificate(
             ));
         }
     };
+    if imported_crl::exists(cx, &crl_id).await? {
+        warning = Some(
+            "the issuer serves its last imported CRL, which lacks this revocation; give it its key \
+             and the usage crl-signing",
+        );
+    }
     let revocation = add_to_crl(cx, serial, x509::not_after(der)?, &crl_id).await?;
     Ok((revocation, warning))
 }

@@ -121,9 +121,11 @@ class Cases:
         self.deleted_root = f"{root['certificate']}\n{root['private_key']}"
         self.orphan = source.write("old/sign-verbatim", csr=csr(), ttl="1h")["data"]["serial_number"]
         source.ask("DELETE", "old/root")
-        for name in ["current", "retired"]:
+        for name in ["current", "retired", "revived"]:
             source.write("old/root/generate/internal", common_name=name, issuer_name=name, key_type="ec")
-        source.write("old/issuer/retired", issuer_name="retired", usage="read-only")
+        self.of_revived = source.write("old/issuer/revived/sign-verbatim", csr=csr(), ttl="1h")["data"]["serial_number"]
+        for name in ["retired", "revived"]:
+            source.write(f"old/issuer/{name}", issuer_name=name, usage="read-only")
         for path in ["old/issuer/retired/crl", "old/issuer/retired/crl/delta"]:
             self.same[path] = partial(Vault.read, path=path)
 
@@ -201,3 +203,24 @@ def test_a_revocation_follows_a_deleted_issuer_that_returns(estate):
     target.write("old/revoke", serial_number=cases.orphan)
     assert serials(target, f"old/issuer/{issuer}/crl") == [serial]
     assert serials(target, "old/issuer/current/crl") == []
+
+
+def test_an_imported_crl_does_not_return_after_a_newer_one(estate):
+    done, cases = estate
+    target, issuer = done.target, "old/issuer/revived"
+    assert "lacks this revocation" in target.write("old/revoke", serial_number=cases.of_revived)["warnings"][0]
+    assert serials(target, f"{issuer}/crl") == []
+    target.write(issuer, issuer_name="revived", usage="crl-signing")
+    assert len(serials(target, f"{issuer}/crl")) == 1
+    target.write(issuer, issuer_name="revived", usage="read-only")
+    for path in ["crl", "crl/delta"]:
+        with pytest.raises(Refused, match="unable to find"):
+            target.read(f"{issuer}/{path}")
+
+
+def test_a_client_of_vault_rewrites_a_policy_without_changing_its_meaning(estate):
+    done, _ = estate
+    path, field = "sys/policies/acl/rewritten", "allow_slashes_in_identity_templates"
+    for fields, expected in [({field: True}, True), ({}, done.source.product == "vault"), ({field: False}, False), ({}, False)]:
+        done.target.write(path, policy=rule("kv/{{identity.entity.name}}", "read"), **fields)
+        assert done.target.read(path).get(field, False) == expected
