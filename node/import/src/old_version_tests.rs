@@ -1,42 +1,41 @@
-use strongroom_api::mounts::Mount;
+use serde_json::json;
 
 use crate::{
-    FindingEffect, SourceProduct, engines, methods,
-    testing::{convert_mount, source_snapshot},
+    ConversionOptions, FindingEffect, ImportItem, SourceProduct, testing::source_snapshot,
 };
 
 #[test]
-fn roles_that_an_older_vault_checks_less_are_reported() {
-    let ssh = r#"{"key_type":"ca","allow_user_certificates":true}"#;
-    let jwt = r#"{"user_claim":"sub","bound_subject":"a"}"#;
-    for (version, is_reported) in [("1.14.10", true), ("1.17.6", false)] {
-        let records = [("roles/a", ssh.to_owned()), ("role/a", jwt.to_owned())];
+fn roles_that_an_older_vault_checks_less_are_reported_once() {
+    let table = |kind: &str| {
+        let path = format!("{kind}/");
+        json!({ "entries": [{ "path": path, "type": kind, "uuid": kind, "accessor": kind }] })
+    };
+    let records = [
+        ("core/mounts", table("ssh")),
+        ("core/auth", table("jwt")),
+        (
+            "logical/ssh/roles/a",
+            json!({ "key_type": "ca", "allow_user_certificates": true }),
+        ),
+        (
+            "auth/jwt/role/a",
+            json!({ "user_claim": "sub", "bound_subject": "a" }),
+        ),
+    ];
+    for (version, field, expected) in [
+        ("1.16.3", "bound_audiences", 1),
+        ("1.17.0", "bound_audiences", 0),
+        ("1.17.5", "allow_empty_principals", 1),
+        ("2.0.1", "allow_empty_principals", 0),
+    ] {
+        let records = records.iter().map(|(path, json)| (*path, json.to_string()));
         let mut source = source_snapshot(SourceProduct::Vault, records);
         source.version = version.to_owned();
-        let ssh = convert_mount(
-            &source,
-            Mount::new("ssh/", "ssh", ""),
-            Vec::new(),
-            engines::convert,
-        );
-        let jwt = convert_mount(
-            &source,
-            Mount::new("auth/jwt/", "jwt", ""),
-            Vec::new(),
-            methods::convert,
-        );
-        for (findings, field) in [
-            (ssh.findings, "allow_empty_principals"),
-            (jwt.findings, "bound_audiences"),
-        ] {
-            let mut changes = findings
-                .iter()
-                .filter(|it| it.effect == FindingEffect::Changed);
-            assert_eq!(
-                changes.any(|it| it.reason.contains(field)),
-                is_reported,
-                "{version} {field}"
-            );
-        }
+        let mut items = Vec::<ImportItem>::new();
+        let report = crate::convert(&source, ConversionOptions::default(), &mut items).unwrap();
+        let findings = report.findings.iter();
+        let named =
+            findings.filter(|it| it.effect == FindingEffect::Changed && it.reason.contains(field));
+        assert_eq!(named.count(), expected, "{version} {:?}", report.findings);
     }
 }

@@ -37,6 +37,8 @@ fn a_policy_is_named_only_for_the_product_that_reads_it_differently() {
         ("kv/d/*=deny", "+/*=list", [true, true]),
         ("kv/d/*=deny", "kv/e*=list", [false, false]),
         ("kv/d/*=deny kv/d/=deny", "kv/*=list", [false, false]),
+        ("kv/*=deny", "*=list", [true, true]),
+        ("kv/*=read", "*=list", [false, true]),
         ("kv/+=list", "kv/*=deny", [false, true]),
         (
             "kv/a/b/*=deny",

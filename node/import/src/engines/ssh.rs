@@ -11,10 +11,7 @@ use crate::{
     FindingEffect, ImportError,
     error::ConversionError,
     job::MountJob,
-    source::{
-        ConversionStatus,
-        json_record::{JsonRecord, is_zero},
-    },
+    source::{ConversionStatus, json_record::JsonRecord},
 };
 
 /// The storage paths of the keys of a mount's single CA: the current path, then the legacy one.
@@ -188,20 +185,6 @@ fn role_fields(
             path,
             "an identity template expands to several principals only for metadata that operators \
              write; set allow_commas_in_identity_templates if others must",
-        );
-    }
-
-    let is_set = |field: &str| role.peek(field).is_some_and(|value| !is_zero(value));
-    let may_lack_principals = is_set("allow_host_certificates")
-        || (is_set("allow_user_certificates") && !is_set("default_user"));
-    if may_lack_principals
-        && role.peek("allow_empty_principals").is_none()
-        && job.context.source.is_vault_before([1, 17, 6])
-    {
-        job.report_difference(
-            path,
-            "the source signs certificates without principals, which is refused here; send \
-             valid_principals, or set allow_empty_principals",
         );
     }
 
