@@ -5,7 +5,7 @@ use crate::{
     ConversionReport, FindingEffect, ImportError, ImportRecordCounts, ImportSink, SourceSnapshot,
     differences, engines, identity,
     job::{ConversionContext, MountJob, SourceNamespace},
-    methods,
+    methods, missing_files,
     source::ConversionStatus,
     system, tokens,
 };
@@ -26,6 +26,9 @@ pub fn convert(
     options: ConversionOptions,
     sink: &mut dyn ImportSink,
 ) -> Result<ConversionReport, ImportError> {
+    if source.is_directory {
+        missing_files::require_essential_records(source)?;
+    }
     let context = ConversionContext::new(source, sink, options.now_ms)?;
     let namespaces = system::convert_mounts(&context, options.seal_wrap)?;
 
@@ -44,6 +47,9 @@ pub fn convert(
     }
     tokens::convert(&context, &namespaces)?;
     differences::report(&context, &namespaces)?;
+    if source.is_directory {
+        missing_files::report(&context, &namespaces)?;
+    }
 
     let mut report = count_records(&context, &namespaces);
     report.findings = context.into_findings();

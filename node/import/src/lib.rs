@@ -35,6 +35,7 @@ mod expiries;
 mod identity;
 mod job;
 mod methods;
+mod missing_files;
 #[cfg(test)]
 mod old_version_tests;
 mod report;

@@ -7,6 +7,7 @@ from urllib.parse import quote
 
 import pytest
 from file_sources import imported_directory, losses, program, storage_server
+from importing import run_import
 from servers import Vault, free_port, running, wait_for
 from test_import_seals import assert_refused, dry_run
 
@@ -43,6 +44,28 @@ def test_a_directory_is_imported_and_not_changed(tmp_path):
     assert_refused(dry_run(tmp_path), "no core/_keyring")
 
 
+def test_a_missing_file_is_noticed_if_other_records_need_it(tmp_path):
+    with storage_server(program("STRONGROOM_TEST_VAULT"), tmp_path) as source:
+        for kind in ["kv-v2", "pki", "transit"]:
+            source.write(f"sys/mounts/{kind}", type=kind, local=kind == "transit")
+        source.write("sys/auth/approle", type="approle")
+        source.write("auth/approle/role/r", token_ttl=60)
+        source.write("pki/root/generate/internal", common_name="Root", key_type="ec")
+        source.write("transit/keys/k")
+        wait_for(lambda: source.http("POST", "/v1/kv-v2/data/a", json={"data": {"a": 1}}, headers={"X-Vault-Token": source.token}).ok)
+    data = tmp_path / "data"
+    assert run_import(source, data, source.shares, "-dry-run").returncode == 0
+    of_engines = ["config/key/_*", "config/issuer/_*", "policy/_k", "*/_salt", "*/metadata/_*", "*/versions/*/_*"]
+    reported = ["core/_local-mounts", "auth/*/_salt", *(f"logical/*/{pattern}" for pattern in of_engines)]
+    for pattern in ["core/_mounts", "core/_audit", "sys/token/_salt", *reported]:
+        [file] = data.glob(pattern)
+        moved = file.rename(tmp_path / "moved")
+        done = run_import(source, data, source.shares, "-dry-run")
+        moved.rename(file)
+        assert done.returncode == (3 if pattern in reported else 1), pattern
+        assert "the directory is" in done.stdout + done.stderr
+
+
 @contextmanager
 def consul(home):
     ports = {"dns": -1, "grpc": -1, "serf_wan": -1, **{name: free_port() for name in ["http", "serf_lan", "server"]}}
@@ -71,3 +94,4 @@ def test_consul_storage_is_imported_as_the_manual_describes(tmp_path):
         assert_filled(imported)
         # `vault operator migrate` takes this record for a folder.
         assert not imported.target.read(ISSUER)["issuer"]
+        assert "operator migrate" in imported.findings("identity/")["oidc/config"]

@@ -194,6 +194,7 @@ impl EncryptedSourceSnapshot {
         let values = Box::new(barrier);
         let mut source = SourceSnapshot::new(version.product, version.number, records, values);
         source.saved_ms = self.saved_ms;
+        source.is_directory = kind == SourceStorageKind::File;
         source.findings = findings;
         source.unreadable_count = unreadable_count;
         Ok(source)

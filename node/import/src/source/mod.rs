@@ -94,6 +94,8 @@ pub struct SourceSnapshot {
     /// The newest version that has run on its data, such as `2.0.1`.
     pub version: String,
     pub(crate) saved_ms: Option<u64>,
+    /// Whether it was read from files, some of which may be missing.
+    pub(crate) is_directory: bool,
     /// The findings from opening it.
     pub(crate) findings: Vec<ImportFinding>,
     /// The number of records that are not in `records`, such as those of namespaces with their own
@@ -119,6 +121,7 @@ impl SourceSnapshot {
             product,
             version,
             saved_ms: None,
+            is_directory: false,
             findings: Vec::new(),
             unreadable_count: 0,
             records,

@@ -95,6 +95,9 @@ pub(super) fn read(
         // Folders without a mount hold records that a mount wrote while it was being removed.
         for table in ["logical/", "auth/"] {
             let prefix = [namespace.folder.as_str(), table].concat();
+            if context.source.is_directory {
+                report_folders_without_mount(context, &prefix, &uuids);
+            }
             mark_unknown_folders(
                 context,
                 &prefix,
@@ -199,4 +202,31 @@ fn add_mount(
         context.source.folder("").mark(&record, status);
     }
     Ok(())
+}
+
+/// In a directory, the file that lists such a folder's mount may be missing or outdated.
+fn report_folders_without_mount(
+    context: &ConversionContext<'_>,
+    prefix: &str,
+    uuids: &HashSet<String>,
+) {
+    let records = context.source.folder(prefix);
+    let mut reported = HashSet::new();
+    for path in records.relative_paths("") {
+        if let Some((uuid, _)) = path.split_once('/')
+            && !uuids.contains(uuid)
+        {
+            records.mark(path, ConversionStatus::Reported);
+            if reported.insert(uuid) {
+                let reason = "no mount owns this folder; unless it is left from a removed mount, \
+                              the directory is incomplete";
+                context.add_finding(
+                    FindingEffect::NotImported,
+                    "sys/",
+                    &format!("{prefix}{uuid}/"),
+                    reason,
+                );
+            }
+        }
+    }
 }

@@ -60,8 +60,12 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     converter.convert_unmoved_v1_secrets()?;
     converter.convert_config()?;
 
-    if !all_imported {
-        let reason = "it may belong to a secret that was not imported";
+    if !all_imported || job.context.source.is_directory {
+        let reason = if all_imported {
+            "no secret refers to this version; check that the directory is complete"
+        } else {
+            "it may belong to a secret that was not imported"
+        };
         job.report_unhandled_records(
             &format!("{folder}versions/"),
             FindingEffect::NotImported,
@@ -147,6 +151,12 @@ impl Kv2Converter<'_, '_, '_> {
         let subject = format!("{name} (version {number})");
         let has_data = job.convert_atomically(&subject, || {
             let Some(stored) = job.consume_record(&path)? else {
+                if job.context.source.is_directory {
+                    return Err(ConversionError::skipped(
+                        "its data is missing, so it is shown as destroyed; check that the \
+                         directory is complete",
+                    ));
+                }
                 let reason = "the source has no data for it, so it is shown as destroyed";
                 job.report_difference(&subject, reason);
                 return Ok(false);
