@@ -86,6 +86,8 @@ pub enum Feature {
     QuotaGrouping,
     /// The lease of a batch token records the token's expiry, and is renewable until then.
     BatchTokenLeases,
+    /// An imported PKI mount keeps the issuing rules and the last CRLs of its source.
+    ImportedPkiRules,
 }
 
 impl Feature {
@@ -116,6 +118,7 @@ impl Feature {
             | Self::PausedRestore
             | Self::OutageExtension
             | Self::ExtendedSyntax
+            | Self::ImportedPkiRules
             | Self::SkippedConversions
             | Self::ManagedKeyCapabilities
             | Self::LoadedSnapshots => 3,
@@ -143,6 +146,7 @@ impl Feature {
             Self::BatchTokenLeases => "renewing the leases of batch tokens",
             Self::StrictPolicies => "strict policies",
             Self::SealKeyUsage => "counting the encryptions of seal keys",
+            Self::ImportedPkiRules => "enforcing the source's issuing rules",
             Self::ExtendedSyntax => "this syntax",
             Self::OutageExtension => "extending TTLs by the outage",
             Self::PausedRestore => "restoring into the paused state",

@@ -143,6 +143,30 @@ async fn it_needs_level_2_the_same_version_a_root_token_and_an_empty_cluster() {
 }
 
 #[tokio::test]
+async fn records_that_the_previous_release_misreads_need_level_3() {
+    let sys = system();
+    let pki = Mount::new("pki/", "pki", "");
+    let ldap = Mount::new("auth/ldap/", "ldap", "");
+    let text = r#"path "a" { capabilities = ["read"], mfa_methods = [] }"#;
+    let filter = |template: &str| json!({ "url": "", "groupfilter": template });
+    for (target, path, value, is_refused) in [
+        (&sys, "policy/p", json!({ "policy": text }), true),
+        (&pki, "imported-from", json!(""), true),
+        (&ldap, "config", filter("(a={{- .UserDN }})"), true),
+        (&ldap, "config", filter("(a={{ .UserDN }})"), false),
+    ] {
+        let lab = empty(1, 2).await;
+        let items = [mount(target), row(target, path, Some(value))];
+        if is_refused {
+            let id = begin(&lab).await;
+            assert_refused(&send(&lab, &id, 0, &items).await, 400, "feature level 3");
+            lab.raise_level(3);
+        }
+        import(&lab, &items).await;
+    }
+}
+
+#[tokio::test]
 async fn an_incomplete_import_serves_only_operators() {
     let lab = empty(3, 2).await;
     let id = begin(&lab).await;

@@ -14,7 +14,7 @@ use strongroom_kit::{Failure, StoredRecord as _, ZeroizingVec, record};
 use super::{
     SYSTEM_FOLDERS,
     item::{AuditDevice, ImportItem, ImportedRow},
-    mounts,
+    levels, mounts,
     progress::{ImportProgress, ImportWriteGuard, PendingDevice},
 };
 use crate::{
@@ -177,13 +177,7 @@ impl ImportLoader<'_> {
                 "{description} is malformed, or is of a kind that cannot be imported"
             )));
         }
-        if is_system
-            && entry.path == Quotas::FOLDER
-            && let Some(value) = &entry.value
-            && let Ok(quotas) = record::decode::<Quotas>(value)
-        {
-            quotas.require_level(self.core.storage().feature_level())?;
-        }
+        levels::require_level(mount, &entry, self.core.storage().feature_level())?;
         let mount_storage = MountStorage::new(self.core.storage(), mount);
         let layer = mount_storage.layer(entry.wrapped && !is_system);
         let change = entry.value.map(|value| (value, layer));

@@ -11,6 +11,7 @@ use strongroom_responses::access::{AclPolicyResponse, LegacyAclPolicyResponse};
 
 use crate::{
     state::{
+        import_state::ImportState,
         password_policy::PasswordPolicy,
         policy::{StoredPolicy, clean_name},
     },
@@ -93,9 +94,14 @@ async fn write_policy(
         )));
     }
 
+    let slashes = cx.request.fields.get("allow_slashes_in_identity_templates");
+    let allows_slashes = match slashes {
+        None | Some(serde_json::Value::Null) => keeps_slashes(cx.store, &name).await?,
+        Some(_) => params.allow_slashes_in_identity_templates,
+    };
     let policy = StoredPolicy {
         policy: decode_policy(params.policy)?,
-        allow_slashes_in_identity_templates: params.allow_slashes_in_identity_templates,
+        allow_slashes_in_identity_templates: allows_slashes,
         disabled_reason: String::new(),
     };
     if policy.policy.is_empty() {
@@ -121,6 +127,17 @@ async fn write_policy(
         return Ok(Response::default());
     }
     Ok(Response::default().with_warning(format!("policy name was converted to {name}")))
+}
+
+/// Whether a write without `allow_slashes_in_identity_templates` keeps it set. Vault always allows
+/// slashes, so after an import from it, clients rewrite policies without knowing the field.
+async fn keeps_slashes(store: &Transaction<'_>, name: &str) -> Result<bool, Failure> {
+    let import = store.get::<ImportState>("").await?;
+    if import.is_none_or(|import| import.product != "Vault") {
+        return Ok(false);
+    }
+    let stored = store.get::<StoredPolicy>(name).await?;
+    Ok(stored.is_some_and(|stored| stored.allow_slashes_in_identity_templates))
 }
 
 /// Until the upgrade from version 0.1.0 is finalized, rejects the wrapping TTLs that 0.1.0 cannot

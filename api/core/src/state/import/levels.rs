@@ -1,0 +1,56 @@
+//! Refuses the imported entries that a node of an older version would misread or ignore. The
+//! importer converts without a cluster, and so at the highest feature level.
+
+use serde::Deserialize;
+use strongroom_kit::{Failure, Feature, StoredRecord as _, feature, record};
+
+use super::item::ImportedRow;
+use crate::state::{mounts::Mount, policy::StoredPolicy, quotas::Quotas};
+
+/// The templates in the stored configuration of an LDAP auth method.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct LdapFilterTemplates {
+    userfilter: String,
+    groupfilter: String,
+}
+
+pub(super) fn require_level(mount: &Mount, entry: &ImportedRow, level: u32) -> Result<(), Failure> {
+    let Some(value) = &entry.value else {
+        return Ok(());
+    };
+    if level >= feature::MAX_LEVEL {
+        return Ok(());
+    }
+    let path = entry.path.as_str();
+    let require = |needed: Feature, subject: &str, is_used: bool| {
+        needed.require_for(&format!("{}{subject}", mount.path), is_used, level)
+    };
+    match (mount.kind.as_str(), path) {
+        ("system" | "token", Quotas::FOLDER) => {
+            record::decode::<Quotas>(value).map_or(Ok(()), |quotas| quotas.require_level(level))
+        }
+        ("system", _) if path.starts_with("policy/") => {
+            let stored = record::decode::<StoredPolicy>(value).ok();
+            let policy = stored.and_then(|stored| stored.parse(path).ok());
+            let is_used = policy.is_some_and(|policy| policy.has_empty_restriction());
+            require(Feature::ExtendedSyntax, path, is_used)
+        }
+        ("ldap", "config") => {
+            let filters: LdapFilterTemplates = serde_json::from_slice(value).unwrap_or_default();
+            let is_plain =
+                has_only_fields(&filters.userfilter) && has_only_fields(&filters.groupfilter);
+            require(Feature::ExtendedSyntax, path, !is_plain)
+        }
+        ("pki", _) => require(Feature::ImportedPkiRules, "", path.starts_with("imported-")),
+        _ => Ok(()),
+    }
+}
+
+/// Whether every action of `template` has the form `{{.Name}}`, the only one that 0.2.0 reads.
+fn has_only_fields(template: &str) -> bool {
+    template.split("{{").skip(1).all(|part| {
+        let action = part.split_once("}}").map(|(action, _)| action.trim());
+        matches!(action, Some(".UserAttr" | ".UserDN" | ".Username"))
+    })
+}
