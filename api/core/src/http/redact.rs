@@ -7,6 +7,7 @@
 //! - A token that this node cannot verify promptly counts as invalid.
 
 use std::{
+    collections::BTreeSet,
     net::{IpAddr, SocketAddr},
     sync::Arc,
     time::Duration,
@@ -21,6 +22,7 @@ use super::{
     json_limits::skip_string, limits::SlotLifetime, timeouts::leader_wait_deadline,
 };
 use crate::{
+    dispatch::secondary::is_operation_token,
     message::{
         error::{ApiError, HttpErrorMapping as _, Recipient, is_unauthenticated},
         response::HttpResponse,
@@ -75,8 +77,14 @@ impl HttpServer {
                 .map_err(|error| ApiError::Internal(error.to_string()))?
                 .to_bytes();
         }
-        if is_public_metrics && options.redact_cluster_name {
-            response.body = redact_cluster_labels(&String::from_utf8_lossy(&response.body)).into();
+        for (label, is_withheld) in [
+            ("cluster", options.redact_cluster_name),
+            ("listener", options.redact_addresses),
+        ] {
+            if is_public_metrics && is_withheld {
+                response.body =
+                    redact_label(&String::from_utf8_lossy(&response.body), label).into();
+            }
         }
         if let Ok(mut document) = serde_json::from_slice::<Value>(&response.body) {
             options.redact_field("", &mut document);
@@ -111,6 +119,9 @@ impl HttpServer {
         let (Some(token), Some(core)) = (token, self.node.core()) else {
             return false;
         };
+        if is_operation_token(&*self.node, token) {
+            return true;
+        }
         let limits = &self.settings.limits;
         let Ok(slot) = limits.acquire_unauthenticated(client, SlotLifetime::Brief) else {
             return false;
@@ -207,19 +218,30 @@ fn is_version(word: &str) -> bool {
     numbers.clone().count() == 3 && numbers.all(|number| number.parse::<u32>().is_ok())
 }
 
-/// Replaces the values of the label `cluster`, in JSON or Prometheus format.
-fn redact_cluster_labels(metrics: &str) -> String {
+/// Replaces the values of `label`, in JSON or Prometheus format. Values after the first are
+/// numbered in sorted order, because Prometheus rejects series whose labels are equal.
+fn redact_label(metrics: &str, label: &str) -> String {
     let opening = if metrics.starts_with('{') {
-        r#""cluster":""#
+        format!(r#""{label}":""#)
     } else {
-        r#"cluster=""#
+        format!(r#"{label}=""#)
     };
-    let mut redacted = String::with_capacity(metrics.len());
+    let mut pieces = Vec::new();
     let mut rest = metrics;
-    while let Some((before, value)) = rest.split_once(opening) {
-        redacted.extend([before, opening, REDACTED, "\""]);
-        let end = value.len() - skip_string(value.as_bytes()).len();
-        rest = value.get(end..).unwrap_or_default();
+    while let Some((before, after)) = rest.split_once(&opening) {
+        let end = after.len() - skip_string(after.as_bytes()).len();
+        pieces.push((before, after.get(..end).unwrap_or_default()));
+        rest = after.get(end..).unwrap_or_default();
+    }
+
+    let values: BTreeSet<_> = pieces.iter().map(|(_, value)| *value).collect();
+    let mut redacted = String::with_capacity(metrics.len());
+    for (before, value) in pieces {
+        let suffix = match values.iter().position(|other| *other == value) {
+            Some(0) | None => String::new(),
+            Some(rank) => format!("-{}", rank + 1),
+        };
+        redacted.extend([before, opening.as_str(), REDACTED, suffix.as_str(), "\""]);
     }
     redacted + rest
 }
@@ -254,10 +276,17 @@ mod tests {
     }
 
     #[test]
+    fn redacted_series_stay_distinct() {
+        let metrics = r#"a{listener="Y"} a{listener="X"} b{listener="Y"}"#;
+        let want = metrics.replace('X', "redacted").replace('Y', "redacted-2");
+        assert_eq!(redact_label(metrics, "listener"), want);
+    }
+
+    #[test]
     fn the_cluster_label_is_redacted_in_both_formats() {
         for form in [r#"a{cluster="X",b="c"} 1"#, r#"{"Labels":{"cluster":"X"}}"#] {
             let metrics = form.repeat(2);
-            let redacted = redact_cluster_labels(&metrics.replace('X', r#"é\"b"#));
+            let redacted = redact_label(&metrics.replace('X', r#"é\"b"#), "cluster");
             assert_eq!(redacted, metrics.replace('X', REDACTED));
         }
     }
