@@ -16,9 +16,14 @@ pub(super) fn version_of(suite: SupportedCipherSuite) -> TlsVersion {
     }
 }
 
+/// rustls begins the names of TLS 1.3 suites with `TLS13_`.
+fn standard_name(suite: &str) -> String {
+    suite.to_ascii_uppercase().replace("TLS13_", "TLS_")
+}
+
 /// Returns `None` if this build does not support the suite.
 pub(super) fn find_cipher_suite(name: &str) -> Option<SupportedCipherSuite> {
-    let mut name = name.to_ascii_uppercase();
+    let mut name = standard_name(name);
     // Go's older names of the ChaCha20 suites omit the hash.
     if name.ends_with("_POLY1305") {
         name.push_str("_SHA256");
@@ -26,7 +31,7 @@ pub(super) fn find_cipher_suite(name: &str) -> Option<SupportedCipherSuite> {
     let mut suites = aws_lc_rs::DEFAULT_CIPHER_SUITES.iter().copied();
     suites.find(|suite| {
         let rustls_name = suite.suite().as_str();
-        rustls_name.is_some_and(|rustls_name| rustls_name.replace("TLS13_", "TLS_") == name)
+        rustls_name.is_some_and(|rustls_name| standard_name(rustls_name) == name)
     })
 }
 
@@ -34,7 +39,7 @@ pub(super) fn find_cipher_suite(name: &str) -> Option<SupportedCipherSuite> {
 /// TLS 1.2, so a list that names no suite of TLS 1.3 leaves that version unrestricted.
 pub(super) fn select_cipher_suites(names: &[&str]) -> Vec<SupportedCipherSuite> {
     let restricts_tls13 = names.iter().any(|name| {
-        let name = name.to_ascii_uppercase();
+        let name = standard_name(name);
         name.starts_with("TLS_AES_") || name.starts_with("TLS_CHACHA20_")
     });
     let defaults = aws_lc_rs::DEFAULT_CIPHER_SUITES.iter().copied();

@@ -68,7 +68,8 @@ fn take_response_headers(
     report: &mut ConfigReport,
 ) -> CustomResponseHeaders {
     let mut headers = CustomResponseHeaders::default();
-    let blocks = section.take_blocks(CUSTOM_RESPONSE_HEADERS.key, report);
+    let blocks = report
+        .with_errors_as_warnings(|report| section.take_blocks(CUSTOM_RESPONSE_HEADERS.key, report));
     let mut skip = |entry: &ConfigEntry, reason: &str| {
         let message = format!(
             "{}: custom_response_headers: {:?} has no effect: {reason}",

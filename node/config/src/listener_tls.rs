@@ -106,8 +106,9 @@ pub(super) fn take_tls(
         .map_or(TLS_MAX_VERSION.default, |max| max.value);
     let min_version = min.map_or(TLS_MIN_VERSION.default, |min| min.value);
     let algorithms = take_algorithms(section, min_version..=max_version, report);
-    let prefers_server_cipher_suites =
-        section.take_bool_or_default(TLS_PREFER_SERVER_CIPHER_SUITES, report);
+    let prefers_server_cipher_suites = report.with_errors_as_warnings(|report| {
+        section.take_bool_or_default(TLS_PREFER_SERVER_CIPHER_SUITES, report)
+    });
     let auto_reload_interval = take_auto_reload_interval(section, report);
     if disabled {
         return (report.errors.len() == initial_error_count).then_some(None);

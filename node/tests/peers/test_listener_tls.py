@@ -178,7 +178,7 @@ def test_failed_handshakes_are_explained(tmp_path, issuers):
 
 def test_only_the_listed_algorithms_are_negotiated(tmp_path, issuers):
     tls = issuers[1]
-    suites = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,TLS_AES_128_GCM_SHA256"
+    suites = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,TLS13_AES_128_GCM_SHA256"
     with Node(tmp_path, tls, tls_cipher_suites=suites, tls_prefer_server_cipher_suites=True, tls_key_exchange_preferences=["CurveP256"]).serving() as node:
         assert node.connect(client(tls, version=TLS12)).cipher()[0] == "ECDHE-ECDSA-AES128-GCM-SHA256"
         assert node.connect(client(tls)).cipher()[0] == "TLS_AES_128_GCM_SHA256"
@@ -199,6 +199,7 @@ def test_only_the_listed_algorithms_are_negotiated(tmp_path, issuers):
         ({"tls_key_exchange_preferences": "MLKEM1024"}, True, "Success"),
         ({"tls_key_exchange_preferences": "X25519MLKEM768", "tls_max_version": "tls12"}, False, "has no supported group"),
         ({"tls_auto_reload_interval": "5s"}, True, "has no effect without tls_auto_reload"),
+        ({"tls_prefer_server_cipher_suites": "yes", "custom_response_headers": ""}, True, "ignored: "),
         ({"chroot_namespace": "a/../b"}, False, "chroot_namespace must be"),
         ({"custom_response_headers": {"default": {"X-Vault-Token": ["a"]}}}, True, "only the server can set"),
     ],
