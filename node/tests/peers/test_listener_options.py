@@ -6,7 +6,7 @@ from contextlib import closing
 from http.client import HTTPConnection
 
 import pytest
-from servers import Refused, Server, free_port, wait_for
+from servers import Refused, Server, Vault, free_port, listens, wait_for
 
 SEAL = {"static": {"current_key_id": "1", "current_key": "ab" * 32}}
 OPTIONS = """
@@ -26,7 +26,7 @@ OPTIONS = """
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    """The leader, and the addresses of a follower's listeners with OPTIONS."""
+    """The leader, a follower, and the addresses of its listeners with OPTIONS."""
     home, port = tmp_path_factory.mktemp("f"), free_port()
     listeners = f'listener "tcp" {{\naddress = "127.0.0.1:{port}"{OPTIONS}}}\nlistener "unix" {{\naddress = "{home}/s"{OPTIONS}}}'
     with Server(tmp_path_factory.mktemp("leader"), seal=SEAL).started(graceful=False) as leader:
@@ -35,12 +35,12 @@ def cluster(tmp_path_factory):
         raft = {"retry_join": [{"leader_api_addr": leader.url}], "retry_join_as_non_voter": True}
         with Server(home, raft=raft, hcl=listeners, seal=SEAL).started(graceful=False) as follower:
             wait_for(lambda: follower.http("GET", "/v1/sys/health?standbyok=true").ok)
-            yield leader, {socket.AF_INET: ("127.0.0.1", port), socket.AF_UNIX: f"{home}/s"}
+            yield leader, follower, {socket.AF_INET: ("127.0.0.1", port), socket.AF_UNIX: f"{home}/s"}
 
 
 @pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_UNIX])
 def test_options_through_a_follower(cluster, family):
-    leader, addresses = cluster
+    leader, _, addresses = cluster
 
     def call(method, path, body=None, token=leader.token):
         with closing(HTTPConnection("localhost")) as connection:
@@ -65,6 +65,31 @@ def test_options_through_a_follower(cluster, family):
         status, _, body = call("GET", path, token=None)
         assert status == 200 and not body.get(field)
         assert leader.http("GET", f"/v1/{path}").json()[field]
+
+
+def test_no_redirect_can_lead_into_a_confined_listener(cluster):
+    leader, follower, _ = cluster
+    headers = {"X-Vault-Token": leader.token, "X-Vault-No-Request-Forwarding": "true"}
+    assert follower.http("POST", "/v1/cubbyhole/a", json={"v": "1"}, headers=headers, allow_redirects=False).status_code == 204
+
+
+def test_a_client_at_the_cluster_port_is_logged(cluster):
+    leader, *_ = cluster
+    with socket.create_connection(("127.0.0.1", leader.port + 1), 60) as stream:
+        stream.sendall(b"GET /v1/sys/health HTTP/1.1\r\n\r\n")
+        wait_for(lambda: "a handshake on the cluster port failed" in leader.log.read_text())
+
+
+def test_diagnose_does_not_guess_the_seal_health_behind_a_confined_listener(tmp_path):
+    port = free_port()
+    second = f'listener "tcp" {{\naddress = "127.0.0.1:{port}"\ntls_disable = true\n}}'
+    with Server(tmp_path, listener={"chroot_namespace": "team"}, hcl=second, seal=SEAL).started(graceful=False) as node:
+        wait_for(lambda: listens(port))
+        Vault(f"http://127.0.0.1:{port}").init()
+        wait_for(lambda: node.http("GET", "/v1/sys/health").ok)
+        _, *words = node.command("operator", "diagnose")
+        assert "[ success ] Seal" in node.cli(*words).stdout
+        assert "does not report the health of its seals" in node.cli(*words[:-1]).stdout
 
 
 def test_a_listener_for_metrics_only(tmp_path):

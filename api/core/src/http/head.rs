@@ -159,7 +159,10 @@ impl HttpServer {
         if let Some(chroot) = &options.chroot_namespace {
             chroot.confine(headers)?;
         }
-        if options.chroot_namespace.is_some() || options.redact_addresses {
+        if options.chroot_namespace.is_some()
+            || options.redact_addresses
+            || self.node_options.has_confined_listener
+        {
             // A redirect reveals the leader's address, whose listener may serve another namespace.
             headers.remove(NO_FORWARDING);
         }

@@ -38,6 +38,8 @@ pub struct NodeApiOptions {
     pub log_requests_level: Option<tracing::Level>,
     /// As a follower, forward requests to the leader instead of executing them.
     pub disable_standby_reads: bool,
+    /// Some listener of this node has `chroot_namespace`, so the leader's `api_addr` may too.
+    pub has_confined_listener: bool,
 }
 
 impl NodeApiOptions {
