@@ -1,8 +1,9 @@
 //! Parses `cluster_cipher_suites`.
 
-use rustls::{SupportedCipherSuite, crypto::aws_lc_rs::DEFAULT_CIPHER_SUITES};
+use rustls::SupportedCipherSuite;
 
 use super::{
+    listener_algorithms::find_cipher_suite,
     report::ConfigReport,
     section::ConfigSection,
     setting::{Setting, settings},
@@ -25,11 +26,8 @@ pub(super) fn take_cipher_suites(
     let mut suites = Vec::new();
     let mut unknown = Vec::new();
     for name in top.take_list(CLUSTER_CIPHER_SUITES, report) {
-        let rustls_name = name.value.replacen("TLS_", "TLS13_", 1);
-        let is_named =
-            |suite: &&SupportedCipherSuite| suite.suite().as_str() == Some(rustls_name.as_str());
-        if let Some(suite) = DEFAULT_CIPHER_SUITES.iter().find(is_named) {
-            suites.push(*suite);
+        if let Some(suite @ SupportedCipherSuite::Tls13(_)) = find_cipher_suite(&name.value) {
+            suites.push(suite);
         } else if name.value == "tls12" || name.value.contains("_WITH_") {
             let message = "TLS 1.2 suites have no effect: the cluster port uses only TLS 1.3";
             report.add_warning(&name.origin, format!("{key}: {message}"));

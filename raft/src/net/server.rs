@@ -21,6 +21,7 @@
 use std::{
     collections::{HashMap, VecDeque},
     io,
+    net::IpAddr,
     pin::Pin,
     sync::Arc,
     time::Duration,
@@ -124,6 +125,8 @@ pub(crate) struct ClusterPortServer<H> {
     pub(crate) snapshot_receiver: SnapshotReceiver,
     /// The last logged rejection of each node, by Raft ID.
     pub(crate) logged_rejections: Mutex<HashMap<u64, LoggedRejection>>,
+    /// When a failed TLS handshake was last logged.
+    pub(crate) tls_failure_logged_at: Mutex<Option<Instant>>,
 }
 
 /// A rejection that is not logged again for an hour.
@@ -162,7 +165,8 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
                     let permit = handshakes.acquire(from.ip());
                     self.tasks.spawn_connection(async move {
                         if let Err(error) =
-                            Box::pin(server.handle_connection(tcp, permit, &connections)).await
+                            Box::pin(server.handle_connection(tcp, from.ip(), permit, &connections))
+                                .await
                         {
                             let error = error_chain(&error);
                             tracing::debug!(%error, "a connection on the cluster port closed");
@@ -180,6 +184,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
     async fn handle_connection(
         &self,
         tcp: TcpStream,
+        client: IpAddr,
         permit: HandshakePermit,
         connections: &Semaphore,
     ) -> io::Result<()> {
@@ -192,6 +197,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
                 guest::accept(tcp, &self.tls, &self.guest_protocol),
             )
             .await?
+            .inspect_err(|error| self.log_tls_failure(client, error))
         };
         let Some(tls) = permit.run(handshake).await? else {
             return Ok(());
@@ -374,6 +380,23 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
     /// can know that.
     fn is_known_removed(&self, from: u64) -> bool {
         !self.directory.contains(from) && self.cluster.is_leading_with_quorum()
+    }
+
+    /// Logs at a bounded rate. A disconnect, as by a TCP health check, is not a failure.
+    fn log_tls_failure(&self, client: IpAddr, error: &io::Error) {
+        const PAUSE: Duration = Duration::from_secs(10);
+        if !error
+            .get_ref()
+            .is_some_and(|cause| cause.is::<rustls::Error>())
+        {
+            return;
+        }
+        let now = Instant::now();
+        let mut logged_at = self.tls_failure_logged_at.lock();
+        if logged_at.is_none_or(|logged_at| now.duration_since(logged_at) >= PAUSE) {
+            *logged_at = Some(now);
+            tracing::info!(%client, "a handshake on the cluster port failed: {error}");
+        }
     }
 
     /// Logs a rejection at most once an hour for each node and reason, since a removed node keeps

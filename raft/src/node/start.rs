@@ -355,6 +355,7 @@ fn spawn_cluster_port(
         current_connections: Mutex::default(),
         snapshot_receiver,
         logged_rejections: Mutex::default(),
+        tls_failure_logged_at: Mutex::default(),
     };
     server.spawn(transport.listeners);
 }

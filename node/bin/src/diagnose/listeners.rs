@@ -37,12 +37,20 @@ fn api_listeners(
 /// locked the data directory.
 pub(super) async fn find_server(config: &ServerConfig, holds_data_lock: bool) -> LocalServerState {
     let mut is_port_in_use = false;
-    for (address, tls) in api_listeners(config) {
+    let mut listeners: Vec<_> = config.listeners.iter().collect();
+    // A confined listener does not report the health of the seals.
+    listeners.sort_by_key(|listener| listener.api_options.chroot_namespace.is_some());
+    for listener in listeners {
+        let address = listener.address;
         if !is_in_use(address).await {
             continue;
         }
         is_port_in_use = true;
-        let scheme = if tls.is_some() { "https" } else { "http" };
+        let scheme = if listener.tls.is_some() {
+            "https"
+        } else {
+            "http"
+        };
         let url = format!("{scheme}://{}", connect_address(address));
         let status = read_unauthenticated(&url, "sys/seal-status").await;
         if status.is_some_and(|status| status.get("sealed").is_some()) {

@@ -90,6 +90,12 @@ async fn check_running_server(url: &str) -> SealCheckOutcome {
             "is unsealed, and reports an unhealthy seal",
             backends,
         )
+    } else if backends.is_null() {
+        (
+            CheckStatus::Warn,
+            "does not report the health of its seals",
+            &status,
+        )
     } else if has_flag(&status, "sealed", false) {
         (
             CheckStatus::Ok,

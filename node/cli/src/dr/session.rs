@@ -162,7 +162,8 @@ impl SwitchoverSession<'_, '_> {
     }
 
     fn statuses(&mut self) -> Result<(DrStatus, DrStatus), CliError> {
-        let old = retry(ELECTION_TIMEOUT, || self.old.status());
+        let caller = Some(self.caller.as_str());
+        let old = retry(ELECTION_TIMEOUT, || self.old.status_for(caller));
         let new = retry(ELECTION_TIMEOUT, || self.new.status());
         let serving = match (&old, &new) {
             (Ok(status), _) if serves_clients(status) => {
@@ -484,7 +485,7 @@ impl SwitchoverSession<'_, '_> {
     fn roll_back(&mut self, operator: &str) -> Result<(), SiteError> {
         self.print_line(&format!("Promoting {} again.", self.old.address));
         // A promotion without `primary_cluster_addr` would clear that setting.
-        let body = match retry(ELECTION_TIMEOUT, || self.old.status()) {
+        let body = match retry(ELECTION_TIMEOUT, || self.old.status_for(Some(operator))) {
             Ok(status) if !status.primary_cluster_addr.is_empty() => {
                 json!({ "primary_cluster_addr": status.primary_cluster_addr })
             }

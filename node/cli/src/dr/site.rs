@@ -189,7 +189,12 @@ impl SiteClient {
     }
 
     pub(super) fn status(&mut self) -> Result<DrStatus, SiteError> {
-        let response = self.get(None, STATUS).map_err(|mut error| {
+        self.status_for(None)
+    }
+
+    /// Without a token, a listener with `redact_addresses` returns empty addresses.
+    pub(super) fn status_for(&mut self, token: Option<&str>) -> Result<DrStatus, SiteError> {
+        let response = self.get(token, STATUS).map_err(|mut error| {
             if error.outcome == FailureEffect::Rejected(StatusCode::NOT_FOUND) {
                 error.text = format!("{}; {STATUS_DISABLED_HINT}", error.text);
             }

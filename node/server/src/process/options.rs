@@ -49,6 +49,9 @@ pub(crate) fn node_api_options(config: &ServerConfig) -> NodeApiOptions {
         LogLevel::Error => tracing::Level::ERROR,
     });
     options.disable_standby_reads = requests.disable_standby_reads;
+    options.has_confined_listener = config
+        .all_listeners()
+        .any(|listener| listener.api_options.chroot_namespace.is_some());
     options
 }
 
