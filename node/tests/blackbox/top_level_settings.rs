@@ -2,7 +2,7 @@
 
 use std::{fs, path::PathBuf, time::Duration};
 
-use serde_json::json;
+use serde_json::{Value, json};
 use strongroom_jepsen_tests::{
     Cluster, Options,
     cluster::{read, write},
@@ -96,6 +96,38 @@ fn a_declared_audit_device_is_changed_only_by_the_configuration() {
     let _ = cluster
         .strongroom(1, &["audit", "verify", second.to_str().unwrap()])
         .ok();
+}
+
+#[test]
+fn a_request_is_recorded_although_the_leader_has_no_device() {
+    let mut cluster = prepare(2);
+    let file = declare(&mut cluster, 2, "follower.audit");
+    cluster.bring_up();
+    // Node 1 leads unless there was an election. The same records are required in both cases.
+    let mount = json!({"type": "kv", "description": "hunter2"});
+    for status in [204, 400] {
+        let _ = cluster
+            .client(2)
+            .put("sys/mounts/own", &mount)
+            .expect(status);
+    }
+
+    let log = fs::read_to_string(file).unwrap();
+    assert!(!log.contains("hunter2"), "{log}");
+    let records: Vec<Value> = log
+        .lines()
+        .filter(|line| line.contains("sys/mounts/own"))
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect();
+    let [first, _, _, .., last] = records.as_slice() else {
+        panic!("records are missing: {log}");
+    };
+    assert_eq!(first["type"], "request");
+    assert_eq!(first["auth"]["policies"], json!(["root"]));
+    assert!(
+        last["error"].to_string().contains("already in use"),
+        "{last}"
+    );
 }
 
 #[test]

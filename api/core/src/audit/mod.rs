@@ -301,6 +301,7 @@ struct ActiveAuditDevices {
     version: u64,
     /// Increases whenever the devices are rebuilt.
     generation: u64,
+    has_declared: bool,
     all: Vec<Arc<ActiveAuditDevice>>,
     headers: BTreeMap<String, AuditedHeader>,
 }
@@ -337,6 +338,11 @@ impl AuditBroker {
     #[must_use]
     pub fn is_enabled(&self) -> bool {
         !self.devices.load().all.is_empty()
+    }
+
+    /// Whether this node's configuration has devices, which other nodes may lack.
+    pub(crate) fn has_declared_devices(&self) -> bool {
+        self.devices.load().has_declared
     }
 
     /// Whether all devices without a filter are failing; or all devices, if each has a filter.
@@ -486,6 +492,7 @@ impl AuditBroker {
         self.devices.store(Arc::new(ActiveAuditDevices {
             version: sources.stored_version,
             generation: current.generation + 1,
+            has_declared: !declared.is_empty(),
             all: running.collect(),
             headers: sources.stored.headers.clone(),
         }));

@@ -59,18 +59,7 @@ pub(super) async fn log_request<'a>(
     let is_system_endpoint = routed
         .target
         .is_some_and(|target| matches!(target.table, MountEndpoints::System(_)));
-    let trail = match authorized.caller {
-        None if routed.request.wants_help
-            || (is_system_endpoint && !routed.request.operation.is_write()) =>
-        {
-            AuditTrail::unauthenticated(routed.core, subject)
-        }
-        None if is_system_endpoint => {
-            AuditTrail::new(routed.core.audit(), subject).map(AuditTrail::abbreviated)
-        }
-        None | Some(_) => AuditTrail::new(routed.core.audit(), subject),
-    };
-    let trail = trail.map(Box::new);
+    let trail = AuditTrail::for_execution(routed.core, subject, is_system_endpoint).map(Box::new);
 
     let mut queued = None;
     match &trail {

@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 use strongroom_kit::{
     Envelope, RequestFields, Response, Secret, ZeroizingVec,
+    cpu_pool::offload_if_heavy,
     response::{object_to_json_bytes, to_json_bytes, value_to_json_bytes},
     time::UnixMillis,
 };
@@ -30,6 +31,10 @@ const MAX_UNAUTHENTICATED_BYTES: usize = 1024;
 /// Marks the record of a replayed response.
 const REPLAYED_WARNING: &str =
     "replayed: this response was first returned to an earlier request with the same ID";
+/// Marks the record of a response that the leader has produced.
+const FORWARDED_WARNING: &str = "forwarded: the leader executed this request";
+/// A body above this size is too slow to parse on a thread that serves other requests.
+const LARGE_BODY_BYTES: usize = 32 << 10;
 
 /// The request that the records describe.
 #[derive(Clone, Copy)]
@@ -64,7 +69,7 @@ pub(super) struct AuditTrail<'a> {
 /// The parts of the request record that the response record reuses.
 struct LoggedRequest {
     formatted: CachedRequestRecords,
-    /// Whether the request was allowed; `None` if it was refused without a valid token.
+    /// Whether the request was allowed; `None` if this node evaluated no policy.
     allowed: Option<bool>,
 }
 
@@ -117,6 +122,22 @@ impl<'a> AuditTrail<'a> {
             suppressed_count: None,
             is_abbreviated: false,
         })
+    }
+
+    /// The trail of a request that is about to be executed.
+    pub(super) fn for_execution(
+        core: &'a Core,
+        subject: AuditSubject<'a>,
+        is_system_endpoint: bool,
+    ) -> Option<Self> {
+        let request = subject.request;
+        match subject.caller {
+            None if request.wants_help || (is_system_endpoint && !request.operation.is_write()) => {
+                Self::unauthenticated(core, subject)
+            }
+            None if is_system_endpoint => Self::new(core.audit(), subject).map(Self::abbreviated),
+            None | Some(_) => Self::new(core.audit(), subject),
+        }
     }
 
     /// The trail of a request that has no valid token and changes nothing. Any client can send
@@ -225,15 +246,30 @@ impl<'a> AuditTrail<'a> {
 
     /// Only queues the request record. It must be awaited before the response is sent.
     pub(super) async fn queue_request(&self, refusal: Option<&ApiError>) -> QueuedAuditRecord {
+        let is_denied = refusal.is_some_and(|error| error.status() == StatusCode::FORBIDDEN);
+        // Without a token, no policy was evaluated.
+        let allowed = (refusal.is_none() || self.subject.caller.is_some()).then_some(!is_denied);
+        self.queue_decision(allowed, refusal).await
+    }
+
+    /// Writes the record of a request that the leader has yet to allow.
+    pub(super) async fn log_forwarded_request(&self) -> Result<(), ApiError> {
+        let queued = self.queue_decision(None, None).await;
+        Ok(self.audit.wait_until_written(queued).await?)
+    }
+
+    async fn queue_decision(
+        &self,
+        allowed: Option<bool>,
+        refusal: Option<&ApiError>,
+    ) -> QueuedAuditRecord {
         let mut error = refusal.map_or_else(String::new, |error| self.error_text(error));
         if let Some(count @ 1..) = self.suppressed_count {
             error +=
                 &format!(" ({count} earlier requests without a valid token were not recorded)");
         }
-        let is_denied = refusal.is_some_and(|error| error.status() == StatusCode::FORBIDDEN);
         let record = AuditRecord {
-            // Without a token, no policy was evaluated.
-            allowed: (refusal.is_none() || self.subject.caller.is_some()).then_some(!is_denied),
+            allowed,
             error: &error,
             ..self.base_record()
         };
@@ -246,7 +282,7 @@ impl<'a> AuditTrail<'a> {
         queued
     }
 
-    fn error_text(&self, error: &ApiError) -> String {
+    fn error_text(&self, error: &impl ToString) -> String {
         let text = error.to_string();
         if self.is_abbreviated {
             truncate_unauthenticated(&text).to_owned()
@@ -321,7 +357,19 @@ impl<'a> AuditTrail<'a> {
 
     /// Writes the response record of a replay.
     pub(super) async fn log_replayed(&self, body: &[u8]) -> Result<(), ApiError> {
-        let body = replay::parse_body_fields(body);
+        self.log_rendered(body, REPLAYED_WARNING).await
+    }
+
+    /// Writes the record of the leader's response.
+    pub(super) async fn log_forwarded_response(&self, body: &[u8]) -> Result<(), ApiError> {
+        self.log_rendered(body, FORWARDED_WARNING).await
+    }
+
+    /// Writes the record of a response of which only the HTTP body is known.
+    async fn log_rendered(&self, body: &[u8], warning: &str) -> Result<(), ApiError> {
+        let body = offload_if_heavy(body.len() > LARGE_BODY_BYTES, || {
+            replay::parse_body_fields(body)
+        });
         let data = match body.get("data") {
             Some(Value::Null) => None,
             Some(data) => Some(value_to_json_bytes(data)?),
@@ -351,8 +399,8 @@ impl<'a> AuditTrail<'a> {
                 creation_path: field("wrap_info", "creation_path").unwrap_or_default(),
                 ..AuditWrapInfo::default()
             }),
-            warnings: &[REPLAYED_WARNING.to_owned()],
-            error: error.unwrap_or_default(),
+            warnings: &[warning.to_owned()],
+            error: &self.error_text(&error.unwrap_or_default()),
         })
         .await
     }

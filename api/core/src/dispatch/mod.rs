@@ -45,6 +45,7 @@ mod conditional;
 mod context;
 pub(crate) mod failover;
 mod fence;
+mod forwarded_audit;
 mod handle;
 mod import;
 mod loaded_snapshot;
@@ -74,6 +75,7 @@ use self::{
 };
 pub(crate) use self::{
     context::serve_node_local,
+    forwarded_audit::audit_forwarding,
     loaded_snapshot::unsupported_error as snapshot_unsupported_error,
     namespace_boundary::root_only_error,
     outcome::{FinalResponse, Replay},

@@ -126,7 +126,7 @@ pub(crate) async fn enforce_rate_limit(
 
 /// The current mount table, or the cached one if reading it needs a newer keyring that this node's
 /// HSM cannot decrypt: another node will then execute the request.
-async fn current_mounts(core: &Core) -> Result<Arc<MountTable>, ApiError> {
+pub(super) async fn current_mounts(core: &Core) -> Result<Arc<MountTable>, ApiError> {
     let current = core.mount_table().await;
     match current.map_err(ApiError::from) {
         Err(error) if hsm_outage::take_retryable_failure(&error) => Ok(core.mounts().cached()),

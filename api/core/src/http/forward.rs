@@ -7,7 +7,7 @@ use http::{HeaderValue, Request, Response, header};
 
 use super::{HttpServer, certificate, request, timeouts::leader_wait_deadline};
 use crate::{
-    dispatch::ApiRequest,
+    dispatch::{ApiRequest, audit_forwarding},
     message::{
         client::CLIENT_ADDR_HEADER,
         error::{ApiError, is_retryable_status},
@@ -15,6 +15,7 @@ use crate::{
         response::HttpResponse,
     },
     ports::{ForwardError, NodeRole, RequestId},
+    state::core::Core,
 };
 
 impl HttpServer {
@@ -22,9 +23,10 @@ impl HttpServer {
     ///
     /// # Errors
     /// `OutcomeUnknown` if the request may have written something there. Any other error means that
-    /// there is no usable response, or that this node leads.
+    /// there is no usable response, that this node leads, or that its audit devices have failed.
     pub(super) async fn read_at_leader(
         &self,
+        core: &Core,
         request: &ApiRequest,
         body: &Bytes,
     ) -> Result<HttpResponse, ApiError> {
@@ -36,6 +38,7 @@ impl HttpServer {
         let encode_id = RequestId::to_forwarded;
         let response = self
             .forward(
+                core,
                 request,
                 body,
                 encode_id,
@@ -54,6 +57,7 @@ impl HttpServer {
     /// `NoLeader`, nothing was written.
     pub(super) async fn forward(
         &self,
+        core: &Core,
         request: &ApiRequest,
         body: &Bytes,
         encode_id: fn(&RequestId) -> String,
@@ -75,7 +79,8 @@ impl HttpServer {
         *forwarded.method_mut() = request.shared.method.clone();
         *forwarded.uri_mut() = request.shared.uri.clone();
         *forwarded.headers_mut() = headers;
-        from_leader_response(self.node.forward(forwarded, deadline).await)
+        let send = async { from_leader_response(self.node.forward(forwarded, deadline).await) };
+        audit_forwarding(core, request, self.node.now_ms(), send).await
     }
 }
 

@@ -225,6 +225,7 @@ impl Service {
             mount_type: OnceLock::new(),
             is_login: OnceLock::new(),
             has_used_token: false.into(),
+            has_forwarding_record: false.into(),
         });
         let presents_wrapping_token = sys::access::wrapping::presents_wrapping_token(&request);
 

@@ -17,6 +17,7 @@ use super::{
     timeouts::leader_wait_deadline,
 };
 use crate::{
+    audit::AuditError,
     dispatch::{self, ApiRequest, DispatchMode, EndpointProperties, failover, secondary},
     message::{
         error::{ApiError, is_unauthenticated},
@@ -239,8 +240,9 @@ impl HttpServer {
 
         // If the leader does not serve it, this node catches up and serves it.
         if self.should_read_at_leader(request, &consistency) {
-            match Box::pin(self.read_at_leader(request, body)).await {
+            match Box::pin(self.read_at_leader(core, request, body)).await {
                 Ok(response) => return Ok(ReadOutcome::Served(response)),
+                Err(error) if error == ApiError::from(AuditError) => return Err(error),
                 Err(error) => maybe_applied = matches!(error, ApiError::OutcomeUnknown),
             }
         }

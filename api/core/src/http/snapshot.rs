@@ -172,9 +172,13 @@ impl HttpServer {
                     forwarded
                         .headers_mut()
                         .insert(&CLIENT_ADDR_HEADER, request.client.to_header_value()?);
-                    return match from_leader_response(
-                        self.node.forward_stream(forwarded, leader_deadline).await,
-                    ) {
+                    let send = async {
+                        from_leader_response(
+                            self.node.forward_stream(forwarded, leader_deadline).await,
+                        )
+                    };
+                    let now_ms = self.node.now_ms();
+                    return match dispatch::audit_forwarding(core, request, now_ms, send).await {
                         // The body is consumed, so the client must send it again.
                         Err(ApiError::NotLeader) => Err(ApiError::NoLeader),
                         other => other,

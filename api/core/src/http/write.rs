@@ -111,10 +111,11 @@ impl HttpServer {
                 // the request's full time.
                 NodeRole::Follower { .. } => {
                     let deadline = deadline_with_margin(request.deadline);
-                    self.forward(&request, &body, encode_id, deadline).await
+                    self.forward(core, &request, &body, encode_id, deadline)
+                        .await
                 }
                 NodeRole::NoLeader => {
-                    self.forward(&request, &body, encode_id, leader_deadline)
+                    self.forward(core, &request, &body, encode_id, leader_deadline)
                         .await
                 }
             };

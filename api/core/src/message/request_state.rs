@@ -29,6 +29,8 @@ pub(crate) struct SharedRequestState {
     pub(crate) is_login: OnceLock<bool>,
     /// A use of the request's token was committed, in any attempt.
     pub(crate) has_used_token: AtomicBool,
+    /// This node has written the request record that precedes forwarding.
+    pub(crate) has_forwarding_record: AtomicBool,
 }
 
 impl SharedRequestState {
