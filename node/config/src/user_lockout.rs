@@ -24,9 +24,7 @@ settings! {
 }
 
 /// The auth methods that have a lockout.
-const METHOD_TYPES: [&str; 2] = ["ldap", "userpass"];
-const NO_APPROLE_LOCKOUT: &str = "AppRole has no lockout, because anyone who knows a role ID could \
-    lock its applications out";
+const METHOD_TYPES: [&str; 3] = ["approle", "ldap", "userpass"];
 
 /// Durations are in seconds.
 #[derive(Clone, Copy, Default)]
@@ -50,20 +48,12 @@ pub(super) fn parse_stanzas(
             top.subsection(&title, origin.clone(), block.entries),
             report,
         );
-        match label.as_str() {
-            label if METHOD_TYPES.contains(&label) || stanza.disable == Some(true) => {}
-            "all" => report.add_warning(
+        if label != "all" && !METHOD_TYPES.contains(&label.as_str()) && stanza.disable != Some(true)
+        {
+            report.add_error(
                 &origin,
-                format!("{title} applies to userpass and ldap: {NO_APPROLE_LOCKOUT}"),
-            ),
-            "approle" => report.add_error(
-                &origin,
-                format!("{title} cannot be enforced: {NO_APPROLE_LOCKOUT}; remove the stanza"),
-            ),
-            _ => report.add_error(
-                &origin,
-                format!("{title}: the type must be all, ldap or userpass"),
-            ),
+                format!("{title}: the type must be all, approle, ldap or userpass"),
+            );
         }
         stanzas.insert(label, stanza);
     }
@@ -72,6 +62,9 @@ pub(super) fn parse_stanzas(
     let stanza = |label: &str| stanzas.get(label).copied().unwrap_or_default();
     let all = stanza("all");
     for method in METHOD_TYPES {
+        if !stanzas.contains_key(method) && !stanzas.contains_key("all") {
+            continue;
+        }
         let own = stanza(method);
         let lockout = UserLockout {
             lockout_threshold: own.threshold.or(all.threshold).unwrap_or(0),

@@ -134,8 +134,7 @@ fn a_request_is_recorded_although_the_leader_has_no_device() {
 fn a_node_without_caches_applies_its_lockout_stanza() {
     let mut cluster = prepare(1);
     cluster.configure(1, |config| {
-        config.extra =
-            "disable_cache = true\nuser_lockout userpass { lockout_threshold = 1 }".into();
+        config.extra = "disable_cache = true\nuser_lockout all { lockout_threshold = 1 }".into();
     });
     cluster.bring_up();
     let client = cluster.client(1);
@@ -157,4 +156,29 @@ fn a_node_without_caches_applies_its_lockout_stanza() {
             .expect(status);
     }
     assert_eq!(client.get("sys/locked-users").json()["data"]["total"], 1);
+
+    for (path, body, status) in [
+        ("sys/auth/apps", json!({"type": "approle"}), 204),
+        ("auth/apps/role/pay", json!({"role_id": "Pay"}), 204),
+        (
+            "auth/apps/role/pay/custom-secret-id",
+            json!({"secret_id": "right"}),
+            200,
+        ),
+    ] {
+        let _ = client.put(path, &body).expect(status);
+    }
+    let log_in = |secret_id: &str| {
+        let login = json!({"role_id": "Pay", "secret_id": secret_id});
+        cluster.anonymous(1).put("auth/apps/login", &login)
+    };
+    let _ = log_in("wrong").expect(400);
+    let _ = log_in("right").expect(403);
+    let locked = client.get("sys/locked-users").json().to_string();
+    assert!(locked.contains(r#"["Pay"]"#), "{locked}");
+    let method = client.get("sys/auth/apps").json();
+    let accessor = method["data"]["accessor"].as_str().unwrap();
+    let unlock = format!("sys/locked-users/{accessor}/unlock/Pay");
+    let _ = client.put(&unlock, &json!({})).expect(204);
+    let _ = log_in("right").expect(200);
 }

@@ -2,12 +2,14 @@
 //!
 //! A login normally reads only the role and the secret ID's record, and writes only if the secret
 //! ID has a limited number of uses. That write is transactional: it commits only if no other login
-//! has used the secret ID since it was read.
+//! has used the secret ID since it was read. On a mount with lockout, wrong secret IDs are counted
+//! for each role. As in Vault, unknown role IDs and other refusals are not.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
 use strongroom_kit::{
     Cx, Failure, LoginAlias, LoginGrant, Secret, TokenSettings, addresses, fields::StringMap,
+    lockout::LockoutAttempt,
 };
 
 use super::{AppRole, find_role, role_storage_key, secret_id::SecretIdRecord};
@@ -30,7 +32,7 @@ fn invalid_credentials() -> Failure {
 pub(super) async fn login(
     cx: Cx<'_>,
     AppRoleLoginRequest { role_id, secret_id }: AppRoleLoginRequest,
-) -> Result<LoginGrant, Failure> {
+) -> Result<Result<LoginGrant, Failure>, Failure> {
     if role_id.trim().is_empty() {
         return Err(Failure::bad_request("missing role_id"));
     }
@@ -40,12 +42,22 @@ pub(super) async fn login(
         .get::<AppRole>(&role_storage_key(&role_id)?)
         .await?;
     let role = role.ok_or_else(invalid_credentials)?;
+    let attempt = LockoutAttempt::begin(cx, &role.lockout_name(), true).await?;
     let secret_id = if role.settings.bind_secret_id {
-        Some(consume_secret_id(cx, &role, &secret_id).await?)
+        let Some(record) = consume_secret_id(cx, &role, &secret_id).await? else {
+            if cx.request.mount.lockout.is_none() {
+                return Err(invalid_credentials());
+            }
+            attempt.record_failure(cx)?;
+            // `Ok(Err(…))` rejects the login but commits the failure count.
+            return Ok(Err(invalid_credentials()));
+        };
+        Some(record)
     } else {
         None
     };
     check_source_address(cx, &role.settings.secret_id_bound_cidrs, "role")?;
+    attempt.record_success(cx);
 
     let mut token = role.settings.token_settings();
     let mut metadata = StringMap::new();
@@ -56,7 +68,7 @@ pub(super) async fn login(
         }
     }
     metadata.insert("role_name".to_owned(), role.name.clone());
-    Ok(LoginGrant {
+    Ok(Ok(LoginGrant {
         alias: Some(LoginAlias {
             name: role.role_id,
             metadata: metadata.clone(),
@@ -65,7 +77,7 @@ pub(super) async fn login(
         token,
         internal: StringMap::from([("role_name".to_owned(), role.name)]),
         ..LoginGrant::default()
-    })
+    }))
 }
 
 /// Returns the name of the role that a login request is for, or an empty string if the role ID is
@@ -82,18 +94,18 @@ pub(super) async fn resolve_role_name(
 }
 
 /// Validates the secret ID, consumes one use if its uses are limited, and returns its record.
+/// Returns `None` if the role has no such secret ID.
 async fn consume_secret_id(
     cx: Cx<'_>,
     role: &AppRole,
     secret_id: &Secret,
-) -> Result<SecretIdRecord, Failure> {
+) -> Result<Option<SecretIdRecord>, Failure> {
     if secret_id.reveal().trim().is_empty() {
         return Err(Failure::bad_request("missing secret_id"));
     }
-    let mut entry = role
-        .find_secret_id(cx, secret_id)
-        .await?
-        .ok_or_else(invalid_credentials)?;
+    let Some(mut entry) = role.find_secret_id(cx, secret_id).await? else {
+        return Ok(None);
+    };
 
     // The role's `secret_id_bound_cidrs` may have been narrowed since the secret ID was issued.
     // Version 0.2.0 lacked this check, so it applies only to roles that were marked as strict when
@@ -119,7 +131,7 @@ async fn consume_secret_id(
             cx.store.put(&entry.storage_key, &entry.record)?;
         }
     }
-    Ok(entry.record)
+    Ok(Some(entry.record))
 }
 
 fn check_source_address(cx: Cx<'_>, cidrs: &[String], subject: &str) -> Result<(), Failure> {

@@ -20,7 +20,7 @@ use strongroom_kit::{
     case::Case as _,
     delete,
     fields::{from_object, to_object},
-    list, list_records,
+    list, list_records, lockout,
     random::{self, hmac_uuid},
     read,
     settings::{UNSUPPORTED, normalize_policies},
@@ -148,6 +148,12 @@ fn role_storage_key(role_id: &str) -> Result<String, Failure> {
 }
 
 impl AppRole {
+    /// The name under which failed logins are counted, which `sys/locked-users` decodes. Unlike a
+    /// username, a role ID is case-sensitive and may have any character.
+    fn lockout_name(&self) -> String {
+        hex::encode(&self.role_id)
+    }
+
     fn new(name: String) -> Result<Self, Failure> {
         Ok(Self {
             name,
@@ -229,6 +235,7 @@ async fn save_role(
         ));
     }
 
+    let old_lockout_name = role.lockout_name();
     let old_storage_key = role_storage_key(&role.role_id)?;
     if let Some(role_id) = settings.role_id.take() {
         role.role_id = role_id.trim().to_owned();
@@ -243,6 +250,7 @@ async fn save_role(
     }
     if storage_key != old_storage_key {
         cx.store.remove::<AppRole>(&old_storage_key);
+        lockout::unlock(cx.store, &old_lockout_name);
     }
 
     role.settings = settings;
@@ -294,6 +302,7 @@ async fn delete_role(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<(), Fail
     };
     cx.store.remove::<AppRoleStorageKey>(&role.name);
     strict_logins::unmark(cx, &role.name);
+    lockout::unlock(cx.store, &role.lockout_name());
     cx.store
         .remove::<AppRole>(&role_storage_key(&role.role_id)?);
     tidy::remove_role_secret_ids(cx, &role.folder).await

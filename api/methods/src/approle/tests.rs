@@ -12,7 +12,9 @@ use strongroom_kit::{
 use crate::table;
 
 fn mount() -> TestMount<'static> {
-    TestMount::new(table("approle").unwrap())
+    let mut mount = TestMount::new(table("approle").unwrap());
+    mount.lockout = None;
+    mount
 }
 
 /// `data` as text, or the error's.
@@ -38,6 +40,31 @@ fn make(mount: &TestMount<'_>, path: &str, body: Value) -> Result<(String, Strin
     let made = mount.data(Write, path, body)?;
     let text = |name: &str| made[name].as_str().unwrap().to_owned();
     Ok((text("secret_id"), text("secret_id_accessor")))
+}
+
+#[test]
+fn consecutive_wrong_secret_ids_lock_one_role_for_a_time() {
+    let mut mount = mount();
+    mount.lockout = Some(strongroom_kit::LockoutConfig::default());
+    for (name, role_id) in [("upper", "~A//b"), ("lower", "~a//b")] {
+        mount
+            .data(Write, &format!("role/{name}"), json!({"role_id": role_id}))
+            .unwrap();
+        let path = format!("role/{name}/custom-secret-id");
+        make(&mount, &path, json!({"secret_id": "right"})).unwrap();
+    }
+    for (failures, refusal) in [(4, None), (4, None), (5, Some(Failure::Denied))] {
+        for _ in 0..failures {
+            assert!(matches!(
+                log_in(&mount, " ~A//b", "wrong"),
+                Err(Failure::BadRequest(_))
+            ));
+        }
+        assert_eq!(log_in(&mount, "~A//b", "right").err(), refusal);
+    }
+    log_in(&mount, "~a//b", "right").unwrap();
+    mount.now_ms += 900_000;
+    log_in(&mount, "~A//b", "right").unwrap();
 }
 
 #[test]

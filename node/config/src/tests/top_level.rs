@@ -43,8 +43,7 @@ fn a_restriction_that_cannot_be_enforced_is_an_error() {
             "remove the option",
         ),
         ("unsafe_allow_api_audit_creation = 7", "true or false"),
-        ("user_lockout approle {}", "cannot be enforced"),
-        ("user_lockout jwt {}", "all, ldap or userpass"),
+        ("user_lockout jwt {}", "all, approle, ldap or userpass"),
         ("user_lockout ldap { lockout_treshold = 1 }", "did you mean"),
         (
             "cluster_cipher_suites = \"TLS_AES_128_CCM_SHA256\"",
@@ -92,6 +91,16 @@ fn a_lockout_stanza_inherits_from_all() {
     });
     assert_eq!(values, [(2, 60, false), (9, 60, true)]);
     assert_eq!(lockout.disable_override, Some(false));
+}
+
+#[test]
+fn only_its_own_stanza_or_all_covers_approle() {
+    for (label, is_covered) in [("approle", true), ("all", true), ("ldap", false)] {
+        let lockout = loaded(&format!("user_lockout {label} {{}}"))
+            .config
+            .user_lockout;
+        assert_eq!(lockout.by_type.contains_key("approle"), is_covered);
+    }
 }
 
 #[test]

@@ -21,7 +21,8 @@ fn difference_of_type(mount: &Mount) -> Option<&'static str> {
     let is_lockout_disabled = lockout.is_some_and(|lockout| lockout.lockout_disable);
     Some(match mount.kind.as_str() {
         "approle" if !is_lockout_disabled => {
-            "wrong secret IDs never lock a role; replace custom secret IDs that can be guessed"
+            "wrong secret IDs lock a role only with a user_lockout stanza or tuned limits; \
+             otherwise replace custom secret IDs that can be guessed"
         }
         "aws" => "logins with a presigned GET request, and config/rotate-root, are not supported",
         "cert" => {

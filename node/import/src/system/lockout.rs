@@ -39,7 +39,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
                     if !matches!(mount.target.kind.as_str(), "userpass" | "ldap") {
                         method_job.report_difference(
                             "locked users",
-                            "a lockout is lifted, because this auth method has none in Strongroom",
+                            "a lockout is lifted, because only those of userpass and ldap are kept",
                         );
                     } else if !name.split('/').any(str::is_empty) {
                         let last_failure_ms = last_failure_seconds.saturating_mul(1000);

@@ -1,6 +1,8 @@
 //! Combines a mount's user lockout settings with those of the node's configuration.
 //!
 //! The precedence is Vault's: the environment, the mount's tuning, the configuration, the defaults.
+//! Unlike in Vault, AppRole has a lockout only on request, because anyone who knows a role ID can
+//! then lock its applications out.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +14,8 @@ use super::{Mount, UserLockout};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeLockoutConfig {
-    /// The settings of the `user_lockout` stanzas, by type of auth method.
+    /// The settings of the `user_lockout` stanzas, by type of auth method. A type that no stanza
+    /// covers has no entry.
     pub by_type: BTreeMap<String, UserLockout>,
     /// `VAULT_DISABLE_USER_LOCKOUT`. Both values override every other setting.
     pub disable_override: Option<bool>,
@@ -31,6 +34,13 @@ impl NodeLockoutConfig {
             return None;
         }
 
+        // Clients send an empty `user_lockout_config` with other tuning.
+        let is_requested = self.by_type.contains_key(&mount.kind)
+            || layers().any(|layer| !layer.lockout_disable && *layer != UserLockout::default());
+        if mount.kind == "approle" && !is_requested {
+            return None;
+        }
+
         let first_set =
             |field: fn(&UserLockout) -> u64| layers().map(field).find(|value| *value > 0);
         let default = LockoutConfig::default();
@@ -46,6 +56,24 @@ impl NodeLockoutConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn approle_has_a_lockout_only_on_request() {
+        let mut mount = Mount::new("auth/a/", "approle", "");
+        let mut config = NodeLockoutConfig::default();
+        assert!(config.for_mount(&mount).is_none());
+        for lockout_duration in [60, 0] {
+            mount.config.user_lockout_config = Some(UserLockout {
+                lockout_duration,
+                ..UserLockout::default()
+            });
+            assert_eq!(config.for_mount(&mount).is_some(), lockout_duration > 0);
+        }
+        config
+            .by_type
+            .insert("approle".to_owned(), UserLockout::default());
+        assert!(config.for_mount(&mount).is_some());
+    }
 
     #[test]
     fn lockout_settings_have_vaults_precedence() {

@@ -1,7 +1,8 @@
 //! `sys/locked-users`: lists and unlocks users who are locked out after failed logins.
 //!
 //! Failed logins of unknown usernames are counted in *buckets*, counters that several such names
-//! share. An unlock also resets the bucket that the name maps to.
+//! share. An unlock also resets the bucket that the name maps to. AppRole counts failures under
+//! the role ID in hex.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -80,7 +81,10 @@ async fn list_locked_users(
             mount_accessors.push(MountLockedUsers {
                 mount_accessor: mount.accessor.clone(),
                 counts: users.len(),
-                alias_identifiers: users,
+                alias_identifiers: users
+                    .into_iter()
+                    .map(|name| alias_name(&mount.kind, name))
+                    .collect(),
             });
         }
     }
@@ -96,6 +100,15 @@ async fn list_locked_users(
         by_namespace: [namespace_users],
         total,
     }))
+}
+
+fn alias_name(method_type: &str, record_name: String) -> String {
+    if method_type == "approle"
+        && let Ok(role_id) = hex::decode(&record_name)
+    {
+        return String::from_utf8_lossy(&role_id).into_owned();
+    }
+    record_name
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -116,7 +129,11 @@ async fn unlock_user(cx: SysContext<'_>, params: UnlockUserPath) -> Result<(), F
     };
     let mount_storage = MountStorage::new(core.storage(), mount);
     let store = Transaction::new(&mount_storage);
-    lockout::unlock_with_bucket(&store, &params.mount_accessor, &params.alias_identifier)?;
+    if mount.kind == "approle" {
+        lockout::unlock(&store, &hex::encode(&params.alias_identifier));
+    } else {
+        lockout::unlock_with_bucket(&store, &params.mount_accessor, &params.alias_identifier)?;
+    }
     cx.engine
         .commit_with_response(to_batch(&mount_storage, store.finish()));
     Ok(())
