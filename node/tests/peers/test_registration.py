@@ -71,3 +71,21 @@ def test_consul_lists_a_node_only_after_the_other_cluster_has_left(tmp_path, con
         node.write("sys/seal")
         wait_for(lambda: not passing())
     assert consul.ask("GET", "agent/services") == {}
+
+
+@pytest.mark.full_tier
+def test_a_copied_api_addr_does_not_displace_the_original(tmp_path, consul):
+    node = Server(tmp_path / "node", seal=SEAL, service_registration={"consul": {"address": consul.address}})
+    instance = f"vault:127.0.0.1:{node.port}"
+    check = {"CheckID": f"{instance}:vault-sealed-check", "TTL": "1h", "Status": "passing"}
+    consul.ask("PUT", "agent/service/register", {"ID": instance, "Name": "vault", "Tags": ["original"], "Check": check})
+
+    def tags():
+        return consul.ask("GET", "agent/services")[instance]["Tags"]
+
+    with node.started("each node needs its own api_addr"):
+        assert tags() == ["original"]
+    assert tags() == ["original"]
+    with node.started("each node needs its own api_addr"):
+        consul.ask("PUT", f"agent/check/fail/{check['CheckID']}")
+        wait_for(lambda: tags() == ["standby"])

@@ -27,6 +27,8 @@ pub(super) enum RegistryError {
     OtherCluster(String),
     #[error("the service's instances are not listed; the token needs read access to all nodes")]
     InstancesHidden,
+    #[error("another healthy server is registered as {0}; each node needs its own api_addr")]
+    IdInUse(String),
 }
 
 pub(super) struct RegistryClient<'a> {

@@ -18,6 +18,9 @@ pub(super) struct ConsulInstance {
     /// Whether no other cluster had the service when this node became healthy. It is not checked
     /// again, so that a newcomer cannot displace a cluster that serves.
     is_admitted: bool,
+    /// Whether the instance's ID was free. It derives from `api_addr`, so a copied configuration
+    /// has the ID of the original server.
+    owns_id: bool,
 }
 
 impl ConsulInstance {
@@ -27,14 +30,25 @@ impl ConsulInstance {
         service: &ConsulService,
         mut state: PublishedState,
     ) -> Result<(), RegistryError> {
+        let check_id = format!("{}:vault-sealed-check", service.id);
+        if !self.owns_id {
+            require_unused_id(client, service, &check_id).await?;
+            self.owns_id = true;
+        }
+
         let mut admission = Ok(());
-        if state.problem.is_none() && !self.is_admitted {
-            admission = require_no_other_cluster(client, service, &state.cluster_id).await;
-            state.problem = admission.as_ref().err().map(ToString::to_string);
+        // Also while the node cannot pass, so that a rehearsal reveals an insufficient token.
+        if !state.sealed && !self.is_admitted {
+            admission = match require_no_other_cluster(client, service, &state.cluster_id).await {
+                Err(RegistryError::OtherCluster(_)) if state.problem.is_some() => Ok(()),
+                outcome => outcome,
+            };
+        }
+        if let Err(error) = &admission {
+            state.problem.get_or_insert_with(|| error.to_string());
         }
         self.is_admitted = state.problem.is_none();
 
-        let check_id = format!("{}:vault-sealed-check", service.id);
         let status = if self.is_admitted {
             "passing"
         } else {
@@ -70,6 +84,33 @@ impl ConsulInstance {
         self.registered = Some(state);
         admission
     }
+
+    pub(super) async fn deregister(
+        &self,
+        client: &mut RegistryClient<'_>,
+        service: &ConsulService,
+    ) -> Result<(), RegistryError> {
+        if !self.owns_id {
+            return Ok(());
+        }
+        let path = format!("v1/agent/service/deregister/{}", service.id);
+        client.call(Method::PUT, &path, None).await.map(drop)
+    }
+}
+
+/// After a crash, this node's own check passes too, but only until its TTL ends.
+async fn require_unused_id(
+    client: &mut RegistryClient<'_>,
+    service: &ConsulService,
+    check_id: &str,
+) -> Result<(), RegistryError> {
+    let listing = client.call(Method::GET, "v1/agent/checks", None).await?;
+    let checks: Value = serde_json::from_slice(&listing)?;
+    let status = checks.get(check_id).and_then(|check| check.get("Status"));
+    if status.is_some_and(|status| status == "passing") {
+        return Err(RegistryError::IdInUse(service.id.clone()));
+    }
+    Ok(())
 }
 
 /// A copied configuration must not send another cluster's clients to this one.
@@ -104,12 +145,4 @@ async fn require_no_other_cluster(
         }
     }
     Ok(())
-}
-
-pub(super) async fn deregister(
-    client: &mut RegistryClient<'_>,
-    service: &ConsulService,
-) -> Result<(), RegistryError> {
-    let path = format!("v1/agent/service/deregister/{}", service.id);
-    client.call(Method::PUT, &path, None).await.map(drop)
 }

@@ -43,7 +43,7 @@ pub(crate) async fn run(shared: Arc<SharedNodeState>) {
         let state = Box::pin(PublishedState::read(&shared, &api)).await;
         let outcome = match &config.entry {
             RegistryEntry::Consul(service) if is_stopping => {
-                consul::deregister(&mut client, service).await
+                consul.deregister(&mut client, service).await
             }
             RegistryEntry::Consul(service) => consul.publish(&mut client, service, state).await,
             RegistryEntry::KubernetesPod { .. } if labelled.as_ref() == Some(&state) => Ok(()),
@@ -58,6 +58,7 @@ pub(crate) async fn run(shared: Arc<SharedNodeState>) {
         match &error {
             _ if error == last_error => {}
             Some(error) => tracing::warn!(%error, "the service registration has failed"),
+            None if is_stopping => {}
             None => tracing::info!("the service registration works again"),
         }
         last_error = error;
