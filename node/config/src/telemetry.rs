@@ -120,8 +120,8 @@ pub(super) fn parse_stanza(top: &mut ConfigSection, report: &mut ConfigReport) -
     }
 
     telemetry.enable_hostname_label = section.take_bool_or_default(ENABLE_HOSTNAME_LABEL, report);
-    telemetry.filter = take_filter(&mut section, report);
-    take_sinks(&mut section, &mut telemetry, report);
+    telemetry.filter = report.with_errors_as_warnings(|report| take_filter(&mut section, report));
+    report.with_errors_as_warnings(|report| take_sinks(&mut section, &mut telemetry, report));
     take_usage_gauges(&mut section, &mut telemetry, report);
     section.finish(ignored_settings::TELEMETRY, report);
     telemetry

@@ -71,6 +71,19 @@ fn an_unusable_value_that_restricts_nothing_is_a_warning() {
 }
 
 #[test]
+fn an_unusable_metrics_sink_or_filter_is_a_warning() {
+    for key in [
+        "filter_default",
+        "prefix_filter",
+        "statsd_address",
+        "dogstatsd_tags",
+    ] {
+        let warnings = loaded(&format!("telemetry {{ {key} = {{ a = 1 }} }}")).warnings;
+        assert!(short(&warnings).concat().contains(key), "{key}");
+    }
+}
+
+#[test]
 fn a_lockout_stanza_inherits_from_all() {
     let stanzas = r#"
         user_lockout "userpass" { lockout_threshold = "2", disable_lockout = false }
