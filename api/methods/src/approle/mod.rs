@@ -151,7 +151,9 @@ impl AppRole {
     /// The name under which failed logins are counted, which `sys/locked-users` decodes. Unlike a
     /// username, a role ID is case-sensitive and may have any character.
     fn lockout_name(&self) -> String {
-        hex::encode(&self.role_id)
+        // A storage path has a limited length.
+        const MAX_CHARS: usize = 256;
+        hex::encode(self.role_id.chars().take(MAX_CHARS).collect::<String>())
     }
 
     fn new(name: String) -> Result<Self, Failure> {
