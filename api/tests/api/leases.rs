@@ -413,6 +413,21 @@ async fn an_irrevocable_lease_is_discarded_only_after_the_delay_and_many_attempt
 }
 
 #[tokio::test]
+async fn an_hsm_outage_discards_no_lease() {
+    let things = LeaseFixture::new(1).await;
+    let lease = things.lease(&things.lab.root).await;
+    things.set_revocation_error(Some(Failure::Unavailable("no HSM".to_owned())));
+    things.post("revoke", json!({ "lease_id": lease })).await;
+    let delay = crate::support::IRREVOCABLE_LEASE_REMOVAL.as_secs();
+    for seconds in [delay].into_iter().chain([700; 8]) {
+        things.advance_secs(seconds).await;
+    }
+    things.set_revocation_error(None);
+    things.advance_secs(700).await;
+    assert_eq!(things.credential_count(), 0);
+}
+
+#[tokio::test]
 async fn what_cannot_be_revoked_is_tried_again_and_can_be_given_up() {
     for revocation_error in [
         Failure::Refused("no".to_owned()),

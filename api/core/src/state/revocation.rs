@@ -134,8 +134,12 @@ pub(crate) async fn attempt_revocation(
             .metric_label();
         match &result {
             RevocationOutcome::Revoked => delete_pending(queue_path, &mut batch),
-            RevocationOutcome::Rejected(_)
-                if is_overdue && revocation.attempts >= MIN_ATTEMPTS_BEFORE_DISCARD =>
+            // A fault of this node, such as an HSM outage, does not show that the lease is
+            // irrevocable.
+            RevocationOutcome::Rejected(error)
+                if is_overdue
+                    && !matches!(error, Failure::Unavailable(_) | Failure::Overloaded(_))
+                    && revocation.attempts >= MIN_ATTEMPTS_BEFORE_DISCARD =>
             {
                 Box::pin(announce_discard(core, &revocation, now_ms, deadline)).await?;
                 delete_pending(queue_path, &mut batch);
