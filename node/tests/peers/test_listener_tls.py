@@ -189,6 +189,15 @@ def test_only_the_listed_algorithms_are_negotiated(tmp_path, issuers):
                 assert not node.accepts(context)
 
 
+def test_a_renewal_that_disables_tls12_is_reported(tmp_path, issuers):
+    tls = shutil.copytree(issuers[1], tmp_path / "tls")
+    with Node(tmp_path, tls, tls_cipher_suites="TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384").serving() as node:
+        renew = "openssl req -x509 -newkey rsa:2048 -noenc -subj /CN=a -keyout server-key.pem -out server.pem"
+        subprocess.run(renew.split(), cwd=tls, capture_output=True, check=True)
+        node.process.send_signal(signal.SIGHUP)
+        node.logs("no client can use TLS 1.2")
+
+
 @pytest.mark.parametrize(
     "settings, is_valid, message",
     [

@@ -213,6 +213,7 @@ impl ReloadableTls {
 
         let has_changed = identity.cert != old.identity.cert || trust.cas != old.trust.cas;
         if has_changed {
+            self.warn_if_tls12_is_lost(&old.identity, &identity);
             match ActiveTls::new(&self.settings, identity, trust) {
                 Ok(active) => drop(self.active.send_replace(active)),
                 Err(error) => errors.push(error.to_string()),
@@ -232,6 +233,20 @@ impl ReloadableTls {
             }
         }
         history.logged_errors = errors;
+    }
+
+    /// The suites of TLS 1.2 depend on the type of the key, which a renewal may change.
+    fn warn_if_tls12_is_lost(&self, old: &CertifiedKey, new: &CertifiedKey) {
+        let has_tls12 = |identity: &CertifiedKey| {
+            let suites = self.settings.suites_for(identity);
+            suites.iter().any(|suite| suite.tls13().is_none())
+        };
+        if has_tls12(old) && !has_tls12(new) {
+            tracing::warn!(
+                listener = %self.listener,
+                "no client can use TLS 1.2: tls_cipher_suites has no suite for the new key's type"
+            );
+        }
     }
 
     fn reload_failing_gauge(&self) -> metrics::Gauge {
