@@ -96,3 +96,24 @@ def test_a_listener_for_metrics_only(tmp_path):
     telemetry = {"unauthenticated_metrics_access": True, "metrics_only": True, "metrics_path": "/metrics"}
     with Server(tmp_path, listener={"telemetry": telemetry}, seal=SEAL).started("every listener has", graceful=False) as node:
         assert [node.http("GET", path).status_code for path in ["/metrics", "/v1/sys/metrics", "/v1/sys/init"]] == [200, 200, 404]
+
+
+def test_a_rolled_back_switchover_keeps_a_redacted_address(tmp_path):
+    dr = "sys/replication/dr"
+    primary, secondary = (Server(tmp_path / name, listener={"redact_addresses": True}, seal=SEAL) for name in "ab")
+    with primary.started(graceful=False), secondary.started(graceful=False):
+        own, other = (f"127.0.0.1:{site.init().port + 1}" for site in (primary, secondary))
+        primary.write(f"{dr}/primary/enable", primary_cluster_addr=own)
+        # The checks do not see that the secondary will deny the promotion.
+        rule = {"capabilities": ["update"], "denied_parameters": {"primary_cluster_addr": [f"*{other}"]}}
+        primary.write("sys/policies/acl/dr", policy=json.dumps({"path": {f"{dr}/secondary/*": rule}}))
+        token = primary.write("auth/token/create-orphan", type="batch", policies=["dr"])["auth"]["client_token"]
+        key = secondary.write(f"{dr}/secondary/generate-public-key")["data"]["secondary_public_key"]
+        activation = primary.write(f"{dr}/primary/secondary-token", id="b", secondary_public_key=key)["data"]["token"]
+        secondary.write(f"{dr}/secondary/enable", token=activation)
+
+        flags = [f"-secondary-address={secondary.url}", f"-dr-token={token}", f"-primary-cluster-addr={other}"]
+        # The checks refuse it until the secondary has caught up.
+        wait_for(lambda: "rolled back" in primary.cli("operator", "dr", "switchover", *flags).stderr)
+        assert primary.read(f"{dr}/status")["primary_cluster_addr"] == own
+        assert not Vault(primary.url).read(f"{dr}/status")["primary_cluster_addr"]
