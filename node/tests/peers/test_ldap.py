@@ -94,6 +94,13 @@ def test_other_spellings_injections_and_empty_passwords_fail(vault, way):
     raises(Refused, log_in, vault, "ada", "").match("zero length")
 
 
+def test_a_template_must_compare_the_whole_name(vault):
+    configure(vault, username_as_alias=True, userfilter="(uid={{ .Username | uppercase }})")
+    log_in(vault)
+    configure(vault, userfilter='(uid={{ printf "%.3s" .Username }})')
+    raises(Refused, log_in, vault, "adam").match(WRONG)
+
+
 @each_way
 def test_lockout_counts_every_case(vault, way):
     """CVE-2025-6004."""

@@ -309,10 +309,13 @@ impl<'a> LdapUserLookup<'a> {
         let other_name_filter = filter_for(&other_name)?;
 
         // The comparisons that contain the name are those that differ between the two filters.
+        // One with only a part of it would accept many names for a user, each with its own entity.
         let pairs = filter.equalities.iter().zip(&other_name_filter.equalities);
         let name_equalities: Vec<_> = pairs
             .filter_map(|(with_name, with_other_name)| {
-                (with_name != with_other_name).then_some(with_name)
+                let has_whole_name = contains_name(&with_name.1, name)
+                    && contains_name(&with_other_name.1, &other_name);
+                (with_name != with_other_name && has_whole_name).then_some(with_name)
             })
             .collect();
         let mut requested_attributes: BTreeSet<_> = name_equalities
@@ -347,6 +350,12 @@ impl<'a> LdapUserLookup<'a> {
                 .any(|(attribute, value)| has_value(entry, attribute, value))
         }))
     }
+}
+
+fn contains_name(value: &str, name: &str) -> bool {
+    value
+        .case_insensitive_key()
+        .contains(&name.case_insensitive_key())
 }
 
 /// Ignores case even with `case_sensitive_names`, which concerns only the names that Strongroom

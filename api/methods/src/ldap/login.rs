@@ -18,6 +18,7 @@ use super::{
     config::LdapAuthConfig,
     connection::directory_unavailable,
     directory::LdapUserLookup,
+    dn_names,
     mappings::{self, LdapGroupMapping, LdapUserMapping},
     message::LdapEntry,
     rotation,
@@ -129,9 +130,10 @@ pub(super) async fn login(
     if config.username_as_alias
         && let Some(alias) = &mut grant.alias
     {
+        let dn_name = dn_names::find(cx, &config, &user.dn).await?;
         // Only this spelling of the name matches both an imported alias and one that version 0.2.0
         // created.
-        alias.name.clone_from(&search_name);
+        alias.name = dn_name.unwrap_or_else(|| search_name.clone());
     }
     // Renewals search for the spelling that found the user.
     let spelling = directory.username().to_owned();
@@ -266,7 +268,9 @@ async fn build_grant(
         }
     };
 
-    let user_mapping: LdapUserMapping = mappings::find_mapping(cx, config, canonical_name)
+    let dn_name = dn_names::find(cx, config, &user.dn).await?;
+    let mapping_name = dn_name.as_deref().unwrap_or(canonical_name);
+    let user_mapping: LdapUserMapping = mappings::find_mapping(cx, config, mapping_name)
         .await?
         .unwrap_or_default();
     groups.extend(

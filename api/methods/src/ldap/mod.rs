@@ -25,6 +25,7 @@ mod config;
 mod connection;
 mod directory;
 mod dn;
+mod dn_names;
 mod filter;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
@@ -36,7 +37,10 @@ mod rotation;
 #[cfg(test)]
 mod tests;
 
-pub use self::mappings::{import_group, import_user};
+pub use self::{
+    dn_names::use_dn_names,
+    mappings::{import_group, import_user},
+};
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {

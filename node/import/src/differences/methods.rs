@@ -95,6 +95,13 @@ pub(super) const CHECKS: &[RecordCheck] = &[
                  without rawUsername or effectiveUsername; check templates that use them",
     },
     RecordCheck {
+        records: &[("ldap", "config")],
+        applies: |config| config.has("username_as_alias"),
+        reason: "with username_as_alias, an alias has the typed name or the one in the user's DN, \
+                 depending on the source's version; check that a login gets the same entity_id as \
+                 on the source, because a new entity lacks the old one's MFA and policies",
+    },
+    RecordCheck {
         records: &[("aws", "role/")],
         applies: |role| role.text("auth_type") == "ec2" || role.has("inferred_entity_type"),
         reason: "a renewal checks the role's constraints on the instance again, and not only \

@@ -43,8 +43,8 @@ fn difference_of_type(mount: &Mount) -> Option<&'static str> {
         }
         "kubernetes" => "the result of a TokenReview is reused for two seconds",
         "ldap" => {
-            "userfilter must find the typed name by equality; users/ and groupfilter use the \
-             entry's userattr instead of the typed name; a renewal does not detect a changed \
+            "userfilter must find the whole typed name by equality; users/ and groupfilter use \
+             the entry's userattr instead of the typed name; a renewal does not detect a changed \
              password; connection_timeout is capped at 10s, and request_timeout at 30s"
         }
         "pki" => {

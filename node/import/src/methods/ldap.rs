@@ -10,7 +10,7 @@ use super::{
     skip_records_to_block_logins,
 };
 use crate::{
-    FindingEffect, ImportError, error::ConversionError, job::MountJob,
+    FindingEffect, ImportError, SourceProduct, error::ConversionError, job::MountJob,
     source::json_record::JsonRecord,
 };
 
@@ -19,6 +19,7 @@ use crate::{
 const UNRESOLVABLE_URL: &str = "ldaps://not-imported.invalid";
 
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
+    keep_dn_names(job)?;
     let all_groups_imported = job.convert_each("group/", |name, json| {
         let mut group = JsonRecord::parse(json)?;
         let policies: Vec<String> = group.take("Policies")?;
@@ -56,6 +57,24 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         placeholder_config.set("url", UNRESOLVABLE_URL);
         job.write_endpoint("config", &placeholder_config.into_request()?)
     })?;
+    Ok(())
+}
+
+/// A separate step, so that the rule also applies to a configuration that an operator repairs.
+fn keep_dn_names(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
+    let source = job.context.source;
+    let json = job.source.get("config")?.unwrap_or_default();
+    let is_set = JsonRecord::parse(&json)
+        .is_ok_and(|config| config.peek("username_as_alias") == Some(&Value::Bool(true)));
+    // That version has the fix for CVE-2025-6013.
+    if is_set && source.product == SourceProduct::Vault && !source.is_vault_before([1, 20, 2]) {
+        job.convert_atomically("config", || {
+            job.run_in_engine(async |cx| {
+                import::ldap_dn_names(cx);
+                Ok(())
+            })
+        })?;
+    }
     Ok(())
 }
 

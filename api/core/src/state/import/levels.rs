@@ -42,7 +42,7 @@ pub(super) fn require_level(mount: &Mount, entry: &ImportedRow, level: u32) -> R
                 has_only_fields(&filters.userfilter) && has_only_fields(&filters.groupfilter);
             require(Feature::ExtendedSyntax, path, !is_plain)
         }
-        ("pki", _) => require(Feature::ImportedPkiRules, "", path.starts_with("imported-")),
+        ("ldap" | "pki", _) => require(Feature::SourceRules, "", path.starts_with("imported-")),
         _ => Ok(()),
     }
 }
