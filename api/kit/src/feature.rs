@@ -86,8 +86,8 @@ pub enum Feature {
     QuotaGrouping,
     /// The lease of a batch token records the token's expiry, and is renewable until then.
     BatchTokenLeases,
-    /// An imported PKI mount keeps the issuing rules and the last CRLs of its source.
-    ImportedPkiRules,
+    /// An imported mount keeps its source's PKI issuing rules, last CRLs or names of LDAP users.
+    SourceRules,
 }
 
 impl Feature {
@@ -118,7 +118,7 @@ impl Feature {
             | Self::PausedRestore
             | Self::OutageExtension
             | Self::ExtendedSyntax
-            | Self::ImportedPkiRules
+            | Self::SourceRules
             | Self::SkippedConversions
             | Self::ManagedKeyCapabilities
             | Self::LoadedSnapshots => 3,
@@ -146,7 +146,7 @@ impl Feature {
             Self::BatchTokenLeases => "renewing the leases of batch tokens",
             Self::StrictPolicies => "strict policies",
             Self::SealKeyUsage => "counting the encryptions of seal keys",
-            Self::ImportedPkiRules => "enforcing the source's issuing rules",
+            Self::SourceRules => "enforcing the source's rules",
             Self::ExtendedSyntax => "this syntax",
             Self::OutageExtension => "extending TTLs by the outage",
             Self::PausedRestore => "restoring into the paused state",

@@ -25,7 +25,7 @@ pub use crate::{
     github::import_config as github_config,
     jwt::import_config as jwt_config,
     kubernetes::import_config as kubernetes_config,
-    ldap::{import_group as ldap_group, import_user as ldap_user},
+    ldap::{import_group as ldap_group, import_user as ldap_user, use_dn_names as ldap_dn_names},
     userpass::import_user as userpass_user,
 };
 
