@@ -10,7 +10,7 @@ use super::conversion_error;
 
 /// The estimated time for stopping the source, entering keys and redirecting clients.
 const MANUAL_STEPS_SECS: u64 = 120;
-/// The rate of saving and importing together, as measured on two overloaded cores.
+/// A cautious rate of saving and importing together: the slowest seen on two overloaded cores.
 const RECORDS_PER_SECOND: u64 = 500;
 /// The forecast also covers those of these outages that are longer than the expected one.
 const LONGER_OUTAGES_SECS: [u64; 2] = [900, 3600];

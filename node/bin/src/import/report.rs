@@ -175,7 +175,8 @@ fn format_forecast(forecasts: &[OutageForecast]) -> String {
     }
     format!(
         "\nExpect an outage of roughly {}; time a rehearsal to be sure. Without -extend-ttls, \
-         these expire in it:\n\n{}",
+         these expire in it:\n\n{}\nEven with -extend-ttls, a client such as Vault Agent may give \
+         up its token. Prepare those that cannot log in again.\n",
         format_seconds(expected.seconds),
         render_table(&rows)
     )
