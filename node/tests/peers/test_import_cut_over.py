@@ -1,12 +1,14 @@
 """`-verify-against` with planted differences, and credentials that expire during a cut-over."""
 
 import json
+import subprocess
 from datetime import datetime, timedelta
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 from importing import Imported, empty_target, raft_server, run_import
-from servers import Vault, stand_in, wait_for
+from servers import Server, Vault, launcher, stand_in, wait_for
 
 SECRET = "a-value-that-no-report-may-hold"
 POLICY = 'path "kv/{{identity.entity.name}}/*" { capabilities = ["%s"] }'
@@ -136,3 +138,40 @@ def test_what_the_dry_run_counts_is_extended_once(target, estate):
     for code in (0, 2):
         assert target.cli("operator", "import", "-activate", "-outage=10m").returncode == code
         assert expiries(target, estate) == expected
+
+
+@pytest.fixture
+def overdue(estate, tmp_path):
+    """A node on Raft storage whose import awaits its extension, an hour into the outage."""
+    library, offset = tmp_path / "stepping_clock.so", tmp_path / "offset"
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("stepping_clock.c")], check=True)
+    with Server(tmp_path / "node").started(env={"LD_PRELOAD": str(library), "CLOCK_OFFSET_FILE": str(offset)}, graceful=False) as node:
+        cluster = launcher.Cluster([node])
+        cluster.initialize()
+        cluster.wait_ready()
+        node.token = cluster.api.token
+        load(node, estate, "-extend-ttls")
+        offset.write_text("3600")
+        yield node
+
+
+def status_of(server, path, token):
+    return server.http("GET", f"/v1/{path}", headers={"X-Vault-Token": token}).status_code
+
+
+def test_cleaning_up_before_activation_spares_what_will_be_extended(overdue, estate):
+    overdue.write(f"{estate.prefix}auth/approle/tidy/secret-id")
+    overdue.write("sys/namespaces/brief")
+    overdue.ask("DELETE", "sys/namespaces/brief")
+    wait_for(lambda: status_of(overdue, "sys/namespaces/brief", overdue.token) == 404)
+    assert overdue.cli("operator", "import", "-activate").returncode == 0
+    assert overdue.log_in(f"{estate.prefix}auth/approle/login", role_id=SECRET, secret_id=estate.secret_id)
+
+
+def test_a_restored_import_revives_nothing(overdue, estate, tmp_path):
+    path = str(tmp_path / "pending.snap")
+    assert overdue.cli("operator", "raft", "snapshot", "save", path).returncode == 0
+    assert "cancels -extend-ttls" in overdue.cli("operator", "raft", "snapshot", "restore", path).stderr
+    wait_for(lambda: status_of(overdue, "sys/import", overdue.token) == 200)
+    assert overdue.cli("operator", "import", "-activate").returncode == 0
+    assert status_of(overdue, f"{estate.prefix}auth/token/lookup-self", estate.token) == 403

@@ -78,6 +78,7 @@ async fn credentials_get_back_the_ttl_that_they_had() {
         token("capped", start_ms, 330),
         token("ended", start_ms, 200),
         token("revoked", start_ms, 0),
+        token("parent", start_ms, 0),
         token("expired", start_ms - 100_000, 0),
         lease(&things, "valid", start_ms),
         lease(&things, "ended", start_ms),
@@ -91,6 +92,8 @@ async fn credentials_get_back_the_ttl_that_they_had() {
         json!({ "accessor": "revoked" }),
     )
     .await;
+    lab.set("auth/token/revoke-orphan", json!({ "token": "parent" }))
+        .await;
     let later = lab
         .token(json!({ "policies": ["default"], "ttl": 50 }))
         .await;
@@ -113,6 +116,7 @@ async fn credentials_get_back_the_ttl_that_they_had() {
         (later.as_str(), Some(50)),
         ("ended", None),
         ("revoked", None),
+        ("parent", None),
         ("expired", None),
     ] {
         let response = lab.call(0, LOOKUP_SELF, name, Value::Null).await;
