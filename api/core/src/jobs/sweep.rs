@@ -99,12 +99,12 @@ impl ExpirySweeper {
             self.is_version_recorded = version_result.is_ok();
         }
         let cleanup_result = self.token_cleanup.run(core, now_ms).await;
-        if import.outage_start_ms.is_some() {
+        let expiry_result = if import.outage_start_ms.is_some() {
             // What has expired may yet be extended, so it must not be removed.
-            Box::pin(self.ttl_extension.run(core, now_ms)).await?;
-            return version_result.and(cleanup_result);
-        }
-        let expiry_result = self.expiry.run(core, now_ms).await;
+            Box::pin(self.ttl_extension.run(core, now_ms)).await
+        } else {
+            self.expiry.run(core, now_ms).await
+        };
         self.workers.schedule(core, now_ms).await?;
         version_result.and(expiry_result).and(cleanup_result)
     }

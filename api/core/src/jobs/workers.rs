@@ -109,7 +109,8 @@ impl LeaderTasks {
         // Hash order makes the order of mounts and queues differ each time, so that the same ones
         // do not always find all slots taken.
         let mut mounts = HashMap::new();
-        if !is_paused {
+        // A periodic task could remove an expired credential that is about to be extended.
+        if !is_paused && table.import_state().outage_start_ms.is_none() {
             mounts.extend(table.periodic().map(|mount| (mount.uuid.as_str(), mount)));
         }
         let storage = core.storage();

@@ -420,12 +420,7 @@ pub(super) async fn destroy_by_accessor(
     cx: Cx<'_>,
     params: SecretIdAccessorRequest,
 ) -> Result<(), Failure> {
-    // Activating the import could extend an expired one.
-    let valid_at_ms = if cx.store.is_import_rehearsal() {
-        0
-    } else {
-        cx.request.now_ms
-    };
-    params.find(cx, valid_at_ms).await?.destroy(cx);
+    // An expired one too, which activating an import could extend.
+    params.find(cx, 0).await?.destroy(cx);
     Ok(())
 }

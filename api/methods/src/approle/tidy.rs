@@ -129,8 +129,10 @@ pub(super) async fn remove_role_secret_ids(cx: Cx<'_>, role_folder: &str) -> Res
 }
 
 pub(super) async fn tidy(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
-    // The periodic task removes the rest.
-    remove_expired_up_to(cx, MAX_REMOVALS_PER_REQUEST / BATCH_SIZE).await?;
+    // Activating an import may extend expired secret IDs. The periodic task removes what is left.
+    if !cx.store.is_import_rehearsal() {
+        remove_expired_up_to(cx, MAX_REMOVALS_PER_REQUEST / BATCH_SIZE).await?;
+    }
     let response = warning("Tidy operation successfully started.")?;
     Ok(Response {
         status: Some(202),

@@ -4,7 +4,7 @@
 //! because the restore may be needed to recover from that very failure.
 //!
 //! *Amendments* are values that the restore writes on top of the snapshot's: higher CRL numbers
-//! (the *counters*), the count of seal key encryptions, and the paused state.
+//! (the *counters*), the count of seal key encryptions, and the paused or imported state.
 
 use std::{sync::Arc, time::Duration};
 
@@ -42,6 +42,8 @@ const PAUSED_WARNING: &str = "the restored cluster is paused: it revokes and rot
 const NOT_PAUSED_WARNING: &str = "the new cluster is not paused: it revokes leases and rotates \
     passwords in external systems, which breaks the original cluster if that still runs; use \
     -paused for a drill";
+const NO_EXTENSION_WARNING: &str = "the restore cancels -extend-ttls of the snapshot's import; \
+    if the cut-over is still under way, discard the import and repeat it";
 const REMOTE_AUDIT_WARNING: &str = "the snapshot's audit devices stay enabled, and may send this \
     cluster's records to the original's collectors";
 const CRL_NUMBERS_WARNING: &str = "a part of the snapshot could not be read, so CRL numbers may \
@@ -136,10 +138,16 @@ pub(crate) async fn prepare(
     let replaced = core.map(Core::storage);
     let counts = usage::restore_amendment(replaced, &candidate.bundle.config, &barrier).await;
     candidate.amendments.extend(counts);
+    let cancellation = snapshot.cancel_ttl_extension().unwrap_or_default();
+    if cancellation.is_some() {
+        plan.warnings.push(NO_EXTENSION_WARNING.to_owned());
+    }
     if request.paused {
         let pause = snapshot.pause(&candidate.verified_archive.meta.id);
         let pause = pause.map_err(|error| pause_error(&error))?;
         candidate.amendments.push(pause);
+    } else {
+        candidate.amendments.extend(cancellation);
     }
 
     plan.is_snapshot_paused = snapshot.is_paused();

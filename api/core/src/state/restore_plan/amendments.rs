@@ -1,4 +1,4 @@
-//! The values that a restore stores in place of the snapshot's: the paused state, and counters
+//! The values that a restore stores in place of the snapshot's: the import's state, and counters
 //! that must never decrease, such as CRL numbers.
 //!
 //! A *row* here is a stored key with its encrypted value.
@@ -29,6 +29,26 @@ impl SnapshotToRestore<'_> {
     pub fn pause(&self, snapshot_id: &str) -> Result<StoredRow, SnapshotReadError> {
         let mut import: ImportState = self.setting()?;
         import.paused_restore = Some(snapshot_id.to_owned());
+        self.encrypt_import(import)
+    }
+
+    /// The value that cancels `-extend-ttls`, if the snapshot's import still awaits its activation.
+    /// [`SnapshotToRestore::pause`] cancels it too.
+    ///
+    /// # Errors
+    /// When the snapshot's import state cannot be read.
+    pub fn cancel_ttl_extension(&self) -> Result<Option<StoredRow>, SnapshotReadError> {
+        let import: ImportState = self.setting()?;
+        let is_open = import.outage_start_ms.is_some() && import.outage_length_ms.is_none();
+        is_open.then(|| self.encrypt_import(import)).transpose()
+    }
+
+    fn encrypt_import(&self, mut import: ImportState) -> Result<StoredRow, SnapshotReadError> {
+        // Clients may have been served since the snapshot. Counting that time as an outage would
+        // revive the credentials that expired in it.
+        if import.outage_length_ms.is_none() {
+            import.outage_start_ms = None;
+        }
         let json = strongroom_kit::response::to_json_bytes(&import);
         let json = json.map_err(|_| SnapshotReadError::Malformed)?;
         self.encrypt(&setting_path::<ImportState>(), &json)

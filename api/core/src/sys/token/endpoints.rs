@@ -445,13 +445,18 @@ async fn revoke_orphan(
     let storage = core.storage();
     let parent = sys.token(token.reveal()).await?;
     let parent = parent.ok_or_else(orphan::not_found)?;
+    // A token that has expired during a cut-over is about to be extended, so it must be revocable.
+    let valid_at_ms = match core.mount_table().await?.import_state().outage_start_ms {
+        Some(start_ms) if parent.entry.issued_ms <= start_ms => start_ms,
+        Some(_) | None => cx.request.now_ms,
+    };
     // The children of an expired or revoked token are invalid, and would be valid again as orphans.
-    if !is_live(storage, &parent.entry, cx.request.now_ms).await? {
+    if !is_live(storage, &parent.entry, valid_at_ms).await? {
         return Err(orphan::not_found());
     }
 
     let id = Arc::clone(&parent.id);
-    let clock = RevocationClock::new(cx.request.now_ms, None);
+    let clock = RevocationClock::new(valid_at_ms, None);
     if orphan::has_many_children(storage, &id).await? {
         let owned_core = Arc::clone(core);
         let request_id = sys.request_id.clone();
