@@ -72,6 +72,9 @@ pub(crate) trait DatabaseDriver: Send + Sync {
         Ok(Vec::new())
     }
 
+    /// The user whose password this driver logs in with. `None` if it needs no password.
+    fn password_user(&self) -> Option<&str>;
+
     /// Whether a user of this name exists. `None` if the connection's user lacks the privilege to
     /// find out.
     async fn user_exists(&self, name: &str) -> Result<Option<bool>, Failure>;

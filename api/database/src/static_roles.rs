@@ -10,6 +10,7 @@ use strongroom_responses::engines::StaticCredentialsResponse;
 use crate::{
     connections::load_connection,
     driver_api::map_rejection,
+    drivers,
     records::{
         connection::DatabaseConnection,
         role::DatabaseRole,
@@ -144,15 +145,7 @@ pub(crate) async fn write_static_role(
     require_password_credential(&role.credential_type)?;
 
     if old.as_ref().is_none_or(|old| old.db_name != role.db_name) {
-        let connection = cx.store.get::<DatabaseConnection>(&role.db_name).await?;
-        if connection.is_some_and(|connection| connection.username.as_ref() == Some(&role.username))
-        {
-            return Err(Failure::BadRequest(format!(
-                "username is the connection's own user, which a static role would lock out; \
-                 use rotate-root/{} to change its password",
-                role.db_name
-            )));
-        }
+        reject_connection_user(cx, &role).await?;
     }
 
     let Some(old) = old else {
@@ -174,6 +167,21 @@ pub(crate) async fn write_static_role(
         due = due.min(old.account.due);
     }
     rotation::store_role(cx, name, role, due)
+}
+
+async fn reject_connection_user(cx: Cx<'_>, role: &StaticRole) -> Result<(), Failure> {
+    let name = &role.db_name;
+    let Some(connection) = cx.store.get::<DatabaseConnection>(name).await? else {
+        return Ok(());
+    };
+    let driver = drivers::cached_driver(cx, name, &connection)?;
+    if driver.password_user() == Some(role.username.as_str()) {
+        return Err(Failure::BadRequest(format!(
+            "username is the connection's own user, which a static role would lock out; \
+             use rotate-root/{name} to change its password"
+        )));
+    }
+    Ok(())
 }
 
 /// Checks period, schedule and window. Setting a period removes the schedule, and the reverse; an

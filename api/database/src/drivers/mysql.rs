@@ -196,6 +196,10 @@ impl DatabaseDriver for MySqlDriver {
         self.connector.validate_config(feature_level)
     }
 
+    fn password_user(&self) -> Option<&str> {
+        self.connector.password_user()
+    }
+
     async fn user_exists(&self, name: &str) -> Result<Option<bool>, Failure> {
         Ok(self
             .query_account_hosts(name)

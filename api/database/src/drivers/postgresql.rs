@@ -197,6 +197,10 @@ impl DatabaseDriver for PostgresqlDriver {
         self.connector.validate_config(feature_level)
     }
 
+    fn password_user(&self) -> Option<&str> {
+        self.connector.password_user()
+    }
+
     async fn user_exists(&self, name: &str) -> Result<Option<bool>, Failure> {
         none_if_rejected(self.has_role(name).await)
     }

@@ -251,6 +251,10 @@ impl DatabaseDriver for RedisDriver {
         self.execute(&["PING"]).await.map(drop)
     }
 
+    fn password_user(&self) -> Option<&str> {
+        Some(&self.username)
+    }
+
     async fn user_exists(&self, name: &str) -> Result<Option<bool>, Failure> {
         Ok(
             match none_if_rejected(self.execute(&["ACL", "GETUSER", name]).await)? {

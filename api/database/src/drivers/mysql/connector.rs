@@ -131,6 +131,11 @@ impl MySqlConnector {
         })
     }
 
+    /// Also names a user without a password, whose login fails once it has one.
+    pub(super) fn password_user(&self) -> Option<&str> {
+        self.options_per_password.first()?.user()
+    }
+
     /// See [`DatabaseDriver::validate_config`](crate::driver_api::DatabaseDriver::validate_config).
     pub(super) fn validate_config(&self, feature_level: u32) -> Result<Vec<String>, Failure> {
         if let Some(name) = self.unsupported_parameter {

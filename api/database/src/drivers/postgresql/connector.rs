@@ -178,6 +178,11 @@ impl PostgresqlConnector {
         })
     }
 
+    pub(super) fn password_user(&self) -> Option<&str> {
+        let user = self.hosts.first()?.get_user()?;
+        self.passwords.iter().any(Option::is_some).then_some(user)
+    }
+
     /// See [`DatabaseDriver::validate_config`](crate::driver_api::DatabaseDriver::validate_config).
     pub(super) fn validate_config(&self, feature_level: u32) -> Result<Vec<String>, Failure> {
         Feature::VaultSettings.require_for(
@@ -405,6 +410,19 @@ mod tests {
             username: Some("a@b".to_owned()),
             password: Some(password.to_owned().into()),
             ..DatabaseConnection::default()
+        }
+    }
+
+    #[test]
+    fn the_password_user_comes_from_the_connection_string() {
+        for (url, user) in [
+            ("postgres://{{username}}:{{password}}@h", Some("a@b")),
+            ("postgres://own%65r:{{password}}@h", Some("owner")),
+            ("host=h user=owner password=p", Some("owner")),
+            ("host=h user={{username}}", None),
+        ] {
+            let connector = PostgresqlConnector::new(&connection(url, "p"), false).unwrap();
+            assert_eq!(connector.password_user(), user, "{url}");
         }
     }
 
