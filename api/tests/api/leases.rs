@@ -30,6 +30,8 @@ struct ExternalSystem {
     revocation_error: Option<Failure>,
     /// Rounds of regular work.
     periodic_runs: usize,
+    /// The TTL that the last renewal has set there.
+    renewed_ttl: Option<u64>,
 }
 
 /// By the mount's accessor.
@@ -130,7 +132,10 @@ async fn revoke(cx: Cx<'_>, thing: Thing) -> Result<(), Failure> {
     })
 }
 
-async fn renew(_: Cx<'_>, thing: Thing) -> Result<Lease, Failure> {
+async fn renew(cx: Cx<'_>, thing: Thing) -> Result<Lease, Failure> {
+    external(cx.request.mount.accessor, |external| {
+        external.renewed_ttl = cx.lease_ttl(200, 1000).ok();
+    });
     Ok(Lease::new(&thing)?.with_ttl(200, 1000))
 }
 
@@ -659,9 +664,11 @@ async fn the_lease_of_a_batch_token_is_renewable_until_the_token_expires() {
     let issued = things.thing(&lab.token(batch).await).await.json();
     assert_eq!(issued["renewable"], true);
     things.advance_secs(50).await;
-    for (increment, granted) in [(150, 150), (900, 250)] {
+    for (increment, granted) in [(150, 150_u64), (900, 250)] {
         let body = json!({ "lease_id": issued["lease_id"], "increment": increment });
         let renewed = lab.set("sys/leases/renew", body).await;
         assert_eq!(renewed["lease_duration"], granted);
+        let external_ttl = external(&things.accessor, |external| external.renewed_ttl);
+        assert_eq!(external_ttl, Some(granted));
     }
 }

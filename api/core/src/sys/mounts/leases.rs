@@ -293,9 +293,14 @@ async fn renew_secret_lease(
         .filter(|mount| !mount.tainted)
         .ok_or_else(|| Failure::bad_request("lease not found"))?;
 
+    let age = now_ms.saturating_sub(entry.issued_ms) / 1000;
+    // The engine may set an expiry in the external system, and does not know the token's.
+    let token_ttl_left = entry
+        .batch_token_ttl
+        .map(|ttl| ttl.saturating_sub(age).max(1));
     let renewal = RenewalParams {
-        increment,
-        age: now_ms.saturating_sub(entry.issued_ms) / 1000,
+        increment: increment.min(token_ttl_left.unwrap_or(u64::MAX)),
+        age,
     };
     let engine_data = entry.internal.clone().into();
     let call = EngineCall::Renew(&engine_data, renewal);
@@ -310,7 +315,7 @@ async fn renew_secret_lease(
         ttl: lease.ttl,
         max_ttl: lease.max_ttl,
         increment,
-        age: renewal.age,
+        age,
         explicit_max_ttl: entry.batch_token_ttl.unwrap_or_default(),
         ..mount.ttl_limits()
     };
