@@ -322,6 +322,13 @@ def test_a_token_that_cannot_read_a_restriction_opens_no_login(source, target, a
     assert (reads(target, "ada", "kv/open"), reads(target, "ada", "kv/hidden")) == (True, False)
 
 
+def test_a_rule_that_a_comment_hides_is_not_granted(source, target):
+    policy(source, "hidden", '# old\rpath "*" { capabilities = ["read"] }\r')
+    assert "hides the text" in json.dumps(migrate(source, target)["not_moved"])
+    with raises(Refused, match="404"):
+        target.read("sys/policies/acl/hidden")
+
+
 def test_a_policy_that_only_the_target_has_is_not_attached(source, target, accessor):
     policy(target, "admin", 'path "*" { capabilities = ["read"] }')
     source.write("auth/jwt/role/stale", role_type="jwt", user_claim="sub", bound_audiences="a", token_policies="wide,admin")

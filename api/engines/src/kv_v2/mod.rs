@@ -79,7 +79,7 @@ pub(crate) fn endpoints() -> Endpoints {
         delete("metadata/{*path}",          metadata::delete_metadata,        "Permanently deletes a secret with its metadata and all versions"),
         list  ("detailed-metadata/{*path}", metadata::list_detailed_metadata, "Lists the secrets under a path with their metadata").unsupported(&[UnsupportedField::ignored("scan", NO_SCAN_REASON)])
             .vault_equivalents("de", &[(List, "metadata/{path}"), (Read, "metadata/{path}/+")]),
-        read  ("{*path}",                   invalid_path_response,            "Returns 404 with a warning that the path is not valid for KV version 2").undocumented().unsupported(&[UnsupportedField::refused("scan", NO_SCAN_REASON)]),
+        read  ("{*path}",                   invalid_path_response,            "Returns 404 with a warning that the path is not valid for KV version 2").undocumented(),
         list  ("{*path}",                   invalid_path_response,            "Returns 404 with a warning that the path is not valid for KV version 2").undocumented(),
         write ("{*path}",                   invalid_path_response,            "Returns 404 with a warning that the path is not valid for KV version 2").undocumented(),
         patch ("{*path}",                   invalid_path_response,            "Returns 404 with a warning that the path is not valid for KV version 2").undocumented(),

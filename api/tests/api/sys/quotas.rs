@@ -174,6 +174,16 @@ async fn the_tokens_of_an_entity_share_its_rate() {
 }
 
 #[tokio::test]
+async fn the_first_rate_limit_counts_the_next_request() {
+    let lab = Lab::new(1).await;
+    let quota = json!({ "path": "kv", "rate": 1, "interval": "1h" });
+    lab.set("sys/quotas/rate-limit/q", quota).await;
+    for status in [200, 429] {
+        assert_eq!(lab.codes("GET kv/a", &lab.root).await, [status]);
+    }
+}
+
+#[tokio::test]
 async fn a_block_lasts_until_its_own_quota_changes() {
     let lab = Lab::new(2).await;
     let quota = |path, rate| json!({ "path": path, "rate": rate, "interval": "1h", "block_interval": "1h" });
