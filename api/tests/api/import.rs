@@ -149,7 +149,15 @@ async fn records_that_the_previous_release_misreads_need_level_3() {
     let ldap = Mount::new("auth/ldap/", "ldap", "");
     let text = r#"path "a" { capabilities = ["read"], mfa_methods = [] }"#;
     let filter = |template: &str| json!({ "url": "", "groupfilter": template });
+    let quotas = |group_by: &str| {
+        json!({ "rates": { "q": {
+            "scope": { "mount": "", "inside": "", "role": "" }, "inheritable": true,
+            "rate": 1000.0, "interval": 1, "block_interval": 0, "group_by": group_by,
+        } } })
+    };
     for (target, path, value, is_refused) in [
+        (&sys, "quotas", quotas("none"), true),
+        (&sys, "quotas", quotas("ip"), false),
         (&sys, "policy/p", json!({ "policy": text }), true),
         (&pki, "imported-from", json!(""), true),
         (&ldap, "config", filter("(a={{- .UserDN }})"), true),

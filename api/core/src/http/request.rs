@@ -93,6 +93,10 @@ pub(crate) fn parse_operation(
         // The endpoint determines whether `HEAD` is supported.
         "HEAD" => Ok(Operation::Read),
         "GET" if has_list_parameter(query)? => Ok(Operation::List),
+        // As a read, OpenBao's recursive listing would return 404, like an empty folder.
+        "GET" if has_scan_parameter(query) => Err(ApiError::BadRequest(
+            "scan is not supported: listings are not recursive; list each folder".to_owned(),
+        )),
         "GET" => Ok(Operation::Read),
         "LIST" => Ok(Operation::List),
         "PUT" | "POST" | "RECOVER" => Ok(Operation::Write),
@@ -110,6 +114,12 @@ fn has_list_parameter(query: &[(String, String)]) -> Result<bool, ApiError> {
         None => Ok(false),
         Some((_, value)) => parse_bool(value).ok_or(ApiError::BadParameter),
     }
+}
+
+fn has_scan_parameter(query: &[(String, String)]) -> bool {
+    query
+        .iter()
+        .any(|(key, value)| key == "scan" && parse_bool(value) == Some(true))
 }
 
 fn require_merge_patch(headers: &HeaderMap) -> Result<Operation, ApiError> {

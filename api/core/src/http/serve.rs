@@ -129,6 +129,7 @@ impl HttpServer {
         }
 
         // 7. Execute it as a read if possible, and otherwise as a write.
+        let may_add_rate_limit = request.path.starts_with("sys/quotas/rate-limit/");
         let outcome = self
             .try_serve_as_read(core, &mut request, &body, endpoint)
             .await?;
@@ -140,6 +141,10 @@ impl HttpServer {
             }
         };
 
+        if may_add_rate_limit {
+            // Step 5 trusts a cached table without rate limits. The next request retries a failure.
+            let _ = Box::pin(core.mount_table()).await;
+        }
         if let Some(value) = vault_index_header(core, core.storage().applied()) {
             response.headers.entry(&VAULT_INDEX).or_insert(value);
         }

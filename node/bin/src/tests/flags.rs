@@ -286,12 +286,12 @@ fn a_flag_without_its_effect_is_refused_or_reported() {
 }
 
 #[test]
-fn the_field_data_is_the_secret_unless_it_has_that_key() {
+fn the_field_data_is_the_secret_unless_a_versioned_one_has_that_key() {
     let v1 = (data::V1, "GET /v1/kv/a");
     let v2 = (data::V2, "GET /v1/kv/data/a");
     for ((mount, request), response, want) in [
         (v1, r#"{"data":{"u":1}}"#, "map[u:1]"),
-        (v1, r#"{"data":{"u":1,"data":"x"}}"#, "x"),
+        (v1, r#"{"data":{"data":"x","u":1}}"#, "map[data:x u:1]"),
         (v2, r#"{"data":{"data":{"u":1}}}"#, "map[u:1]"),
         (v2, r#"{"data":{"data":{"u":1,"data":"x"}}}"#, "x"),
     ] {

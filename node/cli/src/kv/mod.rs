@@ -238,12 +238,6 @@ impl RunCommand for KvGetCommand {
         if location.is_versioned {
             return print_version(cx, &path, &response);
         }
-        if cx.field.as_deref() == Some("data")
-            && let Some(value) = response.pointer("/data/data")
-        {
-            response::print_warnings(cx, &response);
-            return response::print_value(cx, value);
-        }
         if cx.format != OutputFormat::Table || cx.field.is_some() {
             return response::print(cx, &response);
         }

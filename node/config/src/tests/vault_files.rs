@@ -240,3 +240,10 @@ fn log_file_settings() {
     };
     assert_eq!(config(&format!("{GOOD}{settings}")).log_file, want);
 }
+
+#[test]
+fn a_setting_that_mixed_line_ends_hide_is_reported() {
+    let said = warnings(&format!("# a\rui = true\n{GOOD}"));
+    assert!(said.contains("comment on line 1 hides"), "{said}");
+    assert!(!warnings(&format!("# a\r\n{GOOD}")).contains("hides"));
+}
