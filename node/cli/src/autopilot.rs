@@ -98,7 +98,7 @@ impl RunCommand for AutopilotGetConfigCommand {
 #[derive(Args, Serialize)]
 pub struct AutopilotSetConfigCommand {
     /// Remove dead nodes from the cluster automatically.
-    #[arg(long, value_name = "BOOL")]
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL")]
     cleanup_dead_servers: Option<bool>,
     /// Time without contact with the leader after which a node is unhealthy.
     #[arg(long, value_name = "DURATION")]
@@ -117,7 +117,7 @@ pub struct AutopilotSetConfigCommand {
     #[arg(long, value_name = "DURATION")]
     server_stabilization_time: Option<String>,
     /// Disable automated upgrades, and treat nodes of a newer version like any other.
-    #[arg(long, value_name = "BOOL")]
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL")]
     disable_upgrade_migration: Option<bool>,
     #[command(flatten)]
     #[serde(skip)]

@@ -12,7 +12,7 @@ MISSING = {"agent", "events", "hcp", "operator migrate", "operator usage", "oper
 
 
 def names_in(text):
-    flags = re.findall(r"^  (-[\w-]+)(=(?!<\*bool))?", text, re.MULTILINE)
+    flags = re.findall(r"^  (-[\w-]+)(=(?!<\*bool))?(?:\S*<.*>)?$", text, re.MULTILINE)
     aliases = re.findall(r"^  -[\w-]+(=?).*\n(?:      .*\n)*?      .*aliased\s+as\s+\"(-\w+)\"", text, re.MULTILINE)
     variables = re.findall(r"via\s+the\s+(VAULT_\w+)", text)
     return {name + value for name, value in flags} | {name + value for value, name in aliases} | set(variables)

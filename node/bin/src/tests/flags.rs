@@ -250,6 +250,14 @@ fn flags_and_login_parameters_have_their_effect() {
     for (line, want) in [
         ("token capabilities -accessor a p", "/capabilities-accessor"),
         ("token capabilities -accessor a p", r#""accessor":"a""#),
+        (
+            "operator raft autopilot set-config -cleanup-dead-servers",
+            r#""cleanup_dead_servers":true"#,
+        ),
+        (
+            "operator raft autopilot set-config -cleanup-dead-servers false",
+            r#""cleanup_dead_servers":false"#,
+        ),
         ("token create -renewable=0", r#""renewable":false"#),
         ("namespace unlock -unlock-key=k", r#""unlock_key":"k""#),
         (
