@@ -41,29 +41,54 @@ pub(crate) fn one_or_many<'de, D: Deserializer<'de>>(
         Many(Vec<String>),
         Null,
     }
+    let trim = |text: &str| encoding::trimmed(text).to_owned();
     Ok(match RawStatements::deserialize(deserializer)? {
-        RawStatements::One(text) if text.trim().is_empty() => Vec::new(),
-        RawStatements::One(text) => vec![text.trim().to_owned()],
-        RawStatements::Many(texts) => texts.iter().map(|text| text.trim().to_owned()).collect(),
+        RawStatements::One(text) if encoding::trimmed(&text).is_empty() => Vec::new(),
+        RawStatements::One(text) => vec![trim(&text)],
+        RawStatements::Many(texts) => texts.iter().map(|text| trim(text)).collect(),
         RawStatements::Null => Vec::new(),
     })
 }
 
 /// The SQL in `texts`. As in Vault, each may be base64, a JSON array of strings, or base64 of such
 /// an array.
-pub(crate) fn decode_statements(texts: &[String]) -> Vec<String> {
+pub(crate) fn decode_statements(texts: &[String], dialect: SqlDialect) -> Vec<String> {
     let from_base64 = |text: &str| {
         let decoded = String::from_utf8(encoding::base64(text).ok()?.to_vec()).ok()?;
         // A single keyword can be valid base64 too.
         let is_binary = decoded
             .contains(|character: char| character.is_control() && !character.is_whitespace());
-        (!is_binary).then_some(decoded)
+        (!is_binary).then(|| encoding::trimmed(&decoded).to_owned())
     };
     let items = |text: &String| {
         let text = from_base64(text).unwrap_or_else(|| text.clone());
         serde_json::from_str::<Vec<String>>(&text).unwrap_or_else(|_| vec![text])
     };
-    texts.iter().flat_map(items).collect()
+    let decoded = texts.iter().flat_map(items);
+    match dialect {
+        SqlDialect::Postgresql => decoded.collect(),
+        SqlDialect::MySql => decoded.map(end_mysql_comments_with_lf).collect(),
+    }
+}
+
+/// MySQL ends a comment only at LF. If all lines end with a bare CR, it would skip everything after
+/// the first comment, and report success even for a revocation.
+fn end_mysql_comments_with_lf(text: String) -> String {
+    if text.trim_end().contains('\n') {
+        return text;
+    }
+    let with_lf = text.replace('\r', "\n");
+    let mut scanner = SqlScanner::new(&with_lf, SqlDialect::MySql);
+    let mut converted = text;
+    loop {
+        let is_in_comment = scanner.context() == SqlContext::LineComment;
+        let start = scanner.offset();
+        match scanner.next_token() {
+            Some("\n") if is_in_comment => converted.replace_range(start..=start, "\n"),
+            Some(_) => {}
+            None => return converted,
+        }
+    }
 }
 
 /// Splits `texts` into statements. A text for which `is_single_statement` is true is not split.
@@ -73,7 +98,7 @@ pub(crate) fn split_statements(
     is_single_statement: fn(&str) -> bool,
 ) -> Vec<String> {
     let mut statements = Vec::new();
-    for text in decode_statements(texts) {
+    for text in decode_statements(texts, dialect) {
         let pieces = if is_single_statement(&text) {
             vec![text.as_str()]
         } else {
@@ -213,6 +238,24 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_file_may_have_a_byte_order_mark_and_bare_cr() {
+        for (file, expected) in [
+            ("\u{feff}A;\r\nB;\r\n", &["A", "B"][..]),
+            ("\u{feff}[\"A\", \"B\"]", &["A", "B"]),
+            ("77u/QTtC", &["A", "B"]),
+            (
+                "-- it's\rA '#\r';\r# é\rB;\r",
+                &["-- it's\nA '#\r'", "# é\nB"],
+            ),
+            ("\u{feff}\r\n", &[]),
+        ] {
+            let texts = one_or_many(serde_json::Value::from(file)).unwrap();
+            let statements = split_statements(&texts, SqlDialect::MySql, |_| false);
+            assert_eq!(statements, expected, "{file:?}");
+        }
+    }
 
     #[test]
     fn statements_end_at_semicolons_outside_quotes() {

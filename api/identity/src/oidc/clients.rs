@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
@@ -303,10 +302,7 @@ pub(crate) async fn write_scope(
         )));
     }
     let mut scope = change.apply_to(cx.store.get(&change.name).await?)?;
-    let decoded = BASE64_STANDARD.decode(&scope.template).ok();
-    if let Some(text) = decoded.and_then(|bytes| String::from_utf8(bytes).ok()) {
-        scope.template = text;
-    }
+    scope.template = template::decode(&scope.template);
     template::validate(&scope.template)?;
     template::require_level(&scope.template, cx.store.feature_level())?;
     cx.store.put(&change.name, &scope)

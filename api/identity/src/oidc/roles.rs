@@ -1,6 +1,5 @@
 //! `oidc/role/…`: audience and claims of identity tokens.
 
-use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Failure, Seconds, StoredRecord, Transaction, random};
@@ -84,9 +83,7 @@ pub(crate) async fn write_role(
     }
 
     if let Some(text) = params.template {
-        let decoded = BASE64_STANDARD.decode(&text).ok();
-        let decoded = decoded.and_then(|bytes| String::from_utf8(bytes).ok());
-        role.template = decoded.unwrap_or(text);
+        role.template = template::decode(&text);
         template::validate(&role.template)?;
         template::require_level(&role.template, cx.store.feature_level())?;
     }

@@ -3,6 +3,7 @@
 //! escapes. Where a placeholder stands for a whole JSON value, no name or metadata of an entity,
 //! alias or group can therefore change the other claims.
 
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::{Map, Value, json};
 use strongroom_kit::{Failure, duration, fields::StringMap};
 
@@ -21,6 +22,14 @@ const RESERVED_CLAIMS: [&str; 10] = [
     "at_hash",
     "c_hash",
 ];
+
+/// Converts a request's template, which may be base64, to the form that is stored.
+pub(crate) fn decode(text: &str) -> String {
+    let bytes = BASE64_STANDARD.decode(text).ok();
+    let decoded = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
+    let text = decoded.as_deref().unwrap_or(text);
+    text.trim_start_matches('\u{feff}').to_owned()
+}
 
 /// Rejects a template that cannot be rendered or that sets a reserved claim.
 pub(crate) fn validate(template: &str) -> Result<(), Failure> {
@@ -155,6 +164,13 @@ fn metadata_value(placeholder: &str, name: &str, entries: &StringMap) -> Option<
 mod tests {
     use super::*;
     use crate::{EntityAttributes, GroupAttributes};
+
+    #[test]
+    fn a_template_may_be_base64_and_have_a_byte_order_mark() {
+        for text in ["{}", "e30=", "\u{feff}{}", "77u/e30="] {
+            assert_eq!(decode(text), "{}");
+        }
+    }
 
     #[test]
     fn placeholders_are_replaced_by_json_values() {

@@ -296,6 +296,7 @@ fn within_limit(limit: u64, requested: Option<u64>) -> Option<u64> {
 
 /// Parses a JSON object of strings, or comma-separated `name=value` pairs.
 fn parse_metadata(text: &str) -> Result<StringMap, Failure> {
+    let text = text.trim_start_matches('\u{feff}');
     if text.is_empty() {
         return Ok(StringMap::new());
     }

@@ -77,3 +77,16 @@ async fn a_policy_may_have_a_byte_order_mark_and_any_one_kind_of_line_end() {
             .await;
     }
 }
+
+#[tokio::test]
+async fn the_metadata_of_a_secret_id_may_have_a_byte_order_mark() {
+    let lab = Lab::new(1).await;
+    lab.role(json!({})).await;
+    let path = "auth/approle/role/r/secret-id";
+    let issued = lab
+        .set(path, json!({ "metadata": "\u{feff}{\"a\": \"b=c\"}\r" }))
+        .await;
+    let secret_id = json!({ "secret_id": issued["data"]["secret_id"] });
+    let found = lab.set(&format!("{path}/lookup"), secret_id).await;
+    assert_eq!(found["data"]["metadata"], json!({ "a": "b=c" }));
+}

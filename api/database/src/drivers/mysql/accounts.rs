@@ -11,7 +11,7 @@ const QUOTES: [char; 3] = ['\'', '"', '`'];
 
 pub(super) fn account_hosts(creation_statements: &[String]) -> BTreeSet<String> {
     let mut hosts = BTreeSet::new();
-    for text in decode_statements(creation_statements) {
+    for text in decode_statements(creation_statements, SqlDialect::MySql) {
         let text = fill_placeholders(
             &text,
             &[("name", USERNAME_MARKER), ("username", USERNAME_MARKER)],
