@@ -124,10 +124,7 @@ fn a_request_is_recorded_although_the_leader_has_no_device() {
     };
     assert_eq!(first["type"], "request");
     assert_eq!(first["auth"]["policies"], json!(["root"]));
-    assert!(
-        last["error"].to_string().contains("already in use"),
-        "{last}"
-    );
+    assert_eq!(last["error"], "request failed");
 }
 
 #[test]
