@@ -90,9 +90,9 @@ fn a_secret_id_keeps_its_accessor_and_uses() {
     let shown = mount.data(Write, "role/app/secret-id-accessor/lookup", accessor);
     assert_eq!(shown.unwrap()["secret_id_num_uses"], 1);
     log_in().unwrap();
-    assert!(log_in().is_err());
     // The role, its name, and the mark for strict logins.
     assert_eq!(mount.data.paths().len(), 3);
+    assert!(log_in().is_err());
 }
 
 #[test]
