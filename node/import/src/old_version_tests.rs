@@ -12,6 +12,7 @@ fn roles_that_an_older_vault_checks_less_are_reported_once() {
     };
     let records = [
         ("core/mounts", table("ssh")),
+        ("core/local-mounts", table("pki")),
         ("core/auth", table("jwt")),
         (
             "logical/ssh/roles/a",
@@ -26,6 +27,8 @@ fn roles_that_an_older_vault_checks_less_are_reported_once() {
         ("1.16.3", "bound_audiences", 1),
         ("1.17.0", "bound_audiences", 0),
         ("1.17.5", "allow_empty_principals", 1),
+        ("1.19.0", "sign-verbatim", 1),
+        ("1.21.2", "sign-verbatim", 0),
         ("2.0.1", "allow_empty_principals", 0),
     ] {
         let records = records.iter().map(|(path, json)| (*path, json.to_string()));

@@ -11,6 +11,10 @@ pub(super) fn report(job: &MountJob<'_, '_>) {
     if let Some(reason) = difference_of_type(mount) {
         add(reason);
     }
+    // Vault 1.19.0 signs such a CSR, and 1.21.2 refuses it.
+    if mount.kind == "pki" && job.context.source.is_vault_before([1, 21, 2]) {
+        add("sign-verbatim refuses a CSR with CA:TRUE, which the source may have signed as a leaf");
+    }
     if !mount.config.delegated_auth_accessors.is_empty() {
         add("delegated_auth_accessors has no effect");
     }
