@@ -82,6 +82,8 @@ async fn a_policy_may_have_a_byte_order_mark_and_any_one_kind_of_line_end() {
 async fn the_metadata_of_a_secret_id_may_have_a_byte_order_mark() {
     let lab = Lab::new(1).await;
     lab.role(json!({})).await;
+    lab.set("auth/approle/role/r", json!({ "bind_secret_id": true }))
+        .await;
     let path = "auth/approle/role/r/secret-id";
     let issued = lab
         .set(path, json!({ "metadata": "\u{feff}{\"a\": \"b=c\"}\r" }))
