@@ -11,6 +11,26 @@
 use clap::{Arg, ArgAction, Command, builder::ValueParser};
 use strongroom_base::environment::parse_bool;
 
+/// The values with which Vault treats a flag as omitted, by the last word of the command. An empty
+/// `-snapshot-id` or `-versions` stays an error, because omitting it selects the current secret.
+const UNSET_VALUES: &[(&str, &str)] = &[
+    ("debug", "--output="),
+    ("diagnose", "--skip="),
+    ("inspect", "--filter="),
+    ("patch", "--delete-version-after=-1ns"),
+    ("patch", "--max-versions=-1"),
+    ("patch", "--method="),
+    ("put", "--delete-version-after=-1ns"),
+    ("put", "--max-versions=-1"),
+    ("revoke", "--mode="),
+    ("server", "--dev-cluster-json="),
+    ("server", "--dev-tls-cert-dir="),
+    ("server", "--log-file="),
+    ("server", "--log-format="),
+    ("server", "--log-level="),
+    ("server", "--log-rotate-duration="),
+];
+
 /// Translates `args` into clap's syntax. Flags that `root` does not define are passed on for clap
 /// to report.
 pub fn to_clap_args(root: &Command, args: &[String]) -> Vec<String> {
@@ -64,7 +84,13 @@ pub fn to_clap_args(root: &Command, args: &[String]) -> Vec<String> {
             None if is_value_optional => None,
             None => args.next().map(String::as_str),
         };
-        translated.push(format_long_flag(name, value));
+        let flag = format_long_flag(name, value);
+        if !UNSET_VALUES.contains(&(command.get_name(), flag.as_str())) {
+            translated.push(flag);
+        } else if matches!(definition.get_action(), ArgAction::Set) {
+            let prefix = format!("--{name}=");
+            translated.retain(|earlier| !earlier.starts_with(&prefix));
+        }
     }
     translated
 }

@@ -316,3 +316,23 @@ fn a_field_does_not_hide_warnings() {
     assert_eq!(outcome.out, "t");
     assert!(outcome.err.contains("no such policy"));
 }
+
+#[test]
+fn vaults_default_value_is_the_same_as_no_flag() {
+    let root = crate::commands::clap_command();
+    for (line, want) in [
+        ("token revoke -mode=orphan -mode= t", "token revoke t"),
+        ("kv metadata put -max-versions -1 a", "kv metadata put a"),
+        (
+            "kv metadata patch -delete-version-after=-1ns a",
+            "kv metadata patch a",
+        ),
+        ("server -log-level=", "server"),
+        ("kv delete -versions= a", "kv delete --versions= a"),
+        ("read -snapshot-id= a", "read --snapshot-id= a"),
+    ] {
+        let args: Vec<_> = line.split(' ').map(str::to_owned).collect();
+        let translated = strongroom_cli::flag_syntax::to_clap_args(&root, &args);
+        assert_eq!(translated.join(" "), want);
+    }
+}
