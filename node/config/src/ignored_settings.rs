@@ -127,10 +127,6 @@ pub(super) const LISTENER: &[(&str, &str)] = &[
         "there is no adaptive limiter, and the fixed limits always apply",
     ),
     (
-        "disallow_unauthed_generate_root_endpoints",
-        "set disable_unauthed_generate_root_endpoints",
-    ),
-    (
         "inflight_requests_logging",
         "sys/in-flight-req shows the paths of secrets, so it always needs a token",
     ),

@@ -47,6 +47,8 @@ settings! {
     /// token](../operations/recovery-keys.md)
     DISABLE_UNAUTHED_GENERATE_ROOT_ENDPOINTS =
         Setting::with_default_text("disable_unauthed_generate_root_endpoints", "`false` on a loopback address, else `true`");
+    /// `true` has the effect of the setting above
+    DISALLOW_UNAUTHED_GENERATE_ROOT_ENDPOINTS: bool = Setting::new("disallow_unauthed_generate_root_endpoints", false);
     /// Require a valid token, in addition to the key shares, to [replace the
     /// shares](../operations/recovery-keys.md)
     DISABLE_UNAUTHED_REKEY_ENDPOINTS = Setting::with_default_text("disable_unauthed_rekey_endpoints", "`false` on a loopback address, else `true`");
@@ -257,11 +259,14 @@ fn parse_http_settings(
     let mut api_options = listener_api::take_api_options(&mut section, report);
     let metrics_access =
         super::telemetry::take_metrics_access(&mut section, &mut api_options, report);
-    let [root_requires_token, rekey_requires_token] = [
+    let [mut root_requires_token, rekey_requires_token] = [
         DISABLE_UNAUTHED_GENERATE_ROOT_ENDPOINTS,
         DISABLE_UNAUTHED_REKEY_ENDPOINTS,
     ]
     .map(|setting| section.take_bool(setting, report));
+    if section.take_bool_or_default(DISALLOW_UNAUTHED_GENERATE_ROOT_ENDPOINTS, report) {
+        root_requires_token = Some(true);
+    }
     let hides_replication_status = section.take_bool(DISABLE_REPLICATION_STATUS_ENDPOINTS, report);
     section.finish(ignored_settings::LISTENER, report);
 

@@ -123,7 +123,8 @@ fn a_listener_overrides_the_top_level() {
         enable_unauthenticated_access = ["rekey"]
         listener "tcp" { address = "0.0.0.0:8300", tls_disable = true }
         listener "tcp" {
-          address = "0.0.0.0:8400", tls_disable = true
+          address = "127.0.0.1:8400", tls_disable = true
+          disallow_unauthed_generate_root_endpoints = true
           max_request_duration = "9s", disable_unauthed_rekey_endpoints = true
         }"#;
     let listeners = loaded(text).config.listeners;
