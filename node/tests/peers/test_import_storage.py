@@ -66,6 +66,26 @@ def test_a_missing_file_is_noticed_if_other_records_need_it(tmp_path):
         assert "the directory is" in done.stdout + done.stderr
 
 
+def test_traces_of_pruning_and_key_backups_are_not_losses(tmp_path):
+    vault = program("STRONGROOM_TEST_VAULT")
+    with storage_server(vault, tmp_path) as source:
+        for kind in ["kv-v2", "transit"]:
+            source.write(f"sys/mounts/{kind}", type=kind)
+        source.write("transit/keys/k", exportable=True, allow_plaintext_backup=True)
+        source.write("transit/restore/copy", backup=source.read("transit/backup/k")["backup"])
+        wait_for(lambda: source.http("POST", "/v1/kv-v2/data/a", json={"data": {"a": 1}}, headers={"X-Vault-Token": source.token}).ok)
+        source.write("kv-v2/data/a", data={"a": 2})
+        source.write("kv-v2/destroy/a", versions=[2])
+        source.write("kv-v2/metadata/a", max_versions=1)
+        source.write("kv-v2/data/a", data={"a": 3})
+    with imported_directory(source, tmp_path / "data") as imported, storage_server(vault, tmp_path, earlier=source) as restarted:
+        assert losses(imported) == []
+        # KV version 2 may refuse requests just after unsealing.
+        wait_for(lambda: restarted.cli("read", "kv-v2/data/a").returncode == 0)
+        imported.source = restarted
+        imported.assert_verified()
+
+
 @contextmanager
 def consul(home):
     ports = {"dns": -1, "grpc": -1, "serf_wan": -1, **{name: free_port() for name in ["http", "serf_lan", "server"]}}

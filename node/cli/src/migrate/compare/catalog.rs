@@ -63,7 +63,7 @@ pub(super) fn endpoints(kind: &str) -> Option<&'static [ComparedEndpoint]> {
     Some(endpoints)
 }
 
-/// The fields at `path` that count down, repeat other fields, or describe the server.
+/// The fields at `path` that count down, repeat other fields, or describe the server or a backup.
 pub(super) fn ignored_fields(kind: &str, path: &str) -> &'static [&'static str] {
     match (kind, path) {
         ("system", "policies/acl/") => &["modified", "version"],
@@ -71,7 +71,7 @@ pub(super) fn ignored_fields(kind: &str, path: &str) -> &'static [&'static str] 
         ("identity", "group/id/") => &["alias", "modify_index"],
         ("identity", "entity-alias/id/") => &["local"],
         ("identity", "mfa/method/") => &["namespace_id", "namespace_path"],
-        ("transit", "keys/") => &["kdf_mode"],
+        ("transit", "keys/") => &["backup_info", "kdf_mode", "restore_info"],
         ("database", "static-creds/") => &["ttl"],
         ("pki", "cert/") => &["issuer_id", "revocation_time_rfc3339"],
         ("auth/token", "roles/") => &["bound_cidrs", "explicit_max_ttl", "period"],

@@ -24,6 +24,8 @@ use crate::{
 /// The maximum length of a secret's name. It leaves room in the storage path for the folder and the
 /// number of a version.
 const MAX_NAME_LEN: usize = MAX_PATH_LEN - 20;
+/// How many versions before a secret's first one are checked for leftover data.
+const MAX_PRUNED_VERSIONS: u64 = 1000;
 
 struct Kv2Converter<'c, 'j, 'a> {
     job: &'c MountJob<'j, 'a>,
@@ -124,6 +126,9 @@ impl Kv2Converter<'_, '_, '_> {
             return Ok(false);
         };
 
+        if job.context.source.is_directory {
+            self.mark_pruned_versions(&name, first_version);
+        }
         for (number, version) in (first_version..=u64::MAX).zip(&mut history.versions) {
             if !version.destroyed {
                 let has_data = self.convert_version(&name, number)?;
@@ -142,6 +147,15 @@ impl Kv2Converter<'_, '_, '_> {
         self.unmoved_v1_names.remove(name.as_str());
         self.has_attribution |= has_attribution == Some(true);
         Ok(has_attribution.is_some())
+    }
+
+    /// When Vault prunes several versions at once, it leaves the data of those before a destroyed
+    /// one. That data is no sign of a missing file.
+    fn mark_pruned_versions(&self, name: &str, first_version: u64) {
+        for number in first_version.saturating_sub(MAX_PRUNED_VERSIONS)..first_version {
+            let path = format!("{}{}", self.folder, version_path(&self.salt, name, number));
+            self.job.source.mark_unneeded(&[path.as_str()]);
+        }
     }
 
     /// Converts the data of a version. Returns whether any data was imported.
