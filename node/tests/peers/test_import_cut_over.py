@@ -171,7 +171,9 @@ def test_cleaning_up_before_activation_spares_what_will_be_extended(overdue, est
 def test_a_restored_import_revives_nothing(overdue, estate, tmp_path):
     path = str(tmp_path / "pending.snap")
     assert overdue.cli("operator", "raft", "snapshot", "save", path).returncode == 0
-    assert "cancels -extend-ttls" in overdue.cli("operator", "raft", "snapshot", "restore", path).stderr
+    warnings = overdue.cli("operator", "raft", "snapshot", "restore", path).stderr
+    assert "cancels -extend-ttls" in warnings
+    assert "import is not activated" in warnings
     wait_for(lambda: status_of(overdue, "sys/import", overdue.token) == 200)
     assert overdue.cli("operator", "import", "-activate").returncode == 0
     assert status_of(overdue, f"{estate.prefix}auth/token/lookup-self", estate.token) == 403

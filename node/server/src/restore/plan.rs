@@ -42,6 +42,9 @@ const PAUSED_WARNING: &str = "the restored cluster is paused: it revokes and rot
 const NOT_PAUSED_WARNING: &str = "the new cluster is not paused: it revokes leases and rotates \
     passwords in external systems, which breaks the original cluster if that still runs; use \
     -paused for a drill";
+const NOT_ACTIVATED_WARNING: &str = "the snapshot's import is not activated, so the restored \
+    cluster issues no dynamic credentials, and revokes and rotates nothing; see \
+    `strongroom operator import -status`";
 const NO_EXTENSION_WARNING: &str = "the restore cancels -extend-ttls of the snapshot's import; \
     if the cut-over is still under way, discard the import and repeat it";
 const REMOTE_AUDIT_WARNING: &str = "the snapshot's audit devices stay enabled, and may send this \
@@ -156,6 +159,8 @@ pub(crate) async fn prepare(
         if cluster.is_none() && snapshot.may_audit_remotely() {
             plan.warnings.push(REMOTE_AUDIT_WARNING.to_owned());
         }
+    } else if snapshot.stays_paused() {
+        plan.warnings.push(NOT_ACTIVATED_WARNING.to_owned());
     } else if cluster.is_none() {
         plan.warnings.push(NOT_PAUSED_WARNING.to_owned());
     }

@@ -158,7 +158,8 @@ impl<'a> SnapshotToRestore<'a> {
     }
 
     /// Whether the snapshot is paused or holds an import that is not activated.
-    pub(super) fn stays_paused(&self) -> bool {
+    #[must_use]
+    pub fn stays_paused(&self) -> bool {
         let import = self.setting::<ImportState>();
         import.is_ok_and(|import| import.is_unactivated())
     }
