@@ -177,3 +177,7 @@ def test_a_restored_import_revives_nothing(overdue, estate, tmp_path):
     wait_for(lambda: status_of(overdue, "sys/import", overdue.token) == 200)
     assert overdue.cli("operator", "import", "-activate").returncode == 0
     assert status_of(overdue, f"{estate.prefix}auth/token/lookup-self", estate.token) == 403
+
+
+def test_the_sources_address_is_named_as_the_mistake(estate):
+    assert "VAULT_ADDR is not the source's" in estate.source.cli("operator", "import", "-status").stderr

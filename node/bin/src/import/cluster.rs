@@ -99,10 +99,14 @@ impl ImportClient {
     }
 
     pub(super) fn status(&mut self) -> Result<ClusterImportStatus, CliError> {
-        let body = self
-            .api
-            .get_raw(IMPORT_PATH, &[])
-            .map_err(|error| error.with_context("Error reading the state of the import"))?;
+        let body = self.api.get_raw(IMPORT_PATH, &[]).map_err(|error| {
+            let context = if error.status() == Some(StatusCode::NOT_FOUND) {
+                "This server cannot import; check that VAULT_ADDR is not the source's"
+            } else {
+                "Error reading the state of the import"
+            };
+            error.with_context(context)
+        })?;
         parse_status(&body)
     }
 
