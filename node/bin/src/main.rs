@@ -4,6 +4,7 @@ mod commands;
 mod convert;
 mod dev;
 mod diagnose;
+mod foreign_storage;
 mod format0;
 mod import;
 mod inspect;

@@ -21,7 +21,10 @@ use tracing_subscriber::{
     Layer as _, layer::SubscriberExt as _, reload, util::SubscriberInitExt as _,
 };
 
-use super::dev::{self, DevServerSettings};
+use super::{
+    dev::{self, DevServerSettings},
+    foreign_storage::reject_foreign_storage,
+};
 
 /// The `-config` flag, which names the configuration files.
 #[derive(Args)]
@@ -168,6 +171,8 @@ impl RunCommand for ServerCommand {
             tracing::warn!("{warning}");
         }
 
+        reject_foreign_storage(&config.storage.path)
+            .map_err(|error| CliError::Local(error.to_string()))?;
         strongroom_raft::format0::reject_if_format0(&config.storage.path)
             .map_err(|error| CliError::Local(error.to_string()))?;
         config.storage.persist_node_id().map_err(|error| {

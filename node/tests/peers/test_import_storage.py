@@ -86,6 +86,21 @@ def test_traces_of_pruning_and_key_backups_are_not_losses(tmp_path):
         imported.assert_verified()
 
 
+@pytest.mark.parametrize("command", ["server", "operator diagnose"])
+def test_a_node_refuses_the_raft_directory_of_a_source(tmp_path, command):
+    data = tmp_path / "data"
+    (data / "raft").mkdir(parents=True)
+    (data / "raft/raft.db").touch()
+    before = stamps(data)
+    config = tmp_path / "server.hcl"
+    listener = f'address = "127.0.0.1:{free_port()}"\ncluster_address = "127.0.0.1:{free_port()}"\ntls_disable = true'
+    config.write_text(f'storage "raft" {{ path = "{data}" }}\nlistener "tcp" {{\n{listener}\n}}\ndisable_mlock = true\n')
+    done = subprocess.run([program("STRONGROOM_BIN"), *command.split(), f"-config={config}"], env={}, capture_output=True, text=True, timeout=60, check=False)
+    assert "Raft storage of Vault or OpenBao" in done.stdout + done.stderr
+    assert done.returncode == 1
+    assert stamps(data) == before
+
+
 @contextmanager
 def consul(home):
     ports = {"dns": -1, "grpc": -1, "serf_wan": -1, **{name: free_port() for name in ["http", "serf_lan", "server"]}}

@@ -12,6 +12,7 @@ use strongroom_config::ServerConfig;
 use strongroom_raft::{RaftIdentity, free_bytes_above_reserve};
 
 use super::{CheckStatus, DiagnoseReport};
+use crate::foreign_storage::reject_foreign_storage;
 
 const CHECK_NAME: &str = "Storage";
 /// Less free space than this, beyond the configured `disk_reserve`, causes a warning.
@@ -32,6 +33,9 @@ pub(super) fn check(config: &ServerConfig, report: &mut DiagnoseReport) {
     report.add(CHECK_NAME, status, message);
     if status == CheckStatus::Fail {
         return;
+    }
+    if let Err(error) = reject_foreign_storage(dir) {
+        return report.add(CHECK_NAME, CheckStatus::Fail, format_chain(&error));
     }
     if let Err(error) = strongroom_raft::format0::reject_if_format0(dir) {
         return report.add(CHECK_NAME, CheckStatus::Fail, format_chain(&error));
