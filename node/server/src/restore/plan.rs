@@ -47,6 +47,9 @@ const NOT_ACTIVATED_WARNING: &str = "the snapshot's import is not activated, so 
     `strongroom operator import -status`";
 const NO_EXTENSION_WARNING: &str = "the restore cancels -extend-ttls of the snapshot's import; \
     if the cut-over is still under way, discard the import and repeat it";
+const UNKNOWN_EXTENSION_WARNING: &str = "the snapshot's import state could not be read, so \
+    -extend-ttls is not canceled; if an import with that flag awaits its activation, activating \
+    it may revive expired tokens and leases";
 const REMOTE_AUDIT_WARNING: &str = "the snapshot's audit devices stay enabled, and may send this \
     cluster's records to the original's collectors";
 const CRL_NUMBERS_WARNING: &str = "a part of the snapshot could not be read, so CRL numbers may \
@@ -115,6 +118,7 @@ pub(crate) async fn prepare(
         Err(error) => {
             tracing::warn!(error = %format_chain(&error), "reading a snapshot's mounts failed");
             plan.warnings.push(CRL_NUMBERS_WARNING.to_owned());
+            plan.warnings.push(UNKNOWN_EXTENSION_WARNING.to_owned());
             plan.warnings
                 .extend(cluster.is_none().then(|| NOT_PAUSED_WARNING.to_owned()));
             return Ok(plan);
@@ -133,7 +137,12 @@ pub(crate) async fn prepare(
         plan.impact = Box::pin(compared).await;
     }
 
-    let counters = snapshot.advance_counters(core, clock::now_ms()).await.ok();
+    let counters = snapshot.advance_counters(core, clock::now_ms()).await;
+    let counters = counters
+        .inspect_err(|error| {
+            tracing::warn!(error = %format_chain(error), "reading a snapshot's CRL numbers failed");
+        })
+        .ok();
     if counters.as_ref().is_none_or(|found| found.is_incomplete) {
         plan.warnings.push(CRL_NUMBERS_WARNING.to_owned());
     }
@@ -141,7 +150,11 @@ pub(crate) async fn prepare(
     let replaced = core.map(Core::storage);
     let counts = usage::restore_amendment(replaced, &candidate.bundle.config, &barrier).await;
     candidate.amendments.extend(counts);
-    let cancellation = snapshot.cancel_ttl_extension().unwrap_or_default();
+    let cancellation = snapshot.cancel_ttl_extension().unwrap_or_else(|error| {
+        tracing::warn!(error = %format_chain(&error), "reading a snapshot's import state failed");
+        plan.warnings.push(UNKNOWN_EXTENSION_WARNING.to_owned());
+        None
+    });
     if cancellation.is_some() {
         plan.warnings.push(NO_EXTENSION_WARNING.to_owned());
     }
