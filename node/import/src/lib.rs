@@ -14,7 +14,7 @@
 //!   stops. The few exceptions, such as the quota of a moved mount, are reported.
 //! - No decrypted value is written to disk, and no report or error contains a secret value.
 //! - Once the snapshot is open, converting needs no cluster and calls no other system, so a dry run
-//!   reports the same as an import.
+//!   reports the same as an import at the same feature level.
 #![cfg_attr(
     test,
     allow(

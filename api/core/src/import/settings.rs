@@ -64,6 +64,7 @@ impl QuotaSet {
 
     /// Writes the quotas to `transaction`, which must belong to the root namespace's `sys/`.
     pub fn save(&self, transaction: &Transaction<'_>) -> Result<(), Failure> {
+        self.quotas.require_level(transaction.feature_level())?;
         transaction.put("", &self.quotas)
     }
 }

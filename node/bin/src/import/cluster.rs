@@ -65,6 +65,8 @@ pub(super) struct ClusterImportStatus {
     pub(super) contents: Vec<String>,
     /// The server's version, which must be this program's.
     pub(super) version: String,
+    /// Version 0.2.0 does not report it.
+    pub(super) feature_level: Option<u32>,
 }
 
 impl ClusterImportStatus {
@@ -167,14 +169,14 @@ impl ImportClient {
         Ok(())
     }
 
-    /// Starts an import, and returns its ID.
+    /// Starts an import.
     pub(super) fn begin(
         &mut self,
         sha256: &str,
         product: &str,
         version: &str,
         outage_start_ms: Option<u64>,
-    ) -> Result<String, CliError> {
+    ) -> Result<ClusterImportStatus, CliError> {
         let body = json!({
             "version": VERSION,
             "product": product,
@@ -187,7 +189,7 @@ impl ImportClient {
             let reason = "The cluster's leader does not support -extend-ttls.";
             return Err(CliError::Remote(reason.to_owned()));
         }
-        Ok(status.id)
+        Ok(status)
     }
 
     pub(super) fn send_batch(

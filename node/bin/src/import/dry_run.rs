@@ -27,6 +27,7 @@ struct DryRunSink<'a, 'p> {
     findings: Vec<ImportFinding>,
     progress: &'a mut ProgressPrinter<'p>,
     total: u64,
+    feature_level: u32,
 }
 
 impl DryRunSink<'_, '_> {
@@ -63,6 +64,10 @@ impl ImportSink for DryRunSink<'_, '_> {
         Ok(())
     }
 
+    fn feature_level(&self) -> u32 {
+        self.feature_level
+    }
+
     fn progress(&mut self, done: usize) {
         let converted = StageProgress {
             done: done as u64,
@@ -77,6 +82,7 @@ impl ImportSink for DryRunSink<'_, '_> {
 pub(super) fn convert(
     source: &SourceSnapshot,
     options: ConversionOptions,
+    feature_level: u32,
     progress: &mut ProgressPrinter<'_>,
 ) -> Result<ConversionReport, CliError> {
     let mut sink = DryRunSink {
@@ -84,6 +90,7 @@ pub(super) fn convert(
         findings: Vec::new(),
         progress,
         total: source.record_count() as u64,
+        feature_level,
     };
     let converted = strongroom_import::convert(source, options, &mut sink);
     let mut report = converted.map_err(|error| conversion_error(&error))?;

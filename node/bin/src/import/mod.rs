@@ -11,9 +11,12 @@ mod report;
 mod unlock;
 mod upload;
 
-use std::path::{Path, PathBuf};
+use std::{
+    ops::RangeInclusive,
+    path::{Path, PathBuf},
+};
 
-use clap::Args;
+use clap::{Args, value_parser};
 use rustix::process::{Resource, getrlimit};
 use strongroom_base::{clock, errors::format_chain};
 use strongroom_cli::{
@@ -23,12 +26,14 @@ use strongroom_cli::{
     progress::ProgressPrinter,
 };
 use strongroom_import::ConversionOptions;
+use strongroom_kit::{Feature, feature::MAX_LEVEL};
 use strongroom_server::{MemoryLocking, harden};
 
 use self::{cluster::ImportClient, outage::OutageFlags, report::ImportOutcome};
 
 /// The exit code if something is not imported or is disabled.
 const EXIT_CODE_INCOMPLETE: u8 = 3;
+const IMPORT_LEVELS: RangeInclusive<i64> = Feature::Import.level() as i64..=MAX_LEVEL as i64;
 const NOT_ACTIVATED_WARNING: &str = "the import was not activated, because something is not \
     imported or is disabled; review the report first";
 
@@ -38,6 +43,10 @@ pub(crate) struct ImportCommand {
     /// Convert the snapshot and print the report, without a cluster.
     #[arg(long, requires = "snapshot", conflicts_with = "activate")]
     dry_run: bool,
+    /// The feature level of the cluster that a dry run assumes. The default is the highest.
+    #[arg(long, value_name = "LEVEL", requires = "dry_run")]
+    #[arg(value_parser = value_parser!(u32).range(IMPORT_LEVELS))]
+    feature_level: Option<u32>,
     /// Enable seal wrap on all imported mounts.
     #[arg(long, requires = "snapshot")]
     seal_wrap: bool,
@@ -119,7 +128,10 @@ impl ImportCommand {
             outcome.outage_forecast = self.outage.forecast(&opened.source)?;
         }
         match &mut cluster {
-            None => outcome.report = dry_run::convert(&opened.source, options, &mut progress)?,
+            None => {
+                let level = self.feature_level.unwrap_or(MAX_LEVEL);
+                outcome.report = dry_run::convert(&opened.source, options, level, &mut progress)?;
+            }
             Some(cluster) => {
                 upload::run(cluster, opened.source, options, &mut outcome, &mut progress)?;
             }

@@ -19,7 +19,7 @@ use strongroom_import::{
     ConversionOptions, ConversionReport, FindingEffect, ImportError, ImportFinding, ImportItem,
     ImportSink, SourceSnapshot,
 };
-use strongroom_kit::{ZeroizingVec, response};
+use strongroom_kit::{Feature, ZeroizingVec, response};
 
 use super::{cluster::ImportClient, conversion_error, report::ImportOutcome};
 
@@ -49,6 +49,7 @@ struct UploadBatcher<'a> {
     bytes: usize,
     queue: SyncSender<UploadBatch>,
     records_done: &'a AtomicUsize,
+    feature_level: u32,
 }
 
 impl UploadBatcher<'_> {
@@ -85,6 +86,10 @@ impl ImportSink for UploadBatcher<'_> {
         Ok(())
     }
 
+    fn feature_level(&self) -> u32 {
+        self.feature_level
+    }
+
     fn progress(&mut self, records_done: usize) {
         self.records_done.store(records_done, Ordering::Relaxed);
     }
@@ -114,12 +119,14 @@ fn convert_and_upload(
     outcome: &mut ImportOutcome,
     progress: &mut ProgressPrinter<'_>,
 ) -> Result<(), CliError> {
-    let id = cluster.begin(
+    let status = cluster.begin(
         &outcome.sha256,
         &outcome.product,
         &outcome.product_version,
         outcome.outage_start_ms,
     )?;
+    let id = status.id;
+    let feature_level = status.feature_level.unwrap_or(Feature::Import.level());
 
     let total = source.record_count() as u64;
     let records_done = &AtomicUsize::new(0);
@@ -130,6 +137,7 @@ fn convert_and_upload(
             bytes: 0,
             queue,
             records_done,
+            feature_level,
         };
         let report = strongroom_import::convert(&source, options, &mut batcher)?;
         batcher.flush()?;

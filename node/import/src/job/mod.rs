@@ -15,7 +15,7 @@ mod storage;
 use std::cell::RefCell;
 
 use strongroom_api::import::{ImportItem, ImportedRow};
-use strongroom_kit::{StorageWrite, ZeroizingVec};
+use strongroom_kit::{Feature, StorageWrite, ZeroizingVec, feature};
 use tokio::runtime::{Builder, Runtime};
 
 pub(crate) use self::layout::{SourceMount, SourceNamespace};
@@ -35,6 +35,12 @@ pub trait ImportSink {
     fn progress(&mut self, processed_records: usize) {
         let _ = processed_records;
     }
+
+    /// The feature level of the cluster that stores the items. Whatever needs a higher level is
+    /// reported instead of being sent.
+    fn feature_level(&self) -> u32 {
+        feature::MAX_LEVEL
+    }
 }
 
 /// The state that all jobs of a conversion share.
@@ -42,6 +48,8 @@ pub(crate) struct ConversionContext<'a> {
     pub(crate) source: &'a SourceSnapshot,
     /// The current time, in milliseconds since the Unix epoch.
     pub(crate) now_ms: u64,
+    /// See [`ImportSink::feature_level`].
+    pub(crate) feature_level: u32,
     sink: RefCell<&'a mut dyn ImportSink>,
     findings: RefCell<Vec<ImportFinding>>,
     /// It has no I/O driver, so no handler can reach another system.
@@ -58,6 +66,7 @@ impl<'a> ConversionContext<'a> {
         Ok(Self {
             source,
             now_ms,
+            feature_level: sink.feature_level(),
             sink: RefCell::new(sink),
             findings: RefCell::default(),
             runtime: runtime.map_err(|error| ImportError::Io(error.to_string()))?,
@@ -127,7 +136,7 @@ impl<'j, 'a> MountJob<'j, 'a> {
             namespace,
             mount,
             source: context.source.folder(&mount.folder),
-            storage: ConversionStorage::default(),
+            storage: ConversionStorage::new(context.feature_level),
             pending_output: RefCell::default(),
         }
     }
@@ -262,6 +271,21 @@ impl<'j, 'a> MountJob<'j, 'a> {
     ) {
         self.context
             .add_finding(effect, &self.mount.target.path, subject, reason);
+    }
+
+    /// Returns whether the cluster has `feature`. If not, reports that `subject` is imported with
+    /// the `loss`.
+    pub(crate) fn check_feature(&self, feature: Feature, subject: &str, loss: &str) -> bool {
+        let is_active = self.context.feature_level >= feature.level();
+        if !is_active {
+            let reason = format!(
+                "the cluster is below feature level {}, so {loss}; to avoid that, discard the \
+                 import, run `strongroom operator upgrade finalize`, and import again",
+                feature.level()
+            );
+            self.add_finding(FindingEffect::Changed, subject, reason);
+        }
+        is_active
     }
 
     /// Reports each record whose path starts with `prefix` and that no converter has handled.

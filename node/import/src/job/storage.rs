@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use strongroom_kit::{
     Failure, IdentityLookup, Lease, ReadWriteSet, StorageView, StorageWrite, StoredValue,
-    ZeroizingVec, feature, password,
+    ZeroizingVec, password,
 };
 
 /// Whether a write stays in memory, where later transactions can read it.
@@ -20,8 +20,10 @@ pub(super) enum WriteMode {
     Uncached,
 }
 
-#[derive(Default)]
-pub(super) struct ConversionStorage(Mutex<ConversionStorageState>);
+pub(super) struct ConversionStorage {
+    state: Mutex<ConversionStorageState>,
+    feature_level: u32,
+}
 
 #[derive(Default)]
 struct ConversionStorageState {
@@ -35,15 +37,22 @@ struct ConversionStorageState {
 }
 
 impl ConversionStorage {
+    pub(super) fn new(feature_level: u32) -> Self {
+        Self {
+            state: Mutex::default(),
+            feature_level,
+        }
+    }
+
     /// Sets whether the following writes are cached.
     pub(super) fn set_write_mode(&self, write_mode: WriteMode) {
-        self.0.lock().write_mode = write_mode;
+        self.state.lock().write_mode = write_mode;
     }
 
     /// Commits a transaction: queues its writes for the job, and caches them if the write mode says
     /// so.
     pub(super) fn apply(&self, changes: ReadWriteSet) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         let is_cached = state.write_mode == WriteMode::Cached;
         for write in changes.writes {
             let previous = match &write.value {
@@ -60,12 +69,12 @@ impl ConversionStorage {
     }
 
     pub(super) fn take_unsent_writes(&self) -> Vec<StorageWrite> {
-        std::mem::take(&mut self.0.lock().unsent_writes)
+        std::mem::take(&mut self.state.lock().unsent_writes)
     }
 
     /// Clears the undo log. If the conversion failed, rolls back its cached writes.
     pub(super) fn commit_or_roll_back(&self, succeeded: bool) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         let undo = std::mem::take(&mut state.undo_log);
         if succeeded {
             return;
@@ -82,7 +91,7 @@ impl ConversionStorage {
 #[async_trait]
 impl StorageView for ConversionStorage {
     async fn get(&self, path: &str, _wrapped: bool) -> Result<Option<StoredValue>, Failure> {
-        let value = self.0.lock().cached_values.get(path).cloned();
+        let value = self.state.lock().cached_values.get(path).cloned();
         Ok(value.map(|value| StoredValue {
             value,
             // The `mod_index`. Any value will do, because no commit checks it.
@@ -95,7 +104,7 @@ impl StorageView for ConversionStorage {
             "" => String::new(),
             folder => format!("{folder}/"),
         };
-        let state = self.0.lock();
+        let state = self.state.lock();
         let range = (Bound::Included(prefix.as_str()), Bound::Unbounded);
         let paths = state.cached_values.range::<str, _>(range);
         let suffixes = paths.map_while(|(path, _)| path.strip_prefix(&prefix));
@@ -112,7 +121,7 @@ impl StorageView for ConversionStorage {
     }
 
     fn feature_level(&self) -> u32 {
-        feature::MAX_LEVEL
+        self.feature_level
     }
 
     /// Engines key their caches by the log index of a write, and a conversion has no log.

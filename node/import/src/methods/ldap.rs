@@ -1,7 +1,7 @@
 //! Converts the LDAP auth method: `config`, `group/<name>` and `user/<name>`.
 
 use serde_json::Value;
-use strongroom_kit::Cx;
+use strongroom_kit::{Cx, Feature};
 use strongroom_methods::import;
 
 use super::{
@@ -67,7 +67,10 @@ fn keep_dn_names(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let is_set = JsonRecord::parse(&json)
         .is_ok_and(|config| config.peek("username_as_alias") == Some(&Value::Bool(true)));
     // That version has the fix for CVE-2025-6013.
-    if is_set && source.product == SourceProduct::Vault && !source.is_vault_before([1, 20, 2]) {
+    let uses_dn = source.product == SourceProduct::Vault && !source.is_vault_before([1, 20, 2]);
+    let loss = "username_as_alias names users as typed and not after their DN: where the two \
+                differ, a login gets a new entity, WITHOUT THE OLD ONE'S MFA AND POLICIES";
+    if is_set && uses_dn && job.check_feature(Feature::SourceRules, "login", loss) {
         job.convert_atomically("config", || {
             job.run_in_engine(async |cx| {
                 import::ldap_dn_names(cx);

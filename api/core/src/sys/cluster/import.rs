@@ -96,6 +96,8 @@ struct ImportStatusResponse {
     contents: Vec<String>,
     /// The server's version, which the importing command must have too.
     version: &'static str,
+    /// The cluster's feature level. Items that need a higher one are refused.
+    feature_level: Option<u32>,
 }
 
 impl ImportStatusResponse {
@@ -124,6 +126,7 @@ impl ImportStatusResponse {
             unaudited: is_unaudited(sys, import, table),
             contents: Vec::new(),
             version: VERSION,
+            feature_level: sys.core().ok().map(|core| core.storage().feature_level()),
         }
     }
 }

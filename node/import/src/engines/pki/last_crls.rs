@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use strongroom_kit::Feature;
 use strongroom_pki::import;
 
 use crate::{ImportError, error::ConversionError, job::MountJob, source::json_record::JsonRecord};
@@ -23,6 +24,11 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     })?;
 
     for (crl_id, issuer_id) in retired.unwrap_or_default() {
+        let loss = "this issuer loses its last CRL, and serves none until it has its key and the \
+                    usage crl-signing";
+        if !job.check_feature(Feature::SourceRules, &format!("issuer/{issuer_id}"), loss) {
+            continue;
+        }
         for path in [format!("crls/{crl_id}"), format!("crls/{crl_id}-delta")] {
             job.convert_record(&path, |der| {
                 if der.len() > MAX_CRL_BYTES {

@@ -14,7 +14,7 @@ mod settings;
 mod tests;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use strongroom_kit::{Secret, ZeroizingVec};
+use strongroom_kit::{Feature, Secret, ZeroizingVec};
 use strongroom_pki::import::{PkiMountImport, PkiMountOrigin};
 
 use crate::{
@@ -23,16 +23,7 @@ use crate::{
 };
 
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
-    let origin = match job.source.product() {
-        SourceProduct::Vault => PkiMountOrigin::Vault,
-        SourceProduct::OpenBao => PkiMountOrigin::OpenBao,
-    };
-    job.convert_atomically("config", || {
-        job.run_in_engine(async |cx| {
-            origin.save(cx);
-            Ok(())
-        })
-    })?;
+    keep_issuing_rules(job)?;
     // Settings are converted before the issuers, because each change of a setting would rebuild the
     // issuers' CRLs.
     settings::convert(job)?;
@@ -54,6 +45,26 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         // Automatic tidy starts a new interval.
         "config/auto-tidy-last-run",
     ]);
+    Ok(())
+}
+
+fn keep_issuing_rules(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
+    let loss = "the mount loses its source's issuing rules: requests can backdate certificates \
+                with not_before, allowed_domains ignores letter case, and not_before_duration=0, \
+                key_type=any and sign-verbatim work as in a new mount";
+    if !job.check_feature(Feature::SourceRules, "issuing rules", loss) {
+        return Ok(());
+    }
+    let origin = match job.source.product() {
+        SourceProduct::Vault => PkiMountOrigin::Vault,
+        SourceProduct::OpenBao => PkiMountOrigin::OpenBao,
+    };
+    job.convert_atomically("config", || {
+        job.run_in_engine(async |cx| {
+            origin.save(cx);
+            Ok(())
+        })
+    })?;
     Ok(())
 }
 
