@@ -47,6 +47,32 @@ HCL
   started bao
 }
 
+# OpenBao on Raft storage, unsealed with $KEYS, as the server of $VAULT_ADDR. Its process is $SOURCE.
+import_source() {
+  cat >bao.hcl <<HCL
+api_addr     = "http://127.0.0.1:8400"
+cluster_addr = "https://127.0.0.1:8401"
+storage "raft" {
+  path                   = "$(mktemp -d)"
+  performance_multiplier = 1
+}
+listener "tcp" {
+  address     = "127.0.0.1:8400"
+  tls_disable = true
+}
+HCL
+  background bao vault server -config=bao.hcl
+  SOURCE=$!
+  export VAULT_ADDR=http://127.0.0.1:8400
+  wait_for curl -fsS "$VAULT_ADDR/v1/sys/init"
+  vault operator init -key-shares=3 -key-threshold=2 -format=json >init.json
+  mapfile -t KEYS < <(jq -r '.unseal_keys_b64[:2][]' init.json)
+  for key in "${KEYS[@]}"; do vault operator unseal "$key" >/dev/null; done
+  serves
+  VAULT_TOKEN=$(jq -r .root_token init.json)
+  export VAULT_TOKEN
+}
+
 certificate() { # FILE COMMON-NAME OPTION…
   openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -subj "/CN=$2" -keyout "$1-key.pem" -out "$1.pem" "${@:3}" 2>/run/logs/openssl
 }

@@ -1,24 +1,4 @@
-cat >bao.hcl <<HCL
-api_addr     = "http://127.0.0.1:8400"
-cluster_addr = "https://127.0.0.1:8401"
-storage "raft" {
-  path                   = "$(mktemp -d)"
-  performance_multiplier = 1
-}
-listener "tcp" {
-  address     = "127.0.0.1:8400"
-  tls_disable = true
-}
-HCL
-background bao vault server -config=bao.hcl
-export VAULT_ADDR=http://127.0.0.1:8400
-wait_for curl -fsS "$VAULT_ADDR/v1/sys/init"
-vault operator init -key-shares=3 -key-threshold=2 -format=json >init.json
-mapfile -t keys < <(jq -r '.unseal_keys_b64[:2][]' init.json)
-for key in "${keys[@]}"; do vault operator unseal "$key" >/dev/null; done
-serves
-VAULT_TOKEN=$(jq -r .root_token init.json)
-export VAULT_TOKEN
+import_source
 export SOURCE_ADDR=$VAULT_ADDR STRONGROOM_FROM_TOKEN=$VAULT_TOKEN
 vault secrets enable kv
 vault write kv/app password=rehearsed
@@ -27,7 +7,7 @@ vault policy write idle - <<<'path "kv/*" { capabilities = ["read"] }'
 enter 'vault policy list'
 vault operator raft snapshot save vault.snap
 cp vault.snap final.snap
-printf '%s\n' "${keys[@]}" >keys
+printf '%s\n' "${KEYS[@]}" >keys
 
 fresh_server < <(static_seal)
 initialise
