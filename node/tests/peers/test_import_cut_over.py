@@ -1,6 +1,7 @@
 """`-verify-against` with planted differences, and credentials that expire during a cut-over."""
 
 import json
+import re
 import subprocess
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -12,7 +13,7 @@ from servers import Server, Vault, launcher, stand_in, wait_for
 
 SECRET = "a-value-that-no-report-may-hold"
 POLICY = 'path "kv/{{identity.entity.name}}/*" { capabilities = ["%s"] }'
-LOOKUPS = ("lookup-accessor", "capabilities-accessor", "leases/lookup", "secret-id-accessor/lookup")
+LOOKUPS = ("lookup-accessor", "capabilities-accessor", "capabilities/explain", "leases/lookup", "secret-id-accessor/lookup")
 
 
 def fill(source, prefix, url):
@@ -73,8 +74,8 @@ def test_a_correct_import_is_equal_and_only_read(target, estate, tmp_path):
     code, report = moved.verify()
     assert (code, report["different"], report["unreadable"]) == (0, {}, {})
     assert report["equal_capabilities"] > 0
-    assert any(f"{estate.prefix}unused" in names for names in report["not_compared"].values())
-    # Both servers get the same requests.
+    assert f"{estate.prefix}unused" in report["policies_without_token"]
+    # The source gets no request that the target does not get.
     for request in (json.loads(line)["request"] for line in log.read_text().splitlines()):
         assert request["operation"] in ("read", "list") or request["path"].endswith(LOOKUPS) or request["path"].startswith("sys/audit/")
         assert not request["path"].startswith(("rabbitmq/creds", "transit/wrapping_key"))
@@ -103,7 +104,7 @@ def test_planted_differences_are_named_without_secrets(target, estate):
     assert code == 3
     assert SECRET not in json.dumps(report)
     assert "created_time" in report["different"].pop(f"{prefix}kv2/metadata/old")
-    assert {path.removeprefix(prefix): text.split(", for accessor")[0] for path, text in report["different"].items()} == {
+    assert {path.removeprefix(prefix): re.split(", for accessor|, computed", text)[0] for path, text in report["different"].items()} == {
         "kv/deep/changed": "the value differs",
         "kv2/data/old?version=1": "the value differs",
         "kv/lost": "only on the source",
@@ -112,6 +113,7 @@ def test_planted_differences_are_named_without_secrets(target, estate):
         "auth/approle/role/r/role-id": "the value differs",
         "sys/policies/acl/app": "differs in policy",
         "sys/mounts/ssh/": "only on the source",
+        "kv/{{identity.entity.name}}/* in policy app": "[read] on the source, [update] on the target",
         "kv/{{identity.entity.name}}/* with policies app, default": "[read] on the source, [update] on the target",
     }
 

@@ -12,7 +12,7 @@ pub(super) type MigratedIdMap = BTreeMap<String, String>;
 /// A `path` block.
 pub(super) struct MigratedPolicyRule {
     pub(super) path: String,
-    capabilities: BTreeSet<String>,
+    pub(super) capabilities: BTreeSet<String>,
     /// The rule has `deny`, or a setting other than its capabilities, such as a constraint on
     /// parameters or response wrapping.
     pub(super) is_restriction: bool,
@@ -28,6 +28,11 @@ pub(super) fn parse(text: &str) -> Option<Vec<MigratedPolicyRule>> {
         for item in block {
             match item.name.fold_case().as_str() {
                 "capabilities" => capabilities.extend(item.strings().ok()?),
+                "policy" => {
+                    let names = shorthand_capabilities(item.node.to_json().as_str()?);
+                    capabilities.extend(names.iter().map(|name| (*name).to_owned()));
+                    is_constrained = true;
+                }
                 "comment" | "subscribe_event_types" => {}
                 _ => is_constrained = true,
             }
@@ -39,6 +44,17 @@ pub(super) fn parse(text: &str) -> Option<Vec<MigratedPolicyRule>> {
         });
     }
     Some(rules)
+}
+
+/// What the older setting `policy = "…"` stands for.
+fn shorthand_capabilities(level: &str) -> &'static [&'static str] {
+    match level {
+        "deny" => &["deny"],
+        "read" => &["read", "list"],
+        "write" => &["read", "list", "create", "update", "delete"],
+        "sudo" => &["read", "list", "create", "update", "delete", "sudo"],
+        _ => &[],
+    }
 }
 
 impl MigratedPolicyRule {
@@ -57,9 +73,7 @@ impl MigratedPolicyRule {
     /// or template.
     pub(super) fn may_write(&self, path: &str) -> bool {
         let mut capabilities = self.capabilities.iter();
-        // A rule without capabilities uses the older `policy` setting.
-        let writes = self.capabilities.is_empty()
-            || capabilities.any(|name| matches!(name.as_str(), "create" | "update"));
+        let writes = capabilities.any(|name| matches!(name.as_str(), "create" | "update"));
         let covers = if self.literal_prefix() == self.normalized_path() {
             path.eq_ignore_ascii_case(self.normalized_path())
         } else {

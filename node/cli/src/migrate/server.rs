@@ -218,6 +218,8 @@ pub(super) fn list_recursively(
 pub(super) enum ReadOnlyLookup {
     Token,
     Capabilities,
+    /// The capabilities that a policy document gives. Only Strongroom has this.
+    PolicyText,
     Lease,
     SecretId,
 }
@@ -244,6 +246,7 @@ impl MigrationSource {
         let endpoint = match lookup {
             ReadOnlyLookup::Token => "auth/token/lookup-accessor",
             ReadOnlyLookup::Capabilities => "sys/capabilities-accessor",
+            ReadOnlyLookup::PolicyText => "sys/capabilities/explain",
             ReadOnlyLookup::Lease => "sys/leases/lookup",
             ReadOnlyLookup::SecretId => "secret-id-accessor/lookup",
         };

@@ -4,7 +4,6 @@ vault secrets enable kv
 vault write kv/app password=rehearsed
 client_token=$(vault token create -policy=default -period=9m -field=token)
 vault policy write idle - <<<'path "kv/*" { capabilities = ["read"] }'
-enter 'vault policy list'
 vault operator raft snapshot save vault.snap
 cp vault.snap final.snap
 printf '%s\n' "${KEYS[@]}" >keys
@@ -13,7 +12,7 @@ fresh_server < <(static_seal)
 initialise
 succeeds 'strongroom operator import vault.snap' <keys
 enter -verify-against; prints 'Different: 0'
-[[ $OUT != *idle* ]]
+prints idle
 strongroom write kv/app password=changed
 fails "$COMMAND" 'kv/app: the value differs'
 succeeds 'strongroom operator import -discard'

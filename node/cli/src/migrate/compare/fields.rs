@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 use strongroom_kit::time;
 
-use crate::migrate::server::MigratedFields;
+use crate::migrate::{server::MigratedFields, settings::is_unset};
 
 /// Fields that a source omits while they are empty, besides those that start with `token_`,
 /// `allowed_` or `bound_`. Any other missing field is one that it does not have.
@@ -86,8 +86,9 @@ pub(super) fn compare(
             || ["token_", "allowed_", "bound_"]
                 .iter()
                 .any(|prefix| name.starts_with(prefix));
-        let is_unset = |old: &Value| is_empty(old) && EMPTY_IN_OLD_RECORDS.contains(&name.as_str());
-        if source.get(name).is_some_and(|old| !is_unset(old)) || may_be_omitted {
+        let was_never_stored =
+            |old: &Value| is_unset(old) && EMPTY_IN_OLD_RECORDS.contains(&name.as_str());
+        if source.get(name).is_some_and(|old| !was_never_stored(old)) || may_be_omitted {
             comparison.different.push(name.clone());
         } else {
             comparison.only_on_target.push(name.clone());
@@ -110,19 +111,8 @@ pub(super) fn canonical_type(kind: &str) -> &str {
     }
 }
 
-fn is_empty(value: &Value) -> bool {
-    match value {
-        Value::Null => true,
-        Value::Bool(flag) => !flag,
-        Value::Number(number) => number.as_u64() == Some(0),
-        Value::String(text) => text.is_empty(),
-        Value::Array(items) => items.is_empty(),
-        Value::Object(fields) => fields.is_empty(),
-    }
-}
-
 fn is_same(name: &str, source: &Value, target: &Value) -> bool {
-    if source == target || (is_empty(source) && is_empty(target)) {
+    if source == target || (is_unset(source) && is_unset(target)) {
         return true;
     }
     match (name, source, target) {

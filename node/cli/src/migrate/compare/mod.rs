@@ -12,8 +12,10 @@ mod capabilities;
 mod catalog;
 mod fields;
 mod mounts;
+mod policies;
 mod report;
 mod servers;
+mod source_acl;
 mod tokens;
 
 use serde_json::Value;
@@ -57,6 +59,7 @@ pub fn run(
     let mut servers = ComparedServers {
         source: MigrationSource::new(source),
         target: MigrationSource::named("target", target),
+        kv_data_folders: Vec::new(),
         report: ComparisonReport::default(),
     };
     let outcome = servers.compare_namespaces(cx);

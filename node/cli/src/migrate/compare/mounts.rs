@@ -106,7 +106,10 @@ impl ComparedServers {
             let kind = format!("{prefix}{kind}");
             self.compare_catalog(&mount, &kind)?;
             match kind.as_str() {
-                "kv" if is_versioned => self.compare_versioned_kv(&mount)?,
+                "kv" if is_versioned => {
+                    self.kv_data_folders.push(format!("{mount}data/"));
+                    self.compare_versioned_kv(&mount)?;
+                }
                 "kv" => self.compare_kv(&mount)?,
                 "ssh" => self.compare_ssh_issuers(&mount)?,
                 "database" | "rabbitmq" | "pki" => self.compare_leases(namespace, name)?,

@@ -20,8 +20,10 @@ pub(super) struct ComparisonReport {
     pub(super) finished: bool,
     /// The number of objects that both servers returned alike.
     pub(super) equal: u64,
-    /// The number of paths on which a token has the same capabilities.
+    /// The number of paths on which a policy or a token has the same capabilities.
     pub(super) equal_capabilities: u64,
+    /// The policies whose capabilities on the source were only computed from their text.
+    pub(super) policies_without_token: BTreeSet<String>,
     /// What differs, by path.
     pub(super) different: BTreeMap<String, String>,
     /// The error, by path.
@@ -69,9 +71,18 @@ impl ComparisonReport {
             )
         });
         let not_compared: BTreeMap<String, String> = not_compared.collect();
+        let mut computed = BTreeMap::new();
+        if !self.policies_without_token.is_empty() {
+            let names = shorten(self.policies_without_token.iter().cloned()).join(", ");
+            computed.insert("policies that no usable token has".to_owned(), names);
+        }
         for (heading, entries) in [
             ("Different", &self.different),
             ("Could not be read", &self.unreadable),
+            (
+                "Compared by applying the source's rules to its text",
+                &computed,
+            ),
             ("Not compared", &not_compared),
         ] {
             let lines = shorten(entries.iter().map(|(name, text)| {

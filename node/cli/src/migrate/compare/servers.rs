@@ -14,6 +14,8 @@ pub(super) type ResponsePair<T = MigratedFields> = [Option<T>; 2];
 pub(super) struct ComparedServers {
     pub(super) source: MigrationSource,
     pub(super) target: MigrationSource,
+    /// The `data/` folders of the KV version 2 mounts seen so far, with their namespaces.
+    pub(super) kv_data_folders: Vec<String>,
     pub(super) report: ComparisonReport,
 }
 

@@ -1,18 +1,13 @@
-//! Compares the tokens of a namespace, and the capabilities of its policies.
-//!
-//! A source evaluates a policy only for a token, and creating one would be a write. So existing
-//! tokens stand in for their policies, by their accessors.
+//! Compares the tokens of a namespace, and their capabilities, which both servers evaluate by
+//! accessor. This covers combinations of policies, and templates with real identities.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use strongroom_kit::case::Case as _;
 
 use super::{fields::text, servers::ComparedServers};
-use crate::migrate::{
-    rules,
-    server::{MigrateError, MigratedFields, ReadOnlyLookup},
-};
+use crate::migrate::server::{MigrateError, MigratedFields, ReadOnlyLookup};
 
 /// A token's own policies, and those of its entity and groups.
 fn policies_of(token: &MigratedFields) -> BTreeSet<String> {
@@ -28,7 +23,7 @@ fn policies_of(token: &MigratedFields) -> BTreeSet<String> {
 
 impl ComparedServers {
     pub(super) fn compare_tokens(&mut self, namespace: &str) -> Result<(), MigrateError> {
-        let patterns_by_policy = self.read_policy_paths(namespace)?;
+        let patterns_by_policy = self.compare_policies(namespace)?;
         let mut unchecked: BTreeSet<&String> = patterns_by_policy.keys().collect();
         let mut checked = BTreeSet::new();
         for accessor in self.list(&format!("{namespace}auth/token/accessors/"))? {
@@ -68,10 +63,8 @@ impl ComparedServers {
                 checked.insert(combination);
             }
         }
-        for name in unchecked {
-            let reason = "capabilities of policies that no usable token has on both servers";
-            self.report.skip(reason, &format!("{namespace}{name}"));
-        }
+        let names = unchecked.iter().map(|name| format!("{namespace}{name}"));
+        self.report.policies_without_token.extend(names);
         Ok(())
     }
 
@@ -109,34 +102,5 @@ impl ComparedServers {
         Ok(self
             .compare_expiring(&path, pair, &ignored)
             .map(|[old, _]| old))
-    }
-
-    /// The paths that each policy mentions on either server.
-    fn read_policy_paths(
-        &mut self,
-        namespace: &str,
-    ) -> Result<BTreeMap<String, BTreeSet<String>>, MigrateError> {
-        let folder = format!("{namespace}sys/policies/acl/");
-        let mut paths = BTreeMap::new();
-        for name in self
-            .list_all(&folder)?
-            .into_iter()
-            .filter(|name| name != "root")
-        {
-            let path = format!("{folder}{name}");
-            let [Some(old), Some(new)] = self.read_listed(&path)? else {
-                continue;
-            };
-            match [old, new].map(|policy| rules::parse(text(&policy, "policy"))) {
-                [Some(old), Some(new)] => {
-                    let patterns = old.into_iter().chain(new).map(|rule| rule.path);
-                    paths.insert(name, patterns.collect());
-                }
-                _ => self
-                    .report
-                    .add_unreadable(&path, "its rules cannot be parsed"),
-            }
-        }
-        Ok(paths)
     }
 }
