@@ -2,13 +2,11 @@
 
 mod known_error;
 mod preview;
+mod rate_limit;
 mod settings;
+mod srv;
 
-use std::{
-    io::Write,
-    path::Path,
-    time::{Duration, Instant},
-};
+use std::{io::Write, path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header::CONTENT_TYPE};
@@ -22,7 +20,7 @@ use zeroize::Zeroizing;
 
 pub(crate) use self::known_error::KnownServerError;
 pub(super) use self::settings::{bool_variable, client_timeout};
-use self::{preview::RequestPreview, settings::CliClientSettings};
+use self::{preview::RequestPreview, rate_limit::RequestRateLimiter, settings::CliClientSettings};
 use super::{CliError, token_storage};
 use crate::connection::ServerOptions;
 
@@ -63,10 +61,8 @@ pub struct CliClient {
     address: String,
     token: Option<Zeroizing<String>>,
     headers: HeaderMap,
-    /// Minimum time between two requests, from `VAULT_RATE_LIMIT`. `download`, `tail`, `upload`,
-    /// `upload_stream` and `post_bytes` ignore it.
-    min_request_interval: Duration,
-    last_sent_at: Option<Instant>,
+    /// Shared with the copies of this client.
+    rate_limiter: Option<Arc<RequestRateLimiter>>,
     /// Return [`CliRequestError::Preview`] instead of sending requests. `download`, `upload_stream`
     /// and `post_bytes` ignore this, so their callers must check it.
     pub preview_only: bool,
@@ -186,17 +182,17 @@ impl CliClient {
     /// # Errors
     /// A setting is invalid, the token cannot be loaded, or the runtime cannot be started.
     pub fn new(options: &ServerOptions, environment: &Environment) -> Result<Self, CliError> {
-        let settings = CliClientSettings::resolve(options, environment)?;
+        let runtime = new_runtime()?;
+        let settings = CliClientSettings::resolve(options, environment, &runtime)?;
         let token = token_storage::load(environment)
             .map_err(|error| CliError::Remote(format!("error getting the token: {error}")))?;
         Ok(Self {
             client: settings.client,
-            runtime: new_runtime()?,
+            runtime,
             address: settings.address,
             token,
             headers: settings.headers,
-            min_request_interval: settings.min_request_interval,
-            last_sent_at: None,
+            rate_limiter: settings.rate_limiter.map(Arc::new),
             preview_only: options.output_curl_string || options.output_policy,
             preview: settings.preview,
         })
@@ -210,6 +206,7 @@ impl CliClient {
             address: self.address.clone(),
             token: self.token.clone(),
             headers: self.headers.clone(),
+            rate_limiter: self.rate_limiter.clone(),
             preview: self.preview.clone(),
             ..*self
         })
@@ -343,13 +340,8 @@ impl CliClient {
         }
 
         let client_error = |source| no_response_error(&method, &url, source);
-        let headers = self.request_headers(&method).map_err(client_error)?;
+        let headers = self.begin_request(&method).map_err(client_error)?;
         let request_body = Bytes::from(body.unwrap_or_default());
-
-        if let Some(last) = self.last_sent_at {
-            std::thread::sleep(self.min_request_interval.saturating_sub(last.elapsed()));
-        }
-        self.last_sent_at = Some(Instant::now());
 
         let request = Box::pin(self.client.send(&method, &url, &headers, &request_body));
         let response = self.runtime.block_on(request).map_err(client_error)?;
@@ -382,7 +374,7 @@ impl CliClient {
 
         let url = self.url(&target);
         let client_error = |source| no_response_error(&Method::GET, &url, source);
-        let headers = self.request_headers(&Method::GET).map_err(client_error)?;
+        let headers = self.begin_request(&Method::GET).map_err(client_error)?;
         let request = Box::pin(self.client.tail(&url, &headers, sink));
         match self.runtime.block_on(stop.run_until_cancelled(request)) {
             Some(response) => {
@@ -404,7 +396,7 @@ impl CliClient {
     ) -> Result<(), CliRequestError> {
         let url = self.url(&encode_path(path));
         let client_error = |source| no_response_error(&Method::GET, &url, source);
-        let headers = self.request_headers(&Method::GET).map_err(client_error)?;
+        let headers = self.begin_request(&Method::GET).map_err(client_error)?;
         let request = Box::pin(self.client.download(&url, &headers, sink));
         let response = self.runtime.block_on(request).map_err(client_error)?;
         check_status(Method::GET, url.clone(), response)
@@ -425,7 +417,7 @@ impl CliClient {
             ));
         }
         let client_error = |source| no_response_error(&Method::POST, &url, source);
-        let headers = self.request_headers(&Method::POST).map_err(client_error)?;
+        let headers = self.begin_request(&Method::POST).map_err(client_error)?;
         let request = Box::pin(self.client.upload(&url, &headers, file));
         let response = self.runtime.block_on(request).map_err(client_error)?;
         check_status(Method::POST, url.clone(), response.clone()).map(|()| response)
@@ -441,7 +433,7 @@ impl CliClient {
     ) -> Result<http::Response<Bytes>, CliRequestError> {
         let url = self.url(target);
         let client_error = |source| no_response_error(&Method::POST, &url, source);
-        let headers = self.request_headers(&Method::POST).map_err(client_error)?;
+        let headers = self.begin_request(&Method::POST).map_err(client_error)?;
 
         let mut request = Box::pin(self.client.upload_stream(&url, &headers, open_body));
         let response = self.runtime.block_on(async {
@@ -462,14 +454,19 @@ impl CliClient {
     pub fn post_bytes(&mut self, path: &str, body: &Bytes) -> Result<Bytes, CliRequestError> {
         let url = self.url(&encode_path(path));
         let client_error = |source| no_response_error(&Method::POST, &url, source);
-        let headers = self.request_headers(&Method::POST).map_err(client_error)?;
+        let headers = self.begin_request(&Method::POST).map_err(client_error)?;
         let request = Box::pin(self.client.send(&Method::POST, &url, &headers, body));
         let response = self.runtime.block_on(request).map_err(client_error)?;
         let body = response.body().clone();
         check_status(Method::POST, url, response).map(|()| body)
     }
 
-    fn request_headers(&self, method: &Method) -> Result<HeaderMap, HttpClientError> {
+    /// Waits until the rate limit allows another request, and returns its headers.
+    fn begin_request(&self, method: &Method) -> Result<HeaderMap, HttpClientError> {
+        if let Some(limiter) = &self.rate_limiter {
+            limiter.wait();
+        }
+
         let mut headers = self.headers.clone();
         headers.insert("x-vault-request", HeaderValue::from_static("true"));
         if *method == Method::PATCH {

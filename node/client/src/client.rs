@@ -14,10 +14,10 @@ mod tests;
 use std::{path::PathBuf, time::Duration};
 
 use bytes::Bytes;
-use http::{HeaderMap, Method, Response, StatusCode, header::LOCATION};
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header::LOCATION};
 use strongroom_kit::backoff::Backoff;
 use tokio::time::{Instant, timeout_at};
-use url::Url;
+use url::{Origin, Url};
 
 use crate::{
     ClientTlsSettings, HttpClientError, OutboundProxies,
@@ -97,6 +97,11 @@ impl HttpClient {
     /// Sends requests for [`UNIX_SOCKET_URL`](crate::UNIX_SOCKET_URL) to the Unix socket at `path`.
     pub fn set_socket(&mut self, path: PathBuf) {
         self.transport.socket = Some(path);
+    }
+
+    /// Sends `host` as the `Host` header of requests to `origin`, but not of redirects elsewhere.
+    pub fn set_host_header(&mut self, origin: Origin, host: HeaderValue) {
+        self.transport.host_header = Some((origin, host));
     }
 
     /// Makes later requests return a redirect response instead of following it.

@@ -17,7 +17,7 @@ use strongroom_kit::{
     http_client::{self, EnvironmentProxies},
     remote::is_loopback,
 };
-use url::Url;
+use url::{Origin, Url};
 
 use super::{ClientTlsSettings, HttpClientError, OutboundProxies};
 use crate::limits::MAX_BODY_BYTES;
@@ -49,6 +49,8 @@ struct CachedClient {
 pub(super) struct HttpTransport {
     pub(super) proxies: OutboundProxies,
     pub(super) socket: Option<PathBuf>,
+    /// Replaces the `Host` header of requests to one origin.
+    pub(super) host_header: Option<(Origin, HeaderValue)>,
     pub(super) allows_remote_cleartext: bool,
     tls: ClientTlsSettings,
     connect_timeout: Duration,
@@ -61,6 +63,7 @@ impl HttpTransport {
         Self {
             proxies: OutboundProxies::default(),
             socket: None,
+            host_header: None,
             allows_remote_cleartext: true,
             tls,
             // Expires before the request's deadline, so that an unsent request is not reported as
@@ -85,10 +88,7 @@ impl HttpTransport {
         }
 
         let mut headers = headers.clone();
-        let host = &url[url::Position::BeforeHost..url::Position::AfterPort];
-        let host = HeaderValue::from_str(host)
-            .map_err(|_| HttpClientError::InvalidAddress(url.to_string()))?;
-        headers.insert(HOST, host);
+        headers.insert(HOST, self.host_header_for(url)?);
         let client = self.client_for_route(&route, url)?;
         let request = client.request(method.clone(), target);
         Box::pin(request.headers(headers).body(body).send())
@@ -96,6 +96,16 @@ impl HttpTransport {
             .map_err(|error| {
                 HttpClientError::from_reqwest(&error, describe_destination(&route, url))
             })
+    }
+
+    fn host_header_for(&self, url: &Url) -> Result<HeaderValue, HttpClientError> {
+        if let Some((origin, host)) = &self.host_header
+            && *origin == url.origin()
+        {
+            return Ok(host.clone());
+        }
+        HeaderValue::from_str(&url[url::Position::BeforeHost..url::Position::AfterPort])
+            .map_err(|_| HttpClientError::InvalidAddress(url.to_string()))
     }
 
     /// Returns the route to `url`, and the URL to pass to reqwest.
@@ -213,6 +223,17 @@ impl Resolve for FixedHostResolver {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_host_header_applies_only_to_its_origin() {
+        let target: Url = "https://a.test:8200/v1/x".parse().unwrap();
+        let leader: Url = "https://b.test:8200/v1/x".parse().unwrap();
+        let mut transport = HttpTransport::new(ClientTlsSettings::default(), MAX_CONNECT_TIMEOUT);
+        transport.host_header = Some((target.origin(), HeaderValue::from_static("vault.test")));
+
+        assert_eq!(transport.host_header_for(&target).unwrap(), "vault.test");
+        assert_eq!(transport.host_header_for(&leader).unwrap(), "b.test:8200");
+    }
 
     #[test]
     fn plain_http_is_remote_unless_it_goes_directly_to_this_machine() {

@@ -103,6 +103,8 @@ fn a_bad_variable_is_named() {
             "VAULT_DISABLE_REDIRECTS",
         ),
         ("VAULT_RATE_LIMIT", "0", "VAULT_RATE_LIMIT"),
+        ("VAULT_RATE_LIMIT", "1:many", "VAULT_RATE_LIMIT"),
+        ("VAULT_SRV_LOOKUP", "maybe", "VAULT_SRV_LOOKUP"),
         (
             "VAULT_CLIENT_TIMEOUT",
             "18446744073709551615",

@@ -9,9 +9,12 @@ use strongroom_base::environment::{Environment, parse_bool};
 use strongroom_client::{
     ClientTlsSettings, HttpClient, HttpClientSettings, OutboundProxies, PemSource, UNIX_SOCKET_URL,
 };
+use tokio::runtime::Runtime;
 use zeroize::Zeroizing;
 
-use super::{NAMESPACE_HEADER, RequestPreview, WRAP_TTL_HEADER};
+use super::{
+    NAMESPACE_HEADER, RequestPreview, WRAP_TTL_HEADER, rate_limit::RequestRateLimiter, srv,
+};
 use crate::{CliError, connection::ServerOptions, flag_values::parse_duration};
 
 const DEFAULT_ADDRESS: &str = "https://127.0.0.1:8200";
@@ -23,8 +26,7 @@ pub(super) struct CliClientSettings {
     /// The base URL, without a trailing slash.
     pub(super) address: String,
     pub(super) headers: HeaderMap,
-    /// Minimum time between two requests.
-    pub(super) min_request_interval: Duration,
+    pub(super) rate_limiter: Option<RequestRateLimiter>,
     pub(super) preview: RequestPreview,
 }
 
@@ -32,13 +34,17 @@ impl CliClientSettings {
     pub(super) fn resolve(
         options: &ServerOptions,
         environment: &Environment,
+        runtime: &Runtime,
     ) -> Result<Self, CliError> {
         let address = flag_or_variable(options.agent_address.as_ref(), environment, "AGENT_ADDR")
             .filter(|address| !address.is_empty())
             .or_else(|| flag_or_variable(options.address.as_ref(), environment, "ADDR"));
         let address = address.as_deref().unwrap_or(DEFAULT_ADDRESS).trim();
         let socket = address.strip_prefix("unix://").map(PathBuf::from);
-        let address = socket.as_ref().map_or(address, |_| UNIX_SOCKET_URL);
+        let mut address = socket
+            .as_ref()
+            .map_or(address, |_| UNIX_SOCKET_URL)
+            .to_owned();
 
         let tls = tls_settings(options, environment)?;
         let preview = if options.output_policy {
@@ -48,9 +54,10 @@ impl CliClientSettings {
         };
 
         let retries = parse_variable(environment, "MAX_RETRIES", |text| text.parse().ok())?;
+        let timeout = client_timeout(environment)?;
         let mut client = HttpClient::new(HttpClientSettings {
             tls,
-            timeout: client_timeout(environment)?,
+            timeout,
             max_retries: retries.unwrap_or(DEFAULT_RETRIES),
         });
         client.set_proxies(OutboundProxies::from_variables(|name| {
@@ -58,6 +65,11 @@ impl CliClientSettings {
         }));
         if let Some(path) = socket {
             client.set_socket(path);
+        } else if bool_variable(environment, "SRV_LOOKUP")?
+            && let Some(target) = runtime.block_on(srv::discover(&address, timeout))
+        {
+            client.set_host_header(target.url.origin(), target.host_header);
+            address = target.url.into();
         }
         if options.disable_redirects || bool_variable(environment, "DISABLE_REDIRECTS")? {
             client.disable_redirects();
@@ -67,8 +79,7 @@ impl CliClientSettings {
             client,
             address: address.trim_end_matches('/').to_owned(),
             headers: default_headers(options, environment)?,
-            min_request_interval: parse_variable(environment, "RATE_LIMIT", parse_rate_limit)?
-                .unwrap_or_default(),
+            rate_limiter: parse_variable(environment, "RATE_LIMIT", RequestRateLimiter::parse)?,
             preview,
         })
     }
@@ -108,13 +119,6 @@ fn parse_variable<T>(
             .ok_or_else(|| CliError::Remote(format!("could not parse {name}: {value:?}")))
     });
     parsed.transpose()
-}
-
-/// Converts `RATE[:BURST]`, in requests per second, into the interval between requests. Evenly
-/// spaced requests stay within any burst limit.
-fn parse_rate_limit(text: &str) -> Option<Duration> {
-    let rate = text.split_once(':').map_or(text, |(rate, _burst)| rate);
-    Duration::try_from_secs_f64(rate.parse::<f64>().ok()?.recip()).ok()
 }
 
 fn tls_settings(
