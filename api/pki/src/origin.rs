@@ -3,7 +3,7 @@
 //!
 //! The origin belongs to the mount, because some endpoints use no role, and because writing a role
 //! again resets the fields that the source lacks. It is a separate storage entry, which version
-//! 0.2.0 would ignore, so a cluster below feature level 3 refuses to import it.
+//! 0.2.0 would ignore, so an import below feature level 3 leaves it out.
 
 use strongroom_kit::{Cx, Failure};
 
