@@ -88,6 +88,8 @@ pub enum Feature {
     BatchTokenLeases,
     /// An imported mount keeps its source's PKI issuing rules, last CRLs or names of LDAP users.
     SourceRules,
+    /// Policies have control groups, and requests that await approval are stored.
+    ControlGroups,
 }
 
 impl Feature {
@@ -119,6 +121,7 @@ impl Feature {
             | Self::OutageExtension
             | Self::ExtendedSyntax
             | Self::SourceRules
+            | Self::ControlGroups
             | Self::SkippedConversions
             | Self::ManagedKeyCapabilities
             | Self::LoadedSnapshots => 3,
@@ -147,6 +150,7 @@ impl Feature {
             Self::StrictPolicies => "strict policies",
             Self::SealKeyUsage => "counting the encryptions of seal keys",
             Self::SourceRules => "enforcing the source's rules",
+            Self::ControlGroups => "a control group",
             Self::ExtendedSyntax => "this syntax",
             Self::OutageExtension => "extending TTLs by the outage",
             Self::PausedRestore => "restoring into the paused state",
