@@ -1,5 +1,6 @@
 //! The CLI's blocking client for the HTTP API, configured from flags and environment variables.
 
+mod held_request;
 mod known_error;
 mod preview;
 mod rate_limit;
@@ -87,6 +88,8 @@ pub enum CliRequestError {
         errors: Option<Vec<String>>,
         body: Bytes,
     },
+    /// A control group holds the request until it is approved. The response has a wrapping token.
+    Held(Value),
     /// The body is not JSON.
     NotJson { url: String },
     /// The request was not sent because of `-output-curl-string` or `-output-policy`. Holds the
@@ -137,6 +140,9 @@ impl std::fmt::Display for CliRequestError {
                     }
                 }
             }
+            Self::Held(_) => {
+                f.write_str("the request is held by a control group, and has not been executed")
+            }
             Self::NotJson { url } => write!(f, "the response from {url} is not JSON"),
             Self::Preview(preview) => f.write_str(preview),
         }
@@ -149,10 +155,14 @@ impl CliRequestError {
     /// Converts this into a command's error, with `context` before the message, as in
     /// `Error reading x: …`.
     pub fn with_context(self, context: &str) -> CliError {
+        let separator = if context.is_empty() { "" } else { ": " };
         match self {
             Self::Preview(preview) => CliError::Preview(preview),
+            Self::Held(ref response) => {
+                let instructions = held_request::instructions(response);
+                CliError::Remote(format!("{context}{separator}{self}\n\n{instructions}"))
+            }
             Self::Client { .. } | Self::Status { .. } | Self::NotJson { .. } => {
-                let separator = if context.is_empty() { "" } else { ": " };
                 CliError::Remote(format!("{context}{separator}{self}"))
             }
         }
@@ -162,7 +172,7 @@ impl CliRequestError {
     pub fn status(&self) -> Option<StatusCode> {
         match self {
             Self::Status { status, .. } => Some(*status),
-            Self::Client { .. } | Self::NotJson { .. } | Self::Preview(_) => None,
+            Self::Client { .. } | Self::NotJson { .. } | Self::Held(_) | Self::Preview(_) => None,
         }
     }
 
@@ -345,8 +355,22 @@ impl CliClient {
 
         let request = Box::pin(self.client.send(&method, &url, &headers, &request_body));
         let response = self.runtime.block_on(request).map_err(client_error)?;
+        self.executed_response_body(method, url, response)
+    }
+
+    /// Returns the body of a response that shows that its request was executed.
+    fn executed_response_body(
+        &self,
+        method: Method,
+        url: String,
+        response: http::Response<Bytes>,
+    ) -> Result<Bytes, CliRequestError> {
         let body = response.body().clone();
-        check_status(method, url, response).map(|()| body)
+        let has_wrap_ttl = self.headers.contains_key(WRAP_TTL_HEADER);
+        match held_request::parse_response(&method, has_wrap_ttl, &body) {
+            Some(held) => Err(CliRequestError::Held(held)),
+            None => check_status(method, url, response).map(|()| body),
+        }
     }
 
     /// Sends a `GET` request and returns the response body without parsing it.
@@ -457,8 +481,7 @@ impl CliClient {
         let headers = self.begin_request(&Method::POST).map_err(client_error)?;
         let request = Box::pin(self.client.send(&Method::POST, &url, &headers, body));
         let response = self.runtime.block_on(request).map_err(client_error)?;
-        let body = response.body().clone();
-        check_status(Method::POST, url, response).map(|()| body)
+        self.executed_response_body(Method::POST, url, response)
     }
 
     /// Waits until the rate limit allows another request, and returns its headers.

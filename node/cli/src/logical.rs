@@ -39,6 +39,20 @@ pub(crate) fn ignore_not_found(
     }
 }
 
+/// Treats a request that a control group holds as a success, as Vault's CLI does. Only for a
+/// command that prints the wrapping token and does nothing more.
+///
+/// # Errors
+/// Any other error is passed through.
+pub(crate) fn accept_held(
+    outcome: Result<Option<Value>, CliRequestError>,
+) -> Result<Option<Value>, CliRequestError> {
+    match outcome {
+        Err(CliRequestError::Held(response)) => Ok(Some(response)),
+        other => other,
+    }
+}
+
 /// Parses `KEY=VALUE` arguments into a JSON object.
 ///
 /// # Errors
@@ -105,12 +119,16 @@ impl RunCommand for LogicalReadCommand {
         let mut query = parse_query(cx, &self.data)?;
         query.extend(self.snapshot.into_query());
         if cx.is_raw {
-            let body = cx.api()?.get_raw(&path, &query);
+            let body = match cx.api()?.get_raw(&path, &query) {
+                Err(CliRequestError::Held(response)) => Ok(response.to_string().into()),
+                other => other,
+            };
             let body =
                 body.map_err(|error| error.with_context(&format!("Error reading {path}")))?;
             return cx.out.write_all(&body).map_err(|_| CliError::ExitCode(1));
         }
-        let response = ignore_not_found(cx.api()?.call_with_query(Method::GET, &path, &query))
+        let response = cx.api()?.call_with_query(Method::GET, &path, &query);
+        let response = ignore_not_found(accept_held(response))
             .map_err(|error| error.with_context(&format!("Error reading {path}")))?;
         match response {
             Some(response) => response::print(cx, &response::with_envelope(response)),
@@ -194,6 +212,7 @@ pub(crate) fn print_write_result(
     path: &str,
     response: Result<Option<Value>, CliRequestError>,
 ) -> Result<(), CliError> {
+    let response = accept_held(response);
     match response.map_err(|error| error.with_context(&format!("Error writing data to {path}")))? {
         Some(response) => response::print(cx, &response::with_envelope(response)),
         None if cx.format == OutputFormat::Table => {
@@ -253,11 +272,11 @@ pub(crate) fn print_delete_result(
     path: &str,
     response: Result<Option<Value>, CliRequestError>,
 ) -> Result<(), CliError> {
-    let response =
-        response.map_err(|error| error.with_context(&format!("Error deleting {path}")))?;
+    let response = accept_held(response)
+        .map_err(|error| error.with_context(&format!("Error deleting {path}")))?;
     if let Some(response) = &response {
-        if let Some(field) = cx.field.clone() {
-            return response::print_field(cx, response, &field);
+        if cx.field.is_some() || response::is_wrapped(response) {
+            return response::print(cx, response);
         }
         response::print_warnings(cx, response);
     }
@@ -349,8 +368,13 @@ fn list_keys(
     detail: ListDetail,
 ) -> Result<(), CliError> {
     query.push(("list".to_owned(), "true".to_owned()));
-    let response = ignore_not_found(api.call_with_query(Method::GET, path, &query))
+    let response = ignore_not_found(accept_held(api.call_with_query(Method::GET, path, &query)))
         .map_err(|error| error.with_context(&format!("Error listing {path}")))?;
+    if let Some(response) = &response
+        && response::is_wrapped(response)
+    {
+        return response::print(cx, response);
+    }
 
     let keys = response
         .as_ref()
@@ -427,10 +451,12 @@ impl RunCommand for UnwrapCommand {
             .call(Method::PUT, "sys/wrapping/unwrap", body.as_ref())
             .map_err(|error| error.with_context("Error unwrapping"))?;
         match response {
-            Some(response) => response::print(cx, &response),
-            None => Err(CliError::Remote(
-                "Could not find wrapped response".to_owned(),
-            )),
+            Some(response) => response::print(cx, &response::with_envelope(response)),
+            // An approved request of a control group may have no response body.
+            None if cx.format == OutputFormat::Table => {
+                cx.print("Success! The request was executed, and returned no data.\n")
+            }
+            None => Ok(()),
         }
     }
 }

@@ -81,6 +81,11 @@ pub(crate) fn is_empty(response: &Value) -> bool {
         .all(|name| response.get(name).is_none_or(Value::is_null))
 }
 
+/// Whether the response has a wrapping token instead of data.
+pub(crate) fn is_wrapped(response: &Value) -> bool {
+    response.get("wrap_info").is_some_and(Value::is_object)
+}
+
 /// Puts a response that has no envelope, such as that of `identity/oidc/introspect`, into one: its
 /// fields become the data.
 pub(crate) fn with_envelope(response: Value) -> Value {

@@ -19,6 +19,7 @@ use crate::{
 
 mod cluster;
 mod commands;
+mod control_groups;
 mod data;
 mod diagnose;
 mod flags;

@@ -16,7 +16,7 @@ use self::{
 };
 use super::{
     CliError, CommandContext,
-    api::CliClient,
+    api::{CliClient, CliRequestError},
     logical::{self, ignore_not_found, not_found_error, parse_pairs, sanitize_path},
     mounts::{self, MountCommandKind},
     options::{RunCommand, WithField, WithFormat, WithServer},
@@ -191,6 +191,7 @@ fn read_secret(
     version: Option<u64>,
 ) -> Result<Option<Value>, CliError> {
     read_secret_with_query(api, path, version, None)
+        .map_err(|error| error.with_context(&format!("Error reading {path}")))
 }
 
 fn read_secret_with_query(
@@ -198,12 +199,11 @@ fn read_secret_with_query(
     path: &str,
     version: Option<u64>,
     parameter: Option<(String, String)>,
-) -> Result<Option<Value>, CliError> {
+) -> Result<Option<Value>, CliRequestError> {
     let version = version.filter(|version| *version > 0);
     let query = version.map(|version| ("version".to_owned(), version.to_string()));
     let query: Vec<_> = query.into_iter().chain(parameter).collect();
     ignore_not_found(api.call_with_query(Method::GET, path, &query))
-        .map_err(|error| error.with_context(&format!("Error reading {path}")))
 }
 
 /// `kv get`.
@@ -228,11 +228,12 @@ impl RunCommand for KvGetCommand {
         } else {
             None
         };
-        let response =
-            read_secret_with_query(&mut api, &path, version, self.snapshot.into_query())?
-                .ok_or_else(|| not_found_error(&path))?;
+        let response = read_secret_with_query(&mut api, &path, version, self.snapshot.into_query());
+        let response = logical::accept_held(response)
+            .map_err(|error| error.with_context(&format!("Error reading {path}")))?
+            .ok_or_else(|| not_found_error(&path))?;
 
-        if is_response_wrapped(&response) {
+        if response::is_wrapped(&response) {
             return response::print(cx, &response);
         }
         if location.is_versioned {
@@ -247,10 +248,6 @@ impl RunCommand for KvGetCommand {
             response.get("data").unwrap_or(&Value::Null),
         ))
     }
-}
-
-fn is_response_wrapped(response: &Value) -> bool {
-    response.get("wrap_info").is_some_and(Value::is_object)
 }
 
 fn print_version(
@@ -318,7 +315,7 @@ fn print_written_version(
     path: &str,
     response: &Value,
 ) -> Result<(), CliError> {
-    if cx.field.is_some() || cx.format != OutputFormat::Table || is_response_wrapped(response) {
+    if cx.field.is_some() || cx.format != OutputFormat::Table || response::is_wrapped(response) {
         return response::print(cx, response);
     }
     response::print_warnings(cx, response);
@@ -353,7 +350,7 @@ impl RunCommand for KvPutCommand {
         }
         let cas = self.cas.filter(|cas| *cas >= 0);
         let response = api.call(Method::PUT, &path, Some(&write_body(&data, cas)));
-        let response = response
+        let response = logical::accept_held(response)
             .map_err(|error| error.with_context(&format!("Error writing data to {path}")))?
             .unwrap_or_default();
         print_written_version(cx, &path, &response)
@@ -426,7 +423,7 @@ impl RunCommand for KvPatchCommand {
 
         if self.method != Some(KvPatchMethod::Rw) {
             let response = api.call(Method::PATCH, &path, Some(&write_body(&changes, cas)));
-            match response {
+            match logical::accept_held(response) {
                 Ok(response) => {
                     return print_written_version(cx, &path, &response.unwrap_or_default());
                 }
