@@ -335,7 +335,9 @@ fn is_transient(error: &CliRequestError) -> bool {
         CliRequestError::Status { status, .. } => {
             status.is_server_error() || *status == StatusCode::TOO_MANY_REQUESTS
         }
-        CliRequestError::NotJson { .. } | CliRequestError::Preview(_) => false,
+        CliRequestError::Held(_)
+        | CliRequestError::NotJson { .. }
+        | CliRequestError::Preview(_) => false,
     }
 }
 

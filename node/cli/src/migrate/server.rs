@@ -151,6 +151,7 @@ impl MigrationClient {
                 let errors = errors.as_deref().unwrap_or_default().join(", ");
                 format!("the {name} returned {}: {errors}", status.as_u16())
             }
+            CliRequestError::Held(_) => format!("the {name}: {error}"),
             // A secret can be nested too deeply to be parsed.
             CliRequestError::NotJson { .. } => format!("the {name}'s response could not be parsed"),
             CliRequestError::Status { .. }
