@@ -3,22 +3,24 @@
 //! *Another spelling* of a path reaches the same object: it lacks the trailing slash, or has a name
 //! in another case. A pattern's `head` is its text before the first wildcard.
 
-use std::sync::Arc;
+use std::{collections::HashSet, sync::Arc};
 
 use serde_json::{Map, Value, json};
 use strongroom_kit::{Capabilities, Operation, RequestFields};
 
 use super::{
     AclPolicy, PolicySubject, RequestPath,
+    control_group::ControlFactor,
     index::{AclGrant, AclIndex, RuleSource},
     pattern::RuleSkipReason,
-    rules::{CAPABILITY_NAMES, RECOVER},
+    settings::{CAPABILITY_NAMES, RECOVER},
 };
 
 /// The compiled rules of a token's policies. Immutable: a policy change produces a new ACL.
 #[derive(Debug, Default)]
 pub struct Acl {
     is_root: bool,
+    has_control_groups: bool,
     rules: AclIndex,
     /// The rules with their templates expanded as Vault does it, if that differs from `rules`. Both
     /// sets must allow a request: if `rules` omitted a specific rule whose template only Vault
@@ -93,6 +95,7 @@ impl Acl {
         });
         Self {
             is_root: false,
+            has_control_groups: policies.iter().any(|policy| policy.has_control_group()),
             rules: AclIndex::new(expanded_rules),
             vault_rules: differs_from_vault.then(|| AclIndex::new(vault_rules)),
             skipped_rules,
@@ -116,7 +119,8 @@ impl Acl {
 
     /// The token's capabilities on `path`, before parameter constraints are checked. `path` is
     /// everything after `/v1/`, with a trailing slash for a list. Returns exactly
-    /// [`Capabilities::DENY`] if a rule denies the path.
+    /// [`Capabilities::DENY`] if a rule denies the path. Capabilities that need the approval of a
+    /// control group are omitted.
     ///
     /// `operation` affects only which rules match: for [`Operation::List`], a path with a trailing
     /// slash also matches rules for the path without it. The result is not limited to `operation`.
@@ -126,12 +130,60 @@ impl Acl {
         path: impl Into<RequestPath<'p>>,
         operation: Operation,
     ) -> Capabilities {
-        let capabilities = self.decide(&path.into(), operation, |_| {});
-        capabilities.unwrap_or_default()
+        let path = path.into();
+        let capabilities = self.capabilities_if_approved(&path, operation);
+        self.without_controlled(capabilities, &path, operation)
+    }
+
+    /// Like [`Acl::capabilities_for`], with the capabilities that need approval.
+    pub(super) fn capabilities_if_approved(
+        &self,
+        path: &RequestPath<'_>,
+        operation: Operation,
+    ) -> Capabilities {
+        self.decide(path, operation, |_| {}).unwrap_or_default()
+    }
+
+    /// The distinct control group factors on `path`, whichever capabilities they control.
+    pub(crate) fn control_factors(
+        &self,
+        path: &RequestPath<'_>,
+        operation: Operation,
+    ) -> Vec<&ControlFactor> {
+        if !self.has_control_groups {
+            return Vec::new();
+        }
+        let mut grants = Vec::new();
+        for index in self.indexes() {
+            let Some((literal, other_spelling)) = index.deciding_grants(path, operation) else {
+                continue;
+            };
+            grants.push(literal);
+            grants.extend(other_spelling);
+            // `a/*` decides on a listing of `a/b/`, but must not lift the control group of `a/b/*`.
+            if operation == Operation::List {
+                grants.extend(index.grant_for_contents(path.text(), literal));
+            }
+        }
+        let mut seen = HashSet::new();
+        let factors = grants.into_iter().flat_map(AclGrant::factors);
+        factors.filter(|factor| seen.insert(*factor)).collect()
+    }
+
+    fn without_controlled(
+        &self,
+        mut capabilities: Capabilities,
+        path: &RequestPath<'_>,
+        operation: Operation,
+    ) -> Capabilities {
+        for factor in self.control_factors(path, operation) {
+            capabilities.0 &= !factor.capabilities.0;
+        }
+        capabilities
     }
 
     /// The token's capabilities on `path`, if the operation is allowed with these `fields` and this
-    /// response-wrapping TTL in seconds.
+    /// response-wrapping TTL in seconds, without the approval of a control group.
     #[must_use]
     pub fn allows<'p>(
         &self,
@@ -140,7 +192,21 @@ impl Acl {
         fields: &RequestFields,
         wrap_ttl: Option<u64>,
     ) -> Option<Capabilities> {
-        let capabilities = self.decide_with_constraints(&path.into(), operation, fields, wrap_ttl);
+        let path = path.into();
+        let capabilities = self.allows_if_approved(&path, operation, fields, wrap_ttl)?;
+        let capabilities = self.without_controlled(capabilities, &path, operation);
+        permits(capabilities, operation).then_some(capabilities)
+    }
+
+    /// Like [`Acl::allows`], for a caller that enforces [`Acl::control_factors`] itself.
+    pub(crate) fn allows_if_approved(
+        &self,
+        path: &RequestPath<'_>,
+        operation: Operation,
+        fields: &RequestFields,
+        wrap_ttl: Option<u64>,
+    ) -> Option<Capabilities> {
+        let capabilities = self.decide_with_constraints(path, operation, fields, wrap_ttl);
         capabilities.filter(|capabilities| permits(*capabilities, operation))
     }
 
@@ -188,7 +254,7 @@ impl Acl {
             return vec!["root"];
         }
         // With `List`, a path with a trailing slash is matched as it would be in a list request.
-        capability_names(self.capabilities_for(path, Operation::List))
+        capability_names(self.capabilities_if_approved(&path.into(), Operation::List))
     }
 
     /// Whether the token may have access to anything in the mount at this path, which ends with a

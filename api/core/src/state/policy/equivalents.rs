@@ -51,7 +51,7 @@ impl Acl {
             return self.capability_names(path);
         }
         // With `List`, a path with a trailing slash is matched as it would be in a list request.
-        let capabilities = self.capabilities_for(path, Operation::List);
+        let capabilities = self.capabilities_if_approved(path, Operation::List);
         capability_names(self.without_unmet_equivalents(capabilities, path, added_endpoint))
     }
 
@@ -67,7 +67,7 @@ impl Acl {
             return explanation;
         }
 
-        let capabilities = self.capabilities_for(path, operation);
+        let capabilities = self.capabilities_if_approved(path, operation);
         explanation.capabilities =
             capability_names(self.without_unmet_equivalents(capabilities, path, &added_endpoint));
 

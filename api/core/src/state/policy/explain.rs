@@ -40,8 +40,15 @@ fn explain_rule(source: &RuleSource, note: String) -> ExplainedRule {
 
 fn explain_grant(grant: &AclGrant) -> impl Iterator<Item = ExplainedRule> {
     grant.sources.iter().map(|source| {
-        let constraints = source.rule().and_then(|rule| rule.constraints.as_ref());
-        let note = constraints.map_or("", |_| "has parameter or wrapping constraints");
+        let rule = source.rule();
+        let has_constraints = rule.is_some_and(|rule| rule.constraints.is_some());
+        let has_control_group = rule.is_some_and(|rule| !rule.factors.is_empty());
+        let note = match (has_control_group, has_constraints) {
+            (true, true) => "has a control group, and parameter or wrapping constraints",
+            (true, false) => "has a control group",
+            (false, true) => "has parameter or wrapping constraints",
+            (false, false) => "",
+        };
         explain_rule(source, note.to_owned())
     })
 }
@@ -95,6 +102,8 @@ impl Acl {
             Operation::Delete => "delete",
         };
         let allowed = permits(capabilities, operation);
+        let mut factors = self.control_factors(&path, operation).into_iter();
+        let needs_approval = factors.any(|factor| permits(factor.capabilities, operation));
         let reason = match deciding_grant {
             _ if self.is_root() => "the root policy allows everything".to_owned(),
             None => "no rule matches this path".to_owned(),
@@ -104,6 +113,7 @@ impl Acl {
             Some(_) if !allowed => {
                 format!("the most specific matching path does not grant {required}")
             }
+            Some(_) if needs_approval => "allowed with the approval of a control group".to_owned(),
             Some(grant) if grant.constraints.is_some() => {
                 "allowed if the request meets the parameter and wrapping constraints".to_owned()
             }

@@ -13,6 +13,7 @@ use strongroom_kit::{Capabilities, Operation};
 use super::{
     AclPolicy,
     constraints::RuleConstraints,
+    control_group::ControlFactor,
     pattern::AclPathPattern,
     rules::PolicyRule,
     spelling::{CaseFoldedPath, RequestPath},
@@ -72,6 +73,12 @@ impl AclGrant {
             (Some(existing), Some(additional)) => existing.merge(additional),
             (existing @ None, Some(additional)) => *existing = Some(additional.clone()),
         }
+    }
+
+    /// The control group factors of all merged rules.
+    pub(super) fn factors(&self) -> impl Iterator<Item = &ControlFactor> {
+        let rules = self.sources.iter().filter_map(RuleSource::rule);
+        rules.flat_map(|rule| &rule.factors)
     }
 
     fn denies(&self) -> bool {
@@ -224,13 +231,17 @@ impl AclIndex {
     /// Vault ignores that `deny` rule whenever a wildcard matches the folder without its slash.
     fn grant_for_listing(&self, folder: &str) -> Option<&AclGrant> {
         let vault_choice = self.matching_grants(folder, Operation::List).next()?;
-        let for_contents = self
-            .wildcard_matches(folder)
-            .take_while(|grant| grant.pattern.precedence() > vault_choice.pattern.precedence())
-            .find(|grant| grant.denies() || grant.capabilities.contains(Capabilities::LIST));
-        for_contents
+        self.grant_for_contents(folder, vault_choice)
             .filter(|grant| grant.denies())
             .or(Some(vault_choice))
+    }
+
+    /// The grant that denies or lists the contents of `folder`, if it is more specific than
+    /// `chosen`.
+    pub(super) fn grant_for_contents(&self, folder: &str, chosen: &AclGrant) -> Option<&AclGrant> {
+        self.wildcard_matches(folder)
+            .take_while(|grant| grant.pattern.precedence() > chosen.pattern.precedence())
+            .find(|grant| grant.denies() || grant.capabilities.contains(Capabilities::LIST))
     }
 
     /// The most specific grant that matches only another spelling of `path`, if it has precedence

@@ -16,6 +16,8 @@
 //! Invariants
 //! - No restriction in a policy is silently ignored: a setting that would not be enforced is
 //!   rejected when the policy is written.
+//! - A capability that needs a control group's approval counts as missing, except in reports and
+//!   for callers that ask what is allowed *if approved*.
 //! - A value from the caller's identity never acts as a wildcard in a path.
 //! - Nothing is allowed that Vault denies. `api/tests/oracle` checks this against Vault's own
 //!   decisions.
@@ -24,12 +26,14 @@
 
 mod acl;
 mod constraints;
+mod control_group;
 mod equivalents;
 mod explain;
 mod index;
 mod outline;
 mod pattern;
 mod rules;
+mod settings;
 mod spelling;
 mod stored;
 mod subject;
@@ -38,7 +42,9 @@ mod values;
 use std::fmt;
 
 pub use strongroom_kit::hcl::HclError as PolicyError;
+use strongroom_kit::{Failure, Feature};
 
+pub(crate) use self::control_group::ControlFactor;
 pub use self::{
     acl::Acl,
     explain::{ExplainedRule, Explanation},
@@ -108,6 +114,20 @@ impl AclPolicy {
     /// Whether a rule has a setting such as `mfa_methods = []`, which version 0.2.0 cannot parse.
     pub(crate) fn has_empty_restriction(&self) -> bool {
         self.rules.iter().any(|rule| rule.has_empty_restriction)
+    }
+
+    /// Returns 400 if a node of a cluster at this feature level may be unable to parse the rules.
+    pub fn require_level(&self, level: u32) -> Result<(), Failure> {
+        Feature::ExtendedSyntax.require_for(
+            "mfa_methods or pagination_limit",
+            self.has_empty_restriction(),
+            level,
+        )?;
+        Feature::ControlGroups.require_for("control_group", self.has_control_group(), level)
+    }
+
+    fn has_control_group(&self) -> bool {
+        self.rules.iter().any(|rule| !rule.factors.is_empty())
     }
 
     /// Whether the rules depend on the caller's identity. Tokens with the same policies can share

@@ -6,23 +6,19 @@ use serde_json::Value;
 use strongroom_kit::{
     Capabilities,
     case::Case as _,
-    duration,
     hcl::{self, HclItem},
 };
 
 use super::{
     PolicyError,
     constraints::{self, ParameterConstraints, RuleConstraints},
+    control_group::{self, ControlFactor},
     pattern::PathTemplate,
+    settings::{parse_capabilities, parse_seconds, parse_seconds_rounded_up},
 };
 
 /// The size limit of a policy document. Storage normally accepts no larger values.
 const MAX_POLICY_BYTES: usize = 1024 * 1024;
-
-/// `recover`: writing a secret from a loaded snapshot. Engines never see it, because a recovery
-/// reaches them as a write.
-pub(super) const RECOVER: Capabilities = Capabilities(1 << 15);
-const _: () = assert!(Capabilities::ROOT.0 & RECOVER.0 == 0);
 
 /// One `path` block of a policy.
 #[derive(Debug)]
@@ -33,6 +29,7 @@ pub(super) struct PolicyRule {
     pub(super) template: PathTemplate,
     pub(super) capabilities: Capabilities,
     pub(super) constraints: Option<Box<RuleConstraints>>,
+    pub(super) factors: Vec<ControlFactor>,
     /// Whether a setting [`is_empty_restriction`].
     pub(super) has_empty_restriction: bool,
 }
@@ -70,16 +67,12 @@ fn parse_rule(
     let template = PathTemplate::parse(&path.name).map_err(|message| path.error(message))?;
     let mut capabilities = Capabilities::default();
     let mut constraints = RuleConstraints::default();
+    let mut control_groups = Vec::new();
     let mut has_empty_restriction = false;
     for setting in settings {
         match setting.name.as_str() {
-            "capabilities" => {
-                for name in setting.strings()? {
-                    let parsed_capability = parse_capability(&name)
-                        .ok_or_else(|| setting.error(format!("invalid capability {name:?}")))?;
-                    capabilities = capabilities.union(parsed_capability);
-                }
-            }
+            "capabilities" => capabilities = capabilities.union(parse_capabilities(setting)?),
+            "control_group" => control_groups.push(setting),
             "policy" => capabilities = capabilities.union(parse_policy_shorthand(setting)?),
             "allowed_parameters" => {
                 let normalize = if is_json { allowed_in_json } else { identity };
@@ -100,8 +93,7 @@ fn parse_rule(
             // `subscribe_event_types` restricts `subscribe`, which grants nothing here.
             "comment" | "subscribe_event_types" => {}
             _ if is_empty_restriction(setting) => has_empty_restriction = true,
-            name @ ("control_group"
-            | "expiration"
+            name @ ("expiration"
             | "list_scan_response_keys_filter_path"
             | "mfa_methods"
             | "pagination_limit") => {
@@ -126,12 +118,17 @@ fn parse_rule(
         capabilities = Capabilities::DENY;
         constraints = RuleConstraints::default();
     }
+    let mut factors = Vec::new();
+    for setting in control_groups {
+        factors.extend(control_group::parse(setting, capabilities)?);
+    }
     Ok(PolicyRule {
         line: path.line,
         path: path.name.clone(),
         template,
         capabilities,
         constraints: (constraints != RuleConstraints::default()).then(|| Box::new(constraints)),
+        factors,
         has_empty_restriction,
     })
 }
@@ -144,30 +141,6 @@ fn is_empty_restriction(setting: &HclItem) -> bool {
         _ => false,
     }
 }
-
-fn parse_capability(name: &str) -> Option<Capabilities> {
-    let (_, capability) = CAPABILITY_NAMES
-        .iter()
-        .find(|(candidate, _)| *candidate == name)?;
-    Some(*capability)
-}
-
-/// The capabilities by name. Those that grant something are sorted by name.
-pub(super) const CAPABILITY_NAMES: [(&str, Capabilities); 11] = [
-    ("create", Capabilities::CREATE),
-    ("delete", Capabilities::DELETE),
-    ("deny", Capabilities::DENY),
-    ("list", Capabilities::LIST),
-    ("patch", Capabilities::PATCH),
-    ("read", Capabilities::READ),
-    ("recover", RECOVER),
-    // These two grant nothing here. `scan` is OpenBao's, for recursive lists, and `subscribe` is
-    // Vault's.
-    ("scan", Capabilities(0)),
-    ("subscribe", Capabilities(0)),
-    ("sudo", Capabilities::SUDO),
-    ("update", Capabilities::UPDATE),
-];
 
 /// Parses the legacy form `policy = "read"`, which predates `capabilities`.
 fn parse_policy_shorthand(setting: &HclItem) -> Result<Capabilities, PolicyError> {
@@ -229,27 +202,4 @@ fn flattened(values: Vec<Value>) -> Vec<Value> {
         [Value::Array(items)] if !items.is_empty() => flattened(items.clone()),
         _ => values,
     }
-}
-
-fn parse_seconds_rounded_up(setting: &HclItem) -> Result<u64, PolicyError> {
-    let rounded_down = parse_seconds(setting)?;
-    let value = setting.node.to_json();
-    let rounded_up = value.as_str().and_then(duration::parse_rounding_up);
-    Ok(rounded_up.unwrap_or(rounded_down))
-}
-
-fn parse_seconds(setting: &HclItem) -> Result<u64, PolicyError> {
-    let value = setting.node.to_json();
-    let seconds = duration::from_json(&value)
-        .ok_or_else(|| setting.error(format!("{} must be a duration", setting.name)))?;
-    let is_written_as_zero = match &value {
-        Value::String(text) => !text.contains(|digit| matches!(digit, '1'..='9')),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => {
-            true
-        }
-    };
-    if seconds == 0 && !is_written_as_zero {
-        return Err(setting.error(format!("{} must be at least 1s", setting.name)));
-    }
-    Ok(seconds)
 }

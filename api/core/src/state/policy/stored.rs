@@ -148,6 +148,11 @@ path "sys/tools/hash/*" {
     capabilities = ["update"]
 }
 
+# Check the status of a request that needs approval, by its accessor
+path "sys/control-group/request" {
+    capabilities = ["update"]
+}
+
 # Log in to applications that use this server as their OIDC provider
 path "identity/oidc/provider/+/authorize" {
     capabilities = ["read", "update"]

@@ -1,4 +1,5 @@
 mod conditions;
+mod control_groups;
 mod paths;
 
 use std::{collections::BTreeMap, sync::Arc};

@@ -3,9 +3,9 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Cx, Data, Endpoint, Failure, Feature, IntoResponse as _, KeyList, NamePath, Page, Response,
-    Secret, TopLevelData, Transaction, UnsupportedField, case::Case as _, delete, delete_record,
-    duration, encoding, hcl, list, list_records, password, read, write,
+    Cx, Data, Endpoint, Failure, IntoResponse as _, KeyList, NamePath, Page, Response, Secret,
+    TopLevelData, Transaction, UnsupportedField, case::Case as _, delete, delete_record, duration,
+    encoding, hcl, list, list_records, password, read, write,
 };
 use strongroom_responses::access::{AclPolicyResponse, LegacyAclPolicyResponse};
 
@@ -112,11 +112,7 @@ async fn write_policy(
     let parsed = policy.parse(&name);
     let parsed =
         parsed.map_err(|error| Failure::BadRequest(format!("failed to parse policy: {error}")))?;
-    Feature::ExtendedSyntax.require_for(
-        "mfa_methods or pagination_limit",
-        parsed.has_empty_restriction(),
-        cx.store.feature_level(),
-    )?;
+    parsed.require_level(cx.store.feature_level())?;
     hcl::require_level(&policy.policy, cx.store.feature_level())?;
     if let Ok(items) = hcl::parse(&policy.policy) {
         require_level_for_ttls(&items, cx.store.feature_level())?;
