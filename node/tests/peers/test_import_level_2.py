@@ -17,6 +17,8 @@ def fill(source):
         source.write(f"sys/auth/{name}", type="ldap")
         source.write(f"auth/{name}/config", url=f"ldap://127.0.0.1:{free_port()}", **settings)
     source.write("sys/policy/empty", policy='path "a" { capabilities = ["read"], mfa_methods = [] }')
+    factor = 'factor "f" { identity { group_names = ["g"], approvals = 1 } }'
+    source.write("sys/policy/dual", policy=f'path "a" {{ capabilities = ["read"], control_group = {{ {factor} }} }}')
 
 
 @pytest.fixture(scope="module")
@@ -51,6 +53,7 @@ def test_syntax_that_older_nodes_cannot_read_disables_its_object(done):
     assert "feature level 3" in done.findings("auth/filter/", "not_imported")["config"]
     assert "login" in done.findings("auth/filter/", "disabled")
     assert "feature level 3" in done.findings("sys/", "disabled")["policy/empty"]
+    assert "feature level 3" in done.findings("sys/", "disabled")["policy/dual"]
 
 
 def test_a_dry_run_predicts_the_findings(done, tmp_path):

@@ -39,6 +39,9 @@ const MERGE: &str = "identity/entity/merge also needs sudo; add it if this polic
     entities";
 const UNUSED_CAPABILITY: &str = "scan and subscribe grant nothing, because there are no \
     recursive lists or events";
+const CONTROL_GROUP: &str = "its control group refuses requesters without an entity, checks the \
+    requester and the approvers again at unwrapping, and shows approvers the names of a \
+    request's fields instead of their values";
 
 /// The rule of the built-in `default` policy that lets a token read its own entity.
 const OWN_ENTITY_RULE: &str = "identity/entity/name/{{identity.entity.name}}";
@@ -106,6 +109,7 @@ fn policy_differences(
             REQUIRED_VALUES,
             rules.iter().any(|rule| rule.requires_parameters),
         ),
+        (CONTROL_GROUP, text.contains("control_group")),
         (WRAPPING, rules.iter().any(|rule| rule.requires_wrapping)),
         (
             TEMPLATE_VALUES,

@@ -17,8 +17,8 @@ use crate::{
     source::{ConversionStatus, json_record::JsonRecord},
 };
 
-/// Vault's built-in policies for features that Strongroom lacks, with the SHA-256 of their
-/// unchanged text.
+/// Vault's built-in policies that Strongroom does not use, with the SHA-256 of their unchanged
+/// text.
 const BUILT_IN_POLICY_DIGESTS: [(&str, &str); 2] = [
     (
         "control-group",

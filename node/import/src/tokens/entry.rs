@@ -13,6 +13,7 @@ use super::{
 use crate::{error::ConversionError, job::SourceNamespace, source::json_record::JsonRecord};
 
 const WRAPPING_POLICY: &str = "response-wrapping";
+const CONTROL_GROUP_POLICY: &str = "control-group";
 /// The stored number of the service token type.
 const SERVICE_TOKEN_TYPE: u8 = 1;
 
@@ -226,6 +227,15 @@ fn reject_unsupported(
 ) -> Result<(), ConversionError> {
     if stored.take::<u8>("type")? > SERVICE_TOKEN_TYPE {
         return Err(ConversionError::skipped("it is not a service token"));
+    }
+    // OpenBao stores the held request in the token, and Vault gives the token a built-in policy.
+    let internal = stored.peek("internal_meta");
+    if internal.is_some_and(|internal| internal.get("control_group").is_some())
+        || entry.policies == [CONTROL_GROUP_POLICY]
+    {
+        return Err(ConversionError::skipped(
+            "it holds a request for a control group; send the request again, and have it approved",
+        ));
     }
     if stored.take::<bool>("no_identity_policies")? && !entry.entity_id.is_empty() {
         return Err(ConversionError::skipped(
