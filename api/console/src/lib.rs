@@ -51,11 +51,11 @@ pub use self::{
 use self::{
     layout::page,
     pages::{
-        access, assets, cluster, endpoints,
+        access, approvals, assets, cluster, endpoints,
         login::{handlers, logout, oidc, setup, unseal},
         namespace, secrets, tasks, wrapping,
     },
-    request::cross_site,
+    request::{cross_site, page_frame::APPROVALS_URL},
 };
 #[doc(hidden)]
 #[allow(deprecated)]
@@ -106,6 +106,10 @@ pub fn router() -> Router {
         .route(
             "/ui/tasks/{*path}",
             get(tasks::show_task).post(tasks::submit_task),
+        )
+        .route(
+            APPROVALS_URL,
+            get(approvals::show_inbox).post(approvals::submit_action),
         )
         .route("/ui/cluster", get(cluster::show_health))
         .route("/ui/cluster/live", get(cluster::stream_updates))

@@ -177,7 +177,7 @@ def test_what_policies_forbid_is_not_offered(browser, server, secret):
     browser.field("open", secret).press("Open")
     buttons = " ".join(element.text for element in browser.all("main a, main button"))
     assert "Edit" not in buttons and "Destroy" not in buttons and "Delete" not in buttons
-    assert [area.text for area in browser.all(".main-nav a")] == ["Secrets"]
+    assert [area.text for area in browser.all(".main-nav a")] == ["Secrets", "Approvals"]
     browser.go(f"/ui/secrets/secret/{secret}?edit=json").field("json", "{}").press("Save")
     assert "do not allow" in browser.text
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use axum::response::Response;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use strongroom_kit::KeyList;
 use strongroom_responses::envelope::{ResponseEnvelope, field_names};
@@ -16,8 +16,14 @@ use super::known_error::KnownApiError;
 #[async_trait]
 pub trait ConsoleApi: Send + Sync + 'static {
     /// Sends `request` to the API and returns its response. It is executed like any client's
-    /// request, with the same token check, policies, limits and audit records.
+    /// request, with the same token check, policies, limits and audit records. A request that
+    /// needs a control group's approval fails with 403, and is not stored.
     async fn ask(&self, request: ApiCall<'_>) -> ApiResponse;
+    /// Like [`ConsoleApi::ask`], but a request that needs approval is stored, and the response is
+    /// its `wrap_info`.
+    async fn request_approval(&self, request: ApiCall<'_>) -> ApiResponse {
+        self.ask(request).await
+    }
     /// Like [`ConsoleApi::ask`], for a response that is a file.
     async fn download(&self, request: ApiCall<'_>) -> Result<Response, ApiResponse>;
     /// Derives a key from `salt` that is the same on all nodes of the cluster. It is only for
@@ -43,7 +49,7 @@ pub trait ConsoleApi: Send + Sync + 'static {
 pub type SharedApi = Arc<dyn ConsoleApi>;
 
 /// The operation of an API request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum ApiMethod {
     Get,
@@ -186,6 +192,11 @@ impl ApiResponse {
     /// The error, if it is one that a page handles specially.
     pub(crate) fn known_error(&self) -> Option<KnownApiError> {
         KnownApiError::from_message(&self.error_message())
+    }
+
+    /// Whether the request is allowed only with a control group's approval.
+    pub(crate) fn needs_approval(&self) -> bool {
+        self.status == 403 && self.known_error() == Some(KnownApiError::ApprovalRequired)
     }
 
     /// The API's errors as one message for the user.

@@ -1,6 +1,8 @@
 //! Classifies the error messages of the API, so that pages do not decide by their text. The API's
 //! errors have a status and messages but no code, and these share their status with other errors.
 
+use strongroom_responses::control_groups::APPROVAL_REQUIRED;
+
 /// An error of the API that a page handles specially.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum KnownApiError {
@@ -12,6 +14,10 @@ pub(crate) enum KnownApiError {
     AlreadyInUse,
     /// In a node's entry in `sys/nodes`: the user may not read that node's report.
     NodeReportDenied,
+    /// A control group applies, and the request was neither executed nor stored.
+    ApprovalRequired,
+    /// The wrapping token belongs to a request that is not approved yet.
+    ApprovalPending,
 }
 
 impl KnownApiError {
@@ -24,6 +30,10 @@ impl KnownApiError {
             Some(Self::AlreadyInUse)
         } else if message.ends_with("status 403") {
             Some(Self::NodeReportDenied)
+        } else if message.contains(APPROVAL_REQUIRED) {
+            Some(Self::ApprovalRequired)
+        } else if message.contains("needs further approval") {
+            Some(Self::ApprovalPending)
         } else {
             None
         }

@@ -3,6 +3,7 @@
 
 pub(crate) mod api;
 pub(crate) mod calls;
+pub(crate) mod controlled_call;
 pub(crate) mod known_error;
 pub(crate) mod replication;
 pub(crate) mod session;

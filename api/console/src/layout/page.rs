@@ -15,6 +15,7 @@ pub(crate) enum NavigationArea {
     Secrets,
     Access,
     Cluster,
+    Approvals,
 }
 
 /// A page that needs no session. `status_text` is shown in its top bar.

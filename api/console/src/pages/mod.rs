@@ -9,6 +9,7 @@
 
 pub(crate) mod access;
 mod access_tabs;
+pub(crate) mod approvals;
 pub(crate) mod assets;
 pub(crate) mod cluster;
 pub(crate) mod endpoints;

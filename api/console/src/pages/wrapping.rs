@@ -10,7 +10,7 @@
 use axum::response::IntoResponse as _;
 use http::{HeaderMap, StatusCode, header, request::Parts};
 use maud::{Markup, html};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use strongroom_responses::{
     engines::KvReadMetadata,
     envelope::{ResponseEnvelope, field_names},
@@ -19,7 +19,9 @@ use strongroom_responses::{
 use crate::{
     client::{
         api::{ApiCall, ApiMethod, ApiResponse, MalformedResponse, json_field},
-        calls, replication,
+        calls,
+        known_error::KnownApiError,
+        replication,
     },
     layout::{
         page::{self, NavigationArea},
@@ -183,6 +185,9 @@ pub(crate) async fn unwrap_secret(parts: Parts, FormBody(params): FormBody) -> P
         calls::send_without_body(&*api, Some(token), ApiMethod::Post, "sys/wrapping/unwrap").await;
     if !response.is_ok() {
         let reason = match response.status {
+            _ if response.known_error() == Some(KnownApiError::ApprovalPending) => {
+                "The request still needs approval. The wrapping token stays valid until it expires."
+            }
             400 | 403 if !replication::is_disabled_on_secondary(&response) => {
                 "The wrapping token is invalid, has expired or has already been used. If you are \
                  the only intended recipient, tell the sender: someone else may have read the \
@@ -212,16 +217,15 @@ pub(crate) async fn unwrap_secret(parts: Parts, FormBody(params): FormBody) -> P
 
 /// Renders the fields of any unwrapped response: a KV secret of either version, a login, or other
 /// data.
-fn render_unwrapped_fields(body: &Value) -> Markup {
-    let empty = Map::new();
+pub(crate) fn render_unwrapped_fields(body: &Value) -> Markup {
     let data = json_field(body, field_names::DATA).as_object();
     let auth = json_field(body, field_names::AUTH).as_object();
     let kv2_data = data.filter(|data| data.len() == 2 && data.contains_key("metadata"));
     let kv2_data = kv2_data.and_then(|data| data.get(KvReadMetadata::DATA_FIELD)?.as_object());
-    let fields = kv2_data.or(data).or(auth).unwrap_or(&empty);
+    let fields = kv2_data.or(data).or(auth).or(body.as_object());
     html! {
         dl.values {
-            @for (name, value) in fields {
+            @for (name, value) in fields.into_iter().flatten() {
                 dt.mono { (name) }
                 dd { (page::masked_value(name, &text::format_value(value))) }
             }

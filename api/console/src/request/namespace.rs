@@ -78,6 +78,16 @@ impl ConsoleApi for NamespacedConsoleApi {
             .await
     }
 
+    async fn request_approval(&self, request: ApiCall<'_>) -> ApiResponse {
+        let namespace = &self.namespace;
+        self.api
+            .request_approval(ApiCall {
+                namespace,
+                ..request
+            })
+            .await
+    }
+
     async fn download(&self, request: ApiCall<'_>) -> Result<Response, ApiResponse> {
         let namespace = &self.namespace;
         self.api

@@ -9,17 +9,21 @@ use super::{
     user::{ConsoleUser, VisibleMount},
 };
 use crate::{
-    client::api::ApiResponse,
+    client::{api::ApiResponse, controlled_call::CONTROLLED_CALL_INPUT},
     layout::{
         page::{NavigationArea, error_status, html_document, logo},
         text::render_unix_ms,
     },
 };
 
-const AREAS: [(NavigationArea, &str, &str); 3] = [
+/// The inbox of control groups, and the target of its forms.
+pub(crate) const APPROVALS_URL: &str = "/ui/approvals";
+
+const AREAS: [(NavigationArea, &str, &str); 4] = [
     (NavigationArea::Secrets, "Secrets", "/ui/secrets/"),
     (NavigationArea::Access, "Access", "/ui/access/"),
     (NavigationArea::Cluster, "Cluster", "/ui/cluster"),
+    (NavigationArea::Approvals, "Approvals", APPROVALS_URL),
 ];
 
 /// Renders a page with the navigation and the user's menu.
@@ -41,8 +45,31 @@ pub(crate) fn render(
         }
         (render_user_menu(user))
     };
-    namespace::add_namespace_to_forms(&*user.api, html_document(title, &top_bar, content))
+    let content = html! { (render_approval_offer(user)) (content) };
+    namespace::add_namespace_to_forms(&*user.api, html_document(title, &top_bar, &content))
         .into_response()
+}
+
+/// The button that requests approval, if a control group has refused a call of this page.
+fn render_approval_offer(user: &ConsoleUser) -> Markup {
+    let Some(call) = user.controlled_call.lock().take() else {
+        return html! {};
+    };
+    html! {
+        form.approval-offer method="post" action=(APPROVALS_URL) {
+            p role="status" {
+                b { (call.operation_label()) " " span.mono { (call.path) } " requires approval." }
+                @if call.is_read() {
+                    " This page does not show its data."
+                } @else {
+                    " The request was not executed. You can request approval of what you submitted."
+                }
+            }
+            input type="hidden" name=(CONTROLLED_CALL_INPUT)
+                value=[call.encrypt(&*user.api, &user.session)];
+            button.button name="do" value="request" { "Request approval" }
+        }
+    }
 }
 
 fn render_user_menu(user: &ConsoleUser) -> Markup {
@@ -68,6 +95,7 @@ fn render_user_menu(user: &ConsoleUser) -> Markup {
 /// Renders the error of a failed API request for a logged-in user.
 pub(crate) fn render_error_page(user: &ConsoleUser, api_response: &ApiResponse) -> Response {
     let title = match api_response.status {
+        403 if api_response.needs_approval() => "Approval required",
         403 => "Permission denied",
         404 => "Not found",
         503 => "The cluster is unavailable",
@@ -86,6 +114,7 @@ pub(crate) fn render_error_page(user: &ConsoleUser, api_response: &ApiResponse) 
     let area = match user.uri.path() {
         path if path.starts_with("/ui/cluster") => NavigationArea::Cluster,
         path if path.starts_with("/ui/access") => NavigationArea::Access,
+        APPROVALS_URL => NavigationArea::Approvals,
         _ => NavigationArea::Secrets,
     };
     let mut response = render(user, title, area, &content);

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use axum::extract::FromRequestParts;
 use http::{Uri, request::Parts};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use strongroom_responses::access::{MountResponse, TokenLookupResponse, UiMountsResponse};
 use strongroom_responses::seal::SealStatus;
@@ -21,7 +22,9 @@ use super::{
 use crate::{
     client::{
         api::{ApiCall, ApiMethod, ApiResponse, SharedApi},
-        calls, replication,
+        calls,
+        controlled_call::ControlledCall,
+        replication,
         session::ConsoleSession,
         session_lifecycle::{self, ReadFreshness},
     },
@@ -117,6 +120,8 @@ pub(crate) struct ConsoleUser {
     pub(crate) has_hsm: bool,
     /// Whether the user is in a namespace, or can enter one.
     pub(crate) has_namespaces: bool,
+    /// The call whose approval the page offers to request.
+    pub(super) controlled_call: Mutex<Option<ControlledCall>>,
 }
 
 /// A token's capabilities, by path.
@@ -273,6 +278,7 @@ impl ConsoleUser {
             preloaded_capabilities: PathCapabilities(capabilities.parse_data()?),
             has_hsm: seal_status.seal_type == "pkcs11" && !seal_status.opens_without_hsm,
             has_namespaces: child_namespaces.is_ok() || !api.namespace().is_empty(),
+            controlled_call: Mutex::default(),
             uri: uri.clone(),
             allow_stale,
             api,
@@ -304,13 +310,37 @@ impl ConsoleUser {
         Some(self.session.token.as_str())
     }
 
+    /// Sends `request`. If it needs approval, the page offers to request that. Of several such
+    /// calls, it offers the first write, or else the last read.
+    pub(crate) async fn send(&self, request: ApiCall<'_>) -> ApiResponse {
+        let response = self.api.ask(ApiCall { ..request }).await;
+        if response.needs_approval() {
+            let mut offered = self.controlled_call.lock();
+            if offered.as_ref().is_none_or(ControlledCall::is_read) {
+                *offered = Some(ControlledCall::new(&request));
+            }
+        }
+        response
+    }
+
+    /// Reads details that a page can do without, and whose approval it therefore never offers.
+    pub(crate) async fn get_optional(
+        &self,
+        path: &str,
+        query: &[(&str, &str)],
+    ) -> Option<ApiResponse> {
+        let request = calls::new_request(self.token(), ApiMethod::Get, path, None);
+        self.api.ask(ApiCall { query, ..request }).await.ok()
+    }
+
     pub(crate) async fn get(&self, path: &str) -> ApiResponse {
         self.get_with_query(path, &[]).await
     }
 
     /// Like [`ConsoleUser::get`], but never stale: for state that only the leader has.
     pub(crate) async fn get_never_stale(&self, path: &str) -> ApiResponse {
-        calls::send_without_body(&*self.api, self.token(), ApiMethod::Get, path).await
+        self.send(calls::new_request(self.token(), ApiMethod::Get, path, None))
+            .await
     }
 
     /// Like [`ConsoleUser::get`], with query parameters.
@@ -320,7 +350,7 @@ impl ConsoleUser {
             stale: self.allow_stale,
             ..calls::new_request(self.token(), ApiMethod::Get, path, None)
         };
-        self.api.ask(request).await
+        self.send(request).await
     }
 
     /// Like [`ConsoleUser::get`], with the response wrapped for `ttl` seconds.
@@ -335,23 +365,46 @@ impl ConsoleUser {
             wrap_ttl: Some(ttl),
             ..calls::new_request(self.token(), ApiMethod::Get, path, None)
         };
-        self.api.ask(request).await
+        self.send(request).await
     }
 
     pub(crate) async fn list(&self, path: &str) -> ApiResponse {
-        calls::send_without_body(&*self.api, self.token(), ApiMethod::List, path).await
+        self.list_with_query(path, &[]).await
+    }
+
+    pub(crate) async fn list_with_query(&self, path: &str, query: &[(&str, &str)]) -> ApiResponse {
+        let request = calls::new_request(self.token(), ApiMethod::List, path, None);
+        self.send(ApiCall { query, ..request }).await
     }
 
     pub(crate) async fn delete(&self, path: &str) -> ApiResponse {
-        calls::send_without_body(&*self.api, self.token(), ApiMethod::Delete, path).await
+        self.send(calls::new_request(
+            self.token(),
+            ApiMethod::Delete,
+            path,
+            None,
+        ))
+        .await
     }
 
     pub(crate) async fn post(&self, path: &str, body: &Value) -> ApiResponse {
-        calls::send(&*self.api, self.token(), ApiMethod::Post, path, Some(body)).await
+        self.send(calls::new_request(
+            self.token(),
+            ApiMethod::Post,
+            path,
+            Some(body),
+        ))
+        .await
     }
 
     pub(crate) async fn patch(&self, path: &str, body: &Value) -> ApiResponse {
-        calls::send(&*self.api, self.token(), ApiMethod::Patch, path, Some(body)).await
+        self.send(calls::new_request(
+            self.token(),
+            ApiMethod::Patch,
+            path,
+            Some(body),
+        ))
+        .await
     }
 
     /// The user's capabilities at `paths`. If the query fails, all count as granted: they only
@@ -375,7 +428,7 @@ impl ConsoleUser {
     /// Whether the user may use any page of `area`.
     pub(crate) fn can_see_area(&self, area: NavigationArea) -> bool {
         match area {
-            NavigationArea::Secrets => true,
+            NavigationArea::Secrets | NavigationArea::Approvals => true,
             NavigationArea::Access => self.preloaded_capabilities.allows_any(&ACCESS_AREA_PATHS),
             NavigationArea::Cluster => {
                 self.api.is_in_root_namespace()

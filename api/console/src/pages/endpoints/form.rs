@@ -521,7 +521,7 @@ impl ExplorerSubmission<'_> {
         };
         let token = Some(self.user.session.token.as_str());
         let request = new_request(token, method, &self.target, body.as_ref());
-        let response = self.user.api.ask(request).await;
+        let response = self.user.send(request).await;
         if !response.is_ok() {
             return Err(FormRejection::new(&response.error_message()));
         }

@@ -274,7 +274,7 @@ async fn search_names(
             ..subfolder
         };
         let response = user.list(&subfolder.api_path("metadata")).await;
-        results.is_complete &= !response.is_unavailable();
+        results.is_complete &= !response.is_unavailable() && !response.needs_approval();
         for name in response.keys() {
             let name = format!("{folder}{name}");
             if name.case_insensitive_key().contains(&search_term) {

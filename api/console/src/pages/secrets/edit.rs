@@ -257,10 +257,14 @@ pub(super) async fn show_edit_form(
     let created_time = created_time.unwrap_or_default();
     let permissions = SecretCapabilities::load(user, location).await;
 
-    // The secret may not exist yet, or may have been deleted.
+    // `None` if reading needs approval. The secret can still be replaced or patched.
     let values = async |version| match read::read_values(user, location, version).await {
-        Err(response) if response.status == 404 => Ok(Map::new()),
-        values => values.map_err(|response| user.error_page(&response)),
+        // The secret may not exist yet, or may have been deleted.
+        Err(response) if response.status == 404 => Ok(Some(Map::new())),
+        Err(response) if response.needs_approval() => Ok(None),
+        values => values
+            .map(Some)
+            .map_err(|response| user.error_page(&response)),
     };
 
     if editor == "json" {
@@ -268,22 +272,24 @@ pub(super) async fn show_edit_form(
         let values = if permissions.read {
             values(version).await?
         } else {
-            Map::new()
+            Some(Map::new())
         };
-        let text = format!("{:#}", Value::Object(values));
+        let is_withheld = values.is_none();
+        let text = format!("{:#}", Value::Object(values.unwrap_or_default()));
         let baseline_inputs = html! {
             (read::render_created_time_input(&created_time))
             @if !location.mount.is_versioned {
                 (baseline::render_hidden_input(user, [(JSON_BASELINE_KEY, &text)]))
             }
         };
-        return show_json_form(user, location, &text, cas, &baseline_inputs, None).await;
+        let text = if is_withheld { "" } else { text.as_str() };
+        return show_json_form(user, location, text, cas, &baseline_inputs, None).await;
     }
 
     let (names, stored) = match read::read_key_names(user, location, 0).await {
         Some(names) => (names, Map::new()),
         None if permissions.read => {
-            let stored = values(0).await?;
+            let stored = values(0).await?.unwrap_or_default();
             (stored.keys().cloned().collect(), stored)
         }
         None => (Vec::new(), Map::new()),

@@ -51,7 +51,7 @@ impl SecretVersionHistory {
         if !location.mount.is_versioned {
             return Ok(Self::default());
         }
-        let Some(response) = user.get(&location.api_path("metadata")).await.ok() else {
+        let Some(response) = user.get_optional(&location.api_path("metadata"), &[]).await else {
             return Ok(Self::default());
         };
 
@@ -179,9 +179,8 @@ pub(super) async fn read_key_names(
     let number = version.to_string();
     let query = [("version", number.as_str()), ("depth", "1")];
     let response = user
-        .get_with_query(&location.api_path("subkeys"), &query)
-        .await
-        .ok()?;
+        .get_optional(&location.api_path("subkeys"), &query)
+        .await?;
     Some(
         response
             .data_field(KvReadMetadata::SUBKEYS_FIELD)

@@ -369,7 +369,7 @@ async fn merge_versioned(
                 &kv2_write_body(changes.clone(), cas),
             )
             .await;
-        if !matches!(response.status, 403 | 404) {
+        if !matches!(response.status, 403 | 404) || response.needs_approval() {
             return response;
         }
     }

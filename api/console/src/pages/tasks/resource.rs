@@ -419,7 +419,7 @@ async fn patch_or_rewrite(
         let response = task.user.patch(&path, changes).await;
         // `capabilities_at` reports all capabilities if its query fails, so a 403 is still
         // possible.
-        if response.status != 403 {
+        if response.status != 403 || response.needs_approval() {
             return response;
         }
     }

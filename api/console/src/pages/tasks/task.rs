@@ -7,10 +7,7 @@ use maud::{Markup, html};
 use serde_json::{Value, json};
 
 use crate::{
-    client::{
-        api::{ApiCall, ApiMethod, ApiResponse, warnings_in},
-        calls,
-    },
+    client::api::{ApiResponse, warnings_in},
     layout::{
         page::{self, NavigationArea, Severity},
         text::{percent_encode_path, with_query},
@@ -225,12 +222,7 @@ impl TaskRequest {
     /// Lists `relative_path`. An empty listing, which the API reports as 404, is a success.
     pub(super) async fn list(&self, relative_path: &str, query: &[(&str, &str)]) -> ApiResponse {
         let path = self.api_path(&format!("{relative_path}/"));
-        let token = Some(self.user.session.token.as_str());
-        let request = ApiCall {
-            query,
-            ..calls::new_request(token, ApiMethod::List, &path, None)
-        };
-        let response = self.user.api.ask(request).await;
+        let response = self.user.list_with_query(&path, query).await;
         match response.status {
             404 => ApiResponse {
                 status: 200,

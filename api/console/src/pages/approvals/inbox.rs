@@ -1,0 +1,150 @@
+//! The open requests that the user has made or may approve.
+
+use maud::{Markup, html};
+use strongroom_responses::control_groups::{ControlGroupInbox, ControlGroupRequest};
+use tokio::join;
+
+use super::wrapping_tokens;
+use crate::{
+    layout::{
+        page::{self, NavigationArea, Severity},
+        text,
+    },
+    request::{
+        page_frame::APPROVALS_URL, page_result::PageResult, params::QueryParams, user::ConsoleUser,
+    },
+};
+
+const REQUESTS_PER_PAGE: usize = 100;
+
+/// Shows the inbox. The parameter `after` is the last accessor of the previous page.
+pub(crate) async fn show_inbox(user: ConsoleUser, QueryParams(query): QueryParams) -> PageResult {
+    let limit = REQUESTS_PER_PAGE.to_string();
+    let range = [("limit", limit.as_str()), ("after", query.get("after"))];
+    let (response, stored_accessors) = join!(
+        user.list_with_query("sys/control-group/requests/", &range),
+        wrapping_tokens::list_accessors(&user),
+    );
+    let inbox: ControlGroupInbox = match response.status {
+        404 => ControlGroupInbox::default(),
+        _ => user.require_success(response)?.parse_data()?,
+    };
+    let mut requests: Vec<_> = inbox.key_info.iter().collect();
+    requests.sort_by_key(|(_, request)| {
+        (
+            !request.can_authorize,
+            text::parse_unix_ms(&request.creation_time),
+        )
+    });
+
+    let content = html! {
+        div.page-header {
+            div {
+                h1 { "Approvals" }
+                p.muted { "Requests that a control group holds until other people approve them." }
+            }
+        }
+        (render_notice(query.get("done")))
+        @if requests.is_empty() { p { "There are no open requests from you or for your groups." } }
+        @for (accessor, request) in requests {
+            article.card.narrow-form.gap-above {
+                (render_request(accessor, request))
+                (render_actions(accessor, request, stored_accessors.contains(accessor)))
+            }
+        }
+        @if let Some(last) = inbox.keys.get(REQUESTS_PER_PAGE - 1) {
+            p.gap-above {
+                a href=(text::with_query(APPROVALS_URL, &[("after", last)])) { "Next page" }
+            }
+        }
+    };
+    user.render_page("Approvals", NavigationArea::Approvals, &content)
+}
+
+fn render_notice(done: &str) -> Markup {
+    let text = match done {
+        "requested" => {
+            "Approval was requested. Tell an approver, and stay logged in to complete the request."
+        }
+        "approved" => "Your approval was recorded.",
+        "withdrawn" => "The request was withdrawn.",
+        _ => return html! {},
+    };
+    page::alert(Severity::Success, &html! { (text) })
+}
+
+fn render_request(accessor: &str, request: &ControlGroupRequest) -> Markup {
+    html! {
+        h2 { span.mono { (request.request_operation) " " (request.request_path) } }
+        dl.properties {
+            dt { "Requester" }
+            dd { (request.request_entity.name) @if request.is_own { " (you)" } }
+            dt { "Status" }
+            dd {
+                @if request.approved {
+                    span.badge.success { "Approved" }
+                } @else {
+                    span.badge.warning { "Awaiting approval" }
+                }
+            }
+            @if !request.request_fields.is_empty() {
+                dt { "Parameters" }
+                dd { ul { @for name in &request.request_fields { (render_field(request, name)) } } }
+            }
+            dt { "Approvals" }
+            dd {
+                @for factor in &request.factors {
+                    @let groups = [&factor.group_names[..], &factor.group_ids[..]].concat();
+                    div {
+                        (factor.approvals_given) " of " (factor.approvals_required) " from "
+                        (groups.join(" or "))
+                    }
+                }
+            }
+            @if !request.authorizations.is_empty() {
+                dt { "Approved by" }
+                dd { @for approver in &request.authorizations { div { (approver.entity_name) } } }
+            }
+            dt { "Requested" } dd { (text::render_time(&request.creation_time)) }
+            dt { "Expires" } dd { (text::render_time(&request.expire_time)) }
+            dt { "Accessor" } dd { span.mono data-copy { (accessor) } }
+        }
+    }
+}
+
+fn render_field(request: &ControlGroupRequest, name: &str) -> Markup {
+    html! {
+        li {
+            span.mono { (name) } ": "
+            @if let Some(value) = request.request_data.get(name) {
+                span.mono { (text::format_value(value)) }
+            } @else {
+                span.muted { "value hidden" }
+            }
+        }
+    }
+}
+
+fn render_actions(accessor: &str, request: &ControlGroupRequest, has_token: bool) -> Markup {
+    let can_complete = request.is_own && request.approved;
+    html! {
+        form method="post" action=(APPROVALS_URL) {
+            input type="hidden" name="accessor" value=(accessor);
+            @if can_complete && !has_token {
+                label.field {
+                    "Wrapping token of this request"
+                    input.mono name="token" type="password" required autocomplete="off";
+                }
+            }
+            div.actions.gap-above {
+                @if request.can_authorize {
+                    button.button.primary name="do" value="approve" { "Approve" }
+                }
+                @if can_complete {
+                    button.button.primary name="do" value="complete" { "Complete request" }
+                }
+                @if has_token { button.button name="do" value="withdraw" { "Withdraw" } }
+            }
+        }
+    }
+}
