@@ -10,7 +10,9 @@ use http::{HeaderValue, Request, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use strongroom_console::{ApiCall, ApiMethod, ApiResponse, ConsoleApi, SharedApi};
-use strongroom_core::http::pages::{CONSISTENCY, ConsoleApiClient, ConsoleHooks, NAMESPACE};
+use strongroom_core::http::pages::{
+    CONSISTENCY, CONTROL_GROUP, ConsoleApiClient, ConsoleHooks, NAMESPACE,
+};
 use strongroom_kit::Feature;
 use zeroize::Zeroizing;
 
@@ -24,6 +26,7 @@ const PATH_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'/');
 /// Maximum size of an API response that the console buffers to render a page.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
+const INVALID_PATH_MESSAGE: &str = "This name cannot be used in a path.";
 
 inventory::submit!(ConsoleHooks {
     router: strongroom_console::router,
@@ -69,6 +72,7 @@ fn to_http_request(api_request: &ApiCall<'_>) -> Option<Request<Full<Bytes>>> {
     };
     let mut request = Request::builder().method(method).uri(uri);
     let headers = request.headers_mut()?;
+    headers.insert(&CONTROL_GROUP, HeaderValue::from_static("refuse"));
     if let Some(content_type) = content_type {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     }
@@ -100,18 +104,23 @@ fn to_http_request(api_request: &ApiCall<'_>) -> Option<Request<Full<Bytes>>> {
 impl ConsoleApi for ConsoleApiAdapter {
     async fn ask(&self, api_request: ApiCall<'_>) -> ApiResponse {
         let Some(request) = to_http_request(&api_request) else {
-            return ApiResponse::error(400, "This name cannot be used in a path.");
+            return ApiResponse::error(400, INVALID_PATH_MESSAGE);
         };
         let response = self.0.send(request).await;
         to_api_response(response).await
     }
 
+    async fn request_approval(&self, api_request: ApiCall<'_>) -> ApiResponse {
+        let Some(mut request) = to_http_request(&api_request) else {
+            return ApiResponse::error(400, INVALID_PATH_MESSAGE);
+        };
+        request.headers_mut().remove(&CONTROL_GROUP);
+        to_api_response(self.0.send(request).await).await
+    }
+
     async fn download(&self, api_request: ApiCall<'_>) -> Result<Response, ApiResponse> {
         let Some(request) = to_http_request(&api_request) else {
-            return Err(ApiResponse::error(
-                400,
-                "This name cannot be used in a path.",
-            ));
+            return Err(ApiResponse::error(400, INVALID_PATH_MESSAGE));
         };
         let response = self.0.send(request).await;
         if response.status().is_success() {
