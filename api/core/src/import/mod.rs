@@ -9,7 +9,6 @@ use strongroom_kit::Endpoints;
 pub use crate::state::import::{
     credentials::*,
     item::{AuditDevice, ImportItem, ImportedRow},
-    levels::require_policy_level,
 };
 use crate::state::mounts::Mount;
 

@@ -6,7 +6,7 @@
 //! stored as disabled, which denies every request of the tokens that have it.
 
 use sha2::{Digest as _, Sha256};
-use strongroom_api::{import, policy::StoredPolicy};
+use strongroom_api::policy::StoredPolicy;
 use strongroom_kit::{Cx, case::Case as _};
 
 use super::into_fatal_error;
@@ -163,7 +163,7 @@ fn parse_policy(
     let parsed = policy
         .parse(name)
         .map_err(|error| ConversionError::Skipped(error.to_string()))?;
-    import::require_policy_level(&parsed, job.context.feature_level)?;
+    parsed.require_level(job.context.feature_level)?;
     // Vault has no such setting, and always allows slashes.
     policy.allow_slashes_in_identity_templates |=
         job.source.product() == SourceProduct::Vault && parsed.is_templated();

@@ -6,11 +6,7 @@ use serde::Deserialize;
 use strongroom_kit::{Failure, Feature, StoredRecord as _, feature, record};
 
 use super::item::ImportedRow;
-use crate::state::{
-    mounts::Mount,
-    policy::{AclPolicy, StoredPolicy},
-    quotas::Quotas,
-};
+use crate::state::{mounts::Mount, policy::StoredPolicy, quotas::Quotas};
 
 /// The templates in the stored configuration of an LDAP auth method.
 #[derive(Default, Deserialize)]
@@ -38,7 +34,7 @@ pub(super) fn require_level(mount: &Mount, entry: &ImportedRow, level: u32) -> R
         ("system", _) if path.starts_with("policy/") => {
             let stored = record::decode::<StoredPolicy>(value).ok();
             let policy = stored.and_then(|stored| stored.parse(path).ok());
-            policy.map_or(Ok(()), |policy| require_policy_level(&policy, level))
+            policy.map_or(Ok(()), |policy| policy.require_level(level))
         }
         ("ldap", "config") => {
             let filters: LdapFilterTemplates = serde_json::from_slice(value).unwrap_or_default();
@@ -49,12 +45,6 @@ pub(super) fn require_level(mount: &Mount, entry: &ImportedRow, level: u32) -> R
         ("ldap" | "pki", _) => require(Feature::SourceRules, "", path.starts_with("imported-")),
         _ => Ok(()),
     }
-}
-
-/// Fails if a cluster at feature level `level` may have nodes that cannot enforce `policy`.
-pub fn require_policy_level(policy: &AclPolicy, level: u32) -> Result<(), Failure> {
-    let is_used = policy.has_empty_restriction();
-    Feature::ExtendedSyntax.require_for("mfa_methods or pagination_limit", is_used, level)
 }
 
 /// Whether every action of `template` has the form `{{.Name}}`, the only one that 0.2.0 reads.

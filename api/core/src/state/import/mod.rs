@@ -11,7 +11,7 @@ pub(crate) mod credentials;
 pub(crate) mod discard;
 pub(crate) mod finish;
 pub(crate) mod item;
-pub(crate) mod levels;
+mod levels;
 pub(crate) mod load;
 mod mounts;
 pub(crate) mod outage;
