@@ -222,7 +222,11 @@ pub(crate) fn render_unwrapped_fields(body: &Value) -> Markup {
     let auth = json_field(body, field_names::AUTH).as_object();
     let kv2_data = data.filter(|data| data.len() == 2 && data.contains_key("metadata"));
     let kv2_data = kv2_data.and_then(|data| data.get(KvReadMetadata::DATA_FIELD)?.as_object());
-    let fields = kv2_data.or(data).or(auth).or(body.as_object());
+    // Some responses, such as a certificate in PEM format, have no envelope.
+    let bare_body = body
+        .as_object()
+        .filter(|body| !body.contains_key(field_names::REQUEST_ID));
+    let fields = kv2_data.or(data).or(auth).or(bare_body);
     html! {
         dl.values {
             @for (name, value) in fields.into_iter().flatten() {
