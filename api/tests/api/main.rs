@@ -18,6 +18,7 @@ mod bulk;
 mod clients;
 mod cluster;
 mod compat;
+mod control_groups;
 mod deposed;
 mod direct_wrap;
 mod fields;
