@@ -12,6 +12,7 @@
 pub mod access;
 pub mod audit;
 pub mod cluster;
+pub mod control_groups;
 pub mod engines;
 pub mod envelope;
 pub mod keys;

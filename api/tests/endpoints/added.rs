@@ -18,6 +18,7 @@ const HARMLESS: &[(&str, &str)] = &[
     ("identity/group/name/{name}",          "LIST is refused unless the name is empty, which is Vault's listing"),
     ("kv-v1/{path}",                        "Vault's `kv`, which is not recorded"),
     ("kv-v2/{path}",                        "only returns an error"),
+    ("sys/control-group/requests",          "returns only the caller's own requests, and those that it may approve"),
     ("sys/import*",                         "requires a root token"),
     ("sys/internal/counters/tokens",        "a count, at the path that Vault 1 has for it"),
     ("sys/internal/ui/session/*",           "concerns only the caller's own console session"),

@@ -89,6 +89,7 @@ fn can_run_while_record_is_queued(authorized: &AuthorizedRequest<'_>) -> bool {
         && !token_use::consumes_use(authorized.routed, authorized.caller)
         && authorized.routed.request.wrap_ttl.is_none()
         && authorized.routed.request.snapshot.is_none()
+        && authorized.routed.request.approval.is_none()
 }
 
 /// Waits for a record. `sys/metrics` is served even if that fails: it is how operators learn that

@@ -1,4 +1,5 @@
-//! Stage 3, authorize: the namespace boundary, the policies, `sudo`, and `create` or `update`.
+//! Stage 3, authorize: the namespace boundary, the policies, `sudo`, `create` or `update`, and
+//! control groups.
 //!
 //! `request.recovery()` is set if the request recovers a secret from a loaded snapshot.
 //!
@@ -12,7 +13,9 @@ use strongroom_kit::{AuthRequirement, Capabilities, Operation, Request, Transact
 use super::{
     DispatchMode, Replay,
     authenticate::AuthenticatedRequest,
-    context, import, loaded_snapshot, namespace_boundary, replay,
+    context,
+    control_group::{self, UnmetFactors},
+    import, loaded_snapshot, namespace_boundary, replay,
     route::{RouteTarget, RoutedRequest},
     secondary, token_use,
 };
@@ -36,6 +39,8 @@ pub(super) struct AuthorizedRequest<'a> {
     /// The request writes something that does not exist yet. Only determined where capabilities or
     /// audit depend on it.
     pub(super) creates: bool,
+    /// Empty if the response comes from a handler.
+    pub(super) unmet_factors: UnmetFactors<'a>,
     capabilities: Option<Capabilities>,
 }
 
@@ -50,6 +55,8 @@ impl AuthorizedRequest<'_> {
 #[derive(Clone, Copy)]
 pub(super) enum ResponseSource<'a> {
     Handler(RouteTarget<'a>),
+    /// The request is held for the approval of a control group.
+    Hold(RouteTarget<'a>),
     Replay(&'a Replay),
 }
 
@@ -79,12 +86,20 @@ pub(super) async fn authorize<'a>(
     let granted_by_policies =
         granted_by_policies.map(|granted| secondary::effective_capabilities(routed, granted));
     let capabilities = granted_by_policies.unwrap_or_default();
+    let factors = caller
+        .map(|caller| UnmetFactors::find(routed, caller))
+        .unwrap_or_default();
     let exists = match (routed.target, caller) {
-        (Some(target), Some(caller)) if needs_existence_check(routed, target, capabilities) => {
+        (Some(target), Some(caller))
+            if needs_existence_check(routed, target, capabilities, &factors) =>
+        {
             Box::pin(run_existence_check(routed, target, caller)).await
         }
         _ => None,
     };
+
+    let capabilities = factors.restrict(capabilities);
+    let unmet_factors = factors.for_request(routed, exists);
 
     let refusal = match authenticated.caller() {
         Err(error) => Some(error.clone()),
@@ -93,6 +108,7 @@ pub(super) async fn authorize<'a>(
                 (!is_permitted(routed, granted_by_policies, exists))
                     .then(ApiError::permission_denied)
             })
+            .or_else(|| control_group::wrapping_token_refusal(routed, caller?))
             .or_else(|| loaded_snapshot::refusal(routed))
             .or_else(|| import::refusal_until_activated(routed)),
     };
@@ -113,14 +129,15 @@ pub(super) async fn authorize<'a>(
         (
             DispatchMode::Execute | DispatchMode::PrepareOnFollower | DispatchMode::Reject(_),
             None,
-        ) => require_target(routed).map(ResponseSource::Handler),
+        ) => handle_or_hold(routed, caller, &unmet_factors),
     };
 
-    // A follower leaves refusals to the leader. It also cannot distinguish its own command from an
-    // earlier one with the same client-chosen ID, which may have consumed the last use of the
-    // token.
+    // A follower leaves refusing and holding to the leader. It also cannot distinguish its own
+    // command from an earlier one with the same client-chosen ID, which may have consumed the last
+    // use of the token.
     let needs_leader = || {
         source.is_err()
+            || !unmet_factors.is_empty()
             || (request.has_client_request_id && token_use::consumes_use(routed, caller))
     };
     if matches!(routed.mode, DispatchMode::PrepareOnFollower) && needs_leader() {
@@ -134,6 +151,7 @@ pub(super) async fn authorize<'a>(
             caller,
             source,
             creates,
+            unmet_factors,
             capabilities: caller.map(|_| capabilities),
         }),
         Err(error) => AuthorizationDecision::Refused(RefusedRequest {
@@ -157,10 +175,11 @@ fn granted_capabilities(
         return loaded_snapshot::recovery_capabilities(routed, caller, access);
     }
     let acl = &caller.effective_policies.acl;
-    let path = caller
-        .effective_policies
-        .request_path(routed.namespace, &request.path)?;
-    let capabilities = acl.allows(&path, request.operation, &request.fields, request.wrap_ttl)?;
+    let path = routed.policy_path(caller)?;
+    let approval = request.approval.as_ref();
+    let wrap_ttl = approval.map_or(request.wrap_ttl, |approval| approval.wrap_ttl);
+    let capabilities =
+        acl.allows_if_approved(&path, request.operation, &request.fields, wrap_ttl)?;
     if acl.is_root() {
         return Some(capabilities);
     }
@@ -180,7 +199,7 @@ fn granted_capabilities(
             &path,
             request.operation,
             &equivalents,
-            (&request.fields, request.wrap_ttl),
+            (&request.fields, wrap_ttl),
         )
     {
         return None;
@@ -195,14 +214,22 @@ fn granted_capabilities(
     Some(capabilities)
 }
 
-fn require_target<'a>(routed: &RoutedRequest<'a>) -> Result<RouteTarget<'a>, ApiError> {
+fn handle_or_hold<'a>(
+    routed: &RoutedRequest<'a>,
+    caller: Option<&AuthenticatedCaller>,
+    unmet_factors: &UnmetFactors<'_>,
+) -> Result<ResponseSource<'a>, ApiError> {
     let target = routed.target.ok_or_else(|| routed.no_target_error())?;
     if routed.request.operation.has_body() && routed.request.path.ends_with('/') {
         return Err(ApiError::bad_request(
             "cannot write to a path ending in '/'",
         ));
     }
-    Ok(target)
+    if unmet_factors.is_empty() {
+        return Ok(ResponseSource::Handler(target));
+    }
+    control_group::require_holdable(routed, target, caller.ok_or(ApiError::Denied)?)?;
+    Ok(ResponseSource::Hold(target))
 }
 
 /// Whether the caller has the capabilities that the endpoint requires. `granted_by_policies` holds
@@ -249,6 +276,7 @@ fn needs_existence_check(
     routed: &RoutedRequest<'_>,
     target: RouteTarget<'_>,
     capabilities: Capabilities,
+    factors: &UnmetFactors<'_>,
 ) -> bool {
     routed.request.operation == Operation::Write
         && target.row.is_some_and(|row| row.checks_existence)
@@ -256,6 +284,7 @@ fn needs_existence_check(
         && !matches!(routed.mode, DispatchMode::Replay(_))
         && (capabilities.contains(Capabilities::CREATE)
             != capabilities.contains(Capabilities::UPDATE)
+            || !factors.is_empty()
             || routed.core.audit().is_enabled())
 }
 

@@ -11,35 +11,18 @@
 //! - A leader that no node can replace returns the HSM's error, so no request is rerouted in a
 //!   loop.
 
-use http::HeaderMap;
-use strongroom_kit::{Operation, Row};
+use strongroom_kit::Row;
 
+pub(crate) use super::node_local::is_node_local;
 use super::{
     ApiRequest,
     authorize::{AuthorizedRequest, ResponseSource},
 };
 use crate::{
-    message::{error::ApiError, headers::CONSISTENCY, hsm_outage},
+    message::{error::ApiError, hsm_outage},
     ports::{NodeRole, SealFailover},
-    sys::{self, LocalNode},
+    sys::LocalNode,
 };
-
-/// Prefixes of the reads below `sys/` that describe the node that receives them.
-const NODE_LOCAL_READ_PREFIXES: [&str; 4] =
-    ["config/state/", "host-info", "in-flight-req", "loggers"];
-
-/// Whether only this node can execute the request, because it is about this node or is streamed.
-pub(crate) fn is_node_local(operation: Operation, path: &str, headers: &HeaderMap) -> bool {
-    let Some(path) = path.strip_prefix("sys/") else {
-        return false;
-    };
-    let row = sys::TABLE.row(operation, path);
-    row.is_ok_and(|row| row.is_never_forwarded())
-        || NODE_LOCAL_READ_PREFIXES.iter().any(|prefix| path.starts_with(prefix))
-        || (path.starts_with("storage/raft/snapshot") && !path.contains("/snapshot-auto"))
-        // With this header, one member queries another for that node's own report.
-        || (path.starts_with("nodes/") && headers.contains_key(&CONSISTENCY))
-}
 
 /// Reroutes the request before its audit record is written, if it is likely to fail for lack of the
 /// HSM.

@@ -85,9 +85,11 @@ impl<'a> Execution<'a> {
     ) -> Self {
         let routed = audited.authorized.routed;
         let storage = read_set_storage.unwrap_or(routed.core.storage());
-        let caller = token_use
-            .caller_after_commit()
-            .or(audited.authorized.caller);
+        let caller = match token_use.caller_after_commit() {
+            // A released request has used its wrapping token, but runs as the requester.
+            Some(caller) if routed.request.approval.is_none() => Some(caller),
+            Some(_) | None => audited.authorized.caller,
+        };
         let lease_owner = LeaseOwner {
             caller,
             mounts: routed.mounts,

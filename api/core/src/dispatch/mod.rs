@@ -6,6 +6,9 @@
 //! the stages: the endpoints that work on a sealed node ([`serve_node_local`]), metrics on a
 //! listener that serves them without a token, and a restore into a node that has no cluster.
 //!
+//! A request that a [control group](control_group) must approve is [held](hold) instead of handled.
+//! Unwrapping its token [releases](release) it into the pipeline again.
+//!
 //! A request that is executed again under its ID, after a conflict or a change of leader, makes
 //! several *attempts*. A *replay* returns the response that an earlier attempt has committed.
 //!
@@ -43,17 +46,21 @@ mod command;
 mod commit;
 mod conditional;
 mod context;
+mod control_group;
 pub(crate) mod failover;
 mod fence;
 mod forwarded_audit;
 mod handle;
+mod hold;
 mod import;
 mod loaded_snapshot;
 mod login;
 mod namespace_boundary;
+mod node_local;
 mod origin;
 mod outcome;
 mod rate_limit;
+mod release;
 mod replay;
 mod request;
 mod request_metrics;
@@ -63,6 +70,8 @@ mod token_use;
 mod wrap;
 
 use std::{sync::Arc, time::Instant};
+
+use futures_util::future::BoxFuture;
 
 use self::{
     audit::AuditedRequest,
@@ -121,16 +130,60 @@ pub(crate) async fn execute(
 
     failover::reroute_if_hsm_may_fail(&authorized).await?;
     let audited = audit::log_request(&authorized).await?;
-    let outcome = match authorized.source {
+    let mut outcome = match authorized.source {
+        ResponseSource::Handler(target) if replay::is_unwrap(&routed) => {
+            unwrap(&audited, target).await
+        }
         ResponseSource::Handler(target) => handle_and_commit(&audited, target).await,
+        ResponseSource::Hold(target) => Box::pin(hold_and_commit(&audited, target)).await,
         ResponseSource::Replay(replay) => replay.outcome(),
     };
+    if !authorized.unmet_factors.is_empty() {
+        outcome =
+            outcome.and_then(|outcome| control_group::refuse_unapproved_replay(&routed, outcome));
+    }
     // Rerouted before the response record, which is left to the node that executes the request.
     let outcome = match outcome {
         Err(error) => Err(failover::reroute_on_hsm_error(&**node, request, error).await),
         Ok(outcome) => Ok(outcome),
     };
     audited.finish(outcome).await
+}
+
+/// Executes the held request of a wrapping token, or else returns its wrapped response. The future's
+/// type is erased because it is recursive.
+fn unwrap<'a>(
+    audited: &'a AuditedRequest<'a>,
+    target: RouteTarget<'a>,
+) -> BoxFuture<'a, Result<RequestOutcome, ApiError>> {
+    Box::pin(async move {
+        let Some(released) = release::approved_request(audited.authorized).await? else {
+            return handle_and_commit(audited, target).await;
+        };
+        let routed = audited.authorized.routed;
+        let core = routed.core;
+        let endpoint = endpoint_properties(Some(core), released.operation, &released.path);
+        let _permit = if endpoint.changes_mounts {
+            Some(core.mounts().acquire_change_permit().await)
+        } else {
+            None
+        };
+        let result = Box::pin(execute(routed.node, core, &released, DispatchMode::Execute)).await;
+        release::unwrap_outcome(&released, result)
+    })
+}
+
+async fn hold_and_commit(
+    audited: &AuditedRequest<'_>,
+    target: RouteTarget<'_>,
+) -> Result<RequestOutcome, ApiError> {
+    let authorized = audited.authorized;
+    let token_use = TokenUse::in_request_command(authorized.routed, authorized.caller);
+    let execution = Execution::new(audited, target, &token_use, None);
+    match execution.hold(authorized).await {
+        Ok(held) => execution.commit(held).await,
+        Err(error) => execution.refuse(error).await,
+    }
 }
 
 /// The handle and commit stages.

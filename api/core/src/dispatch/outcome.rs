@@ -50,7 +50,22 @@ impl PipelineResponse {
         match (&self.handler_response.refusal, &self.wrap_info) {
             // The handler's writes, such as a count of wrong passwords, are still committed.
             (Some(failure), _) => Ok(ApiError::clone(failure).into_response(Recipient::Client)),
-            (None, Some(wrap_info)) => response::HttpResponse::from_wrap_info(wrap_info),
+            (None, Some(wrap_info)) => {
+                let Response {
+                    data,
+                    auth,
+                    warnings,
+                    ..
+                } = &self.handler_response;
+                // The warnings of a response with content are wrapped with it.
+                let has_content = data.is_some() || auth.is_some();
+                let warnings = if has_content {
+                    &[]
+                } else {
+                    warnings.as_slice()
+                };
+                response::HttpResponse::from_wrap_info(wrap_info, warnings)
+            }
             (None, None) => {
                 response::HttpResponse::from_response(&self.handler_response, request_id)
             }

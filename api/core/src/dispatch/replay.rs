@@ -38,7 +38,7 @@ impl Replay {
         &self,
         routed: &RoutedRequest<'_>,
     ) -> Result<Option<ApiError>, ApiError> {
-        if is_unwrap(routed) {
+        if is_unwrap(routed) || routed.request.approval.is_some() {
             return Ok(Some(wrapping::invalid_wrapping_token()));
         }
         // A response that was too long to store is reported by `outcome`.

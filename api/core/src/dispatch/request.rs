@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Instant};
 use bytes::Bytes;
 use http::HeaderMap;
 use serde_json::{Map, Value};
-use strongroom_identity::MfaPasscodes;
+use strongroom_identity::{MfaPasscodes, ResolvedIdentity};
 use strongroom_kit::{Operation, RequestFields};
 use uuid::Uuid;
 use zeroize::Zeroizing;
@@ -19,7 +19,7 @@ use crate::{
         upload::UploadBody,
     },
     ports::RequestId,
-    state::token::CachedToken,
+    state::token::{AuthenticatedCaller, CachedToken},
 };
 
 pub(crate) const READ_SNAPSHOT_ID: &str = "read_snapshot_id";
@@ -47,6 +47,8 @@ pub(crate) struct ApiRequest {
     pub(crate) upload: Option<UploadBody>,
     /// Set if a read or a list is for a loaded snapshot, or a write is a recovery from one.
     pub(crate) snapshot: Option<Arc<SnapshotAccess>>,
+    /// Set if a control group has held this request, and it is now released.
+    pub(crate) approval: Option<Arc<RequestApproval>>,
     /// Retained for forwarding to the leader, and for audit devices.
     pub(crate) headers: HeaderMap,
     /// `?help=1`.
@@ -78,6 +80,16 @@ pub(crate) struct ApiRequest {
     pub(crate) request_id: RequestId,
     pub(crate) deadline: Instant,
     pub(crate) shared: Arc<SharedRequestState>,
+}
+
+/// What entitles a held request to be executed.
+pub(crate) struct RequestApproval {
+    pub(super) wrapping_token: Zeroizing<String>,
+    /// The caller that `wrapping_token` authenticates.
+    pub(super) holder: AuthenticatedCaller,
+    pub(super) approvers: Vec<ResolvedIdentity>,
+    /// The wrapping TTL that the requester has asked for, which `wrapping_token` has satisfied.
+    pub(super) wrap_ttl: Option<u64>,
 }
 
 /// The loaded snapshot that a request addresses.

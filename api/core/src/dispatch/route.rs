@@ -15,6 +15,8 @@ use crate::{
         core::Core,
         mounts::{AUTH_PREFIX, Mount, MountTable},
         namespaces::Namespace,
+        policy::RequestPath,
+        token::AuthenticatedCaller,
     },
     sys::{self, LocalNode, MountEndpoints},
 };
@@ -339,6 +341,13 @@ impl RouteTarget<'_> {
 }
 
 impl RoutedRequest<'_> {
+    /// The path as the caller's policies see it. `None` outside the namespace of its token.
+    pub(super) fn policy_path(&self, caller: &AuthenticatedCaller) -> Option<RequestPath<'_>> {
+        caller
+            .effective_policies
+            .request_path(self.namespace, &self.request.path)
+    }
+
     /// The authentication that the endpoint requires. A missing endpoint needs the same
     /// capabilities as any other, so that a client cannot probe which exist.
     pub(super) fn auth_requirement(&self) -> AuthRequirement {

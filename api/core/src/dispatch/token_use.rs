@@ -5,6 +5,9 @@
 //! Otherwise the use is committed first, under an ID derived from the request's, so that a retry
 //! does not consume a second use.
 //!
+//! A request that a control group has released consumes the use of its wrapping token, which
+//! nothing else does, and none of the requester's token.
+//!
 //! `Storage::guarded` returns storage that can commit from any node, on condition that what it has
 //! read is unchanged.
 
@@ -25,6 +28,7 @@ use crate::{
     ports::{IdempotencyRecord, RequestId, StoreError},
     state::token::{self, AuthenticatedCaller, TokenEntry},
     storage::{Batch, Layer, Storage, StorageError},
+    sys::access::wrapping::invalid_wrapping_token,
 };
 
 /// Maximum number of attempts to commit a use, each under a new ID, while other requests change the
@@ -52,7 +56,9 @@ pub(super) fn consumes_use(
     routed: &RoutedRequest<'_>,
     caller: Option<&AuthenticatedCaller>,
 ) -> bool {
-    caller.is_some_and(|caller| caller.cached_token.entry.num_uses > 0)
+    let entry = caller.map(|caller| &caller.cached_token.entry);
+    entry.is_some_and(|entry| entry.num_uses > 0 && entry.requester_id().is_none())
+        && routed.request.approval.is_none()
         && !matches!(routed.mode, DispatchMode::Replay(_))
         && match routed.auth_requirement() {
             AuthRequirement::Capability | AuthRequirement::Sudo => true,
@@ -78,11 +84,15 @@ impl<'a> TokenUse<'a> {
     /// Commits the use now if the handler has effects outside its transaction. Must be called only
     /// after the request is audited.
     pub(super) async fn begin(
-        routed: &RoutedRequest<'_>,
+        routed: &RoutedRequest<'a>,
         caller: Option<&'a AuthenticatedCaller>,
         target: RouteTarget<'_>,
     ) -> Result<Self, ApiError> {
-        match Self::in_request_command(routed, caller) {
+        let token_use = match &routed.request.approval {
+            Some(approval) => Self::Pending(&approval.holder),
+            None => Self::in_request_command(routed, caller),
+        };
+        match token_use {
             Self::Pending(caller) if target.row.is_some_and(|row| row.has_effects) => {
                 let cached_token = Box::pin(commit_use(routed)).await?;
                 let effective_policies = Arc::clone(&caller.effective_policies);
@@ -200,10 +210,17 @@ pub(super) async fn is_use_committed(routed: &RoutedRequest<'_>) -> Result<bool,
 async fn commit_use(routed: &RoutedRequest<'_>) -> Result<token::CachedToken, ApiError> {
     let RoutedRequest { core, request, .. } = *routed;
     let storage = storage_from_any_node(routed);
+    let used_up_error = || match request.approval {
+        Some(_) => invalid_wrapping_token(),
+        None => invalid_token(),
+    };
     let current_token = async || {
-        let token = request.token.as_ref().ok_or(ApiError::Denied)?;
+        let token = match &request.approval {
+            Some(approval) => &approval.wrapping_token,
+            None => request.token.as_ref().ok_or(ApiError::Denied)?,
+        };
         let looked_up = core.tokens().lookup(core.storage(), token).await?;
-        looked_up.ok_or_else(invalid_token)
+        looked_up.ok_or_else(used_up_error)
     };
 
     let has_used_token = &request.shared.has_used_token;
@@ -222,7 +239,7 @@ async fn commit_use(routed: &RoutedRequest<'_>) -> Result<token::CachedToken, Ap
         }
         let cached_token = current_token().await?;
         if cached_token.entry.is_expired(routed.now_ms) {
-            return Err(invalid_token());
+            return Err(used_up_error());
         }
 
         let mut batch = Batch::default();

@@ -4,7 +4,7 @@
 //! stored copy.
 
 use serde::Deserialize;
-use strongroom_kit::{Envelope, Response, time::UnixMillis};
+use strongroom_kit::{Envelope, Response, ZeroizingVec, time::UnixMillis};
 use strongroom_responses::envelope::WrapInfo;
 
 use super::handle::Execution;
@@ -12,7 +12,7 @@ use crate::{
     message::{error::ApiError, response},
     state::{
         response_wrapping::{self, ResponseOrigin},
-        token,
+        token::{self, TokenEntry},
     },
     storage::Batch,
     sys::{self, HandlerEffects},
@@ -31,7 +31,7 @@ impl Execution<'_> {
             return Ok(Some(*wrap_info));
         }
         if let Some(rewrapped) = effects.rewrapped.take() {
-            let wrapped = self.store_in_cubbyhole(
+            let wrapped = self.wrap_body(
                 &rewrapped.response,
                 origin,
                 &rewrapped.path,
@@ -62,7 +62,7 @@ impl Execution<'_> {
             (None, Some(data)) if self.target.mount.kind == "approle" => secret_id_accessor(data),
             (None, _) => String::new(),
         };
-        self.store_in_cubbyhole(
+        self.wrap_body(
             &rendered.body,
             origin,
             &self.routed.request.path,
@@ -73,8 +73,8 @@ impl Execution<'_> {
         .map(Some)
     }
 
-    /// Stores a response in the cubbyhole of a new wrapping token.
-    fn store_in_cubbyhole(
+    /// Stores a response under a new wrapping token. `accessor` is that of the credential in it.
+    fn wrap_body(
         &self,
         response_body: &[u8],
         origin: &ResponseOrigin,
@@ -83,26 +83,37 @@ impl Execution<'_> {
         accessor: &str,
         batch: &mut Batch,
     ) -> Result<WrapInfo, ApiError> {
-        let issued = token::issue_wrapping_token(
-            self.storage,
+        let entry = token::wrapping_token_entry(
             &self.target.mount.namespace,
             path,
             &origin.mount_uuid,
             ttl,
             UnixMillis(self.routed.now_ms),
-            batch,
-        )?;
+        );
+        let value = sys::access::wrapping::encode_wrapped_response(response_body)?;
+        let mut wrap_info = self.store_in_cubbyhole(entry, value, origin, batch)?;
+        accessor.clone_into(&mut wrap_info.wrapped_accessor);
+        Ok(wrap_info)
+    }
 
+    /// Issues the wrapping token `entry`, and stores `value` in its cubbyhole.
+    pub(super) fn store_in_cubbyhole(
+        &self,
+        entry: TokenEntry,
+        mut value: ZeroizingVec,
+        origin: &ResponseOrigin,
+        batch: &mut Batch,
+    ) -> Result<WrapInfo, ApiError> {
+        let issued = token::generate_and_store(self.storage, entry, None, batch)?;
         let cubbyhole_mount = self
             .routed
             .mounts
-            .in_namespace(&self.target.mount.namespace)
+            .in_namespace(&issued.entry.namespace)
             .get("cubbyhole/");
         let cubbyhole = cubbyhole_mount.ok_or(ApiError::Internal(
             "the cubbyhole mount is missing".to_owned(),
         ))?;
         let storage_path = response_wrapping::response_path(self.storage, cubbyhole, &issued.entry);
-        let mut value = sys::access::wrapping::encode_wrapped_response(response_body)?;
         let layer = response_wrapping::response_layer(self.storage, origin.layer);
         batch.put(storage_path, std::mem::take(&mut *value), layer);
 
@@ -119,12 +130,12 @@ impl Execution<'_> {
         Ok(WrapInfo {
             token: issued.token.into(),
             accessor: issued.entry.accessor,
-            ttl,
+            ttl: issued.entry.creation_ttl,
             creation_time: token::format_timestamp(self.routed.now_ms).unwrap_or_default(),
             creation_path: original_namespace
                 .unwrap_or(&self.target.mount.namespace)
-                .display_path(path),
-            wrapped_accessor: accessor.to_owned(),
+                .display_path(&issued.entry.path),
+            wrapped_accessor: String::new(),
         })
     }
 }

@@ -234,6 +234,7 @@ impl RequestHead {
             fields,
             body: Bytes::new(),
             upload: None,
+            approval: None,
             snapshot: self.snapshot,
             wants_help: self.wants_help,
             wrap_ttl: None,

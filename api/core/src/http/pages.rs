@@ -19,7 +19,7 @@ use super::{
     ApiConnection, RequestBody, Service, admit::AdmissionPermit, client, limits::SlotLifetime,
     request::REQUEST_ID,
 };
-pub use crate::message::headers::CONSISTENCY;
+pub use crate::message::headers::{CONSISTENCY, CONTROL_GROUP};
 use crate::{
     message::{error::ApiError, response::HttpResponse},
     ports::BodyStream,

@@ -9,6 +9,8 @@ pub static NOT_LEADER: HeaderName = HeaderName::from_static("x-strongroom-not-le
 pub(crate) const CONSISTENCY_NAME: &str = "x-strongroom-consistency";
 /// Requests a stale read, and marks its response.
 pub static CONSISTENCY: HeaderName = HeaderName::from_static(CONSISTENCY_NAME);
+/// With the value `refuse`: a request that needs the approval of a control group is not to be held.
+pub static CONTROL_GROUP: HeaderName = HeaderName::from_static("x-strongroom-control-group");
 /// The log index that a stale response is at least as new as.
 pub(crate) static APPLIED_INDEX: HeaderName = HeaderName::from_static("x-strongroom-applied-index");
 /// The cluster and the log index that a response is at least as new as.

@@ -229,11 +229,17 @@ impl HttpResponse {
     }
 
     /// Renders the response that is returned in place of a wrapped one.
-    pub(crate) fn from_wrap_info(wrap_info: &WrapInfo) -> Result<Self, ApiError> {
+    pub(crate) fn from_wrap_info(
+        wrap_info: &WrapInfo,
+        warnings: &[String],
+    ) -> Result<Self, ApiError> {
+        let response = kit::Response {
+            warnings: warnings.to_vec(),
+            ..kit::Response::default()
+        };
         let mut http_response = Self::empty(StatusCode::OK);
-        http_response.body = zeroizing_bytes(
-            encode_envelope(&kit::Response::default(), "", Some(wrap_info), None)?.0,
-        );
+        http_response.body =
+            zeroizing_bytes(encode_envelope(&response, "", Some(wrap_info), None)?.0);
         Ok(http_response)
     }
 

@@ -16,6 +16,7 @@ pub(crate) mod audit_budget;
 pub mod autopilot;
 mod callers;
 pub mod catalog;
+pub(crate) mod control_groups;
 pub mod core;
 pub(crate) mod effective_policies;
 pub(crate) mod engine_call;

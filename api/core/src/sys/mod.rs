@@ -38,6 +38,7 @@ fn namespace_endpoints() -> Vec<Endpoint<Sys>> {
         access::policies::endpoints(),
         access::capabilities::endpoints(),
         access::wrapping::endpoints(),
+        access::control_groups::endpoints(),
         mounts::leases::endpoints(),
         tools::endpoints(),
         access::locked_users::endpoints(),

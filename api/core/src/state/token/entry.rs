@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Failure, time::UnixMillis};
 
-use super::ROOT_POLICY;
+use super::{REQUESTER_KEY, ROOT_POLICY, WRAPPING_POLICY, held_requests_folder};
 use crate::state::{import_state::ImportState, namespaces::Namespace};
 
 /// The stored properties of a token. They never include the token itself.
@@ -93,6 +93,26 @@ impl TokenEntry {
     #[must_use]
     pub fn is_root(&self) -> bool {
         self.policies.iter().any(|policy| policy == ROOT_POLICY)
+    }
+
+    /// If this is the wrapping token of a request that a control group holds, the ID of the
+    /// requester's entity.
+    pub(crate) fn requester_id(&self) -> Option<&str> {
+        if self.policies != [WRAPPING_POLICY] {
+            return None;
+        }
+        self.internal.get(REQUESTER_KEY).map(String::as_str)
+    }
+
+    pub(crate) fn set_requester_id(&mut self, entity_id: &str) {
+        self.internal
+            .insert(REQUESTER_KEY.to_owned(), entity_id.to_owned());
+    }
+
+    /// The storage path of the record of the request that this token holds, if it holds one.
+    pub(crate) fn held_request_path(&self) -> Option<String> {
+        let folder = held_requests_folder(&self.namespace, self.requester_id()?);
+        Some(format!("{folder}/{}", self.accessor))
     }
 
     /// Whether the token has expired.

@@ -94,7 +94,7 @@ pub(crate) fn issue(
     generate_and_store(storage, entry, chosen_token, batch)
 }
 
-fn generate_and_store(
+pub(crate) fn generate_and_store(
     storage: &Storage,
     mut entry: TokenEntry,
     chosen_token: Option<&str>,
@@ -256,17 +256,15 @@ pub(crate) fn parse_cidrs(texts: &[String]) -> Result<Vec<ipnet::IpNet>, ApiErro
     })
 }
 
-/// Issues a single-use token that can only read its wrapped response. `origin_mount_uuid`
+/// The entry of a single-use token that can only read its wrapped response. `origin_mount_uuid`
 /// identifies the mount that produced the response.
-pub(crate) fn issue_wrapping_token(
-    storage: &Storage,
+pub(crate) fn wrapping_token_entry(
     namespace: &Namespace,
     path: &str,
     origin_mount_uuid: &str,
     ttl: u64,
     now: UnixMillis,
-    batch: &mut Batch,
-) -> Result<IssuedToken, ApiError> {
+) -> TokenEntry {
     let mut entry = TokenEntry {
         internal: [(
             super::ORIGIN_MOUNT_KEY.to_owned(),
@@ -284,7 +282,7 @@ pub(crate) fn issue_wrapping_token(
         ..TokenEntry::default()
     };
     entry.set_ttl(ttl, now);
-    generate_and_store(storage, entry, None, batch)
+    entry
 }
 
 #[cfg(test)]

@@ -31,7 +31,10 @@ pub use self::entry::TokenEntry;
 pub(crate) use self::{
     cache::{CachedToken, TokenCache},
     caller::AuthenticatedCaller,
-    issue::{GrantedLogin, IssuedToken, encode_auth, issue_for_login, issue_wrapping_token},
+    issue::{
+        GrantedLogin, IssuedToken, encode_auth, generate_and_store, issue_for_login,
+        wrapping_token_entry,
+    },
 };
 use super::{effective_policies, namespaces::Namespace};
 use crate::{
@@ -56,6 +59,10 @@ pub(crate) const WRAPPING_POLICY: &str = "response-wrapping";
 /// In [`TokenEntry::internal`] of a wrapping token: the UUID of the mount that produced its
 /// response.
 pub(super) const ORIGIN_MOUNT_KEY: &str = "mount";
+/// In [`TokenEntry::internal`] of a held request's wrapping token: the requester's entity ID.
+const REQUESTER_KEY: &str = "requester";
+/// The requests that control groups hold: `<requester's entity ID>/<wrapping token's accessor>`.
+pub(crate) const HELD_REQUESTS_FOLDER: &str = "sys/control-group/request";
 pub(super) const ENTRY_VERSION: u32 = 1;
 /// The path of root tokens from `init` and `generate-root`. They have no lease, so that no
 /// revocation by prefix locks operators out.
@@ -150,6 +157,11 @@ fn accessor_path(barrier: &dyn Barrier, namespace: &Namespace, accessor: &str) -
         "{ACCESSORS_FOLDER}/{}",
         salted_accessor(barrier, accessor)
     ))
+}
+
+/// The folder with the records of an entity's held requests.
+pub(crate) fn held_requests_folder(namespace: &Namespace, entity_id: &str) -> String {
+    namespace.storage_path(format!("{HELD_REQUESTS_FOLDER}/{entity_id}"))
 }
 
 /// The token's lease ID in Vault's format, which is also its path in the lease index.
@@ -248,6 +260,7 @@ pub(crate) async fn revoke(
     batch.delete(accessor_path(barrier, &entry.namespace, &entry.accessor));
     batch.delete(format!("{LEASES_FOLDER}/{}", lease_id(entry, id)));
     batch.deletes(expiry_index_path(entry, id));
+    batch.deletes(entry.held_request_path());
     if !entry.parent.is_empty() {
         batch.delete(format!("{CHILDREN_FOLDER}/{}/{id}", entry.parent));
     }

@@ -1,9 +1,10 @@
-//! Policies, capabilities, MFA, response wrapping, namespaces, quotas, audit devices, CORS and
-//! console sessions.
+//! Policies, capabilities, MFA, response wrapping, namespaces, quotas, audit devices, CORS,
+//! control groups and console sessions.
 
 pub(super) mod audits;
 pub(crate) mod capabilities;
 pub(super) mod console_sessions;
+pub(super) mod control_groups;
 pub(super) mod locked_users;
 pub(crate) mod mfa;
 pub(crate) mod namespaces;

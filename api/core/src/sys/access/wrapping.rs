@@ -102,6 +102,12 @@ async fn take_wrapped_response(
     cx: SysContext<'_>,
     wrapping_token: &AuthenticatedCaller,
 ) -> Result<ZeroizingVec, Failure> {
+    // The pipeline unwraps such a token itself. A new one would outlive the control group's TTL.
+    if wrapping_token.cached_token.entry.requester_id().is_some() {
+        return Err(Failure::bad_request(
+            "the wrapping token of a control group request cannot be rewrapped",
+        ));
+    }
     let core = cx.engine.core()?;
     let storage = core.storage();
     let mounts = core.mounts().current(storage).await?;
