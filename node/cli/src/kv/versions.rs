@@ -38,7 +38,8 @@ impl RunCommand for KvDeleteCommand {
             )
         };
         let context = format!("Error deleting {}", location.display_path);
-        let response = response.map_err(|error| error.with_context(&context))?;
+        let response =
+            logical::accept_held(response).map_err(|error| error.with_context(&context))?;
         print_delete_result(cx, &path, Ok(response))
     }
 }
