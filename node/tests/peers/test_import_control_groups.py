@@ -68,3 +68,11 @@ def test_approving_ones_own_request_disables_the_policy(moved):
 
 def test_the_comparison_accepts_a_control_group(moved):
     moved.done.assert_verified("alone", "auth/token/")
+
+
+def test_a_discard_deletes_the_settings_of_a_rehearsal(moved):
+    with imported(moved.done.source) as done:
+        default = done.target.read("sys/config/control-group")
+        done.target.write("sys/config/control-group", max_ttl=60)
+        assert done.target.cli("operator", "import", "-discard").returncode == 0
+        assert done.target.read("sys/config/control-group") == default

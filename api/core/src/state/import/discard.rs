@@ -46,7 +46,7 @@ const MOUNTS_PER_COMMAND: usize = 100;
 /// The folders below `sys` that are emptied, in order. Tokens precede the policies that restrict
 /// them, and leases precede the pending revocations (`debt`) that they leave. `token/family` marks
 /// tokens that have children, and `token/ended` revoked tokens that await cleanup.
-const SYS_FOLDERS_TO_CLEAR: [&str; 15] = [
+const SYS_FOLDERS_TO_CLEAR: [&str; 16] = [
     "token/id",
     "lease",
     "expiry",
@@ -58,6 +58,7 @@ const SYS_FOLDERS_TO_CLEAR: [&str; 15] = [
     "policy",
     "policy-password",
     "console-sessions",
+    "control-group",
     "remount",
     "debt",
     "debt-due",
