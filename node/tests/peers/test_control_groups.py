@@ -96,7 +96,8 @@ POLICIES = {
     "two of one group": rule("kv/*", ("managers", 2, ALL)),
     "two of either group": rule("kv/*", ("managers auditors", 2, ALL)),
     "two factors": rule("kv/*", ("managers", 2, ALL), ("auditors", 1, ALL)),
-    "a factor for each capability": rule("kv/*", ("managers", 1, "read create"), ("auditors", 2, "update delete")),
+    # With different groups, OpenBao would also list approvals for the factor that does not apply.
+    "a factor for each capability": rule("kv/*", ("managers", 1, "read create"), ("managers", 2, "update delete")),
     "only updates": rule("kv/*", ("managers", 1, "update")),
     "only with the requester": rule("kv/*", ("managers", 3, ALL)),
     "an unknown group": rule("kv/*", ("nobody", 1, ALL)),
@@ -188,14 +189,15 @@ def test_a_request_that_reached_another_system_is_not_run_again_by_the_next_lead
             created.append(request.path)
             cluster.kill_leader()
             killed.set()
-        return 204, b""
+        return 404 if request.command == "GET" else 204, b""
 
     with stand_in(rabbitmq) as url:
         cluster.write("sys/mounts/rabbitmq", type="rabbitmq")
         cluster.write("rabbitmq/config/connection", connection_uri=url, username="admin", password="secret", verify_connection=False)
         cluster.write("rabbitmq/roles/r", tags="monitoring")
         held = approved(team, "GET", "rabbitmq/creds/r")
-        assert not team.unwrap(held).ok
+        response = team.unwrap(held)
+        assert created and not response.ok, response.text
         eventually(killed.is_set)
         cluster.heal()
         assert [team.unwrap(held, node).status_code for node in cluster.nodes] == [400] * 3
