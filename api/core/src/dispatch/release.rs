@@ -19,8 +19,7 @@ use super::{
     authorize::AuthorizedRequest,
     outcome::{FinalResponse, PipelineResponse, RequestOutcome},
     request::RequestApproval,
-    route::{RoutedRequest, endpoint_properties},
-    token_use,
+    route::RoutedRequest,
 };
 use crate::{
     audit,
@@ -55,8 +54,10 @@ pub(super) async fn approved_request(
         return Ok(None);
     };
 
-    let is_resumed = cached_token.entry.is_used_up() && token_use::is_use_committed(routed).await?;
-    if is_resumed {
+    // A handler with side effects uses up the token first. Only a write conflict on this node lets
+    // it run again. The retry after an unknown outcome is refused, and the outcome stays unknown.
+    let has_used_token = request.shared.has_used_token.load(Ordering::Relaxed);
+    if cached_token.entry.is_used_up() && has_used_token && !request.is_retry {
         cached_token = cached_token.before_use();
     }
     let holder = core.caller_for_token(cached_token, routed.now_ms).await?;
@@ -71,14 +72,6 @@ pub(super) async fn approved_request(
     }
 
     let operation = parse_operation(&held.record.operation).ok_or_else(malformed)?;
-    // The node that retries knows only the unwrap endpoint, which is idempotent. It reports this
-    // refusal as an unknown outcome.
-    let may_have_run =
-        is_resumed && (request.is_retry || !request.shared.has_used_token.load(Ordering::Relaxed));
-    if may_have_run && !endpoint_properties(Some(core), operation, &entry.path).is_idempotent {
-        return Err(invalid_wrapping_token());
-    }
-
     let secrets = read_secrets(routed, &entry).await?;
     let fields = serde_json::from_str::<Map<String, Value>>(secrets.fields.reveal());
     let client = secrets.client_address.parse::<IpAddr>();
