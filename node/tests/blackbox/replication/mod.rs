@@ -2,6 +2,7 @@
 //! `jepsen-tests/src/dr`.
 
 mod activation;
+mod control_groups;
 mod fence;
 mod incidents;
 mod lifecycle;
