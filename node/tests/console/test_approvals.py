@@ -4,6 +4,7 @@ import json
 from uuid import uuid4
 
 import pytest
+from servers import wait_for
 from tasks import MARKUP, confirm, error, mount, status, submit
 
 INBOX = "/ui/approvals"
@@ -18,7 +19,7 @@ class Team:
         mount(server, "userpass", f"auth/{self.name}")
         self.entities = []
         self.ada, self.grace = self.user("ada"), self.user("grace")
-        for name, entity in zip(("Ada", "Grace"), self.entities):
+        for name, entity in zip(("Ada", "Grace"), self.entities, strict=True):
             server.write(f"identity/entity/id/{entity}", name=f"{name}-{self.name}")
         server.write("identity/group", name=self.name, member_entity_ids=self.entities)
 
@@ -116,3 +117,16 @@ def test_the_user_of_a_batch_token_keeps_the_wrapping_token(browser, server, tea
     assert MARKUP in browser.go(INBOX).text and not browser.all("#planted")
     browser.fill(token=token).press("Complete request")
     assert server.read(f"secret/data/{team.name}/{MARKUP}")["data"] == {"a": "b"}
+
+
+def test_a_request_to_a_child_namespace(browser, server, team):
+    server.write(f"sys/namespaces/{team.name}")
+    server.write(f"{team.name}/sys/mounts/kv", type="kv")
+    server.write(f"{team.name}/kv/key", value=SECRET)
+    team.control(f"{team.name}/kv/*", "read")
+    submit(browser.log_in(team.ada).go("/ui/namespace").fill(namespace=team.name))
+    browser.go("/ui/secrets/kv/key?show=value").press("Request approval")
+    team.approve()
+    assert browser.go(INBOX).press("Complete request").reveal("value") == SECRET
+    server.ask("DELETE", f"sys/namespaces/{team.name}")
+    wait_for(lambda: status(server, "GET", f"sys/namespaces/{team.name}") == 404)
