@@ -115,8 +115,11 @@ fn parse_controlled_capabilities(
     if setting.list()?.is_empty() || named.contains(Capabilities::SUDO) {
         return Ok(ALL_OPERATIONS);
     }
-    // A recovery from a snapshot is a write.
-    if named.contains(Capabilities::CREATE) || named.contains(Capabilities::UPDATE) {
+    // A patch, or a recovery from a snapshot, has the effect of a write.
+    if named.contains(Capabilities::UPDATE) {
+        return Ok(named.union(Capabilities::PATCH).union(RECOVER));
+    }
+    if named.contains(Capabilities::CREATE) {
         return Ok(named.union(RECOVER));
     }
     Ok(named)

@@ -5,7 +5,7 @@ const IDENTITY: &str = r#"identity { group_names = ["managers"] approvals = 2 }"
 fn rule(path: &str, control_group: &str) -> String {
     format!(
         r#"path "{path}" {{
-            capabilities = ["read", "list", "update", "recover", "sudo"]
+            capabilities = ["read", "list", "update", "patch", "recover", "sudo"]
             control_group = {{ {control_group} }}
         }}"#
     )
@@ -72,6 +72,7 @@ fn a_controlled_capability_is_reported_but_not_granted() {
         let allows = |operation| acl.allows("a", operation, &no_fields, None).is_some();
         assert_eq!(allows(Operation::Read), may_read);
         assert!(!allows(Operation::Write));
+        assert!(!allows(Operation::Patch));
         assert!(!acl.can_recover("a".into()));
         let approved = acl.allows_if_approved(&"a".into(), Operation::Write, &no_fields, None);
         assert!(approved.is_some());
