@@ -23,6 +23,8 @@ pub struct ControlGroupRequest {
     pub request_operation: String,
     /// The requester.
     pub request_entity: ControlGroupEntity,
+    /// The requester's names in auth methods, such as `ada (auth/ldap/)`.
+    pub requester_aliases: Vec<String>,
     /// The names of the request's fields.
     pub request_fields: Vec<String>,
     /// The values of the fields that the mount lists in `audit_non_hmac_request_keys`.

@@ -17,7 +17,7 @@ use crate::{
     state::{
         control_groups::{ControlGroupConfig, HeldRequestRecord, HeldRequestSecrets},
         response_wrapping::ResponseOrigin,
-        token::{self, TokenEntry},
+        token::{self, CachedToken, TokenEntry},
     },
     storage::{Batch, Layer},
     sys::HandlerEffects,
@@ -37,7 +37,8 @@ impl Execution<'_> {
         &self,
         authorized: &AuthorizedRequest<'_>,
     ) -> Result<HandlerOutput, ApiError> {
-        let requester = &self.caller.ok_or(ApiError::Denied)?.cached_token.entry;
+        let requester_token = &self.caller.ok_or(ApiError::Denied)?.cached_token;
+        let requester = &requester_token.entry;
         self.admit_held_request(requester).await?;
         let record = to_json_bytes(&self.held_record(authorized))?;
         if record.len() > MAX_RECORD_BYTES {
@@ -65,6 +66,8 @@ impl Execution<'_> {
         );
         entry.set_requester_id(&requester.entity_id);
         let mut batch = Batch::default();
+        self.end_with_requester(&mut entry, requester_token, &mut batch)
+            .await?;
         let secrets = to_json_bytes(&self.held_secrets()?)?;
         let wrap_info = self.store_in_cubbyhole(entry, secrets, &origin, &mut batch)?;
         let folder = token::held_requests_folder(&requester.namespace, &requester.entity_id);
@@ -82,6 +85,24 @@ impl Execution<'_> {
             },
             wrote_without_reading: false,
         })
+    }
+
+    /// Makes the wrapping token `entry` end with the requester's token, without which its request
+    /// cannot run.
+    async fn end_with_requester(
+        &self,
+        entry: &mut TokenEntry,
+        requester: &CachedToken,
+        batch: &mut Batch,
+    ) -> Result<(), ApiError> {
+        if requester.entry.is_batch {
+            entry.parent.clone_from(&requester.entry.parent);
+            entry.expires_ms = entry.expires_ms.min(requester.entry.expires_ms);
+            return Ok(());
+        }
+        entry.parent = requester.id.to_string();
+        requester.require_unchanged(batch);
+        token::ensure_parent_marker(self.storage, &requester.id, batch).await
     }
 
     async fn admit_held_request(&self, requester: &TokenEntry) -> Result<(), ApiError> {

@@ -271,7 +271,9 @@ impl StateComparison<'_> {
                 let record = ZeroizingJson::parse(&restored)?;
                 let expiry = record.0.pointer(field).and_then(Value::as_u64);
                 let expires_ms = expiry.unwrap_or(0).saturating_mul(unit_ms);
-                if expires_ms != 0 && expires_ms <= self.now_ms {
+                // A restore invalidates the requests that control groups hold.
+                let is_held_request = record.0.pointer("/internal/requester").is_some();
+                if is_held_request || (expires_ms != 0 && expires_ms <= self.now_ms) {
                     return Ok(None);
                 }
                 let policy = record.0.pointer("/policies/0").and_then(Value::as_str);

@@ -41,7 +41,7 @@ impl CachedToken {
         }
     }
 
-    fn require_unchanged(&self, batch: &mut Batch) {
+    pub(crate) fn require_unchanged(&self, batch: &mut Batch) {
         if let Some(key) = &self.stored_key {
             batch.check_stored(key.to_vec(), Precondition::ModIndex(self.mod_index));
         }

@@ -6,8 +6,8 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use strongroom_identity::ResolvedIdentity;
 use strongroom_kit::{
-    AuthRequirement, Capabilities, Data, Endpoint, Failure, Feature, KeyList, Operation,
-    PartialUpdate, delete, encoding, list, read, time::rfc3339, write,
+    AuthRequirement, Capabilities, Data, Endpoint, Failure, Feature, KeyList, MountLookup,
+    Operation, PartialUpdate, delete, encoding, list, read, time::rfc3339, write,
 };
 use strongroom_responses::control_groups::{
     ControlGroupApproval, ControlGroupAuthorization, ControlGroupEntity, ControlGroupFactor,
@@ -94,12 +94,12 @@ impl<'a> RequestReviewer<'a> {
         let Some(id) = token::id_for_accessor(self.storage, namespace, accessor).await? else {
             return Ok(None);
         };
-        let entry = token::read(self.storage, &id)
-            .await?
-            .map(|stored| stored.entry);
-        let Some(entry) = entry.filter(|entry| !entry.is_expired(self.cx.request.now_ms)) else {
+        let Some(token::StoredToken { entry, .. }) = token::read(self.storage, &id).await? else {
             return Ok(None);
         };
+        if !token::is_live(self.storage, &entry, self.cx.request.now_ms).await? {
+            return Ok(None);
+        }
         let held = HeldRequest::load(self.storage, &self.mounts, &entry).await?;
         Ok(held.map(|held| (entry, held)))
     }
@@ -157,6 +157,20 @@ impl<'a> RequestReviewer<'a> {
         Ok(accessors)
     }
 
+    /// Omits AppRole's aliases, because a role ID is a credential.
+    fn requester_aliases(&self, namespace: &Namespace, held: &HeldRequest) -> Vec<String> {
+        let mounts = self.mounts.in_namespace(namespace);
+        let aliases = held
+            .requester
+            .iter()
+            .flat_map(|requester| &requester.entity.aliases);
+        let described = aliases.filter_map(|(accessor, alias)| {
+            let (path, kind) = MountLookup::by_accessor(&mounts, accessor)?;
+            (kind != "approle").then(|| format!("{} ({path})", alias.name))
+        });
+        described.collect()
+    }
+
     fn describe(&self, entry: &TokenEntry, held: HeldRequest) -> ControlGroupRequest {
         let identity = self.identity_for(entry);
         let factors = held.record.factors.iter().map(|factor| ControlGroupFactor {
@@ -183,6 +197,7 @@ impl<'a> RequestReviewer<'a> {
                     && !held.is_approved_by(identity)
             }),
             is_own: identity.is_some_and(|identity| held.is_requested_by(identity)),
+            requester_aliases: self.requester_aliases(&entry.namespace, &held),
             creation_time: rfc3339(entry.issued_ms),
             expire_time: rfc3339(entry.expires_ms),
             request_path: self.cx.engine.namespace.display_path(&entry.path),

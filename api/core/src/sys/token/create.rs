@@ -146,6 +146,7 @@ pub(super) async fn create_token(
     };
     builder.check_permissions()?;
     let (mut entry, mut warnings) = builder.build_entry(&path, role_name)?;
+    builder.require_control_groups_kept(&entry.policies).await?;
     entry.entity_id = builder.resolve_entity_id().await?;
     let identity_policies = identity_policies(sys, &entry.entity_id).await?;
     // The entity's `deny` rules would not apply to a root token. Vault rejects every request of
@@ -373,6 +374,28 @@ impl TokenBuilder<'_> {
             granted.retain(|name| name != DEFAULT_POLICY);
         }
         Ok(granted)
+    }
+
+    /// Without a policy that has a control group, a child could use the parent's other policies
+    /// unapproved. Exempt are those who can assign policies that they lack anyway.
+    async fn require_control_groups_kept(&self, granted: &[String]) -> Result<(), Failure> {
+        let role = self.role.as_ref();
+        if self.has_sudo || role.is_some_and(|role| !role.allowed_policies.is_empty()) {
+            return Ok(());
+        }
+        let core = self.cx.engine.core()?;
+        let parent = &self.parent.cached_token.entry;
+        for name in &parent.policies {
+            if !granted.contains(name)
+                && let Some(policy) = core.read_policy(&parent.namespace, name).await?
+                && policy.has_control_group()
+            {
+                return Err(Failure::BadRequest(format!(
+                    "the new token must keep the policy {name:?}, which has a control group"
+                )));
+            }
+        }
+        Ok(())
     }
 
     fn check_root(&self, entry: &TokenEntry) -> Result<(), Failure> {
