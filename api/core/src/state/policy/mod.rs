@@ -126,7 +126,7 @@ impl AclPolicy {
         Feature::ControlGroups.require_for("control_group", self.has_control_group(), level)
     }
 
-    fn has_control_group(&self) -> bool {
+    pub(crate) fn has_control_group(&self) -> bool {
         self.rules.iter().any(|rule| !rule.factors.is_empty())
     }
 
