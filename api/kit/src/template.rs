@@ -13,7 +13,7 @@ mod parse;
 mod tests;
 mod timestamp;
 
-use self::functions::{TemplateFunction, TemplateValue};
+use self::functions::{TemplateDialect, TemplateFunction, TemplateValue};
 use super::Failure;
 #[doc(hidden)]
 #[allow(deprecated)]
@@ -85,7 +85,13 @@ enum TemplateOperand {
 impl UsernameTemplate {
     /// Parses a template. `fields` are the field names that it may refer to.
     pub fn parse(text: &str, fields: &[&str]) -> Result<Self, Failure> {
-        parse::parse_template(text, fields)
+        parse::parse_template(text, fields, TemplateDialect::Username)
+    }
+
+    /// Like [`UsernameTemplate::parse`], for an LDIF document. It may be longer, and may call
+    /// `utf16le`.
+    pub fn parse_ldif(text: &str, fields: &[&str]) -> Result<Self, Failure> {
+        parse::parse_template(text, fields, TemplateDialect::Ldif)
     }
 
     /// Whether it has syntax that version 0.1.0 rejects. Storing it then needs

@@ -18,11 +18,20 @@ const BASIC_FUNCTIONS: [&str; 13] = [
 #[rustfmt::skip]
 const EXTENDED_FUNCTIONS: [&str; 14] = ["and", "eq", "ge", "gt", "index", "le", "len", "lt", "ne", "not", "or", "print", "slice", "urlquery"];
 
+/// What a template generates, which determines its functions and its maximum length.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum TemplateDialect {
+    Username,
+    Ldif,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum TemplateValue {
     Text(String),
     Number(i64),
     Bool(bool),
+    /// The result of `utf16le`, which is not UTF-8.
+    Bytes(Vec<u8>),
     /// The struct of fields that the template is rendered with: the initial value of `.` and `$`.
     Fields,
 }
@@ -33,6 +42,7 @@ impl TemplateValue {
             Self::Text(text) => !text.is_empty(),
             Self::Number(number) => *number != 0,
             Self::Bool(flag) => *flag,
+            Self::Bytes(bytes) => !bytes.is_empty(),
             Self::Fields => true,
         }
     }
@@ -42,6 +52,9 @@ impl TemplateValue {
             Self::Text(text) => Ok(text.clone()),
             Self::Number(number) => Ok(number.to_string()),
             Self::Bool(flag) => Ok(flag.to_string()),
+            Self::Bytes(_) => Err(Failure::bad_request(
+                "a template must pass the result of utf16le to base64",
+            )),
             Self::Fields => Err(Failure::bad_request(
                 "a template must select a field of . or $",
             )),
@@ -63,7 +76,10 @@ impl TemplateValue {
 pub(super) struct TemplateFunction(&'static str);
 
 impl TemplateFunction {
-    pub(super) fn from_name(name: &str) -> Option<Self> {
+    pub(super) fn from_name(name: &str, dialect: TemplateDialect) -> Option<Self> {
+        if dialect == TemplateDialect::Ldif && name == "utf16le" {
+            return Some(Self("utf16le"));
+        }
         let mut names = BASIC_FUNCTIONS.into_iter().chain(EXTENDED_FUNCTIONS);
         names.find(|candidate| *candidate == name).map(Self)
     }
@@ -143,6 +159,11 @@ impl TemplateFunction {
             ("index", [TemplateValue::Text(text), TemplateValue::Number(index)]) => {
                 TemplateValue::Number((*text.as_bytes().get(usize::try_from(*index).ok()?)?).into())
             }
+            // In base64, the result has up to 8 bytes for every 3 of the text.
+            ("utf16le", [TemplateValue::Text(text)]) if text.len() <= MAX_OUTPUT_BYTES / 3 => {
+                TemplateValue::Bytes(text.encode_utf16().flat_map(u16::to_le_bytes).collect())
+            }
+            ("base64", [TemplateValue::Bytes(bytes)]) => TemplateValue::Text(BASE64.encode(bytes)),
             ("print", values) => TemplateValue::Text(print(values)?),
             ("printf", [format, values @ ..]) => {
                 TemplateValue::Text(printf(&format.to_text().ok()?, values)?)

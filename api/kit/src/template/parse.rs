@@ -2,21 +2,30 @@
 //! rarely taken.
 
 use super::{
-    AssignmentTarget, DOT, MAX_TEMPLATE_BYTES, ROOT, TemplateBranch, TemplateCall,
-    TemplateFunction, TemplateNode, TemplateOperand, TemplatePipeline, TemplateValue,
-    UsernameTemplate,
+    AssignmentTarget, DOT, MAX_OUTPUT_BYTES, MAX_TEMPLATE_BYTES, ROOT, TemplateBranch,
+    TemplateCall, TemplateDialect, TemplateFunction, TemplateNode, TemplateOperand,
+    TemplatePipeline, TemplateValue, UsernameTemplate,
 };
 use crate::Failure;
 
 /// Maximum nesting of parentheses and conditionals.
 const MAX_DEPTH: usize = 16;
 
-pub(super) fn parse_template(text: &str, fields: &[&str]) -> Result<UsernameTemplate, Failure> {
-    if text.len() > MAX_TEMPLATE_BYTES {
+pub(super) fn parse_template(
+    text: &str,
+    fields: &[&str],
+    dialect: TemplateDialect,
+) -> Result<UsernameTemplate, Failure> {
+    let max_bytes = match dialect {
+        TemplateDialect::Username => MAX_TEMPLATE_BYTES,
+        TemplateDialect::Ldif => MAX_OUTPUT_BYTES,
+    };
+    if text.len() > max_bytes {
         return Err(invalid("it is too long"));
     }
     let mut parser = TemplateParser {
         rest: text,
+        dialect,
         fields,
         variables: vec![ROOT.to_owned()],
         is_extended: false,
@@ -59,6 +68,7 @@ enum BranchKeyword {
 
 struct TemplateParser<'t> {
     rest: &'t str,
+    dialect: TemplateDialect,
     fields: &'t [&'t str],
     /// The variables in scope.
     variables: Vec<String>,
@@ -255,7 +265,7 @@ impl<'t> TemplateParser<'t> {
     /// Parses a function with its arguments, if one comes next.
     fn parse_call(&mut self, depth: usize) -> Result<Option<TemplateCall>, Failure> {
         self.skip_spaces();
-        let Some(function) = TemplateFunction::from_name(self.peek_word()) else {
+        let Some(function) = TemplateFunction::from_name(self.peek_word(), self.dialect) else {
             return Ok(None);
         };
         self.take_word();
@@ -336,7 +346,7 @@ impl<'t> TemplateParser<'t> {
         let sign = if self.eat("-") { "-" } else { "" };
         let word = [sign, self.take_word()].concat();
         self.is_extended |= word.parse::<u64>().is_err();
-        if let Some(function) = TemplateFunction::from_name(&word) {
+        if let Some(function) = TemplateFunction::from_name(&word, self.dialect) {
             return Ok(TemplateOperand::Call(TemplateCall {
                 function,
                 arguments: Vec::new(),
