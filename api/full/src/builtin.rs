@@ -13,12 +13,15 @@ struct BuiltinCatalog;
 
 impl EngineCatalog for BuiltinCatalog {
     fn engine(&self, kind: &str, options: Option<&MountOptions>) -> Option<&'static Endpoints> {
-        strongroom_engines::table(kind, options).or_else(|| strongroom_database::table(kind))
+        strongroom_engines::table(kind, options)
+            .or_else(|| strongroom_database::table(kind))
+            .or_else(|| strongroom_credentials::table(kind))
     }
 
     fn engines(&self) -> Vec<(&'static str, &'static Endpoints)> {
         let mut kinds = strongroom_engines::kinds().to_vec();
         kinds.extend(strongroom_database::table("database").map(|table| ("database", table)));
+        kinds.extend(strongroom_credentials::kinds());
         kinds
     }
 

@@ -90,6 +90,10 @@ pub enum Feature {
     SourceRules,
     /// Policies have control groups, and requests that await approval are stored.
     ControlGroups,
+    /// The LDAP, Kubernetes and AWS secrets engines.
+    CredentialEngines,
+    /// Engines and auth methods rotate their own credentials on a schedule.
+    RootRotation,
 }
 
 impl Feature {
@@ -122,6 +126,8 @@ impl Feature {
             | Self::ExtendedSyntax
             | Self::SourceRules
             | Self::ControlGroups
+            | Self::CredentialEngines
+            | Self::RootRotation
             | Self::SkippedConversions
             | Self::ManagedKeyCapabilities
             | Self::LoadedSnapshots => 3,
@@ -151,6 +157,8 @@ impl Feature {
             Self::SealKeyUsage => "counting the encryptions of seal keys",
             Self::SourceRules => "enforcing the source's rules",
             Self::ControlGroups => "a control group",
+            Self::CredentialEngines => "this secrets engine",
+            Self::RootRotation => "this rotation of root credentials",
             Self::ExtendedSyntax => "this syntax",
             Self::OutageExtension => "extending TTLs by the outage",
             Self::PausedRestore => "restoring into the paused state",

@@ -305,6 +305,13 @@ impl<'a> Transaction<'a> {
         }
     }
 
+    /// Starts another, empty transaction on the same storage, for work that must succeed or fail
+    /// independently of this one. Only [`Transaction::commit_now`] commits its writes.
+    #[must_use]
+    pub fn independent(&self) -> Self {
+        Self::new(self.storage)
+    }
+
     /// Ends the transaction, and returns its reads and writes for the caller to commit.
     #[must_use]
     pub fn finish(self) -> ReadWriteSet {

@@ -15,12 +15,14 @@ pub(crate) const NON_SERVER_MEMBERS: &[&str] = &["jepsen-tests", "node/schema"];
 pub(crate) const SECTION_OWNERS: &[(&str, &str)] = &[
     ("api/cloud/", "methods"),
     ("api/core/", "api"),
+    ("api/external/src/ldap/", "methods/ldap"),
+    ("api/external/src/rotation/", "database"),
     ("api/identity/", "engines/identity"),
     ("api/kit/src/lockout.rs", "methods/lockout"),
     ("node/", "node"),
 ];
 /// Crates in which each top-level module is an engine or auth method with storage of its own.
-pub(crate) const MULTI_ENGINE_CRATES: &[&str] = &["engines", "methods"];
+pub(crate) const MULTI_ENGINE_CRATES: &[&str] = &["credentials", "engines", "methods"];
 /// Methods of `Endpoints` that register a handler which gets data that was stored with a token or a
 /// lease.
 pub(crate) const HANDLER_REGISTRATION_METHODS: &[&str] = &[
@@ -240,6 +242,7 @@ pub(crate) const EXCLUDED_ENCODINGS: &[&str] = &[
     "api/engines/src/totp/",
     "api/identity/src/totp.rs",
     "api/engines/src/transit/",
+    "api/external/src/ldap/",
     "api/kit/src/encoding.rs",
     "api/kit/src/external_json.rs",
     "api/kit/src/pem.rs",

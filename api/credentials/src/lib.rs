@@ -1,0 +1,28 @@
+//! Internal: the secrets engines that issue and rotate credentials in LDAP, Kubernetes and AWS.
+#![cfg_attr(
+    test,
+    allow(
+        clippy::unwrap_used,
+        clippy::expect_used,
+        clippy::indexing_slicing,
+        clippy::panic,
+        clippy::wildcard_enum_match_arm
+    )
+)]
+
+use strongroom_kit::Endpoints;
+
+/// Returns the endpoints of a mount of type `engine_type`, or `None` for any other type.
+#[must_use]
+pub fn table(engine_type: &str) -> Option<&'static Endpoints> {
+    let name = match engine_type {
+        "openldap" => "ldap",
+        other => other,
+    };
+    kinds().find_map(|(kind, table)| (kind == name).then_some(table))
+}
+
+/// Returns the engines of [`table`], each with the name of its mount type.
+pub fn kinds() -> impl Iterator<Item = (&'static str, &'static Endpoints)> {
+    [].into_iter()
+}
