@@ -25,11 +25,10 @@ use strongroom_kit::{
 
 use super::roles::{TokenRole, min_nonzero};
 use crate::{
-    ports::Precondition,
     state::{
         mount_storage::MountStorage,
         token::{
-            AuthenticatedCaller, CachedToken, DEFAULT_POLICY, ROOT_POLICY, TokenEntry, encode_auth,
+            AuthenticatedCaller, DEFAULT_POLICY, ROOT_POLICY, TokenEntry, encode_auth,
             ensure_parent_marker, is_id_available,
             issue::{allowed_case_form, issue, normalize_names, normalize_policies, parse_cidrs},
             salted_id,
@@ -160,7 +159,7 @@ pub(super) async fn create_token(
     let storage = sys.core()?.storage();
     let mut batch = Batch::default();
     if !entry.parent.is_empty() {
-        require_token_unchanged(&parent.cached_token, &mut batch);
+        parent.cached_token.require_unchanged(&mut batch);
         ensure_parent_marker(storage, &parent.cached_token.id, &mut batch).await?;
     }
 
@@ -535,13 +534,6 @@ fn display_name(requested: &str) -> String {
     };
     let name: String = format!("token-{requested}").chars().map(sanitize).collect();
     name.trim_end_matches('-').to_owned()
-}
-
-/// Makes `batch` conditional on the token's entry being unchanged.
-pub(super) fn require_token_unchanged(cached_token: &CachedToken, batch: &mut Batch) {
-    if let Some(key) = &cached_token.stored_key {
-        batch.check_stored(key.to_vec(), Precondition::ModIndex(cached_token.mod_index));
-    }
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use strongroom_kit::{
 use strongroom_responses::access::TokenLookupResponse;
 
 use super::{
-    create::{create_token, require_token_unchanged},
+    create::create_token,
     orphan,
     roles::{self, TokenRole, min_nonzero},
 };
@@ -279,7 +279,7 @@ async fn renew_authenticated_token(
 ) -> Result<Response, Failure> {
     let cached_token = &authenticated.cached_token;
     let mut batch = Batch::default();
-    require_token_unchanged(cached_token, &mut batch);
+    cached_token.require_unchanged(&mut batch);
     let id_and_entry = (&*cached_token.id, &*cached_token.entry);
     renew_with_batch(cx, id_and_entry, token, increment, batch).await
 }
