@@ -77,6 +77,7 @@ def test_a_read_is_requested_approved_and_completed_once(browser, team):
     assert browser.texts("article form button") == ["Withdraw"]
     browser.log_out().log_in(team.grace).press("Approvals").inspect("approvals")
     assert (browser.fact("Requester"), browser.texts("article h2")) == (f"Ada-{team.name}", [f"read secret/data/{team.name}/key"])
+    assert browser.fact("Logs in as") == f"ada (auth/{team.name}/)"
     browser.press("Approve", "button")
     assert browser.fact("Status") == "Approved" and not browser.texts("article form button") and SECRET not in browser.source
 

@@ -79,6 +79,10 @@ fn render_request(accessor: &str, request: &ControlGroupRequest) -> Markup {
         dl.properties {
             dt { "Requester" }
             dd { (request.request_entity.name) @if request.is_own { " (you)" } }
+            @if !request.requester_aliases.is_empty() {
+                dt { "Logs in as" }
+                dd { @for alias in &request.requester_aliases { div { (alias) } } }
+            }
             dt { "Status" }
             dd {
                 @if request.approved {
