@@ -151,6 +151,8 @@ impl EngineSpec {
         let folders: &[&str] = match path.folder() {
             Some("roles") => &["creds", "issue", "sign"],
             Some("static-roles") => &["static-creds", "rotate-role"],
+            Some("role") => &["creds"],
+            Some("static-role") => &["static-cred", "rotate-role"],
             Some("config") => &["rotate-root", "reset"],
             Some("keys") => &["code", "encrypt", "decrypt", "sign", "verify"],
             _ => &[],
@@ -253,6 +255,7 @@ impl PathSpec {
                         | "callback"
                         | "client"
                         | "code"
+                        | "creds"
                         | "recovery-key-backup"
                         | "role-id"
                         | "rotate"

@@ -1,28 +1,14 @@
 //! Databases: connections, dynamic and static roles, and their credentials.
 
-use maud::html;
-use serde_json::{Value, json};
-use strongroom_responses::{
-    engines::{DatabaseCredentialsResponse, StaticCredentialsResponse},
-    envelope::ResponseEnvelope,
-};
+use serde_json::Value;
 
 use super::{
-    confirm::ConfirmationPage,
-    duration,
+    credentials,
     field::{ChoiceSource, FieldScope, InputKind, SelectOptions, TaskField},
-    output,
-    resource::{self, ActionButton, ResourceUpdateMethod, TaskResource},
+    resource::{ResourceUpdateMethod, TaskResource},
     task::TaskRequest,
 };
-use crate::{
-    client::api::json_str,
-    layout::{
-        page::{self, Severity},
-        text,
-    },
-    request::page_result::PageResult,
-};
+use crate::{client::api::json_str, request::page_result::PageResult};
 
 const PLUGINS: SelectOptions = &[
     ("postgresql-database-plugin", "PostgreSQL"),
@@ -130,14 +116,7 @@ const ACCOUNT_FIELDS: [TaskField; 6] = [
         InputKind::Checkbox,
     )
     .initial("true"),
-    TaskField::new(
-        "password_policy",
-        "Password policy",
-        InputKind::ServerChoice(ChoiceSource::PasswordPolicies),
-    )
-    .hint("The rules for generated passwords.")
-    .when_empty("the built-in rules")
-    .advanced(),
+    credentials::PASSWORD_POLICY_FIELD,
     TaskField::new("username_template", "Username template", InputKind::Text)
         .hint("The template for generated usernames.")
         .when_empty("the plugin’s default")
@@ -167,14 +146,8 @@ const ROLE_FIELDS: [TaskField; 6] = [
          JSON array of ACL rules.",
     )
     .example(EXAMPLE_STATEMENTS),
-    TaskField::new("default_ttl", "Default TTL", InputKind::Duration)
-        .hint("How long credentials are valid unless their lease is renewed.")
-        .initial("3600")
-        .when_empty("the mount’s default"),
-    TaskField::new("max_ttl", "Maximum TTL", InputKind::Duration)
-        .hint("The limit for renewals.")
-        .initial("86400")
-        .when_empty("the mount’s maximum"),
+    credentials::DEFAULT_TTL_FIELD,
+    credentials::MAX_TTL_FIELD,
     TaskField::new(
         "revocation_statements",
         "Revocation statements",
@@ -197,12 +170,8 @@ const STATIC_ROLE_FIELDS: [TaskField; 5] = [
         .hint("The user must exist. Creating the role changes its password immediately.")
         .required()
         .only_in(FieldScope::Create),
-    TaskField::new("rotation_period", "Rotation period", InputKind::Duration)
-        .initial("86400")
-        .when_empty("the rotation schedule applies"),
-    TaskField::new("rotation_schedule", "Rotation schedule", InputKind::Text)
-        .hint("Instead of a period: five cron fields in UTC, such as `0 3 * * SAT`.")
-        .advanced(),
+    credentials::ROTATION_PERIOD_FIELD,
+    credentials::ROTATION_SCHEDULE_FIELD,
     TaskField::new(
         "rotation_statements",
         "Rotation statements",
@@ -237,129 +206,20 @@ fn connection_fields(data: &Value) -> Vec<TaskField> {
 }
 
 pub(super) async fn serve(task: &TaskRequest) -> PageResult {
-    let item_path = |folder: &str| format!("{folder}/{}", task.item_name);
-    match (
-        task.section.as_str(),
-        task.item_name.is_empty(),
-        task.action(),
-    ) {
-        ("connections", false, "") => {
-            let rotate = ActionButton::link(
-                "Rotate root credentials",
-                task.action_url("rotate"),
-                item_path("rotate-root"),
-            );
-            CONNECTIONS.show(task, vec![rotate.secondary()]).await
+    let rotate_path = format!("rotate-root/{}", task.item_name);
+    match (task.section.as_str(), task.item_action()) {
+        ("connections", Some("")) => {
+            let rotate = credentials::rotate_root_button(task, rotate_path);
+            CONNECTIONS.show(task, vec![rotate]).await
         }
-        ("connections", false, "rotate") => {
-            let consequence = "Strongroom changes the password of the connection’s account in the \
-                               database. The new password cannot be read, and anything else that \
-                               uses the old one loses access.";
-            rotate_password(task, item_path("rotate-root"), consequence).await
+        ("connections", Some("rotate")) => {
+            credentials::confirm_root_rotation(task, rotate_path).await
         }
-        ("connections", ..) => CONNECTIONS.serve(task).await,
-        ("roles", false, "") => {
-            let generate = ActionButton::read_secret(
-                "Generate credentials",
-                task.action_url("credentials"),
-                item_path("creds"),
-            );
-            ROLES.show(task, vec![generate]).await
+        ("connections", _) => CONNECTIONS.serve(task).await,
+        ("roles", _) => credentials::serve_dynamic_roles(task, &ROLES).await,
+        ("static-roles", _) => {
+            credentials::serve_static_roles(task, &STATIC_ROLES, "static-creds").await
         }
-        ("roles", false, "credentials") => show_credentials(task, &item_path("creds")).await,
-        ("roles", ..) => ROLES.serve(task).await,
-        ("static-roles", false, "") => {
-            let actions = vec![
-                ActionButton::read_secret(
-                    "Get credentials",
-                    task.action_url("credentials"),
-                    item_path("static-creds"),
-                ),
-                ActionButton::link(
-                    "Rotate password",
-                    task.action_url("rotate"),
-                    item_path("rotate-role"),
-                )
-                .secondary(),
-            ];
-            STATIC_ROLES.show(task, actions).await
-        }
-        ("static-roles", false, "credentials") => {
-            show_credentials(task, &item_path("static-creds")).await
-        }
-        ("static-roles", false, "rotate") => {
-            let consequence = "The current password stops working immediately. Applications must \
-                               read the credentials again.";
-            rotate_password(task, item_path("rotate-role"), consequence).await
-        }
-        ("static-roles", ..) => STATIC_ROLES.serve(task).await,
         _ => Err(task.not_found()),
     }
-}
-
-async fn rotate_password(task: &TaskRequest, path: String, consequence: &str) -> PageResult {
-    let confirmation = ConfirmationPage {
-        question: format!("Rotate the password of {}?", task.item_name),
-        consequence,
-        button_label: "Rotate",
-        path,
-        body: Some(json!({})),
-        next_url: task.current_url(),
-        notice: "rotated",
-    };
-    confirmation.serve(task).await
-}
-
-async fn show_credentials(task: &TaskRequest, path: &str) -> PageResult {
-    resource::require_form_submission(task)?;
-    let response = task.user.require_success(task.get(path).await)?;
-    let ResponseEnvelope {
-        lease_id,
-        lease_duration,
-        ..
-    } = response.parse_envelope()?;
-    let (username, password, rotation) = if lease_id.is_empty() {
-        let current: StaticCredentialsResponse = response.parse_data()?;
-        let rotation = (current.last_vault_rotation, current.ttl);
-        (current.username, current.password, Some(rotation))
-    } else {
-        let generated: DatabaseCredentialsResponse = response.parse_data()?;
-        (generated.username, generated.password, None)
-    };
-
-    let content = html! {
-        @if !lease_id.is_empty() {
-            (page::alert(Severity::Warning, &html! {
-                "Copy the password before you leave this page. It cannot be shown again."
-            }))
-        }
-        (page::warnings(&response.body))
-        dl.properties {
-            dt { "Username" } dd { (output::render_copyable(&username)) }
-            dt { "Password" } dd { (page::masked_value("password", password.reveal())) }
-            @if let Some((last_rotation, ttl)) = &rotation {
-                dt { "Last rotation" }
-                dd { (text::render_time(last_rotation)) }
-                dt { "Next rotation in" }
-                dd { (text::format_rounded_duration(*ttl)) }
-            } @else {
-                dt { "Valid for" }
-                dd { (duration::format_exact(lease_duration)) }
-                dt { "Lease ID" } dd { (output::render_copyable(lease_id)) }
-            }
-        }
-        @if !lease_id.is_empty() {
-            p.muted.gap-above {
-                "The lease belongs to the token of this session. When that token expires or is \
-                 revoked, the credentials are revoked."
-            }
-        }
-    };
-
-    let back = html! { a.button href=(task.current_url()) { "Back to the role" } };
-    task.render_page(
-        &format!("Credentials of {}", task.item_name),
-        &back,
-        &content,
-    )
 }

@@ -8,6 +8,22 @@ use crate::layout::text::{format_number, with_query};
 /// Rows on one page. A row can cost one API request.
 const ROWS_PER_PAGE: usize = 50;
 
+/// The folder that a listing shows, with its slash; empty for the top level.
+pub(super) fn subfolder(task: &TaskRequest) -> &str {
+    match task.query.get("folder") {
+        folder if task.engine.has_folders() && folder.ends_with('/') => folder,
+        _ => "",
+    }
+}
+
+/// The URL of a listed item or folder.
+pub(super) fn entry_url(task: &TaskRequest, name: &str) -> String {
+    if name.ends_with('/') {
+        return with_query(&task.current_url(), &[("folder", name)]);
+    }
+    task.section_url(&task.section, name)
+}
+
 /// The rows of the requested page, and the links to its neighbors.
 pub(super) fn paginate<'r, T>(task: &TaskRequest, items: &'r [T]) -> (&'r [T], Markup) {
     let last_page = items.len().div_ceil(ROWS_PER_PAGE).max(1);
@@ -52,6 +68,9 @@ pub(super) fn render_search_box(task: &TaskRequest, total: usize) -> Markup {
     html! {
         @if total > ROWS_PER_PAGE || task.query.has("find") {
             form.filter method="get" action=(task.current_url()) role="search" {
+                @if !subfolder(task).is_empty() {
+                    input type="hidden" name="folder" value=(subfolder(task));
+                }
                 div {
                     label for="find" { "Name contains" }
                     input #find type="search" name="find" value=(task.query.get("find"));

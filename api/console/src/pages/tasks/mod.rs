@@ -1,5 +1,4 @@
-//! Task pages: purpose-built forms for common operations on PKI, transit, database, userpass and
-//! AppRole mounts.
+//! Task pages: purpose-built forms for common operations on the mount types of [`TaskEngine`].
 //!
 //! A URL is `/ui/tasks/MOUNT/SECTION/NAME?do=ACTION`. A form is posted to the URL that shows it, so
 //! one function serves both.
@@ -13,12 +12,15 @@
 //!   into a secret field.
 
 mod approle;
+mod configuration;
 mod confirm;
+mod credentials;
 mod database;
 mod duration;
 mod field;
 mod form;
 mod inputs;
+mod ldap;
 mod listing;
 mod output;
 mod pki;
@@ -39,7 +41,7 @@ use crate::request::{
 /// The page on which a mount opens: its task page if its type has one, else the API explorer. An
 /// auth method's path begins with `auth/`.
 pub(crate) fn mount_landing_url(mount: &str, mount_type: &str) -> String {
-    match TaskEngine::from_mount_type(mount_type) {
+    match TaskEngine::of_mount(mount, mount_type) {
         Some(_) => task::task_url(mount),
         None => endpoints::explorer_url(mount),
     }
@@ -72,6 +74,7 @@ async fn serve(task: &TaskRequest) -> PageResult {
         TaskEngine::Pki => Box::pin(pki::serve(task)).await,
         TaskEngine::Transit => Box::pin(transit::serve(task)).await,
         TaskEngine::Database => Box::pin(database::serve(task)).await,
+        TaskEngine::Ldap => Box::pin(ldap::serve(task)).await,
         TaskEngine::Userpass => Box::pin(userpass::serve(task)).await,
         TaskEngine::AppRole => Box::pin(approle::serve(task)).await,
     }

@@ -21,7 +21,7 @@ use super::{
     task::TaskRequest,
 };
 use crate::{
-    client::api::ApiResponse,
+    client::api::{ApiResponse, warnings_in},
     layout::{page, text::with_query},
     request::{
         baseline,
@@ -165,8 +165,11 @@ impl TaskResource {
 
     /// The item's page, with `actions` before the common ones.
     pub(super) async fn show(&self, task: &TaskRequest, actions: Vec<ActionButton>) -> PageResult {
-        let data = self.load(task).await?;
-        self.render_item_page(task, data.as_ref(), actions, &html! {})
+        let response = task.get(&self.item_path(task)).await;
+        // Such as a rotation that keeps failing.
+        let warnings = page::warnings(&response.body);
+        let data = task.none_if_denied(response)?.as_ref().map(flattened_data);
+        self.render_item_page(task, data.as_ref(), actions, &warnings)
             .await
     }
 
@@ -214,9 +217,19 @@ impl TaskResource {
         if let Some(name) = task.query.get_non_empty("open") {
             return Ok(Redirect::to(&task.section_url(&task.section, name)).into_response());
         }
-        let table = match task.none_if_denied(task.list(self.folder, &[]).await)? {
-            Some(listing) => self.render_table(task, listing.keys()).await,
-            None => listing::render_list_denied(task, self.folder, "Name"),
+        let subfolder = listing::subfolder(task);
+        let folder = format!("{}/{subfolder}", self.folder);
+        let folder = folder.trim_end_matches('/');
+        let table = match task.none_if_denied(task.list(folder, &[]).await)? {
+            Some(listing) => {
+                let names = listing
+                    .keys()
+                    .iter()
+                    .map(|key| format!("{subfolder}{key}"))
+                    .collect();
+                self.render_table(task, names).await
+            }
+            None => listing::render_list_denied(task, folder, "Name"),
         };
         let may_create = task.may_write(&format!("{}/", self.folder)).await;
         let actions = html! {
@@ -243,11 +256,17 @@ impl TaskResource {
         headings.extend(columns.iter().map(|field| field.label));
         let rows = html! {
             @for (name, item) in names.iter().zip(&items) {
+                @let has_data = item.is_ok() && !name.ends_with('/');
                 @let stored = flattened_data(item);
                 tr {
-                    td.mono { a href=(task.section_url(&task.section, name)) { (name) } }
+                    td.mono {
+                        a href=(listing::entry_url(task, name)) { (name) }
+                        @if !warnings_in(&item.body).is_empty() {
+                            " " span.badge.warning { "Warning" }
+                        }
+                    }
                     @for field in &columns {
-                        td { @if item.is_ok() { (output::render_setting(field, &stored)) } }
+                        td { @if has_data { (output::render_setting(field, &stored)) } }
                     }
                 }
             }

@@ -25,7 +25,7 @@ pub(super) const MAX_CONCURRENT_REQUESTS: usize = 8;
 
 /// The values of the parameter `done`, and their messages. A URL cannot supply a message of its
 /// own.
-const NOTICES: [(&str, &str); 8] = [
+const NOTICES: [(&str, &str); 9] = [
     ("created", "Created."),
     ("saved", "Saved."),
     ("unchanged", "Nothing was changed."),
@@ -33,6 +33,7 @@ const NOTICES: [(&str, &str); 8] = [
     ("rotated", "Rotated."),
     ("revoked", "Revoked."),
     ("destroyed", "Destroyed."),
+    ("checked-in", "Checked in."),
     ("imported", "Imported."),
 ];
 
@@ -42,18 +43,22 @@ pub(super) enum TaskEngine {
     Pki,
     Transit,
     Database,
+    Ldap,
     Userpass,
     AppRole,
 }
 
 impl TaskEngine {
-    pub(super) fn from_mount_type(mount_type: &str) -> Option<Self> {
+    /// An auth method's `path` begins with `auth/`. An engine may have the same type name.
+    pub(super) fn of_mount(path: &str, mount_type: &str) -> Option<Self> {
         match mount_type {
+            "userpass" => Some(Self::Userpass),
+            "approle" => Some(Self::AppRole),
+            _ if path.starts_with("auth/") => None,
             "pki" => Some(Self::Pki),
             "transit" => Some(Self::Transit),
             "database" => Some(Self::Database),
-            "userpass" => Some(Self::Userpass),
-            "approle" => Some(Self::AppRole),
+            "ldap" | "openldap" => Some(Self::Ldap),
             _ => None,
         }
     }
@@ -63,6 +68,7 @@ impl TaskEngine {
             Self::Pki => "PKI secrets engine",
             Self::Transit => "Transit secrets engine",
             Self::Database => "Database secrets engine",
+            Self::Ldap => "LDAP secrets engine",
             Self::Userpass => "Userpass auth method",
             Self::AppRole => "AppRole auth method",
         }
@@ -84,9 +90,20 @@ impl TaskEngine {
                 ("roles", "Roles"),
                 ("static-roles", "Static roles"),
             ],
+            Self::Ldap => &[
+                ("config", "Configuration"),
+                ("static-roles", "Static roles"),
+                ("library", "Library"),
+                ("roles", "Dynamic roles"),
+            ],
             Self::Userpass => &[("users", "Users")],
             Self::AppRole => &[("roles", "Roles")],
         }
+    }
+
+    /// Whether the names of items can contain slashes.
+    pub(super) fn has_folders(self) -> bool {
+        self == Self::Ldap
     }
 
     fn first_section(self) -> &'static str {
@@ -95,7 +112,7 @@ impl TaskEngine {
 
     fn area(self) -> NavigationArea {
         match self {
-            Self::Pki | Self::Transit | Self::Database => NavigationArea::Secrets,
+            Self::Pki | Self::Transit | Self::Database | Self::Ldap => NavigationArea::Secrets,
             Self::Userpass | Self::AppRole => NavigationArea::Access,
         }
     }
@@ -114,7 +131,7 @@ pub(super) struct TaskRequest {
     pub(super) mount: String,
     /// The tab of the mount, such as `roles`.
     pub(super) section: String,
-    /// The item in the section, without a slash; empty for the section itself.
+    /// The item in the section; empty for the section itself.
     pub(super) item_name: String,
     pub(super) query: FormParams,
     /// The submitted form; `None` for a GET request.
@@ -136,7 +153,7 @@ impl TaskRequest {
             let rest = path.strip_prefix(prefix)?.strip_prefix(&mount.path)?;
             let mount_path = format!("{prefix}{}", mount.path);
             Some((
-                TaskEngine::from_mount_type(&mount.mount_type)?,
+                TaskEngine::of_mount(&mount_path, &mount.mount_type)?,
                 mount_path,
                 rest,
             ))
@@ -150,17 +167,17 @@ impl TaskRequest {
         let mut segments = rest.split_terminator('/');
         let task = Self {
             section: segments.next().unwrap_or(engine.first_section()).to_owned(),
-            item_name: segments.next().unwrap_or_default().to_owned(),
+            item_name: segments.collect::<Vec<_>>().join("/"),
             user,
             engine,
             mount,
             query,
             form,
         };
-        match segments.next() {
-            Some(_) => Err(task.not_found()),
-            None => Ok(task),
+        if task.item_name.contains('/') && !engine.has_folders() {
+            return Err(task.not_found());
         }
+        Ok(task)
     }
 
     pub(super) fn not_found(&self) -> EarlyResponse {
@@ -171,6 +188,11 @@ impl TaskRequest {
     /// The parameter `do`.
     pub(super) fn action(&self) -> &str {
         self.query.get("do")
+    }
+
+    /// The parameter `do`, if the request addresses an item.
+    pub(super) fn item_action(&self) -> Option<&str> {
+        (!self.item_name.is_empty()).then_some(self.action())
     }
 
     /// The API path of `relative_path`, which is below the mount.
