@@ -26,6 +26,8 @@ pub struct RequestPath<'p> {
     text: &'p str,
     /// The end of `text`, without the path of a child namespace.
     local: &'p str,
+    /// The length of the end of `text` in which the mount's engine ignores case.
+    engine_names_len: usize,
 }
 
 impl<'p, S: AsRef<str> + ?Sized> From<&'p S> for RequestPath<'p> {
@@ -47,7 +49,18 @@ impl<'p> RequestPath<'p> {
         // Avoids `strip_prefix`, because comparing with an empty string is slow; see
         // `Namespace::try_local_path`.
         let local = text.get(namespace.len()..).unwrap_or_default();
-        Self { text, local }
+        Self {
+            text,
+            local,
+            engine_names_len: 0,
+        }
+    }
+
+    /// For a secrets engine that ignores the case of names. `relative_path` is the end of this path,
+    /// after the mount's.
+    pub(crate) fn ignoring_case_in(mut self, relative_path: &str) -> Self {
+        self.engine_names_len = relative_path.len();
+        self
     }
 
     /// Another path in the same namespace.
@@ -62,7 +75,10 @@ impl<'p> RequestPath<'p> {
 
     /// A form that stands for all spellings of the path, or `None` if there is only one spelling.
     pub(super) fn folded(&self, operation: Operation) -> Option<CaseFoldedPath> {
-        let names = case_insensitive_suffix(self.local);
+        let names = match self.engine_names_len {
+            0 => case_insensitive_suffix(self.local),
+            len => self.text.get(self.text.len().checked_sub(len)?..)?,
+        };
         if names.is_empty() && (operation == Operation::List || !self.text.ends_with('/')) {
             return None;
         }

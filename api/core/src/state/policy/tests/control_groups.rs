@@ -116,3 +116,13 @@ fn a_control_group_needs_level_3_even_in_a_deny_rule() {
         assert!(policy.require_level(3).is_ok());
     }
 }
+
+#[test]
+fn a_control_group_holds_in_an_engine_that_ignores_case() {
+    let broad = r#"path "*" { capabilities = ["read"] }"#;
+    let acl = nobody(&[broad, &rule("ldap/creds/prod", &factor("f", ""))]);
+    let path = RequestPath::from("ldap/creds/PROD");
+    assert!(acl.control_factors(&path, Operation::Read).is_empty());
+    let path = path.ignoring_case_in("creds/PROD");
+    assert_eq!(acl.control_factors(&path, Operation::Read).len(), 1);
+}

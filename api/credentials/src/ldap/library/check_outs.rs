@@ -1,0 +1,251 @@
+//! Checks service accounts out and in, and handles their leases.
+//!
+//! A check-out begins and ends under its account's rotation lock.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{Cx, Data, Failure, Lease, NamePath, Response, Seconds, Secret, random};
+
+use super::{
+    accounts::{LibraryAccount, LibraryCheckOut},
+    sets::LibrarySet,
+};
+use crate::ldap::{check_out_lease::LdapCheckOutLease, lease, names};
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+pub(super) struct CheckOutRequest {
+    /// Name of the set.
+    name: String,
+    /// How long the check-out lasts, if that is shorter than the set's `ttl`.
+    ttl: Seconds,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct CheckOutResponse {
+    /// The account that was checked out.
+    service_account_name: String,
+    /// The account's password until it is checked in.
+    password: Secret,
+}
+
+pub(super) async fn check_out(cx: Cx<'_>, request: CheckOutRequest) -> Result<Response, Failure> {
+    let set_name = names::normalize(&request.name)?;
+    let set = LibrarySet::load(cx, &set_name).await?;
+    let mut first_failure = None;
+    for username in &set.service_account_names {
+        let found = LibraryAccount::get_untracked(cx, username).await?;
+        let Some(account) = found.filter(LibraryAccount::is_available) else {
+            continue;
+        };
+        let lock = account.credential().lock(cx).await?;
+        let current = LibraryAccount::get_untracked(cx, username).await?;
+        if !current.as_ref().is_some_and(LibraryAccount::is_available) {
+            continue;
+        }
+        match account.credential().rotate_locked(cx, &lock).await {
+            Ok(()) => return lend(cx, set_name, username, request.ttl).await,
+            // One deleted or protected account must not block the rest of the set.
+            Err(failure @ (Failure::BadRequest(_) | Failure::Refused(_))) => {
+                first_failure.get_or_insert(failure);
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+    Err(first_failure.unwrap_or_else(|| {
+        Failure::bad_request("No service accounts available: the whole set is checked out")
+    }))
+}
+
+/// Lends an available account whose password the caller has just rotated, and whose lock it holds.
+async fn lend(
+    cx: Cx<'_>,
+    set_name: String,
+    username: &String,
+    requested_ttl: Seconds,
+) -> Result<Response, Failure> {
+    // The set may have changed during the rotation.
+    let set = LibrarySet::load(cx, &set_name).await?;
+    let mut account = match LibraryAccount::get(cx, username).await? {
+        Some(account)
+            if set.service_account_names.contains(username)
+                && account.is_available()
+                && !account.is_new() =>
+        {
+            account
+        }
+        Some(_) | None => return Err(Failure::Overtaken),
+    };
+    let id = random::uuid()?;
+    let caller = cx.request.caller.ok_or(Failure::Denied)?;
+    account.check_out = Some(LibraryCheckOut {
+        id: id.clone(),
+        entity_id: caller.entity_id.to_owned(),
+        token_accessor: caller.accessor.to_owned(),
+        is_ending: false,
+    });
+    account.put(cx)?;
+
+    let lease = lease::for_check_out(LdapCheckOutLease {
+        set_name,
+        service_account_name: username.clone(),
+        id,
+    })?;
+    let ttl = requested_ttl.or(set.ttl.0).min(set.ttl.or(u64::MAX));
+    let lease = lease.with_ttl(ttl, set.max_ttl.0);
+    // The response is committed only after the lock is released.
+    cx.store.commit_provisional_lease(&lease).await?;
+    let response = Response::from_data(&CheckOutResponse {
+        service_account_name: username.clone(),
+        password: account.password,
+    })?;
+    Ok(response.with_lease(lease))
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+pub(super) struct CheckInRequest {
+    /// Name of the set.
+    name: String,
+    /// The accounts to check in. Optional if there is only one that the caller could check in.
+    service_account_names: Vec<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct CheckInResponse {
+    /// The accounts that this request has checked in.
+    check_ins: Vec<String>,
+}
+
+pub(super) async fn check_in(
+    cx: Cx<'_>,
+    request: CheckInRequest,
+) -> Result<Data<CheckInResponse>, Failure> {
+    let set = LibrarySet::load(cx, &request.name).await?;
+    check_in_to_set(cx, &set, &request.service_account_names).await
+}
+
+pub(super) async fn force_check_in(
+    cx: Cx<'_>,
+    request: CheckInRequest,
+) -> Result<Data<CheckInResponse>, Failure> {
+    let mut set = LibrarySet::load(cx, &request.name).await?;
+    set.disable_check_in_enforcement = true;
+    check_in_to_set(cx, &set, &request.service_account_names).await
+}
+
+async fn check_in_to_set(
+    cx: Cx<'_>,
+    set: &LibrarySet,
+    named: &[String],
+) -> Result<Data<CheckInResponse>, Failure> {
+    if let Some(username) = set.non_members(named).first() {
+        return Err(Failure::BadRequest(format!(
+            "{username:?} is not in this set"
+        )));
+    }
+    let candidates = if named.is_empty() {
+        set.service_account_names.as_slice()
+    } else {
+        named
+    };
+    let mut check_out_ids = BTreeMap::new();
+    for username in candidates {
+        let account = LibraryAccount::get_untracked(cx, username).await?;
+        let Some(check_out) = account.and_then(|account| account.check_out) else {
+            continue;
+        };
+        let caller = cx.request.caller;
+        if set.disable_check_in_enforcement
+            || caller.is_some_and(|caller| check_out.belongs_to(caller))
+        {
+            check_out_ids.insert(username.clone(), check_out.id);
+        } else if !named.is_empty() {
+            return Err(Failure::BadRequest(format!(
+                "{username:?} is checked out by someone else"
+            )));
+        }
+    }
+    if named.is_empty() && check_out_ids.len() > 1 {
+        return Err(Failure::bad_request(
+            "several accounts are checked out, so service_account_names is required",
+        ));
+    }
+
+    for (username, id) in &check_out_ids {
+        end_check_out(cx, username, id).await?;
+    }
+    let check_ins = check_out_ids.into_keys().collect();
+    Ok(Data(CheckInResponse { check_ins }))
+}
+
+/// Rotates the password and makes the account available, unless the check-out `id` has ended.
+async fn end_check_out(cx: Cx<'_>, username: &str, id: &str) -> Result<(), Failure> {
+    let Some(account) = LibraryAccount::get_untracked(cx, username).await? else {
+        return Ok(());
+    };
+    let lock = account.credential().lock(cx).await?;
+    if let Some(mut current) = LibraryAccount::get(cx, username).await?
+        && let Some(check_out) = &mut current.check_out
+        && check_out.id == id
+    {
+        check_out.is_ending = true;
+        current.put(cx)?;
+        account.credential().rotate_locked(cx, &lock).await?;
+    }
+    Ok(())
+}
+
+pub(in crate::ldap) async fn revoke(cx: Cx<'_>, data: LdapCheckOutLease) -> Result<(), Failure> {
+    end_check_out(cx, &data.service_account_name, &data.id).await
+}
+
+pub(in crate::ldap) async fn renew(cx: Cx<'_>, data: LdapCheckOutLease) -> Result<Lease, Failure> {
+    let account = LibraryAccount::get(cx, &data.service_account_name).await?;
+    let check_out = account.and_then(|account| account.check_out);
+    if check_out.is_none_or(|check_out| check_out.id != data.id || check_out.is_ending) {
+        return Err(Failure::bad_request(
+            "the lease's service account is already checked in",
+        ));
+    }
+    let set = LibrarySet::load(cx, &data.set_name).await?;
+    Ok(lease::for_check_out(data)?.with_ttl(set.ttl.0, set.max_ttl.0))
+}
+
+#[derive(Default, Serialize, JsonSchema)]
+pub(super) struct LibraryAccountStatus {
+    /// Whether the account can be checked out.
+    available: bool,
+    /// A hash that identifies the borrower's token.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    borrower_client_token: String,
+    /// The ID of the borrower's entity.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    borrower_entity_id: String,
+}
+
+pub(super) async fn read_status(
+    cx: Cx<'_>,
+    path: NamePath,
+) -> Result<Data<BTreeMap<String, LibraryAccountStatus>>, Failure> {
+    let set = LibrarySet::load(cx, &path.name).await?;
+    let mut statuses = BTreeMap::new();
+    for username in set.service_account_names {
+        let account = LibraryAccount::get(cx, &username).await?;
+        let mut status = LibraryAccountStatus::default();
+        match account.and_then(|account| account.check_out) {
+            None => status.available = true,
+            Some(check_out) => {
+                if !check_out.token_accessor.is_empty() {
+                    status.borrower_client_token =
+                        random::hmac_uuid(&check_out.token_accessor, cx.request.mount.accessor)?;
+                }
+                status.borrower_entity_id = check_out.entity_id;
+            }
+        }
+        statuses.insert(username, status);
+    }
+    Ok(Data(statuses))
+}
