@@ -87,6 +87,20 @@ certificates() {
 }
 trust_them() { export SSL_CERT_FILE=/run/tls/ca.pem CURL_CA_BUNDLE=/run/tls/ca.pem; }
 
+# openldap [RDNS, CLASS]…: ldaps://ldap1.example.com with these entries below dc=example,dc=com, and its CA in ca.pem. Attributes follow CLASS after \n.
+openldap() {
+  certificates
+  cp /run/tls/ca.pem .
+  {
+    printf 'include /etc/ldap/schema/%s.schema\n' core cosine nis inetorgperson
+    printf '%s\n' 'moduleload /usr/lib/ldap/back_mdb' 'TLSCertificateFile /run/tls/server.pem' 'TLSCertificateKeyFile /run/tls/server-key.pem' \
+      'database mdb' 'suffix dc=example,dc=com' "directory $HOME" 'access to * by dn=cn=strongroom,dc=example,dc=com write by * read'
+  } >slapd.conf
+  printf 'dn: %sdc=example,dc=com\nobjectClass: %b\n\n' '' domain "$@" | slapadd -s -f slapd.conf
+  background slapd prlimit --nofile=1024 slapd -d stats -f slapd.conf -h ldaps://127.0.0.1
+  wait_for listens 636
+}
+
 stand_ins() { background stand-ins "$CACHE/venv/bin/python" -B "$HERE/stand_ins.py"; wait_for listens 443; }
 
 # signed CLAIMS: a token of the stand-ins' issuer.
