@@ -1,7 +1,7 @@
 //! Dynamic roles: LDIF templates that create a user for each request, and delete it with its lease.
 //!
 //! Invariants
-//! - A provisional lease is committed before the first change, so an interrupted creation is undone.
+//! - A provisional lease is committed before the first change, to undo an interrupted creation.
 //! - An entry that exists is never created again: undoing that attempt would delete it.
 //! - The password is not stored, not even in the lease.
 //! - A name cannot add a line to the LDIF, or a component to a DN (`template.rs`).

@@ -1,5 +1,5 @@
-//! Deletes dynamic users. A revocation may be repeated, or follow half a creation, so a change whose
-//! effect is already there counts as done.
+//! Deletes dynamic users. A revocation may be repeated, or follow half a creation, so a change
+//! whose effect is already there counts as done.
 
 use strongroom_external::ldap::{LdapAttribute, LdapChange, LdapResultCode, ModifyOperation};
 use strongroom_kit::{Cx, Failure, lease::PROVISIONAL_LEASE_TIMEOUT, with_external_timeout};
