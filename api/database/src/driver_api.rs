@@ -163,6 +163,16 @@ pub(crate) fn redact_password(error: Failure, secret: &Secret) -> Failure {
     }
 }
 
+/// The cause of a failed password change, without the database's message: that may quote a part of
+/// the password, which [`redact_password`] misses.
+pub(crate) fn public_rotation_cause(failure: &Failure) -> String {
+    if matches!(failure, Failure::Refused(_)) {
+        return "the database rejected the change; request a rotation to see its message"
+            .to_owned();
+    }
+    failure.to_string()
+}
+
 /// Applies `map` to the reason of a rejection, and leaves other errors unchanged.
 pub(crate) fn map_rejection(error: Failure, map: impl FnOnce(&str) -> Failure) -> Failure {
     if let Failure::Refused(reason) = &error {

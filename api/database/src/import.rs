@@ -117,13 +117,16 @@ pub fn static_role(
         ));
     }
 
-    let computed_due = role.next_rotation(match account.rotated_ms {
-        0 => cx.now(),
-        ms => ms / 1000,
-    })?;
+    let computed_due = role
+        .timing()
+        .schedule
+        .next_after(match account.rotated_ms {
+            0 => cx.now(),
+            ms => ms / 1000,
+        })?;
     let due = match account.due_ms {
         _ if account.pending.is_some() => cx.now(),
-        0 => computed_due,
+        0 => computed_due.unwrap_or(cx.now()),
         ms => ms / 1000,
     };
 
@@ -134,5 +137,6 @@ pub fn static_role(
         pending_password: account.pending,
         due,
     };
-    rotation::store_role(cx, name, role, due)
+    rotation::credential(name).add_to_index(cx, due);
+    cx.store.put(name, &role)
 }

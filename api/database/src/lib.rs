@@ -12,18 +12,16 @@
 //! | `roles.rs` | dynamic roles and their leased users |
 //! | `connections.rs` | database connections, and rotation of the root password: that of the connection's own user |
 //! | `details.rs` | the `connection_details` of a response |
-//! | `locks.rs` | locks for users and static roles |
+//! | `locks.rs` | locks for the creation of users |
 //! | `drivers/` | the list of drivers and their open connections; a module for each driver; `pool.rs` and `tls.rs`, which they share |
 //! | `driver_api.rs` | the trait that a driver implements, and its errors |
 //! | `records/` | the stored records |
-//! | `schedule.rs` | cron schedules |
 //! | `statements.rs` | splits SQL statements and fills in their placeholders; `statements/scanner.rs` tracks their quotes and comments |
 //!
 //! Invariants
 //! - A provisional lease for a new user, or the pending password of a rotation, is stored before
 //!   the database is changed. After a crash the leader revokes the user, or finishes the rotation.
-//!   Two cases store neither: the first rotation of a new static role, and creation statements for
-//!   a user that already exists.
+//!   The exception is creation statements for a user that already exists.
 //! - A driver's default revocation succeeds only once it has dropped the user or found none. A
 //!   role's own `revocation_statements` succeed if the database accepts them. A failed creation
 //!   never revokes a user that is known to have existed.
@@ -54,7 +52,6 @@ mod locks;
 mod records;
 mod roles;
 mod rotation;
-mod schedule;
 mod statements;
 mod static_roles;
 mod table;

@@ -1,5 +1,4 @@
-//! Locks by name, for changes in a database that must not overlap. Only the leader makes such
-//! changes, so the locks are in memory.
+//! Locks for the creation of users. Only the leader creates them, so the locks are in memory.
 
 use std::sync::Arc;
 
@@ -7,30 +6,13 @@ use strongroom_kit::{Cx, weak_map::WeakMap};
 use tokio::sync::Mutex;
 
 pub(crate) type NamedLock = Arc<Mutex<()>>;
-pub(crate) type NamedLockGuard = tokio::sync::OwnedMutexGuard<()>;
 
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum DatabaseLockKey {
-    User { namespace: String, name: String },
-    StaticRole { mount: String, name: String },
-}
-
-/// The locks that a task holds or waits for.
-static LOCKS: WeakMap<DatabaseLockKey, Mutex<()>> = WeakMap::empty();
+/// The locks that a task holds or waits for, by namespace ID and username.
+static LOCKS: WeakMap<(String, String), Mutex<()>> = WeakMap::empty();
 
 /// The lock for the creation of a user. All mounts of a namespace share it, because several
 /// connections may point to the same database.
 pub(crate) fn for_user(cx: Cx<'_>, name: &str) -> NamedLock {
-    LOCKS.get_or_default(DatabaseLockKey::User {
-        namespace: cx.request.mounts.namespace_id().to_owned(),
-        name: name.to_owned(),
-    })
-}
-
-/// The lock for the rotation of a static role's password.
-pub(crate) fn for_static_role(cx: Cx<'_>, name: &str) -> NamedLock {
-    LOCKS.get_or_default(DatabaseLockKey::StaticRole {
-        mount: cx.request.mount.accessor.to_owned(),
-        name: name.to_owned(),
-    })
+    let namespace = cx.request.mounts.namespace_id();
+    LOCKS.get_or_default((namespace.to_owned(), name.to_owned()))
 }

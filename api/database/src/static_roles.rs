@@ -2,8 +2,10 @@
 
 use schemars::JsonSchema;
 use serde::Serialize;
+use strongroom_external::rotation::ScheduleUpdate;
 use strongroom_kit::{
-    Cx, Data, Failure, Feature, NamePath, PartialUpdate, Seconds, fields::StringMap, time::rfc3339,
+    Cx, Failure, Feature, NamePath, PartialUpdate, Response, Seconds, fields::StringMap,
+    time::rfc3339,
 };
 use strongroom_responses::engines::StaticCredentialsResponse;
 
@@ -19,11 +21,6 @@ use crate::{
     roles::{normalize_credential_type, require_allowed_role, require_password_credential},
     rotation,
 };
-
-/// The shortest `rotation_period`, as in Vault.
-const MIN_PERIOD_SECONDS: u64 = 5;
-/// The shortest `rotation_window`, as in Vault.
-const MIN_WINDOW_SECONDS: u64 = 3600;
 
 /// A value too large for an `i64` is shown as the Unix epoch.
 fn format_rfc3339(ms: u64) -> String {
@@ -62,9 +59,9 @@ pub(crate) struct StaticRoleResponse {
 pub(crate) async fn read_static_role(
     cx: Cx<'_>,
     NamePath { name }: NamePath,
-) -> Result<Data<StaticRoleResponse>, Failure> {
+) -> Result<Response, Failure> {
     let role: StaticRole = cx.store.get_or_not_found(&name).await?;
-    Ok(Data(StaticRoleResponse {
+    let response = StaticRoleResponse {
         db_name: role.db_name,
         username: role.username,
         rotation_period: role.rotation_period,
@@ -75,30 +72,34 @@ pub(crate) async fn read_static_role(
         credential_config: role.credential_config,
         last_vault_rotation: format_rfc3339(role.account.changed_ms),
         skip_import_rotation: false,
-    }))
+    };
+    rotation::credential(&name).respond(cx, response).await
 }
 
 pub(crate) async fn read_static_credentials(
     cx: Cx<'_>,
     NamePath { name }: NamePath,
-) -> Result<Data<StaticCredentialsResponse>, Failure> {
+) -> Result<Response, Failure> {
     let role = cx.store.get::<StaticRole>(&name).await?;
     let role = role.ok_or_else(|| Failure::BadRequest(format!("unknown role: {name}")))?;
     let connection = load_connection(cx, &role.db_name).await?;
     require_allowed_role(&connection, &name)?;
-    let next_rotation = match role.rotation_schedule.is_empty() {
-        true => role.next_rotation(role.account.changed_ms / 1000)?,
-        false => role.account.due,
-    };
-    Ok(Data(StaticCredentialsResponse {
+    if role.awaits_first_password() {
+        return Err(Failure::Refused(
+            "the role's first password rotation has not finished".to_owned(),
+        ));
+    }
+    let ttl = role.timing().ttl(cx.now());
+    let response = StaticCredentialsResponse {
         username: role.username,
         password: role.account.password,
-        ttl: next_rotation.saturating_sub(cx.now()),
+        ttl,
         rotation_period: role.rotation_period,
         rotation_schedule: role.rotation_schedule,
         rotation_window: role.rotation_window,
         last_vault_rotation: format_rfc3339(role.account.changed_ms),
-    }))
+    };
+    rotation::credential(&name).respond(cx, response).await
 }
 
 pub(crate) async fn write_static_role(
@@ -134,8 +135,19 @@ pub(crate) async fn write_static_role(
         ));
     }
 
-    normalize_rotation_settings(&change, &mut role)?;
-    let is_scheduled = !role.rotation_schedule.is_empty();
+    let timing = old.as_ref().map(StaticRole::timing).unwrap_or_default();
+    let schedule = timing.schedule.updated_for_role(ScheduleUpdate {
+        period: change
+            .has_field("rotation_period")
+            .then_some(role.rotation_period),
+        cron: change
+            .has_field("rotation_schedule")
+            .then(|| role.rotation_schedule.clone()),
+        window: change
+            .has_field("rotation_window")
+            .then_some(role.rotation_window),
+    })?;
+    let is_scheduled = !schedule.cron.is_empty();
     Feature::VaultSettings.require_for(
         "rotation_schedule",
         is_scheduled,
@@ -148,25 +160,21 @@ pub(crate) async fn write_static_role(
         reject_connection_user(cx, &role).await?;
     }
 
-    let Some(old) = old else {
+    // The scheduler compares the new schedule with the stored one.
+    role.set_timing(&timing);
+    cx.store.put(name, &role)?;
+    let credential = rotation::credential(name);
+    credential.set_schedule(cx, schedule).await?;
+
+    if old.is_none() || role.awaits_first_password() {
         // The first rotation proves that the user exists, and invalidates its previous password,
         // which people may know.
-        return rotation::rotate_initial(cx, name, role).await;
-    };
-
-    let mut due = if !is_scheduled {
-        role.next_rotation(role.account.changed_ms / 1000)?
-            .max(cx.now())
-    } else if role.rotation_schedule == old.rotation_schedule {
-        old.account.due
-    } else {
-        role.next_rotation(cx.now())?
-    };
-    // An unfinished rotation must not be postponed.
-    if role.account.pending_password.is_some() {
-        due = due.min(old.account.due);
+        credential.rotate(cx).await?;
+    } else if role.account.pending_password.is_some() {
+        // Below feature level 3, only the role shows that a rotation is unfinished.
+        credential.advance_to(cx, role.account.due).await?;
     }
-    rotation::store_role(cx, name, role, due)
+    Ok(())
 }
 
 async fn reject_connection_user(cx: Cx<'_>, role: &StaticRole) -> Result<(), Failure> {
@@ -184,63 +192,18 @@ async fn reject_connection_user(cx: Cx<'_>, role: &StaticRole) -> Result<(), Fai
     Ok(())
 }
 
-/// Checks period, schedule and window. Setting a period removes the schedule, and the reverse; an
-/// empty value sets nothing.
-fn normalize_rotation_settings(
-    change: &PartialUpdate<StaticRole>,
-    role: &mut StaticRole,
-) -> Result<(), Failure> {
-    let sets_period = change.has_field("rotation_period") && role.rotation_period.0 > 0;
-    let sets_schedule = change.has_field("rotation_schedule") && !role.rotation_schedule.is_empty();
-    if sets_period && sets_schedule {
-        return Err(Failure::bad_request(
-            "rotation_period and rotation_schedule are mutually exclusive",
-        ));
-    }
-
-    if sets_schedule {
-        role.rotation_period = Seconds(0);
-    }
-    if sets_period {
-        role.rotation_schedule.clear();
-        if !change.has_field("rotation_window") {
-            role.rotation_window = Seconds(0);
-        }
-    }
-
-    let reason = match (
-        role.rotation_schedule.is_empty(),
-        role.rotation_period.0,
-        role.rotation_window.0,
-    ) {
-        (true, 0, _) => "a static role needs rotation_period or rotation_schedule".to_owned(),
-        (true, 1..MIN_PERIOD_SECONDS, _) => {
-            format!("rotation_period must be {MIN_PERIOD_SECONDS} seconds or more")
-        }
-        (true, _, 1..) => "rotation_window is invalid with use of rotation_period".to_owned(),
-        (false, _, 1..MIN_WINDOW_SECONDS) => {
-            format!("rotation_window must be {MIN_WINDOW_SECONDS} seconds or more")
-        }
-        _ => return Ok(()),
-    };
-    Err(Failure::BadRequest(reason))
-}
-
 pub(crate) async fn delete_static_role(
     cx: Cx<'_>,
     NamePath { name }: NamePath,
 ) -> Result<(), Failure> {
-    if let Some(role) = cx.store.get::<StaticRole>(&name).await? {
-        rotation::remove_role(cx, &name, &role);
-    }
-    Ok(())
+    rotation::remove_role(cx, &name).await
 }
 
 pub(crate) async fn rotate_static_role(
     cx: Cx<'_>,
     NamePath { name }: NamePath,
 ) -> Result<(), Failure> {
-    let result = rotation::rotate_now(cx, &name).await;
+    let result = rotation::credential(&name).rotate(cx).await;
     result.map_err(|error| {
         map_rejection(error, |reason| {
             Failure::Refused(format!(

@@ -1,11 +1,13 @@
 //! The table of endpoints, and the periodic task.
 
-use std::{sync::LazyLock, time::Duration};
+use std::sync::LazyLock;
 
+use strongroom_external::rotation::{POLL_INTERVAL, failures_endpoint, rotate_due};
 use strongroom_kit::{
     Cx, Endpoints, Failure, Placement, UnsupportedField, delete, delete_record, exists, list,
     list_records, read, write,
 };
+use strongroom_responses::engines::StaticCredentialsResponse;
 
 use crate::{
     connections,
@@ -15,9 +17,6 @@ use crate::{
     },
     roles, rotation, static_roles,
 };
-
-/// How often the leader polls for rotations that are due.
-const ROTATION_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 const NO_AUTO_ROOT_ROTATION: &str =
     "root credentials are not rotated automatically; use rotate-root";
@@ -81,19 +80,20 @@ fn endpoints() -> Endpoints {
         delete("roles/{name}",         delete_record::<DatabaseRole>,         "Deletes a role; its credentials remain valid until their leases expire or are revoked"),
         read  ("creds/{name}",         roles::issue_credentials,              "Generates dynamic credentials by creating a database user").issues_credentials().changes_external_system(),
         list  ("static-roles",         list_records::<StaticRole>,            "Lists static roles").unsupported(UNSUPPORTED_SNAPSHOT_READ),
-        read  ("static-roles/{name}",  static_roles::read_static_role,        "Reads a static role").unsupported(UNSUPPORTED_SNAPSHOT_READ),
+        read  ("static-roles/{name}",  static_roles::read_static_role,        "Reads a static role").response_schema::<static_roles::StaticRoleResponse>().unsupported(UNSUPPORTED_SNAPSHOT_READ),
         write ("static-roles/{name}",  static_roles::write_static_role,       "Creates or updates a static role; creating it rotates the user's password").existence_check(exists::<StaticRole>).runs_on(Leader).unsupported(UNSUPPORTED_STATIC_ROLE_FIELDS).changes_external_system(),
         delete("static-roles/{name}",  static_roles::delete_static_role,      "Deletes a static role; the database user and its password remain"),
-        read  ("static-creds/{name}",  static_roles::read_static_credentials, "Reads the current credentials of a static role").unsupported(UNSUPPORTED_SNAPSHOT_READ),
+        read  ("static-creds/{name}",  static_roles::read_static_credentials, "Reads the current credentials of a static role").response_schema::<StaticCredentialsResponse>().unsupported(UNSUPPORTED_SNAPSHOT_READ),
         write ("rotate-role/{name}",   static_roles::rotate_static_role,      "Rotates the password of a static role immediately").runs_on(Leader).changes_external_system(),
+        failures_endpoint("static-roles"),
     ])
     .on_lease_revocation(roles::revoke)
     .on_lease_renewal(roles::renew)
-    .with_periodic_task(ROTATION_POLL_INTERVAL, run_due_rotations)
+    .with_periodic_task(POLL_INTERVAL, run_due_rotations)
 }
 
 /// Finishes interrupted root password rotations, and rotates the static roles that are due.
 async fn run_due_rotations(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     connections::finish_root_rotations(cx).await?;
-    rotation::rotate_due(cx).await
+    rotate_due(cx, &[&rotation::DatabaseStaticRotator]).await
 }

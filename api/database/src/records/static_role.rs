@@ -2,9 +2,8 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Failure, Seconds, Secret, StoredRecord, fields::StringMap};
-
-use crate::schedule::CronSchedule;
+use strongroom_external::rotation::{RotationSchedule, RotationTiming};
+use strongroom_kit::{Seconds, Secret, StoredRecord, fields::StringMap};
 
 /// A static role: an existing database user whose password is rotated.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -63,17 +62,28 @@ pub(crate) fn is_zero(seconds: &Seconds) -> bool {
 }
 
 impl StaticRole {
-    /// When the rotation after one at `time` is due. Times are seconds since the Unix epoch.
-    pub(crate) fn next_rotation(&self, time: u64) -> Result<u64, Failure> {
-        match self.rotation_schedule.as_str() {
-            "" => Ok(time.saturating_add(self.rotation_period.0)),
-            schedule => CronSchedule::parse(schedule)?.next_after(time),
+    pub(crate) fn timing(&self) -> RotationTiming {
+        RotationTiming {
+            schedule: RotationSchedule {
+                period: self.rotation_period,
+                cron: self.rotation_schedule.clone(),
+                window: self.rotation_window,
+            },
+            rotated_ms: self.account.changed_ms,
+            due: Some(self.account.due),
         }
     }
 
-    /// Whether `rotation_window` allows an automatic rotation at `time`.
-    pub(crate) fn is_in_window(&self, time: u64) -> Result<bool, Failure> {
-        let window = self.rotation_window.0;
-        Ok(window == 0 || self.next_rotation(time.saturating_sub(window))? <= time)
+    pub(crate) fn set_timing(&mut self, timing: &RotationTiming) {
+        self.rotation_period = timing.schedule.period;
+        self.rotation_schedule.clone_from(&timing.schedule.cron);
+        self.rotation_window = timing.schedule.window;
+        self.account.changed_ms = timing.rotated_ms;
+        self.account.due = timing.due.unwrap_or_default();
+    }
+
+    /// Whether the role's first rotation is unfinished.
+    pub(crate) fn awaits_first_password(&self) -> bool {
+        self.account.pending_password.is_some() && self.account.password.reveal().is_empty()
     }
 }

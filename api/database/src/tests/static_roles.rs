@@ -117,7 +117,7 @@ async fn a_schedule_replaces_the_period_and_its_window_is_kept() {
         "retried automatically",
     );
     database.sql("ACL SETUSER app on");
-    assert!(rotates_at(&mut mount, 54 * HOUR + 2).await);
+    assert!(rotates_at(&mut mount, 54 * HOUR + 10).await);
 }
 
 #[tokio::test]

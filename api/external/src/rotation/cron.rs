@@ -13,7 +13,7 @@ const WEEKDAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 /// Leap days are up to eight years apart.
 const MAX_SEARCH_DAYS: usize = 9 * 366;
 
-pub(crate) struct CronSchedule {
+pub(super) struct CronSchedule {
     zone: TimeZone,
     minutes: CronField,
     hours: CronField,
@@ -35,7 +35,7 @@ fn invalid_schedule(reason: &str) -> Failure {
 }
 
 impl CronSchedule {
-    pub(crate) fn parse(text: &str) -> Result<Self, Failure> {
+    pub(super) fn parse(text: &str) -> Result<Self, Failure> {
         let mut words = text.split_whitespace().peekable();
         let zone = words.next_if(|word| word.starts_with("TZ=") || word.starts_with("CRON_TZ="));
         let zone = match zone.and_then(|word| word.split_once('=')) {
@@ -63,7 +63,7 @@ impl CronSchedule {
     }
 
     /// The first scheduled time later than `after`; both are seconds since the Unix epoch.
-    pub(crate) fn next_after(&self, after: u64) -> Result<u64, Failure> {
+    pub(super) fn next_after(&self, after: u64) -> Result<u64, Failure> {
         let no_match = || Failure::bad_request("rotation_schedule matches no date");
         let start = i64::try_from(after)
             .ok()

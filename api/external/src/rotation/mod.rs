@@ -1,0 +1,41 @@
+//! Rotates credentials in other systems, on request and when they are due.
+//!
+//! An engine implements [`Rotator`] and [`CredentialChange`], calls [`RotatedCredential`] from its
+//! handlers, and [`rotate_due`] from its periodic task. Each file uses only those below it.
+//!
+//! | file | |
+//! |---|---|
+//! | `failures.rs` | shows failed rotations to operators |
+//! | `scheduler.rs` | the periodic task |
+//! | `attempt.rs` | one rotation: save, change, commit |
+//! | `credential.rs` | a credential's lock and due time |
+//! | `due_index.rs` | finds what is due |
+//! | `rotator.rs` | the traits that engines implement |
+//! | `records.rs` | the stored records |
+//! | `schedule.rs`, `cron.rs` | periods, cron schedules and windows |
+//!
+//! Invariants
+//! - Before the other system is changed, one command stores the planned change and makes the
+//!   credential due. Whichever node leads after a crash therefore finishes the rotation.
+//! - Only the leader rotates, and it holds the credential's lock until the outcome is committed.
+//! - A change whose outcome is unknown is finished even outside the rotation window, because the
+//!   stored credential may no longer work.
+
+mod attempt;
+mod credential;
+mod cron;
+mod due_index;
+mod failures;
+mod records;
+mod rotator;
+mod schedule;
+mod scheduler;
+
+pub use self::{
+    credential::{RotatedCredential, RotationLock},
+    failures::failures_endpoint,
+    records::{CredentialKind, RotationTiming},
+    rotator::{ChangeError, CredentialChange, Rotator},
+    schedule::{RotationSchedule, ScheduleUpdate},
+    scheduler::{POLL_INTERVAL, rotate_due},
+};
