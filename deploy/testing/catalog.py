@@ -77,6 +77,8 @@ STAGES = (
     Stage("slow-tests", RUST, "ignored Rust tests, such as a crash at every step of a seal change", BUILD, tier="full", alone=True),
     Stage("fips", RUST, "the FIPS build: Clippy, known answers, and clusters shared with the default build", BUILD, tier="full", alone=True),
     Stage("peers-full", CLIENTS, "the slowest tests with other servers, and migrations from a second source", BUILD, tier="full"),
+    Stage("samba", CLIENTS, "the LDAP secrets engine with a Samba domain controller; must run as root", BUILD, tier="full"),
+    Stage("engine-faults", CLIENTS, "a killed leader and an outage at each call that an engine makes", BUILD, tier="full"),
     Stage("oracle", RUST, "generated access-control cases against real Vault; needs conda-forge", BUILD, tier="full"),
     Stage("clients", CLIENTS, "Terraform, Nomad, sops, cosign, OpenTofu and Vault's own clients; needs conda-forge", BUILD, tier="full"),
     Stage("buckets", CLIENTS, "snapshots in SeaweedFS, an S3 server that checks signatures; needs conda-forge", BUILD, tier="full"),

@@ -42,7 +42,7 @@ python_tests() {
 }
 
 prepare_console() {
-  ensure_packages "${RUN_PACKAGES[@]}" redis-server slapd
+  ensure_packages "${RUN_PACKAGES[@]}" ldap-utils redis-server slapd
   need_pytest
   ensure_browser
   ensure_promtool
@@ -56,7 +56,7 @@ run_console() {
 
 prepare_docs() {
   require_namespaces
-  ensure_packages "${RUN_PACKAGES[@]}" ansible-core curl gnupg iproute2 jq libnss3-tools mariadb-server oathtool openssh-client postgresql \
+  ensure_packages "${RUN_PACKAGES[@]}" ansible-core curl gnupg iproute2 jq ldap-utils libnss3-tools mariadb-server oathtool openssh-client postgresql \
     rabbitmq-server redis-server slapd systemd xxd
   need_pytest
   ensure_certbot
@@ -86,7 +86,7 @@ run_hvac() {
 }
 
 prepare_peers() {
-  ensure_packages openssl slapd softhsm2 opensc
+  ensure_packages ldap-utils openssl slapd softhsm2 opensc
   need_pytest
   ensure_moto
   # Without Vault, the migration tests that need it are skipped.
@@ -100,7 +100,29 @@ peer_tests() {
 run_peers() { peer_tests 'not full_tier'; }
 
 prepare_peers_full() { prepare_peers; ensure_import_sources; }
-run_peers_full() { ensure_import_sources; peer_tests full_tier; }
+run_peers_full() { ensure_import_sources; peer_tests 'full_tier and not samba and not engine_faults'; }
+
+prepare_engine_faults() { prepare_peers; }
+run_engine_faults() { peer_tests engine_faults; }
+
+# The server's package is unpacked: installing it would start a file server.
+prepare_samba() {
+  require_namespaces
+  ensure_packages ldap-utils openssl python3-samba samba-ad-provision samba-common-bin samba-dsdb-modules samba-vfs-modules tdb-tools
+  need_pytest
+  local work
+  [ -d "$(samba_directory)" ] && return
+  mkdir -p "$STRONGROOM_TOOLS"
+  work=$(mktemp -d "$STRONGROOM_TOOLS/samba.XXXXXX")
+  ensure_package_lists
+  (cd "$work" && apt-get download -q {samba,samba-ad-dc}="$(samba_version)" >&2) || die 'the Debian package samba could not be fetched'
+  find "$work" -maxdepth 1 -name '*.deb' -exec dpkg-deb -x {} "$work" \;
+  mv "$work" "$(samba_directory)"
+}
+# The server must have the version of the installed libraries.
+samba_version() { dpkg-query -W -f '${Version}' samba-libs; }
+samba_directory() { echo "$STRONGROOM_TOOLS/samba-$(samba_version | tr : -)"; }
+run_samba() { python_tests pytest STRONGROOM_TEST_SAMBA="$(samba_directory)" -- -p no:warnings --timeout=300 -m samba node/tests/peers; }
 
 prepare_buckets() {
   ensure_seaweedfs || skip "needs SeaweedFS $SEAWEEDFS_VERSION: micromamba and conda-forge, or the path of weed in STRONGROOM_TEST_WEED"
@@ -117,7 +139,7 @@ prepare_clients() {
   ensure_vault || skip "needs Vault $VAULT_VERSION: micromamba and conda-forge, or its path in STRONGROOM_TEST_VAULT"
   ensure_terraform || skip 'needs Terraform and its Vault provider: micromamba and conda-forge, or their prefix in STRONGROOM_TEST_TERRAFORM'
   ensure_third_party_clients
-  ensure_packages "${RUN_PACKAGES[@]}" postgresql
+  ensure_packages "${RUN_PACKAGES[@]}" ldap-utils postgresql slapd
   need_pytest
 }
 run_clients() {

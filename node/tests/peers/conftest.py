@@ -8,6 +8,8 @@ from servers import dev_server
 
 def pytest_configure(config):
     config.addinivalue_line("markers", "full_tier: slow or redundant, so `deploy/test peers-full` runs it, and `deploy/test peers` does not")
+    config.addinivalue_line("markers", "samba: with full_tier, moves a test to `deploy/test samba`")
+    config.addinivalue_line("markers", "engine_faults: with full_tier, moves a test to `deploy/test engine-faults`")
 
 
 @pytest.fixture(scope="session")
