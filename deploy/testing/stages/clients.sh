@@ -110,14 +110,14 @@ prepare_samba() {
   require_namespaces
   ensure_packages ldap-utils openssl python3-samba samba-ad-provision samba-common-bin samba-dsdb-modules samba-vfs-modules tdb-tools
   need_pytest
-  local work
+  local unpacked
   [ -d "$(samba_directory)" ] && return
   mkdir -p "$STRONGROOM_TOOLS"
-  work=$(mktemp -d "$STRONGROOM_TOOLS/samba.XXXXXX")
+  unpacked=$(mktemp -d "$STRONGROOM_TOOLS/samba.XXXXXX")
   ensure_package_lists
-  (cd "$work" && apt-get download -q {samba,samba-ad-dc}="$(samba_version)" >&2) || die 'the Debian package samba could not be fetched'
-  find "$work" -maxdepth 1 -name '*.deb' -exec dpkg-deb -x {} "$work" \;
-  mv "$work" "$(samba_directory)"
+  (cd "$unpacked" && apt-get download -q {samba,samba-ad-dc}="$(samba_version)" >&2) || die 'the Debian package samba could not be fetched'
+  find "$unpacked" -maxdepth 1 -name '*.deb' -exec dpkg-deb -x {} "$unpacked" \;
+  mv "$unpacked" "$(samba_directory)"
 }
 # The server must have the version of the installed libraries.
 samba_version() { dpkg-query -W -f '${Version}' samba-libs; }

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 from cluster import HSM, MODULE, Api, Cluster, run
+from directories import openldap
 from servers import dev_server, free_port, running, stand_in
 
 CONTROL = os.environ.get("STRONGROOM_TEST_CONTROL") == "1"
@@ -129,6 +130,21 @@ def material(tmp_path_factory, mock):
     account = {"type": "service_account", "project_id": "shop", "client_id": "1", "client_email": "vault@shop.iam.gserviceaccount.com"}
     account |= {"private_key_id": "1", "private_key": files["private_key"], "token_uri": f"{mock}/token"}
     return SimpleNamespace(**files, google_credentials=json.dumps(account))
+
+
+@pytest.fixture
+def peers_in(request):
+    """`peers_in(text, prefix)` starts the servers that the text names after that prefix, and returns their addresses."""
+    return lambda text, prefix: {name: request.getfixturevalue(name) for name in ("postgres", "slapd") if prefix + name in text}
+
+
+@pytest.fixture(scope="session")
+def slapd():
+    """The URL of a directory with accounts for static roles and library sets."""
+    with openldap() as directory:
+        for name in ("manager", "app", "batch", "shared-1", "shared-2"):
+            directory.add_user(name, "secret")
+        yield directory.url
 
 
 @pytest.fixture(scope="session")

@@ -16,6 +16,8 @@ class Case:
     values: dict[str, object] = field(default_factory=dict)
     # Paths in the same mount that are written first.
     setup: dict[str, dict[str, object]] = field(default_factory=dict)
+    # Writes only `values`, and compares every field that Vault returns.
+    with_defaults: bool = False
 
 
 def omit(names: str) -> dict[str, object]:
@@ -31,6 +33,7 @@ NOT_WRITTEN = [
     ("auth/*/config*", "rotation_period rotation_policy rotation_schedule rotation_window disable_automated_rotation", "Vault Enterprise"),
     ("auth/*/config*", "identity_token_audience identity_token_ttl role_arn service_account_email", "Vault Enterprise"),
     ("database/config/*", "rotation_period rotation_policy rotation_schedule rotation_window disable_automated_rotation", "Vault Enterprise"),
+    ("ldap/config", "rotation_period rotation_policy rotation_schedule rotation_window disable_automated_rotation", "Vault Enterprise"),
     ("pki/config/crl", "cross_cluster_revocation unified_crl unified_crl_on_existing_paths", "Vault Enterprise"),
     ("pki/config/auto-tidy", "tidy_cert_metadata tidy_cmpv2_nonce_store tidy_cross_cluster_revoked_certs", "Vault Enterprise"),
     ("pki/config/auto-tidy", "tidy_revocation_queue revocation_queue_safety_buffer", "Vault Enterprise"),
@@ -41,6 +44,7 @@ NOT_WRITTEN = [
 # Fields that are written and read back differently, in the same form.
 DIFFERENCES = [
     ("database/config/*", "connection_details.tls_certificate_key", "a private key is never returned"),
+    ("ldap/static-role/*", "last_vault_rotation next_vault_rotation", "times"),
 ]
 
 # For every endpoint that has a field of that name.
@@ -51,6 +55,17 @@ COMMON: dict[str, object] = {
     "token_policies": ["Writers", "readers"],
     "token_type": "service",
 }
+
+LDAP_CONNECTION: dict[str, object] = (
+    {"url": "LDAP://$mock_address", "binddn": "CN=Vault,DC=example", "bindpass": "secret", "schema": "ad"}
+    | {"certificate": "$certificate", "client_tls_cert": "$certificate", "client_tls_key": "$private_key"}
+    | {"tls_min_version": "tls13", "tls_max_version": "tls13", "connection_timeout": "7s", "request_timeout": "20s"}
+    | {"userdn": "OU=Users,DC=example", "userattr": "sAMAccountName", "userfilter": "(&({{.UserAttr}}={{.Username}})(a=B))", "upndomain": "EXAMPLE.COM"}
+    | {"groupdn": "OU=Groups,DC=example", "groupattr": "memberOf", "groupfilter": "(member={{.UserDN}})"}
+    | {"dereference_aliases": "always", "max_page_size": 500, "password_policy": "oracle"}
+)
+SLAPD: dict[str, object] = {"url": "$slapd", "binddn": "cn=manager,ou=users,dc=bank,dc=test", "bindpass": "secret", "userdn": "ou=users,dc=bank,dc=test"}
+LDIF: dict[str, object] = {"creation_ldif": "dn: cn={{.Username}}\nobjectClass: person\n", "deletion_ldif": "dn: cn={{.Username}}\nchangetype: delete\n"}
 
 POSTGRES: dict[str, object] = {
     "plugin_name": "postgresql-database-plugin",
@@ -169,15 +184,7 @@ CASES = {
         lists("bound_service_account_names bound_service_account_namespaces", "shop", "shop-*")
         | {"alias_name_source": "serviceaccount_name", "audience": "Vault", "bound_service_account_namespace_selector": '{"matchLabels": {"team": "shop"}}'},
     ),
-    "ldap-config": Case(
-        "auth/ldap/config",
-        {"url": "LDAP://$mock_address", "rotation_url": "ldaps://$mock_address", "binddn": "CN=Vault,DC=example", "bindpass": "secret", "schema": "ad"}
-        | {"certificate": "$certificate", "client_tls_cert": "$certificate", "client_tls_key": "$private_key"}
-        | {"tls_min_version": "tls13", "tls_max_version": "tls13", "connection_timeout": "7s", "request_timeout": "20s"}
-        | {"userdn": "OU=Users,DC=example", "userattr": "sAMAccountName", "userfilter": "(&({{.UserAttr}}={{.Username}})(a=B))", "upndomain": "EXAMPLE.COM"}
-        | {"groupdn": "OU=Groups,DC=example", "groupattr": "memberOf", "groupfilter": "(member={{.UserDN}})"}
-        | {"dereference_aliases": "always", "max_page_size": 500, "password_policy": "oracle"},
-    ),
+    "ldap-config": Case("auth/ldap/config", LDAP_CONNECTION | {"rotation_url": "ldaps://$mock_address"}),
     "ldap-group": Case("auth/ldap/groups/admins", lists("policies", "Writers", "readers")),
     "ldap-user": Case("auth/ldap/users/alice", lists("groups policies", "Writers", "readers")),
     "token-role": Case(
@@ -234,6 +241,15 @@ CASES = {
         | omit("backend no_store"),
         {"root/generate/internal": {"common_name": "Root", "key_type": "ec", "issuer_name": "root"}},
     ),
+    "ldap-engine": Case("ldap/config", LDAP_CONNECTION | {"credential_type": "password"}),
+    "ldap-engine-defaults": Case("ldap/config", SLAPD, with_defaults=True),
+    "ldap-engine-ad-defaults": Case("ldap/config", SLAPD | {"schema": "ad", "url": "ldaps://$mock_address"}, with_defaults=True),
+    "ldap-static-role": Case("ldap/static-role/app", {"username": "App", "dn": "CN=app,ou=users,dc=bank,dc=test"}, {"config": SLAPD}),
+    "ldap-static-role-defaults": Case("ldap/static-role/app", {"username": "app", "rotation_period": "2h"}, {"config": SLAPD}, with_defaults=True),
+    "ldap-dynamic-role": Case("ldap/role/app", LDIF | {"rollback_ldif": LDIF["deletion_ldif"], "username_template": "v-{{random 8}}"}, {"config": SLAPD}),
+    "ldap-dynamic-role-defaults": Case("ldap/role/app", LDIF, {"config": SLAPD}, with_defaults=True),
+    "ldap-library": Case("ldap/library/team", lists("service_account_names", "shared-2", "Shared-1"), {"config": SLAPD}),
+    "ldap-library-defaults": Case("ldap/library/team", lists("service_account_names", "shared-1"), {"config": SLAPD}, with_defaults=True),
     "rabbitmq-lease": Case("rabbitmq/config/lease"),
     "rabbitmq-role": Case(
         "rabbitmq/roles/shop",

@@ -71,14 +71,12 @@ def read_back(data, body):
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_fields_read_back_as_in_vault(name, request, openapi, both, mock, material):
+def test_fields_read_back_as_in_vault(name, peers_in, openapi, both, mock, material):
     case = CASES[name]
     mount, rest = split(case)
     path = mount if mount == "auth/token" else f"{mount}-{name}"
-    text = json.dumps({**case.setup, rest: request_body(openapi, case)})
-    given = vars(material) | {"mock": mock, "mock_address": mock.removeprefix("http://")}
-    if "$postgres" in text:
-        given["postgres"] = request.getfixturevalue("postgres")
+    text = json.dumps({**case.setup, rest: case.values if case.with_defaults else request_body(openapi, case)})
+    given = vars(material) | {"mock": mock, "mock_address": mock.removeprefix("http://")} | peers_in(text, "$")
     writes = json.loads(Template(text).substitute({key: json.dumps(value)[1:-1] for key, value in given.items()}))
     results = []
     for server in both:
@@ -87,7 +85,7 @@ def test_fields_read_back_as_in_vault(name, request, openapi, both, mock, materi
             server.write(f"{path}/{endpoint}", **body)
         # A transit key's configuration is read with the key.
         data = server.read(f"{path}/{rest.removesuffix('/config')}")
-        results.append(read_back(data, writes[rest]))
+        results.append(read_back(data, data if case.with_defaults else writes[rest]))
     vault, ours = results
     assert vault, "Vault returns none of the fields"
     # Strongroom may return more of what was written than Vault does, but not a secret.

@@ -57,15 +57,13 @@ def failure(step, output):
 
 
 @pytest.mark.parametrize("family", families())
-def test_family(family, request, prefix, initialized, client_env, mock, material, tmp_path):
+def test_family(family, request, prefix, initialized, client_env, mock, material, peers_in, tmp_path):
     source = (FAMILIES / f"{family}.tf").read_text()
     for resource_type in set(re.findall(r'^resource "(\w+)"', source, re.MULTILINE)):
         request.node.user_properties.append(("resource_type", resource_type))
     home = shutil.copytree(initialized, tmp_path / "work", symlinks=True)
     (home / "main.tf").write_text(source)
-    given = vars(material) | {"mock": mock, "directory": str(tmp_path)}
-    if "var.given.postgres" in source:
-        given["postgres"] = request.getfixturevalue("postgres")
+    given = vars(material) | {"mock": mock, "directory": str(tmp_path)} | peers_in(source, "var.given.")
     (home / "terraform.tfvars.json").write_text(json.dumps({"given": given}))
     failures = []
 
