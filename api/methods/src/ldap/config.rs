@@ -1,35 +1,21 @@
 //! The mount's configuration: how to connect to the directory, and how to find users and groups in
 //! it.
 
-use std::sync::Arc;
-
-use rustls::{
-    ClientConfig,
-    client::danger::ServerCertVerifier,
-    crypto::aws_lc_rs,
-    sign::SingleCertAndKey,
-    version::{TLS12, TLS13},
-};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use strongroom_external::ldap::{
+    LdapConnectionSettings, PasswordRules, PasswordSchema,
+    bind_password::{self, BindAccount, BindAccountConfig},
+    filter,
+    settings::{DEFAULT_GROUP_FILTER, DEFAULT_USER_FILTER, TLS_VERSIONS},
+};
 use strongroom_kit::{
     Cx, Failure, Feature, PartialUpdate, Response, Seconds, Secret, StoredRecord, UnsupportedField,
-    case::Case as _,
-    pem,
-    remote::ServerTrust,
-    tls::{self, ServerVerificationMode, ServerVerifier},
-    with_token_settings,
+    case::Case as _, with_token_settings,
 };
-use url::Url;
 
-use super::filter;
 use crate::{check::require, response::response_with_defaults};
-
-const TLS_VERSIONS: [&str; 4] = ["tls10", "tls11", "tls12", "tls13"];
-const DEFAULT_USER_FILTER: &str = "({{.UserAttr}}={{.Username}})";
-const DEFAULT_GROUP_FILTER: &str =
-    "(|(memberUid={{.Username}})(member={{.UserDN}})(uniqueMember={{.UserDN}}))";
 
 const USE_ROTATE_ROOT_HINT: &str = "call config/rotate-root instead";
 /// Vault Enterprise's settings for automated rotation.
@@ -241,49 +227,27 @@ impl LdapAuthConfig {
         }
     }
 
-    pub(super) fn urls(&self) -> Result<Vec<Url>, &'static str> {
-        parse_urls(&self.url).ok_or("'url' must be ldaps:// or ldap:// URLs")
-    }
-
-    pub(super) fn rotation_urls(&self) -> Result<Vec<Url>, &'static str> {
-        if self.rotation_url.is_empty() {
-            return self.urls();
+    pub(super) fn connection_settings(&self) -> LdapConnectionSettings {
+        LdapConnectionSettings {
+            url: self.url.clone(),
+            starttls: self.starttls,
+            insecure_tls: self.insecure_tls,
+            certificate: self.certificate.clone(),
+            client_tls_cert: self.client_tls_cert.clone(),
+            client_tls_key: self.client_tls_key.clone(),
+            tls_min_version: self.tls_min_version.clone(),
+            tls_max_version: self.tls_max_version.clone(),
+            connection_timeout: self.connection_timeout,
+            request_timeout: self.request_timeout,
         }
-        parse_urls(&self.rotation_url).ok_or("'rotation_url' must be ldaps:// or ldap:// URLs")
     }
 
-    fn verifier(&self) -> Result<Arc<dyn ServerCertVerifier>, String> {
-        if !self.insecure_tls {
-            return ServerTrust::from_ca_pem(&self.certificate)
-                .verifier()
-                .map_err(|error| error.to_string());
+    fn rotation_connection_settings(&self) -> LdapConnectionSettings {
+        let mut settings = self.connection_settings();
+        if !self.rotation_url.is_empty() {
+            settings.url.clone_from(&self.rotation_url);
         }
-        let verifier = ServerVerifier::new(ServerVerificationMode::None, Vec::new());
-        Ok(Arc::new(verifier.map_err(|error| error.to_string())?))
-    }
-
-    /// The TLS client configuration for connections to the directory.
-    pub(super) fn tls_config(&self) -> Result<ClientConfig, String> {
-        let allowed = self.tls_min_version.as_str()..=self.tls_max_version.as_str();
-        let versions = [("tls12", &TLS12), ("tls13", &TLS13)].into_iter();
-        let versions: Vec<_> = versions
-            .filter_map(|(name, version)| allowed.contains(&name).then_some(version))
-            .collect();
-        let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-            .with_protocol_versions(&versions)
-            .map_err(|_| "'tls_max_version' must be at least tls12")?
-            .dangerous()
-            .with_custom_certificate_verifier(self.verifier()?);
-
-        let Some(key) = &self.client_tls_key else {
-            return Ok(builder.with_no_client_auth());
-        };
-        let invalid = |reason: String| format!("failed to parse client X509 key pair: {reason}");
-        let chain =
-            pem::certificates(&self.client_tls_cert).map_err(|error| invalid(error.to_string()))?;
-        let key = pem::private_key(key.reveal()).map_err(|error| invalid(error.to_string()))?;
-        let identity = tls::identity(chain, key).map_err(|error| invalid(error.to_string()))?;
-        Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))))
+        settings
     }
 
     /// Converts fields to the form that Vault stores, and sets empty fields to their defaults.
@@ -326,40 +290,20 @@ impl LdapAuthConfig {
     }
 
     fn validate(&self) -> Result<(), Failure> {
-        let min = self.tls_min_version.as_str();
-        let max = self.tls_max_version.as_str();
-        require(TLS_VERSIONS.contains(&min), "invalid 'tls_min_version'")?;
-        require(TLS_VERSIONS.contains(&max), "invalid 'tls_max_version'")?;
-        require(
-            min <= max,
-            "tls_max_version must not be below tls_min_version",
-        )?;
+        self.connection_settings().validate()?;
         require(
             self.deref_aliases().is_some(),
             "invalid 'dereference_aliases'",
-        )?;
-        require(
-            self.client_tls_cert.is_empty() == self.client_tls_key.is_none(),
-            "both client_tls_cert and client_tls_key must be set",
         )?;
         require(filter::is_attribute(&self.userattr), "invalid 'userattr'")?;
         require(
             matches!(self.schema.as_str(), "" | "ad"),
             "invalid 'schema': expected openldap or ad",
         )?;
-
-        self.urls().map_err(Failure::bad_request)?;
-        self.rotation_urls().map_err(Failure::bad_request)?;
-        if !self.certificate.is_empty() {
-            let invalid = |error| Failure::BadRequest(format!("invalid 'certificate': {error}"));
-            ServerTrust::from_ca_pem(&self.certificate)
-                .check()
-                .map_err(invalid)?;
-        }
-        if !self.certificate.is_empty() || self.client_tls_key.is_some() {
-            self.tls_config().map_err(Failure::BadRequest)?;
-        }
-        Ok(())
+        require(
+            self.rotation_connection_settings().urls().is_ok(),
+            "'rotation_url' must be ldaps:// or ldap:// URLs",
+        )
     }
 
     fn validate_filters(&self, feature_level: u32) -> Result<(), Failure> {
@@ -382,11 +326,30 @@ impl LdapAuthConfig {
     }
 }
 
-fn parse_urls(text: &str) -> Option<Vec<Url>> {
-    let is_ldap = |url: &Url| matches!(url.scheme(), "ldap" | "ldaps") && url.has_host();
-    text.split(',')
-        .map(|url| Url::parse(url.trim()).ok().filter(is_ldap))
-        .collect()
+impl BindAccountConfig for LdapAuthConfig {
+    fn bind_account(&self) -> Option<BindAccount> {
+        let (name, password) = self.bind_credentials()?;
+        Some(BindAccount {
+            connection: self.rotation_connection_settings(),
+            name: name.to_owned(),
+            password: password.to_owned().into(),
+            userdn: self.userdn.clone(),
+            schema: if self.schema == "ad" {
+                PasswordSchema::ActiveDirectory
+            } else {
+                PasswordSchema::OpenLdap
+            },
+            rules: PasswordRules {
+                policy: self.password_policy.clone(),
+                length: 0,
+            },
+        })
+    }
+
+    fn store_with_password(mut self, cx: Cx<'_>, password: Secret) -> Result<(), Failure> {
+        self.bindpass = Some(password);
+        cx.store.put("", &self)
+    }
 }
 
 pub(super) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
@@ -416,13 +379,20 @@ pub(super) async fn write_config(
     cx: Cx<'_>,
     change: PartialUpdate<LdapAuthConfig>,
 ) -> Result<Response, Failure> {
-    let mut config = change.apply_to(Some(LdapAuthConfig::load_or_default(cx).await?))?;
+    let old = LdapAuthConfig::load_or_default(cx).await?;
+    let old_credentials = (old.binddn.clone(), old.bindpass.clone());
+    let mut config = change.apply_to(Some(old))?;
     config.normalize();
     // Normalize and validate the token settings.
     config.settle_at(cx.store.feature_level())?;
     config.validate()?;
     config.validate_filters(cx.store.feature_level())?;
     config.check_feature_level(cx.store.feature_level())?;
+    if old_credentials != (config.binddn.clone(), config.bindpass.clone()) {
+        bind_password::credential::<LdapAuthConfig>()
+            .abandon(cx)
+            .await?;
+    }
     cx.store.put("", &config)?;
     let mut response = Response::default();
     if config.insecure_tls {

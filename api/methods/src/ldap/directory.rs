@@ -9,14 +9,13 @@ use std::{
     io::{Error, ErrorKind, Result},
 };
 
-use strongroom_kit::case::Case as _;
-
-use super::{
-    config::LdapAuthConfig,
-    connection::LdapConnection,
-    dn, filter, groups,
+use strongroom_external::ldap::{
+    LdapConnection, dn, filter,
     message::{LdapEntry, LdapSearch},
 };
+use strongroom_kit::case::Case as _;
+
+use super::{config::LdapAuthConfig, groups};
 
 const USER_PRINCIPAL_NAME: &str = "userPrincipalName";
 const SAM_ACCOUNT_NAME: &str = "sAMAccountName";
@@ -39,7 +38,7 @@ pub(super) struct LdapUserLookup<'a> {
 
 impl<'a> LdapUserLookup<'a> {
     pub(super) async fn open(config: &'a LdapAuthConfig, username: &'a str) -> Result<Self> {
-        let connection = LdapConnection::open(config).await?;
+        let connection = LdapConnection::open(&config.connection_settings()).await?;
         Ok(Self {
             connection,
             config,

@@ -2,9 +2,10 @@
 //! entry's DN, and not as typed. A mount that is imported from one keeps that rule: otherwise its
 //! users would get new entities, without their policies and MFA.
 
+use strongroom_external::ldap::dn;
 use strongroom_kit::{Cx, Failure, store::empty_value};
 
-use super::{config::LdapAuthConfig, dn};
+use super::config::LdapAuthConfig;
 
 fn marker_path() -> String {
     "imported-dn-names".to_owned()

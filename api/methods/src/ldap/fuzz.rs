@@ -1,13 +1,13 @@
 //! Fuzz targets for a directory's responses, filters and DNs.
 #![allow(clippy::unwrap_used, reason = "a panic is how a target reports")]
 
-use strongroom_kit::ber::lengths_fit;
-use yasna::{DERWriterSeq, Tag};
-
-use super::{
+use strongroom_external::ldap::{
     dn, filter,
     message::{self, LdapRequest, LdapResponse, LdapSearch},
 };
+use strongroom_kit::ber::lengths_fit;
+use yasna::{DERWriterSeq, Tag};
+
 use crate::fuzz::AuthFuzzTarget;
 
 const DN_SEED: &str = "ou=a\\,b+CN=admins\\2c \\c3\\a9, dc=example";

@@ -6,12 +6,12 @@ use std::{
     io::{Error, Result},
 };
 
-use super::{
-    config::LdapAuthConfig,
-    connection::LdapConnection,
-    dn, filter,
+use strongroom_external::ldap::{
+    LdapConnection, dn, filter,
     message::{LdapEntry, LdapSearch},
 };
+
+use super::config::LdapAuthConfig;
 
 const TOKEN_GROUPS: &str = "tokenGroups";
 /// Requests no attributes: RFC 4511, section 4.5.1.8.

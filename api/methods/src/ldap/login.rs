@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use strongroom_external::ldap::{LdapConnection, bind_password, message::LdapEntry};
 use strongroom_kit::{
     Cx, Failure, LoginAlias, LoginGrant, Secret, StoredRecord, TokenRenewalDecision, addresses,
     case::Case as _,
@@ -16,12 +17,9 @@ use strongroom_kit::{
 
 use super::{
     config::LdapAuthConfig,
-    connection::directory_unavailable,
     directory::LdapUserLookup,
     dn_names,
     mappings::{self, LdapGroupMapping, LdapUserMapping},
-    message::LdapEntry,
-    rotation,
 };
 use crate::{
     check::require,
@@ -245,8 +243,35 @@ pub(super) async fn renew(
 async fn load_config(cx: Cx<'_>) -> Result<LdapAuthConfig, Failure> {
     let config = cx.store.get::<LdapAuthConfig>("").await?;
     let mut config = config.ok_or_else(|| Failure::bad_request("ldap backend not configured"))?;
-    Box::pin(rotation::use_pending_password(cx, &mut config)).await?;
+    Box::pin(use_pending_password(cx, &mut config)).await?;
     Ok(config)
+}
+
+/// Replaces `bindpass` in `config` if an incomplete rotation has changed it in the directory.
+async fn use_pending_password(cx: Cx<'_>, config: &mut LdapAuthConfig) -> Result<(), Failure> {
+    let Some((dn, current)) = config.bind_credentials() else {
+        return Ok(());
+    };
+    let Some(pending) = bind_password::pending(cx, dn).await? else {
+        return Ok(());
+    };
+    let mut connection = LdapConnection::open(&config.connection_settings())
+        .await
+        .map_err(directory_unavailable)?;
+    if !connection
+        .bind(dn, current)
+        .await
+        .map_err(directory_unavailable)?
+    {
+        config.bindpass = Some(pending);
+    }
+    Ok(())
+}
+
+/// Reports an outage of the directory. Logins are unauthenticated, so the cause is only logged.
+fn directory_unavailable(error: std::io::Error) -> Failure {
+    tracing::warn!(%error, "the LDAP directory is unavailable");
+    Failure::Away("ldap operation failed: the directory is unavailable".to_owned())
 }
 
 /// Builds the grant from the directory's groups and the local mappings. `name` is the name given at

@@ -1,6 +1,6 @@
 //! The LDAP auth method: users log in with their directory username and password.
 //!
-//! Storage: the mount's [`LdapAuthConfig`](config::LdapAuthConfig), policy mappings by group and by
+//! Storage: the mount's [`LdapAuthConfig`], policy mappings by group and by
 //! user, failed logins, the names that have ever logged in, and the new `bindpass` during a
 //! rotation.
 //!
@@ -15,25 +15,27 @@
 //!   stored.
 //! - A failure of the directory is a 5xx error, and never counts towards a lockout.
 
+use strongroom_external::{
+    ldap::bind_password::{BindPasswordRotator, rotate_root},
+    rotation,
+};
 use strongroom_kit::{
-    Endpoints, Feature, Placement, delete, list, read, settings::UNSUPPORTED, write,
+    Cx, Endpoints, Failure, Feature, Placement, delete, list, read, settings::UNSUPPORTED, write,
 };
 
-use self::mappings::{LdapGroupMapping, LdapUserMapping};
+use self::{
+    config::LdapAuthConfig,
+    mappings::{LdapGroupMapping, LdapUserMapping},
+};
 
 mod config;
-mod connection;
 mod directory;
-mod dn;
 mod dn_names;
-mod filter;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
 mod groups;
 mod login;
 mod mappings;
-mod message;
-mod rotation;
 #[cfg(test)]
 mod tests;
 
@@ -45,9 +47,9 @@ pub use self::{
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("ldap", "Authenticates users with a username and password in an LDAP directory", [
-        read  ("config",             config::read_config,                          "Reads the auth method's configuration").response_schema::<config::LdapAuthConfig>(),
+        read  ("config",             config::read_config,                          "Reads the auth method's configuration").response_schema::<LdapAuthConfig>(),
         write ("config",             config::write_config,                         "Configures the LDAP connection and the user and group searches").unsupported(UNSUPPORTED).unsupported(config::UNSUPPORTED_ROTATION_FIELDS).stores_pem(),
-        write ("config/rotate-root", rotation::rotate_root,                        "Replaces the password of `binddn` with a generated one").runs_on(Placement::Leader).not_idempotent().requires_feature(Feature::VaultSettings).changes_external_system(),
+        write ("config/rotate-root", rotate_root::<LdapAuthConfig>,                "Replaces the password of `binddn` with a generated one").runs_on(Placement::Leader).not_idempotent().requires_feature(Feature::VaultSettings).changes_external_system(),
         list  ("groups",             mappings::list_mappings::<LdapGroupMapping>,  "Lists the groups that have a policy mapping"),
         read  ("groups/{+name}",     mappings::read_mapping::<LdapGroupMapping>,   "Reads the policy mapping of a group"),
         write ("groups/{+name}",     mappings::write_group,                        "Maps a group to policies"),
@@ -61,4 +63,9 @@ pub(crate) fn endpoints() -> Endpoints {
         delete("users/{+name}",      mappings::delete_mapping::<LdapUserMapping>,  "Deletes the policy and group mapping of a user"),
     ])
     .on_token_renewal_with_groups(login::renew)
+    .with_periodic_task(rotation::POLL_INTERVAL, rotate_due)
+}
+
+async fn rotate_due(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
+    rotation::rotate_due(cx, &[&BindPasswordRotator::<LdapAuthConfig>::NEW]).await
 }

@@ -4,6 +4,12 @@
 use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
+use strongroom_external::ldap::{
+    LdapChange,
+    testing::{
+        MockLdapRequest as Request, MockLdapResponse as Response, MockLdapServer as Mock, entry,
+    },
+};
 use strongroom_kit::{
     Failure, LoginGrant,
     Operation::{Read, Write},
@@ -11,10 +17,16 @@ use strongroom_kit::{
     testing::TestMount,
 };
 
-use self::mock::{Mock, Request, Response, entry};
 use crate::table;
 
-mod mock;
+/// The attribute and value that a Modify request sets.
+fn modification(request: &Request) -> Option<(String, Vec<u8>)> {
+    let Request::Change(LdapChange::Modify { changes, .. }) = request else {
+        return None;
+    };
+    let (_, attribute) = &changes[0];
+    Some((attribute.name.clone(), attribute.values[0].to_vec()))
+}
 
 async fn mount(mock: &Mock, more: Value) -> TestMount<'static> {
     let mount = TestMount::new(table("ldap").unwrap());
@@ -56,7 +68,7 @@ fn with_ada(
             page,
             ..
         } => search(&base, &attributes[0], page.as_deref()),
-        Request::Modify { .. } => Response::Code(50),
+        Request::Change(_) => Response::Code(50),
     }
 }
 
@@ -225,7 +237,7 @@ fn active_directory(request: Request) -> Response {
                     .collect(),
             )
         }
-        Request::Modify { .. } => Response::Code(50),
+        Request::Change(_) => Response::Code(50),
     }
 }
 
@@ -323,7 +335,7 @@ async fn a_rotation_loses_no_password() {
         {
             return Response::Code(if password == current { 0 } else { 49 });
         }
-        let Request::Modify { attribute, value } = request else {
+        let Some((attribute, value)) = modification(&request) else {
             return users(request);
         };
         assert_eq!(attribute, "userPassword");
@@ -382,7 +394,7 @@ async fn a_rotation_loses_no_password() {
 #[tokio::test]
 async fn active_directory_gets_its_password_in_utf_16_at_the_rotation_url() {
     let mock = Mock::start(None, |request| {
-        let Request::Modify { attribute, value } = request else {
+        let Some((attribute, value)) = modification(&request) else {
             return Response::Code(0);
         };
         let is_right = attribute == "unicodePwd"
@@ -463,7 +475,7 @@ async fn an_entry_that_its_user_cannot_read_does_not_confirm_the_password() {
             Request::Bind { password, .. } => {
                 Response::Code(if password == b"right" { 0 } else { 49 })
             }
-            Request::Search { .. } | Request::Modify { .. } => Response::Code(code),
+            Request::Search { .. } | Request::Change(_) => Response::Code(code),
         });
         let mount = mount(&mock.await, json!({})).await;
         let wrong = log_in(&mount, "ada", "wrong").await.err();
@@ -483,14 +495,14 @@ async fn a_rotation_under_the_wrong_schema_keeps_the_password() {
             Request::Bind { dn, password } if dn == "cn=service" => {
                 return Response::Code(if password == *current { 0 } else { 49 });
             }
-            Request::Modify { attribute, value } if attribute == "userPassword" => {
-                *readable = value
-            }
-            Request::Modify { value, .. } => {
-                *current = value
-                    .into_iter()
-                    .filter(|byte| !b"\"\0".contains(byte))
-                    .collect();
+            Request::Change(_) => {
+                let (attribute, mut value) = modification(&request).unwrap();
+                if attribute == "userPassword" {
+                    *readable = value;
+                } else {
+                    value.retain(|byte| !b"\"\0".contains(byte));
+                    *current = value;
+                }
             }
             Request::Bind { .. } | Request::Search { .. } => return users(request),
         }
@@ -536,7 +548,7 @@ fn with_user(uid: &'static str, binds: Arc<Mutex<Vec<String>>>) -> impl FnMut(Re
                 .then(|| entry(&own, &[("uid", uid)]));
             Response::Entries(found.into_iter().collect())
         }
-        Request::Bind { .. } | Request::Modify { .. } => Response::Code(49),
+        Request::Bind { .. } | Request::Change(_) => Response::Code(49),
     }
 }
 

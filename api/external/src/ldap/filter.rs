@@ -12,15 +12,16 @@ use yasna::{DERWriter, Tag, construct_der};
 const MAX_DEPTH: usize = 32;
 
 /// An encoded search filter.
-pub(super) struct LdapFilter {
-    pub(super) encoded: Vec<u8>,
+pub struct LdapFilter {
+    /// The filter in BER.
+    pub encoded: Vec<u8>,
     /// The attribute and value of each equality comparison.
-    pub(super) equalities: Vec<(String, String)>,
+    pub equalities: Vec<(String, String)>,
 }
 
 /// Replaces each `{{.Name}}` in `template` with its escaped value. Returns `None` if the braces
 /// contain anything else.
-pub(super) fn fill_template(template: &str, values: &[(&str, &str)]) -> Option<String> {
+pub fn fill_template(template: &str, values: &[(&str, &str)]) -> Option<String> {
     let mut parts = template.split("{{");
     let mut text = parts.next()?.to_owned();
     for part in parts {
@@ -34,7 +35,7 @@ pub(super) fn fill_template(template: &str, values: &[(&str, &str)]) -> Option<S
 }
 
 /// Like [`fill_template`], but also evaluates pipelines, conditions and the rest of Go's syntax.
-pub(super) fn render_template(template: &str, values: &[(&str, &str)]) -> Result<String, Failure> {
+pub fn render_template(template: &str, values: &[(&str, &str)]) -> Result<String, Failure> {
     if let Some(text) = fill_template(template, values) {
         return Ok(text);
     }
@@ -52,7 +53,7 @@ pub(super) fn render_template(template: &str, values: &[(&str, &str)]) -> Result
 }
 
 /// Fills `template` with `values` and parses the result.
-pub(super) fn from_template(template: &str, values: &[(&str, &str)]) -> io::Result<LdapFilter> {
+pub fn from_template(template: &str, values: &[(&str, &str)]) -> io::Result<LdapFilter> {
     let filter = render_template(template, values)
         .ok()
         .and_then(|text| parse(&text));
@@ -72,7 +73,7 @@ pub(super) fn escape(value: &str, special: &str) -> String {
 }
 
 /// Whether `text` is an attribute name or OID, possibly with options.
-pub(super) fn is_attribute(text: &str) -> bool {
+pub fn is_attribute(text: &str) -> bool {
     !text.is_empty()
         && text
             .bytes()
@@ -80,7 +81,7 @@ pub(super) fn is_attribute(text: &str) -> bool {
 }
 
 /// Returns `None` unless `text` is exactly one filter.
-pub(super) fn parse(text: &str) -> Option<LdapFilter> {
+pub fn parse(text: &str) -> Option<LdapFilter> {
     let mut parser = LdapFilterParser {
         rest: text.trim(),
         equalities: Vec::new(),
@@ -141,7 +142,6 @@ impl LdapFilterParser<'_> {
             return None;
         }
 
-        let octet_string = |bytes: &[u8]| construct_der(|out| out.write_bytes(bytes));
         if comparison.is_none() {
             if value == "*" {
                 return Some(encode_primitive(7, name.as_bytes()));
@@ -220,6 +220,18 @@ fn unescape(value: &str) -> Option<Vec<u8>> {
         bytes.extend(rest.bytes());
     }
     Some(bytes)
+}
+
+/// Encodes `(attribute=value)`. No character of `value` is special.
+pub fn equality(attribute: &str, value: &str) -> Vec<u8> {
+    encode_constructed(
+        3,
+        &[attribute, value].map(|text| octet_string(text.as_bytes())),
+    )
+}
+
+fn octet_string(bytes: &[u8]) -> Vec<u8> {
+    construct_der(|out| out.write_bytes(bytes))
 }
 
 fn encode_primitive(tag: u64, bytes: &[u8]) -> Vec<u8> {

@@ -1,4 +1,11 @@
-//! A directory on loopback that responds as a test says.
+//! A directory on loopback that responds as a test says. The server never uses it.
+#![allow(
+    missing_docs,
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::panic,
+    reason = "only tests use this module"
+)]
 
 use std::sync::{Arc, Mutex};
 
@@ -10,9 +17,12 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use yasna::{DERWriterSeq, Tag, construct_der};
 
-use crate::ldap::message::PAGED_RESULTS_OID;
+use super::{
+    change::{LdapAttribute, LdapChange, ModifyOperation},
+    message::PAGED_RESULTS_OID,
+};
 
-pub(super) enum Request {
+pub enum MockLdapRequest {
     Bind {
         dn: String,
         password: Vec<u8>,
@@ -24,42 +34,39 @@ pub(super) enum Request {
         attributes: Vec<String>,
         page: Option<String>,
     },
-    Modify {
-        attribute: String,
-        value: Vec<u8>,
-    },
+    Change(LdapChange),
 }
 
 /// A DN, and attributes with one value each.
-pub(super) type Entry = (String, Vec<(&'static str, Vec<u8>)>);
+pub type MockLdapEntry = (String, Vec<(&'static str, Vec<u8>)>);
 
-pub(super) enum Response {
+pub enum MockLdapResponse {
     Code(i64),
-    Entries(Vec<Entry>),
+    Entries(Vec<MockLdapEntry>),
     /// With the cookie for the next page.
-    Page(Vec<Entry>, &'static str),
+    Page(Vec<MockLdapEntry>, &'static str),
     Disconnect,
 }
 
-pub(super) fn entry(dn: &str, attributes: &[(&'static str, &str)]) -> Entry {
+pub fn entry(dn: &str, attributes: &[(&'static str, &str)]) -> MockLdapEntry {
     let attributes = attributes
         .iter()
         .map(|(name, value)| (*name, value.as_bytes().to_vec()));
     (dn.to_owned(), attributes.collect())
 }
 
-pub(super) struct Mock {
-    pub(super) url: String,
+pub struct MockLdapServer {
+    pub url: String,
     /// How many Unbind requests have arrived.
-    pub(super) unbinds: watch::Receiver<usize>,
+    pub unbinds: watch::Receiver<usize>,
 }
 
-type Handler = Arc<Mutex<dyn FnMut(Request) -> Response + Send>>;
+type Handler = Arc<Mutex<dyn FnMut(MockLdapRequest) -> MockLdapResponse + Send>>;
 
-impl Mock {
-    pub(super) async fn start(
+impl MockLdapServer {
+    pub async fn start(
         tls: Option<TlsAcceptor>,
-        handler: impl FnMut(Request) -> Response + Send + 'static,
+        handler: impl FnMut(MockLdapRequest) -> MockLdapResponse + Send + 'static,
     ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let scheme = if tls.is_some() { "ldaps" } else { "ldap" };
@@ -106,10 +113,10 @@ async fn serve(mut stream: impl AsyncRead + AsyncWrite + Unpin, handler: Handler
         );
         let response = handler.lock().unwrap()(request);
         let (code, entries, cookie) = match response {
-            Response::Code(code) => (code, Vec::new(), ""),
-            Response::Entries(entries) => (0, entries, ""),
-            Response::Page(entries, cookie) => (0, entries, cookie),
-            Response::Disconnect => return None,
+            MockLdapResponse::Code(code) => (code, Vec::new(), ""),
+            MockLdapResponse::Entries(entries) => (0, entries, ""),
+            MockLdapResponse::Page(entries, cookie) => (0, entries, cookie),
+            MockLdapResponse::Disconnect => return None,
         };
         let mut bytes: Vec<_> = entries
             .iter()
@@ -118,7 +125,7 @@ async fn serve(mut stream: impl AsyncRead + AsyncWrite + Unpin, handler: Handler
         let done = if tag == 0x63 {
             5
         } else {
-            u64::from(tag - 0x60 + 1)
+            u64::from((tag & 0x1f) + 1)
         };
         bytes.extend(encode(id, done, cookie, |out| {
             out.next().write_enum(code);
@@ -152,15 +159,15 @@ fn at<'a>(bytes: &'a [u8], indexes: &[usize]) -> &'a [u8] {
         .fold(bytes, |bytes, index| split(bytes)[*index].1)
 }
 
-fn parse(tag: u8, operation: &[u8], controls: Option<&[u8]>) -> Request {
+fn parse(tag: u8, operation: &[u8], controls: Option<&[u8]>) -> MockLdapRequest {
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
     let field = |indexes: &[usize]| at(operation, indexes);
     match tag {
-        0x60 => Request::Bind {
+        0x60 => MockLdapRequest::Bind {
             dn: text(field(&[1])),
             password: field(&[2]).to_vec(),
         },
-        0x63 => Request::Search {
+        0x63 => MockLdapRequest::Search {
             base: text(field(&[0])),
             filter: field(&[6]).to_vec(),
             attributes: split(field(&[7]))
@@ -169,15 +176,44 @@ fn parse(tag: u8, operation: &[u8], controls: Option<&[u8]>) -> Request {
                 .collect(),
             page: controls.map(|controls| text(at(controls, &[0, 1, 0, 1]))),
         },
-        0x66 => Request::Modify {
-            attribute: text(field(&[1, 0, 1, 0])),
-            value: field(&[1, 0, 1, 1, 0]).to_vec(),
-        },
+        0x66 => {
+            let operations = [
+                ModifyOperation::Add,
+                ModifyOperation::Delete,
+                ModifyOperation::Replace,
+            ];
+            let changes = split(field(&[1])).into_iter().map(|(_, change)| {
+                let operation = operations[usize::from(at(change, &[0])[0])];
+                (operation, parse_attribute(at(change, &[1])))
+            });
+            MockLdapRequest::Change(LdapChange::Modify {
+                dn: text(field(&[0])),
+                changes: changes.collect(),
+            })
+        }
+        0x68 => MockLdapRequest::Change(LdapChange::Add {
+            dn: text(field(&[0])),
+            attributes: split(field(&[1]))
+                .iter()
+                .map(|(_, bytes)| parse_attribute(bytes))
+                .collect(),
+        }),
+        0x4a => MockLdapRequest::Change(LdapChange::Delete {
+            dn: text(operation),
+        }),
         other => panic!("unexpected request {other:#x}"),
     }
 }
 
-fn write_entry(out: &mut DERWriterSeq<'_>, (dn, attributes): &Entry) {
+fn parse_attribute(bytes: &[u8]) -> LdapAttribute {
+    let values = split(at(bytes, &[1])).into_iter();
+    LdapAttribute {
+        name: String::from_utf8_lossy(at(bytes, &[0])).into_owned(),
+        values: values.map(|(_, value)| value.to_vec().into()).collect(),
+    }
+}
+
+fn write_entry(out: &mut DERWriterSeq<'_>, (dn, attributes): &MockLdapEntry) {
     out.next().write_bytes(dn.as_bytes());
     out.next().write_sequence(|out| {
         for (name, value) in attributes {

@@ -1,19 +1,27 @@
 //! Escapes and parses distinguished names in their string form (RFC 4514).
 
+use strongroom_kit::case::Case as _;
+
+/// A form in which DNs are equal if they differ only in case and in spaces around separators.
+pub fn comparison_key(dn: &str) -> String {
+    let parts: Vec<_> = dn.split([',', '=']).map(str::trim).collect();
+    parts.join(",").case_insensitive_key()
+}
+
 /// Escapes `value` for use in a DN.
-pub(super) fn escape(value: &str) -> String {
+pub fn escape(value: &str) -> String {
     super::filter::escape(value, "\0 \"#+,;<=>\\")
 }
 
 /// The first `cn` in a DN, or `None` if it has none or is not a DN.
-pub(super) fn common_name(dn: &str) -> Option<String> {
+pub fn common_name(dn: &str) -> Option<String> {
     first_value(dn, |attribute_type| {
         attribute_type.eq_ignore_ascii_case(b"cn")
     })
 }
 
 /// The value of the first attribute in a DN whose type satisfies `matches_type`.
-pub(super) fn first_value(dn: &str, matches_type: fn(&[u8]) -> bool) -> Option<String> {
+pub fn first_value(dn: &str, matches_type: fn(&[u8]) -> bool) -> Option<String> {
     let mut bytes = dn.bytes();
     loop {
         let attribute_type: Vec<u8> = bytes.by_ref().take_while(|byte| *byte != b'=').collect();

@@ -1,11 +1,11 @@
-//! A connection to a directory, for one login, renewal or rotation.
+//! A connection to a directory, for one request or rotation.
 //!
 //! Invariants
 //! - Every request has a timeout, and a connection is limited in its lifetime and in the total size
 //!   of its responses.
 //! - If TLS is configured, only StartTLS is sent without it. Reads are unbuffered, so data sent
 //!   before the TLS handshake is never treated as protected by TLS.
-//! - Errors are for the log: they contain no username and no text from the directory.
+//! - Errors contain no username and no text from the directory.
 
 use std::{
     io::{Error, ErrorKind, Result},
@@ -25,8 +25,9 @@ use tokio_rustls::TlsConnector;
 use url::Url;
 
 use super::{
-    config::LdapAuthConfig,
+    change::{LdapChange, LdapChangeError, LdapResultCode},
     message::{self, LdapEntry, LdapRequest, LdapResponse, LdapSearch, PagedResultsControl},
+    settings::LdapConnectionSettings,
 };
 
 /// Limit for the total size of all responses on one connection. Enough for tens of thousands of
@@ -39,12 +40,14 @@ const MAX_REQUEST_SECONDS: u64 = 30;
 
 const REFERRAL: i64 = 10;
 const NO_SUCH_OBJECT: i64 = 32;
+const INVALID_DN: i64 = 34;
 
 trait LdapStream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> LdapStream for T {}
 
-pub(super) struct LdapConnection {
+/// A connection to one server of a directory.
+pub struct LdapConnection {
     stream: Box<dyn LdapStream>,
     last_message_id: u32,
     request_timeout: Duration,
@@ -83,13 +86,9 @@ impl Drop for LdapConnection {
 
 impl LdapConnection {
     /// Connects to the first reachable server in the configured `url`.
-    pub(super) async fn open(config: &LdapAuthConfig) -> Result<Self> {
-        Self::open_any(config.urls().map_err(Error::other)?, config).await
-    }
-
-    /// Connects to the first reachable server in `urls`.
-    pub(super) async fn open_any(urls: Vec<Url>, config: &LdapAuthConfig) -> Result<Self> {
-        let timeout_seconds = config
+    pub async fn open(settings: &LdapConnectionSettings) -> Result<Self> {
+        let urls = settings.urls().map_err(Error::other)?;
+        let timeout_seconds = settings
             .connection_timeout
             .or(u64::MAX)
             .min(MAX_CONNECT_SECONDS);
@@ -97,7 +96,7 @@ impl LdapConnection {
         for url in urls {
             match timeout(
                 Duration::from_secs(timeout_seconds),
-                Box::pin(Self::connect(&url, config)),
+                Box::pin(Self::connect(&url, settings)),
             )
             .await
             {
@@ -109,15 +108,19 @@ impl LdapConnection {
         Err(Error::other(errors.join("; ")))
     }
 
-    async fn connect(url: &Url, config: &LdapAuthConfig) -> Result<Self> {
+    async fn connect(url: &Url, settings: &LdapConnectionSettings) -> Result<Self> {
         let is_tls = url.scheme() == "ldaps";
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
         let port = url.port().unwrap_or(if is_tls { 636 } else { 389 });
         let stream = TcpStream::connect((host, port)).await?;
         stream.set_nodelay(true)?;
 
-        let request_timeout =
-            Duration::from_secs(config.request_timeout.or(u64::MAX).min(MAX_REQUEST_SECONDS));
+        let request_timeout = Duration::from_secs(
+            settings
+                .request_timeout
+                .or(u64::MAX)
+                .min(MAX_REQUEST_SECONDS),
+        );
         let mut connection = Self {
             stream: Box::new(stream),
             last_message_id: 0,
@@ -127,7 +130,7 @@ impl LdapConnection {
             is_ready: false,
         };
 
-        if !is_tls && config.starttls {
+        if !is_tls && settings.starttls {
             check_result_code(
                 "StartTLS",
                 connection
@@ -136,10 +139,10 @@ impl LdapConnection {
                     .result_code,
             )?;
         }
-        if is_tls || config.starttls {
+        if is_tls || settings.starttls {
             let server_name = ServerName::try_from(host.to_owned()).map_err(Error::other)?;
             let connector =
-                TlsConnector::from(Arc::new(config.tls_config().map_err(Error::other)?));
+                TlsConnector::from(Arc::new(settings.tls_config().map_err(Error::other)?));
             let plaintext_stream = connection.take_stream();
             connection.stream = Box::new(connector.connect(server_name, plaintext_stream).await?);
         }
@@ -154,7 +157,7 @@ impl LdapConnection {
 
     /// Binds, and returns whether the directory accepted the password. The bind is anonymous if
     /// both arguments are empty, and is rejected without a request if only one is.
-    pub(super) async fn bind(&mut self, dn: &str, password: &str) -> Result<bool> {
+    pub async fn bind(&mut self, dn: &str, password: &str) -> Result<bool> {
         if dn.is_empty() != password.is_empty() {
             return Ok(false);
         }
@@ -172,23 +175,63 @@ impl LdapConnection {
         }
     }
 
-    /// Replaces the values of an attribute, and returns the result code. After an error, the change
-    /// may or may not have been applied.
-    pub(super) async fn modify(&mut self, dn: &str, attribute: &str, value: &[u8]) -> Result<i64> {
-        Ok(self
-            .send_with_timeout(&LdapRequest::Modify {
-                dn,
-                attribute,
-                value,
-            })
-            .await?
-            .result_code)
+    /// Adds, modifies or deletes an entry.
+    pub async fn apply(&mut self, change: &LdapChange) -> std::result::Result<(), LdapChangeError> {
+        match self.send_with_timeout(&LdapRequest::Change(change)).await {
+            Ok(result) => LdapResultCode(result.result_code).into_outcome(),
+            Err(error) => Err(LdapChangeError::Unknown(unavailable(error))),
+        }
+    }
+
+    /// Whether the entry `dn` exists.
+    pub async fn exists(&mut self, dn: &str) -> std::result::Result<bool, Failure> {
+        let request = LdapRequest::Search(LdapSearch::for_entry(dn, &["objectClass"]), None);
+        let result = self
+            .send_with_timeout(&request)
+            .await
+            .map_err(unavailable)?;
+        match result.result_code {
+            0 => Ok(true),
+            NO_SUCH_OBJECT => Ok(false),
+            code => Err(LdapResultCode(code).into_failure()),
+        }
+    }
+
+    /// Returns the only entry that `search` finds. Errors refer to it as `name`.
+    pub async fn find_one(
+        &mut self,
+        search: LdapSearch<'_>,
+        name: &str,
+    ) -> std::result::Result<LdapEntry, Failure> {
+        let result = self
+            .send_with_timeout(&LdapRequest::Search(search, None))
+            .await
+            .map_err(unavailable)?;
+        let mut entries = result.entries.into_iter();
+        let problem = match (result.result_code, entries.next(), entries.next()) {
+            (0, Some(entry), None) => return Ok(entry),
+            (_, _, Some(_)) => "several entries match".to_owned(),
+            (0, ..) => {
+                "no entry that binddn may read matches; check userdn and userattr".to_owned()
+            }
+            (code @ (REFERRAL | NO_SUCH_OBJECT | INVALID_DN), ..) => {
+                format!(
+                    "the search at {:?} failed with {}",
+                    search.base,
+                    LdapResultCode(code)
+                )
+            }
+            (code, ..) => return Err(LdapResultCode(code).into_failure()),
+        };
+        Err(Failure::BadRequest(format!(
+            "cannot find {name:?} in the directory: {problem}"
+        )))
     }
 
     /// Returns all matching entries of this server or fails: an omitted group could have a policy
     /// that denies access. References to other servers are ignored. Returns `None` if the base does
     /// not exist. A `page_size` of 0 disables paging.
-    pub(super) async fn search(
+    pub async fn search(
         &mut self,
         search: LdapSearch<'_>,
         page_size: u32,
@@ -304,10 +347,9 @@ impl LdapConnection {
     }
 }
 
-/// Reports an outage of the directory. Logins are unauthenticated, so the cause is only logged.
-pub(super) fn directory_unavailable(error: Error) -> Failure {
-    tracing::warn!(%error, "the LDAP directory is unavailable");
-    Failure::Away("ldap operation failed: the directory is unavailable".to_owned())
+/// Reports an outage of the directory, with its cause, to an authenticated client.
+pub fn unavailable(error: Error) -> Failure {
+    Failure::Away(format!("the LDAP directory is unavailable: {error}"))
 }
 
 fn check_result_code(operation: &str, code: i64) -> Result<()> {

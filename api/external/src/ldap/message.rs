@@ -1,5 +1,5 @@
 //! Encodes and decodes the RFC 4511 messages that are needed: bind, unbind, search (paged as in RFC
-//! 2696), modify, StartTLS, and their responses.
+//! 2696), add, modify, delete, StartTLS, and their responses.
 //!
 //! The crate `ldap3` is not used because it panics on malformed responses and does not limit their
 //! size.
@@ -9,46 +9,65 @@
 use strongroom_kit::ZeroizingVec;
 use yasna::{ASN1Result, BERReader, BERReaderSeq, DERWriterSeq, Tag};
 
+use super::change::{LdapAttribute, LdapChange};
+
 const SEARCH_RESULT_ENTRY: u64 = 4;
 const SEARCH_RESULT_REFERENCE: u64 = 19;
 const UNBIND_REQUEST: u64 = 2;
-pub(super) const PAGED_RESULTS_OID: &[u8] = b"1.2.840.113556.1.4.319";
+/// The control for paged searches.
+pub const PAGED_RESULTS_OID: &[u8] = b"1.2.840.113556.1.4.319";
 
-pub(super) enum LdapRequest<'a> {
+/// A request that has a response.
+pub enum LdapRequest<'a> {
+    /// A simple bind.
     Bind {
+        /// The name to bind as.
         dn: &'a str,
+        /// Its password.
         password: &'a str,
     },
-    /// Replaces all values of an attribute with one.
-    Modify {
-        dn: &'a str,
-        attribute: &'a str,
-        value: &'a [u8],
-    },
+    /// Adds, modifies or deletes an entry.
+    Change(&'a LdapChange),
+    /// A search, or one page of it.
     Search(LdapSearch<'a>, Option<PagedResultsControl<'a>>),
+    /// Upgrades the connection to TLS.
     StartTls,
 }
 
 /// Requests one page of a search.
-pub(super) struct PagedResultsControl<'a> {
+pub struct PagedResultsControl<'a> {
     pub(super) size: u32,
     /// From the previous page; empty for the first.
     pub(super) cookie: &'a [u8],
 }
 
+/// The parameters of a search.
 #[derive(Clone, Copy)]
-pub(super) struct LdapSearch<'a> {
-    pub(super) base: &'a str,
+pub struct LdapSearch<'a> {
+    /// The DN at which the search starts.
+    pub base: &'a str,
     /// Searches the whole subtree instead of only `base`.
-    pub(super) is_subtree: bool,
-    pub(super) deref_aliases: i64,
-    pub(super) filter: &'a [u8],
-    pub(super) attributes: &'a [&'a str],
+    pub is_subtree: bool,
+    /// `derefAliases` of RFC 4511.
+    pub deref_aliases: i64,
+    /// The [encoded](super::filter) filter.
+    pub filter: &'a [u8],
+    /// The attributes to return.
+    pub attributes: &'a [&'a str],
 }
 
 impl<'a> LdapSearch<'a> {
+    /// Searches the subtree at `base`, without following aliases.
+    pub fn below(base: &'a str, filter: &'a [u8], attributes: &'a [&'a str]) -> Self {
+        Self {
+            is_subtree: true,
+            filter,
+            ..Self::for_entry(base, attributes)
+        }
+    }
+
     /// Reads attributes of the entry `dn`.
-    pub(super) fn for_entry(dn: &'a str, attributes: &'a [&'a str]) -> Self {
+    pub fn for_entry(dn: &'a str, attributes: &'a [&'a str]) -> Self {
         Self {
             base: dn,
             is_subtree: false,
@@ -65,19 +84,26 @@ impl LdapRequest<'_> {
     pub(super) fn tags(&self) -> (Tag, Tag) {
         let (request, response) = match self {
             Self::Bind { .. } => (0, 1),
-            Self::Modify { .. } => (6, 7),
+            Self::Change(LdapChange::Modify { .. }) => (6, 7),
+            Self::Change(LdapChange::Add { .. }) => (8, 9),
+            Self::Change(LdapChange::Delete { .. }) => (10, 11),
             Self::Search(..) => (3, 5),
             Self::StartTls => (23, 24),
         };
         (Tag::application(request), Tag::application(response))
     }
 
-    pub(super) fn encode(&self, message_id: u32) -> ZeroizingVec {
+    /// Encodes the whole message.
+    pub fn encode(&self, message_id: u32) -> ZeroizingVec {
         ZeroizingVec::new(yasna::construct_der(|out| {
             out.write_sequence(|out| {
                 out.next().write_u32(message_id);
                 out.next().write_tagged_implicit(self.tags().0, |out| {
-                    out.write_sequence(|out| self.write_fields(out))
+                    if let Self::Change(LdapChange::Delete { dn }) = self {
+                        out.write_bytes(dn.as_bytes());
+                    } else {
+                        out.write_sequence(|out| self.write_fields(out));
+                    }
                 });
                 if let Self::Search(_, Some(page)) = self {
                     out.next().write_tagged_implicit(Tag::context(0), |out| {
@@ -103,22 +129,9 @@ impl LdapRequest<'_> {
                 write_context_tag_0(out, password);
             }
             Self::StartTls => write_context_tag_0(out, "1.3.6.1.4.1.1466.20037"),
-            Self::Modify {
-                dn,
-                attribute,
-                value,
-            } => {
-                out.next().write_bytes(dn.as_bytes());
-                out.next().write_sequence(|changes| {
-                    changes.next().write_sequence(|change| {
-                        // replace(2)
-                        change.next().write_enum(2);
-                        change.next().write_sequence(|out| {
-                            out.next().write_bytes(attribute.as_bytes());
-                            out.next().write_set_of(|out| out.next().write_bytes(value));
-                        });
-                    });
-                });
+            Self::Change(change) => {
+                out.next().write_bytes(change.dn().as_bytes());
+                out.next().write_sequence(|out| write_change(out, change));
             }
             Self::Search(search, _) => {
                 out.next().write_bytes(search.base.as_bytes());
@@ -138,6 +151,40 @@ impl LdapRequest<'_> {
             }
         }
     }
+}
+
+fn write_change(out: &mut DERWriterSeq<'_>, change: &LdapChange) {
+    match change {
+        LdapChange::Add { attributes, .. } => {
+            for attribute in attributes {
+                write_attribute(out, attribute);
+            }
+        }
+        LdapChange::Modify { changes, .. } => {
+            for (operation, attribute) in changes {
+                out.next().write_sequence(|out| {
+                    out.next().write_enum(*operation as i64);
+                    write_attribute(out, attribute);
+                });
+            }
+        }
+        LdapChange::Delete { .. } => {}
+    }
+}
+
+fn write_attribute(out: &mut DERWriterSeq<'_>, attribute: &LdapAttribute) {
+    out.next().write_sequence(|out| {
+        out.next().write_bytes(attribute.name.as_bytes());
+        // Not `write_set_of`, which would sort the values.
+        out.next()
+            .write_tagged_implicit(yasna::tags::TAG_SET, |out| {
+                out.write_sequence(|out| {
+                    for value in &attribute.values {
+                        out.next().write_bytes(value);
+                    }
+                });
+            });
+    });
 }
 
 impl PagedResultsControl<'_> {
@@ -165,7 +212,9 @@ pub(super) fn encode_unbind(message_id: u32) -> Vec<u8> {
     })
 }
 
-pub(super) enum LdapResponse {
+/// One message from the directory.
+pub enum LdapResponse {
+    /// A result of a search.
     Entry(LdapEntry),
     /// A reference to another server.
     Reference,
@@ -174,13 +223,16 @@ pub(super) enum LdapResponse {
     Done(Tag, i64, Vec<u8>),
 }
 
-pub(super) struct LdapEntry {
-    pub(super) dn: String,
+/// An entry that a search has found.
+pub struct LdapEntry {
+    /// The DN as the directory spells it.
+    pub dn: String,
     attributes: Vec<(String, Vec<Vec<u8>>)>,
 }
 
 impl LdapEntry {
-    pub(super) fn raw_values(&self, attribute: &str) -> Vec<&[u8]> {
+    /// The values of an attribute.
+    pub fn raw_values(&self, attribute: &str) -> Vec<&[u8]> {
         let matching = self
             .attributes
             .iter()
@@ -192,7 +244,7 @@ impl LdapEntry {
     }
 
     /// The values of an attribute that are valid UTF-8.
-    pub(super) fn values(&self, attribute: &str) -> Vec<&str> {
+    pub fn values(&self, attribute: &str) -> Vec<&str> {
         let values = self.raw_values(attribute).into_iter();
         values
             .filter_map(|value| str::from_utf8(value).ok())
@@ -202,7 +254,7 @@ impl LdapEntry {
     /// Handles the ranges in which Active Directory returns many values, such as
     /// `memberOf;range=0-1499`. Renames them to the attribute's plain name, and returns the
     /// attribute descriptions that request the rest. Returns `None` if a range is malformed.
-    pub(super) fn strip_ranges_and_list_remaining(&mut self) -> Option<Vec<String>> {
+    pub fn strip_ranges_and_list_remaining(&mut self) -> Option<Vec<String>> {
         let mut remaining = Vec::new();
         for (name, _) in &mut self.attributes {
             let lower = name.to_ascii_lowercase();
@@ -226,7 +278,7 @@ impl LdapEntry {
 }
 
 /// Decodes a complete message into its ID and response.
-pub(super) fn decode(message: &[u8]) -> ASN1Result<(u32, LdapResponse)> {
+pub fn decode(message: &[u8]) -> ASN1Result<(u32, LdapResponse)> {
     check_lengths(message)?;
     yasna::parse_ber(message, |input| {
         input.read_sequence(|input| {

@@ -1,0 +1,240 @@
+//! `rotate-root`: replaces the password of `binddn` with one that only this server knows.
+//!
+//! Invariant: a new password is stored before it is sent to the directory. If the directory's
+//! response is lost, the mount uses whichever of the old and new passwords it accepts, and the next
+//! attempt completes the rotation.
+
+use std::marker::PhantomData;
+
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{Cx, Failure, Secret, StoredRecord};
+
+use super::{
+    connection::{LdapConnection, unavailable},
+    filter,
+    message::LdapSearch,
+    password::{PasswordRules, PasswordSchema},
+    settings::LdapConnectionSettings,
+};
+use crate::rotation::{ChangeError, CredentialChange, CredentialKind, RotatedCredential, Rotator};
+
+/// A mount's own account in the directory.
+pub struct BindAccount {
+    /// Where its password is changed.
+    pub connection: LdapConnectionSettings,
+    /// Its DN or `userPrincipalName`.
+    pub name: String,
+    /// Its current password.
+    pub password: Secret,
+    /// The base of the search for a `userPrincipalName`.
+    pub userdn: String,
+    /// Where the directory keeps passwords.
+    pub schema: PasswordSchema,
+    /// How the next password is generated.
+    pub rules: PasswordRules,
+}
+
+/// A mount's configuration record, which holds the password of its [`BindAccount`].
+pub trait BindAccountConfig: StoredRecord {
+    /// The account, unless `binddn` or `bindpass` is not set.
+    fn bind_account(&self) -> Option<BindAccount>;
+
+    /// Stores the configuration with the password that the directory now has.
+    fn store_with_password(self, cx: Cx<'_>, password: Secret) -> Result<(), Failure>;
+}
+
+/// The new password of a rotation that has not been completed.
+#[derive(Serialize, Deserialize)]
+struct PendingBindPassword {
+    binddn: String,
+    password: Secret,
+    /// The schema when the password was sent, which selects the attribute that it was written to.
+    schema: String,
+}
+
+impl StoredRecord for PendingBindPassword {
+    const FOLDER: &str = "pending-bindpass";
+    // Seal-wrapped, if the mount has seal wrap.
+    const WRAPPED: bool = true;
+}
+
+async fn load_pending(cx: Cx<'_>, name: &str) -> Result<Option<PendingBindPassword>, Failure> {
+    let pending = cx.store.get::<PendingBindPassword>("").await?;
+    Ok(pending.filter(|pending| pending.binddn == name))
+}
+
+/// The password that an incomplete rotation may have given the account `name`.
+pub async fn pending(cx: Cx<'_>, name: &str) -> Result<Option<Secret>, Failure> {
+    Ok(load_pending(cx, name).await?.map(|record| record.password))
+}
+
+/// Records that the directory may have `password` for `account`.
+pub fn store_pending(cx: Cx<'_>, account: &BindAccount, password: Secret) -> Result<(), Failure> {
+    let record = PendingBindPassword {
+        binddn: account.name.clone(),
+        password,
+        schema: account.schema.stored_name().to_owned(),
+    };
+    cx.store.put("", &record)
+}
+
+/// Deletes the pending password, if there is one.
+pub fn remove_pending(cx: Cx<'_>) {
+    cx.store.remove::<PendingBindPassword>("");
+}
+
+/// The bind password of a mount whose configuration is a `C`.
+pub fn credential<C: BindAccountConfig>() -> RotatedCredential<'static> {
+    RotatedCredential::new(const { &BindPasswordRotator::<C>::NEW }, "")
+}
+
+/// The handler of `rotate-root`.
+pub async fn rotate_root<C: BindAccountConfig>(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
+    credential::<C>().rotate(cx).await
+}
+
+/// Rotates the bind password of mounts whose configuration is a `C`.
+pub struct BindPasswordRotator<C>(PhantomData<fn() -> C>);
+
+impl<C> BindPasswordRotator<C> {
+    /// The only value of this type.
+    pub const NEW: Self = Self(PhantomData);
+}
+
+#[async_trait]
+impl<C: BindAccountConfig> Rotator for BindPasswordRotator<C> {
+    fn kind(&self) -> CredentialKind {
+        CredentialKind::Root
+    }
+
+    async fn prepare(&self, cx: Cx<'_>, _: &str) -> Result<Box<dyn CredentialChange>, Failure> {
+        let config = cx.store.get::<C>("").await?;
+        let account = config
+            .and_then(|config| config.bind_account())
+            .ok_or_else(|| {
+                Failure::bad_request(
+                    "there is no password to rotate, because binddn and bindpass are not set",
+                )
+            })?;
+        let mut connection = LdapConnection::open(&account.connection)
+            .await
+            .map_err(unavailable)?;
+
+        let pending = load_pending(cx, &account.name).await?;
+        let may_discard = pending.is_none();
+        // Try the pending password first, because Active Directory also accepts the previous one
+        // for a while.
+        let is_applied = match &pending {
+            Some(pending) => account.bind(&mut connection, &pending.password).await?,
+            None => false,
+        };
+        if !is_applied && !account.bind(&mut connection, &account.password).await? {
+            return Err(Failure::Refused(
+                "failed to rotate bindpass: the directory rejected binddn and bindpass".to_owned(),
+            ));
+        }
+        let password = match pending {
+            // Reuse the pending password, because another server of the directory may already have
+            // it. If the schema has changed, generate a new one: under the wrong schema it was
+            // written to an ordinary attribute, which others may read.
+            Some(pending) if is_applied || pending.schema == account.schema.stored_name() => {
+                pending.password
+            }
+            Some(_) | None => account.rules.generate(cx).await?,
+        };
+        let dn = account.find_dn(&mut connection).await?;
+        store_pending(cx, &account, password.clone())?;
+        Ok(Box::new(BindPasswordChange::<C> {
+            connection,
+            account,
+            dn,
+            password,
+            is_applied,
+            may_discard,
+            config: PhantomData,
+        }))
+    }
+}
+
+impl BindAccount {
+    /// Binds as the account, and returns whether the directory accepts `password`.
+    pub async fn bind(
+        &self,
+        connection: &mut LdapConnection,
+        password: &Secret,
+    ) -> Result<bool, Failure> {
+        connection
+            .bind(&self.name, password.reveal())
+            .await
+            .map_err(unavailable)
+    }
+
+    async fn find_dn(&self, connection: &mut LdapConnection) -> Result<String, Failure> {
+        if self.name.contains('=') {
+            return Ok(self.name.clone());
+        }
+        let filter = filter::equality("userPrincipalName", &self.name);
+        let search = LdapSearch::below(&self.userdn, &filter, &["cn"]);
+        Ok(connection.find_one(search, &self.name).await?.dn)
+    }
+}
+
+struct BindPasswordChange<C> {
+    connection: LdapConnection,
+    account: BindAccount,
+    dn: String,
+    password: Secret,
+    /// Whether an earlier attempt has set the password.
+    is_applied: bool,
+    /// Whether no server of the directory can have the password.
+    may_discard: bool,
+    config: PhantomData<fn() -> C>,
+}
+
+#[async_trait]
+impl<C: BindAccountConfig> CredentialChange for BindPasswordChange<C> {
+    async fn apply(&mut self, _: Cx<'_>) -> Result<(), ChangeError> {
+        if self.is_applied {
+            return Ok(());
+        }
+        let change = self.account.schema.change(&self.dn, &self.password);
+        self.connection.apply(&change).await?;
+        self.may_discard = false;
+        // Active Directory accepts a write to `userPassword`, and by default does not change the
+        // password with it.
+        if self
+            .account
+            .bind(&mut self.connection, &self.password)
+            .await?
+        {
+            return Ok(());
+        }
+        Err(ChangeError::Rejected(Failure::Refused(
+            "failed to rotate bindpass: the directory accepted the change but rejects the new \
+             password; both passwords are stored. For Active Directory, set schema=ad and repeat \
+             the request"
+                .to_owned(),
+        )))
+    }
+
+    async fn record(&mut self, cx: Cx<'_>, _: &str) -> Result<(), Failure> {
+        // If `binddn` has changed meanwhile, the pending record is the only copy of the password.
+        if let Some(config) = cx.store.get::<C>("").await?
+            && config
+                .bind_account()
+                .is_some_and(|account| account.name == self.account.name)
+        {
+            config.store_with_password(cx, self.password.clone())?;
+            remove_pending(cx);
+        }
+        Ok(())
+    }
+
+    async fn discard(&mut self, cx: Cx<'_>, _: &str) -> Result<(), Failure> {
+        if self.may_discard {
+            remove_pending(cx);
+        }
+        Ok(())
+    }
+}
