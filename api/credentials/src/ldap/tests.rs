@@ -1,0 +1,199 @@
+//! The configuration, `rotate-root`, and which accounts the engine agrees to manage.
+
+use serde_json::{Value, json};
+use strongroom_kit::{
+    Failure,
+    Operation::{Delete, Read, Write},
+    testing::TestMount,
+};
+
+use super::testing::{BIND_DN, BIND_PASSWORD, DirectoryFault, FakeDirectory, mount};
+use crate::testing::{Crash, crash, data, run_periodic};
+
+async fn manage(
+    mount: &TestMount<'_>,
+    role: &str,
+    username: &str,
+    dn: &str,
+) -> Result<Value, Failure> {
+    let body = json!({"username": username, "dn": dn, "rotation_period": "24h"});
+    data(mount, Write, &format!("static-role/{role}"), body).await
+}
+
+/// Whether the engine can still bind.
+async fn works(mount: &TestMount<'_>, directory: &FakeDirectory) -> bool {
+    let name = format!("user{}", directory.dns().len());
+    directory.add_user(&name, "old");
+    manage(mount, &name, &name, "").await.is_ok()
+}
+
+/// Checks that the engine works at once, and that the leader then completes the rotation.
+async fn assert_recovers(mut mount: TestMount<'_>, directory: &FakeDirectory) {
+    assert!(works(&mount, directory).await);
+    mount.now_ms += 60_000;
+    run_periodic(&mount).await.unwrap();
+    assert!(
+        !mount
+            .data
+            .paths()
+            .iter()
+            .any(|(path, _)| path == "pending-bindpass")
+    );
+    mount.now_ms += 3_600_000;
+    assert!(works(&mount, directory).await);
+}
+
+#[tokio::test]
+async fn the_bind_password_survives_a_crash_at_each_commit() {
+    for is_applied in [false, true] {
+        for commit in 0.. {
+            let (mount, directory) = mount().await;
+            directory.enforce_history();
+            let moment = Crash { commit, is_applied };
+            let has_crashed = crash(&mount, moment, Write, "rotate-root", json!({})).await;
+            assert_recovers(mount, &directory).await;
+            assert_eq!(
+                directory.accepts(BIND_DN, BIND_PASSWORD),
+                commit == 0 && !is_applied,
+                "{moment:?}"
+            );
+            if !has_crashed {
+                break;
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_bind_password_survives_each_failure_of_the_directory() {
+    for (fault, is_completed) in [
+        (DirectoryFault::Code(50), false),
+        (DirectoryFault::Code(80), true),
+        (DirectoryFault::DropRequest, true),
+        (DirectoryFault::DropResponse, true),
+    ] {
+        let (mount, directory) = mount().await;
+        directory.enforce_history();
+        directory.fail_change(0, fault);
+        data(&mount, Write, "rotate-root", "{}").await.unwrap_err();
+        assert_recovers(mount, &directory).await;
+        assert_ne!(
+            directory.accepts(BIND_DN, BIND_PASSWORD),
+            is_completed,
+            "{fault:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_interrupted_rotation_does_not_continue_with_another_account() {
+    let (mut mount, directory) = mount().await;
+    directory.fail_change(0, DirectoryFault::DropRequest);
+    data(&mount, Write, "rotate-root", "{}").await.unwrap_err();
+    let dn = directory.add_user("admin", "shared");
+    data(
+        &mount,
+        Write,
+        "config",
+        json!({"binddn": dn, "bindpass": "shared"}),
+    )
+    .await
+    .unwrap();
+    mount.now_ms += 60_000;
+    run_periodic(&mount).await.unwrap();
+    assert!(directory.accepts(&dn, "shared"));
+}
+
+#[tokio::test]
+async fn a_lagging_replica_gets_the_previous_password_for_ten_minutes() {
+    let (mut mount, directory) = mount().await;
+    data(&mount, Write, "rotate-root", "{}").await.unwrap();
+    directory.add_entry(BIND_DN, "manager", BIND_PASSWORD);
+    assert!(works(&mount, &directory).await);
+    mount.now_ms += 600_000;
+    assert!(!works(&mount, &directory).await);
+}
+
+#[tokio::test]
+async fn an_update_keeps_the_rotated_password_and_no_read_returns_it() {
+    let (mount, directory) = mount().await;
+    data(&mount, Write, "config", json!({"length": 20}))
+        .await
+        .unwrap();
+    data(&mount, Write, "rotate-root", "{}").await.unwrap();
+    let password = directory.values(BIND_DN, "userPassword").remove(0);
+    assert_eq!(password.len(), 20);
+    let mut config = data(&mount, Read, "config", "{}").await.unwrap();
+    assert!(config["last_bind_password_rotation"].is_string());
+    assert!(!config.to_string().contains(&password));
+    config["bindpass"] = "".into();
+    data(&mount, Write, "config", config).await.unwrap();
+    assert!(works(&mount, &directory).await);
+}
+
+#[tokio::test]
+async fn invalid_settings_are_named_and_deletion_leaves_nothing() {
+    let (mount, _) = mount().await;
+    for (field, value) in [
+        ("binddn", ""),
+        ("url", "https://localhost"),
+        ("schema", "other"),
+        ("credential_type", "key"),
+        ("userattr", "cn=*)(cn"),
+        ("length", "3"),
+        ("certificate", "text"),
+        ("tls_min_version", "tls13"),
+    ] {
+        let error = data(&mount, Write, "config", json!({field: value}))
+            .await
+            .unwrap_err();
+        assert!(error.to_string().contains(field), "{field}: {error}");
+    }
+    data(&mount, Write, "rotate-root", "{}").await.unwrap();
+    data(&mount, Delete, "config", "{}").await.unwrap();
+    assert_eq!(mount.data.paths(), []);
+}
+
+#[tokio::test]
+async fn only_an_unambiguous_account_without_another_owner_is_managed() {
+    let (mount, directory) = mount().await;
+    let ada = directory.add_user("ada", "old");
+    directory.add_user("twin", "old");
+    directory.add_entry("cn=twin,ou=x,ou=people,dc=example", "twin", "old");
+    manage(&mount, "first", "ada", "").await.unwrap();
+    for (username, dn, cause) in [
+        ("ADA", "", "already managed"),
+        ("alias", ada.as_str(), "already managed"),
+        ("manager", BIND_DN, "rotate-root"),
+        ("twin", "", "several entries"),
+        ("a*", "", "no entry"),
+        ("x)(cn=ada", "", "no entry"),
+    ] {
+        let error = manage(&mount, "second", username, dn).await.unwrap_err();
+        assert!(error.to_string().contains(cause), "{username}: {error}");
+    }
+    assert_eq!(directory.change_count(), 1);
+    data(&mount, Delete, "static-role/first", "{}")
+        .await
+        .unwrap();
+    manage(&mount, "second", "alias", &ada).await.unwrap();
+}
+
+#[tokio::test]
+async fn racf_gets_an_unexpired_password_or_phrase() {
+    for (kind, attribute) in [("password", "racfPassword"), ("phrase", "racfPassPhrase")] {
+        let (mount, directory) = mount().await;
+        data(
+            &mount,
+            Write,
+            "config",
+            json!({"schema": "racf", "credential_type": kind}),
+        )
+        .await
+        .unwrap();
+        let dn = directory.add_user("ada", "old");
+        manage(&mount, "ada", "ada", &dn).await.unwrap();
+        assert_eq!(directory.values(&dn, attribute).len(), 1);
+        assert_eq!(directory.values(&dn, "racfAttributes"), ["noexpired"]);
+    }
+}
