@@ -30,6 +30,8 @@ mod records;
 mod rotator;
 mod schedule;
 mod scheduler;
+#[cfg(test)]
+mod tests;
 
 pub use self::{
     credential::{RotatedCredential, RotationLock},
