@@ -10,7 +10,15 @@
     )
 )]
 
+pub mod ldap;
+#[cfg(test)]
+mod testing;
+
+use std::sync::LazyLock;
+
 use strongroom_kit::Endpoints;
+
+static TABLES: LazyLock<Vec<Endpoints>> = LazyLock::new(|| vec![ldap::endpoints()]);
 
 /// Returns the endpoints of a mount of type `engine_type`, or `None` for any other type.
 #[must_use]
@@ -24,5 +32,5 @@ pub fn table(engine_type: &str) -> Option<&'static Endpoints> {
 
 /// Returns the engines of [`table`], each with the name of its mount type.
 pub fn kinds() -> impl Iterator<Item = (&'static str, &'static Endpoints)> {
-    [].into_iter()
+    TABLES.iter().map(|table| (table.name, table))
 }

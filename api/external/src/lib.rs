@@ -10,3 +10,6 @@
         clippy::wildcard_enum_match_arm
     )
 )]
+
+pub mod ldap;
+pub mod rotation;
