@@ -134,3 +134,19 @@ async fn approvers_see_the_request_without_its_values_or_tokens() {
     let outsider = Person::log_in(&bank.lab, "", "outsider", NONE).await;
     assert_eq!(bank.lab.codes(inbox, &outsider.token).await, [404; 2]);
 }
+
+#[tokio::test]
+async fn a_request_leaves_the_inbox_with_its_requesters_token() {
+    let bank = Bank::open().await;
+    let held = bank.hold_read().await;
+    bank.lab
+        .set("auth/token/revoke", json!({ "token": bank.ada.token }))
+        .await;
+    assert_eq!(
+        bank.lab
+            .codes("LIST sys/control-group/requests", &bank.bob.token)
+            .await,
+        [404; 2]
+    );
+    assert_eq!(bank.authorize(&bank.bob.token, &held).await.code(), 400);
+}

@@ -206,3 +206,20 @@ async fn the_console_shows_no_controlled_secret() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_child_token_cannot_shed_the_policy_with_the_control_group() {
+    let bank = Bank::open().await;
+    bank.set_rules(&(controlled("kv/safe") + r#"path "auth/*" { capabilities = ["update"] }"#))
+        .await;
+    let parent = bank.lab.token(json!({ "policies": ["staff", "kv"] })).await;
+    for path in ["POST auth/token/create", "POST auth/token/create-orphan"] {
+        for (policy, code) in [("kv", 400), ("staff", 200)] {
+            let child = bank
+                .lab
+                .call(1, path, &parent, json!({ "policies": [policy] }))
+                .await;
+            assert_eq!(child.code(), code, "{path}: {child:?}");
+        }
+    }
+}
