@@ -45,7 +45,15 @@ pub fn convert(
             }
         }
     }
-    tokens::convert(&context, &namespaces)?;
+    let check_outs = tokens::convert(&context, &namespaces)?;
+    for namespace in &namespaces {
+        for mount in &namespace.mounts {
+            if matches!(mount.qualified_type().as_str(), "ldap" | "openldap") {
+                let job = MountJob::new(&context, namespace, mount);
+                engines::ldap::library::convert(&job, &check_outs)?;
+            }
+        }
+    }
     differences::report(&context, &namespaces)?;
     if source.is_directory {
         missing_files::report(&context, &namespaces)?;

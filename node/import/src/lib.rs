@@ -39,6 +39,7 @@ mod missing_files;
 #[cfg(test)]
 mod old_version_tests;
 mod report;
+mod shared_settings;
 pub mod snapshot;
 mod source;
 mod system;

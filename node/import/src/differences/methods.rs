@@ -7,17 +7,17 @@ use super::record_check::RecordCheck;
 pub(super) const CHECKS: &[RecordCheck] = &[
     RecordCheck {
         records: &[
-            ("approle", "role/"),
-            ("aws", "role/"),
-            ("azure", "role/"),
-            ("cert", "cert/"),
-            ("gcp", "role/"),
-            ("github", "config"),
-            ("jwt", "role/"),
-            ("kubernetes", "role/"),
-            ("ldap", "config"),
-            ("oidc", "role/"),
-            ("userpass", "user/"),
+            ("auth/approle", "role/"),
+            ("auth/aws", "role/"),
+            ("auth/azure", "role/"),
+            ("auth/cert", "cert/"),
+            ("auth/gcp", "role/"),
+            ("auth/github", "config"),
+            ("auth/jwt", "role/"),
+            ("auth/kubernetes", "role/"),
+            ("auth/ldap", "config"),
+            ("auth/oidc", "role/"),
+            ("auth/userpass", "user/"),
         ],
         applies: |role| {
             role.issues_batch_tokens()
@@ -27,18 +27,18 @@ pub(super) const CHECKS: &[RecordCheck] = &[
                  token_period",
     },
     RecordCheck {
-        records: &[("jwt", "role/"), ("oidc", "role/")],
+        records: &[("auth/jwt", "role/"), ("auth/oidc", "role/")],
         applies: |role| may_match_number(role.field("bound_claims")),
         reason: "bound_claims compares numbers exactly, and also finds them in a list; the \
                  source cut off the fraction of a claim, and matched no number in a list",
     },
     RecordCheck {
-        records: &[("jwt", "role/"), ("oidc", "role/")],
+        records: &[("auth/jwt", "role/"), ("auth/oidc", "role/")],
         applies: |role| role.has("verbose_oidc_logging"),
         reason: "verbose_oidc_logging has no effect: claims are never logged",
     },
     RecordCheck {
-        records: &[("jwt", "config"), ("oidc", "config")],
+        records: &[("auth/jwt", "config"), ("auth/oidc", "config")],
         applies: |config| {
             config.has("unsupported_critical_cert_extensions") && !config.has("oidc_client_id")
         },
@@ -46,13 +46,13 @@ pub(super) const CHECKS: &[RecordCheck] = &[
                  without oidc_client_id",
     },
     RecordCheck {
-        records: &[("jwt", "config"), ("oidc", "config")],
+        records: &[("auth/jwt", "config"), ("auth/oidc", "config")],
         applies: |config| config.text("oidc_response_mode") == "form_post",
         reason: "with form_post, the callback leads to Strongroom's console instead of the \
                  source's UI, and accepts an ID token only in the implicit flow",
     },
     RecordCheck {
-        records: &[("cert", "cert/")],
+        records: &[("auth/cert", "cert/")],
         applies: |role| {
             role.text("Certificate")
                 .matches("BEGIN CERTIFICATE")
@@ -63,25 +63,25 @@ pub(super) const CHECKS: &[RecordCheck] = &[
                  source admitted only that client, so remove those that must not log in",
     },
     RecordCheck {
-        records: &[("cert", "cert/")],
+        records: &[("auth/cert", "cert/")],
         applies: |role| role.has("OcspEnabled"),
         reason: "an OCSP response that is signed with ECDSA and SHA-1 fails the login, even with \
                  ocsp_fail_open",
     },
     RecordCheck {
-        records: &[("cert", "crls/")],
+        records: &[("auth/cert", "crls/")],
         applies: |crl| crl.has("cdp.url"),
         reason: "once it is fetched again, the CRL revokes only its own issuer's certificates; \
                  the source compared only serial numbers",
     },
     RecordCheck {
-        records: &[("cert", "config")],
+        records: &[("auth/cert", "config")],
         applies: |config| config.has("enable_metadata_on_failures"),
         reason: "enable_metadata_on_failures adds the metadata to the error message, which the \
                  audit log has only as a hash",
     },
     RecordCheck {
-        records: &[("ldap", "config")],
+        records: &[("auth/ldap", "config")],
         applies: |config| {
             !(config.has("discoverdn") || config.has("binddn") && config.has("bindpass"))
         },
@@ -89,32 +89,32 @@ pub(super) const CHECKS: &[RecordCheck] = &[
                  if they can read their own entry and it matches userfilter",
     },
     RecordCheck {
-        records: &[("ldap", "config")],
+        records: &[("auth/ldap", "config")],
         applies: |config| !config.has("CaseSensitiveNames"),
         reason: "a login puts the name in lower case into the token's and the alias's metadata, \
                  without rawUsername or effectiveUsername; check templates that use them",
     },
     RecordCheck {
-        records: &[("ldap", "config")],
+        records: &[("auth/ldap", "config")],
         applies: |config| config.has("username_as_alias"),
         reason: "with username_as_alias, an alias has the typed name or the one in the user's DN, \
                  depending on the source's version; check that a login gets the same entity_id as \
                  on the source, because a new entity lacks the old one's MFA and policies",
     },
     RecordCheck {
-        records: &[("aws", "role/")],
+        records: &[("auth/aws", "role/")],
         applies: |role| role.text("auth_type") == "ec2" || role.has("inferred_entity_type"),
         reason: "a renewal checks the role's constraints on the instance again, and not only \
                  that it is running",
     },
     RecordCheck {
-        records: &[("aws", "role/")],
+        records: &[("auth/aws", "role/")],
         applies: |role| role.has("role_tag"),
         reason: "a role tag with an empty list of policies gives only default, where the source \
                  gave all of the role's",
     },
     RecordCheck {
-        records: &[("aws", "role/")],
+        records: &[("auth/aws", "role/")],
         applies: |role| role.has("allow_instance_migration"),
         reason: "after an instance migration, the new nonce is stored, where the source kept the \
                  first",

@@ -1,14 +1,15 @@
 //! The differences that apply to every mount of a type, because they depend on requests and not on
 //! stored settings.
 
-use strongroom_api::mounts::Mount;
-
-use crate::{FindingEffect, job::MountJob};
+use crate::{
+    FindingEffect,
+    job::{MountJob, SourceMount},
+};
 
 pub(super) fn report(job: &MountJob<'_, '_>) {
     let mount = &job.mount.target;
     let add = |reason: &str| job.add_finding(FindingEffect::Changed, &mount.path, reason);
-    if let Some(reason) = difference_of_type(mount) {
+    if let Some(reason) = difference_of_type(job.mount) {
         add(reason);
     }
     // Vault 1.19.0 signs such a CSR, and 1.21.2 refuses it.
@@ -20,16 +21,18 @@ pub(super) fn report(job: &MountJob<'_, '_>) {
     }
 }
 
-fn difference_of_type(mount: &Mount) -> Option<&'static str> {
-    let lockout = mount.config.user_lockout_config.as_ref();
+fn difference_of_type(mount: &SourceMount) -> Option<&'static str> {
+    let lockout = mount.target.config.user_lockout_config.as_ref();
     let is_lockout_disabled = lockout.is_some_and(|lockout| lockout.lockout_disable);
-    Some(match mount.kind.as_str() {
-        "approle" if !is_lockout_disabled => {
+    Some(match mount.qualified_type().as_str() {
+        "auth/approle" if !is_lockout_disabled => {
             "wrong secret IDs lock a role only with a user_lockout stanza or tuned limits; \
              otherwise replace custom secret IDs that can be guessed"
         }
-        "aws" => "logins with a presigned GET request, and config/rotate-root, are not supported",
-        "cert" => {
+        "auth/aws" => {
+            "logins with a presigned GET request, and config/rotate-root, are not supported"
+        }
+        "auth/cert" => {
             "a renewal also needs the same common name; a client certificate of version 1 or \
              with CA:TRUE is refused under name constraints; a load balancer's own certificate \
              never logs in"
@@ -39,17 +42,23 @@ fn difference_of_type(mount: &Mount) -> Option<&'static str> {
              revocation_statements, a MySQL user is dropped on every host, and a PostgreSQL user \
              who owns objects loses the right to log in"
         }
-        "gcp" => "config/rotate-root is not supported",
-        "github" => "its tokens cannot be renewed, because personal access tokens are not stored",
-        "jwt" | "oidc" => {
+        "auth/gcp" => "config/rotate-root is not supported",
+        "auth/github" => {
+            "its tokens cannot be renewed, because personal access tokens are not stored"
+        }
+        "auth/jwt" | "auth/oidc" => {
             "a JWT is refused if it has a crit header, if its RSA key has fewer than 2048 bits, \
              or if the key's use, alg or curve does not fit; test a login from each issuer"
         }
-        "kubernetes" => "the result of a TokenReview is reused for two seconds",
-        "ldap" => {
+        "auth/kubernetes" => "the result of a TokenReview is reused for two seconds",
+        "auth/ldap" => {
             "userfilter must find the whole typed name by equality; users/ and groupfilter use \
              the entry's userattr instead of the typed name; a renewal does not detect a changed \
              password; connection_timeout is capped at 10s, and request_timeout at 30s"
+        }
+        "ldap" | "openldap" => {
+            "a check-out also changes the password, so it needs the directory; names are escaped \
+             in the DNs of LDIF templates"
         }
         "pki" => {
             "internationalized names must be sent in Punycode; a wildcard that covers a CA's \

@@ -15,7 +15,7 @@ use crate::{
 
 /// A difference that depends on the settings of an object.
 pub(super) struct RecordCheck {
-    /// Pairs of a mount type and the prefix of the records to check.
+    /// Pairs of a mount type, such as `pki` or `auth/ldap`, and the prefix of the records to check.
     pub(super) records: &'static [(&'static str, &'static str)],
     pub(super) applies: fn(&CheckedRecord<'_>) -> bool,
     pub(super) reason: &'static str,
@@ -66,9 +66,10 @@ impl CheckedRecord<'_> {
 }
 
 pub(super) fn run(job: &MountJob<'_, '_>, checks: &[RecordCheck]) -> Result<(), ImportError> {
+    let qualified_type = job.mount.qualified_type();
     for check in checks {
         for (mount_type, prefix) in check.records {
-            if job.mount.target.kind == *mount_type {
+            if qualified_type == *mount_type {
                 run_below(job, check, prefix)?;
             }
         }

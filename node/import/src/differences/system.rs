@@ -4,31 +4,31 @@ use super::record_check::RecordCheck;
 
 pub(super) const CHECKS: &[RecordCheck] = &[
     RecordCheck {
-        records: &[("token", "roles/")],
+        records: &[("auth/token", "roles/")],
         applies: |role| role.has("token_no_default_policy"),
         reason: "its tokens have the default policy only if the request or allowed_policies \
                  names it; the source could add it despite token_no_default_policy, so unset \
                  that if they need it",
     },
     RecordCheck {
-        records: &[("token", "roles/")],
+        records: &[("auth/token", "roles/")],
         applies: |role| role.issues_batch_tokens() && role.has("token_num_uses"),
         reason: "it issues no batch token until you remove token_num_uses, which the source \
                  ignored for them",
     },
     RecordCheck {
-        records: &[("token", "roles/")],
+        records: &[("auth/token", "roles/")],
         applies: |role| role.issues_batch_tokens() && role.token_setting("period") > 0,
         reason: "token_period caps the TTL of its batch tokens, where the source ignored it",
     },
     RecordCheck {
-        records: &[("token", "roles/")],
+        records: &[("auth/token", "roles/")],
         applies: |role| role.token_setting("explicit_max_ttl") > 0,
         reason: "token_explicit_max_ttl also caps batch tokens, and raising it does not extend \
                  the tokens that exist",
     },
     RecordCheck {
-        records: &[("token", "roles/")],
+        records: &[("auth/token", "roles/")],
         applies: |role| {
             role.text("path_suffix")
                 .contains(|c: char| !c.is_ascii_alphanumeric() && !"_-.".contains(c))
@@ -37,7 +37,7 @@ pub(super) const CHECKS: &[RecordCheck] = &[
                  digits, _, - and .",
     },
     RecordCheck {
-        records: &[("token", "roles/")],
+        records: &[("auth/token", "roles/")],
         applies: |role| {
             let allowed = role.field("allowed_policies").as_array();
             (role.has("token_bound_cidrs") || role.has("bound_cidrs"))

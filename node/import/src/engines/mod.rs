@@ -2,8 +2,10 @@
 
 mod database;
 mod kv;
+pub(crate) mod ldap;
 mod pki;
 mod rabbitmq;
+mod rotations;
 mod ssh;
 mod totp;
 mod transit;
@@ -15,6 +17,7 @@ pub(crate) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     match job.mount.target.kind.as_str() {
         "database" => database::convert(job),
         "kv" | "generic" => kv::convert(job),
+        "ldap" | "openldap" => ldap::convert(job),
         "pki" => pki::convert(job),
         "rabbitmq" => rabbitmq::convert(job),
         "ssh" => ssh::convert(job),

@@ -30,6 +30,14 @@ pub(crate) struct SourceMount {
     pub(crate) backend_aware_uuid: String,
 }
 
+impl SourceMount {
+    /// The type, with `auth/` before that of an auth method. `ldap`, for example, exists as both.
+    pub(crate) fn qualified_type(&self) -> String {
+        let table = if self.target.is_auth() { "auth/" } else { "" };
+        [table, &self.target.kind].concat()
+    }
+}
+
 impl SourceNamespace {
     /// Returns the built-in mount of this type, which is `system`, `token`, `identity` or
     /// `cubbyhole`.

@@ -6,10 +6,13 @@ use strongroom_methods::import::{self, AwsRole, ImportedInstance};
 
 use super::{
     convert_each_lowercase_name, convert_if_present,
-    settings::{copy_alias_metadata_selection, drop_rotation_settings, parse_with_token_settings},
+    settings::{copy_alias_metadata_selection, parse_with_token_settings},
     skip_records_to_block_logins,
 };
-use crate::{ImportError, error::ConversionError, job::MountJob, source::json_record::JsonRecord};
+use crate::{
+    ImportError, error::ConversionError, job::MountJob, shared_settings::drop_rotation_settings,
+    source::json_record::JsonRecord,
+};
 
 /// The version of role records since Vault 1.2, which upgrades all roles when it starts.
 const ROLE_VERSION: u64 = 3;

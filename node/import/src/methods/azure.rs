@@ -1,13 +1,13 @@
 //! Converts the Azure auth method: `config` and `role/<name>`. Without `config`, every login fails.
 
 use super::{
-    convert_each_lowercase_name, report_login_warnings,
-    settings::{drop_rotation_settings, parse_with_token_settings},
+    convert_each_lowercase_name, report_login_warnings, settings::parse_with_token_settings,
 };
 use crate::{
     ImportError,
     error::ConversionError,
     job::MountJob,
+    shared_settings::drop_rotation_settings,
     source::json_record::{JsonRecord, is_zero},
 };
 

@@ -8,13 +8,13 @@ use strongroom_methods::import;
 
 use super::{
     convert_each_lowercase_name, convert_if_present, report_login_warnings,
-    settings::{
-        copy_alias_metadata_selection, copy_flag_or_default, drop_rotation_settings,
-        parse_with_token_settings,
-    },
+    settings::{copy_alias_metadata_selection, copy_flag_or_default, parse_with_token_settings},
     skip_records_to_block_logins,
 };
-use crate::{ImportError, error::ConversionError, job::MountJob, source::json_record::JsonRecord};
+use crate::{
+    ImportError, error::ConversionError, job::MountJob, shared_settings::drop_rotation_settings,
+    source::json_record::JsonRecord,
+};
 
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     if convert_if_present(job, "config", |json| convert_config(job, json))? {

@@ -6,11 +6,14 @@ use strongroom_methods::import;
 
 use super::{
     convert_if_present,
-    settings::{copy_flag_or_default, drop_rotation_settings, parse_with_token_settings},
+    settings::{copy_flag_or_default, parse_with_token_settings},
     skip_records_to_block_logins,
 };
 use crate::{
-    FindingEffect, ImportError, SourceProduct, error::ConversionError, job::MountJob,
+    FindingEffect, ImportError, SourceProduct,
+    error::ConversionError,
+    job::MountJob,
+    shared_settings::{copy_ldap_connection, drop_rotation_settings},
     source::json_record::JsonRecord,
 };
 
@@ -94,35 +97,7 @@ fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionE
         );
     }
 
-    config.copy(&["deny_null_bind", "groupattr", "groupfilter", "url"]);
-    config.copy_nonzero(&[
-        "ClientTLSCert=client_tls_cert",
-        "ClientTLSKey=client_tls_key",
-        "EnableSamaccountnameLogin=enable_samaccountname_login",
-        "anonymous_group_search",
-        "binddn",
-        "bindpass",
-        "certificate",
-        "connection_timeout",
-        "dereference_aliases",
-        "discoverdn",
-        "groupdn",
-        "insecure_tls",
-        "max_page_size",
-        "password_policy",
-        "request_timeout",
-        "rotation_url",
-        "schema",
-        "starttls",
-        "tls_max_version",
-        "tls_min_version",
-        "upndomain",
-        "use_token_groups",
-        "userattr",
-        "userdn",
-        "userfilter",
-        "username_as_alias",
-    ]);
+    copy_ldap_connection(&mut config);
     job.write_endpoint("config", &config.into_request()?)
         .map(drop)
 }

@@ -76,31 +76,6 @@ pub(super) fn parse_with_token_settings(
     Ok(object)
 }
 
-/// Drops the schedule on which Vault Enterprise rotates the mount's own credentials.
-pub(super) fn drop_rotation_settings(
-    job: &MountJob<'_, '_>,
-    subject: &str,
-    config: &mut JsonRecord,
-) {
-    let schedule = ["rotation_period", "rotation_policy", "rotation_schedule"];
-    let mut values = schedule.iter().filter_map(|name| config.peek(name));
-    if values.any(|value| !is_zero(value)) {
-        job.report_difference(
-            subject,
-            "the mount's credentials are not rotated automatically; schedule their rotation \
-             yourself",
-        );
-    }
-    config.ignore(&schedule);
-    // `identity_token_ttl` has no effect without `identity_token_audience`, and a configuration
-    // with that field is not imported.
-    config.ignore(&[
-        "disable_automated_rotation",
-        "identity_token_ttl",
-        "rotation_window",
-    ]);
-}
-
 /// Moves the selection of alias metadata fields of `aws` and `gcp` to the request. `null` selects
 /// the default fields, and an empty list selects none.
 pub(super) fn copy_alias_metadata_selection(

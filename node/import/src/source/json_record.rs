@@ -95,6 +95,21 @@ impl JsonRecord {
         Ok(self.take_optional(name)?.unwrap_or_default())
     }
 
+    /// Takes a text that must not be empty.
+    pub(crate) fn take_required(&mut self, name: &str) -> Result<String, ConversionError> {
+        let value = self
+            .take_optional::<String>(name)?
+            .filter(|text| !text.is_empty());
+        value.ok_or_else(|| ConversionError::Skipped(format!("it has no {name}")))
+    }
+
+    /// Replaces a nested object with its fields.
+    pub(crate) fn flatten(&mut self, name: &str) -> Result<(), ConversionError> {
+        let fields: Map<String, Value> = self.take(name)?;
+        self.stored.extend(fields);
+        Ok(())
+    }
+
     /// Takes a nested object.
     pub(crate) fn take_object(&mut self, name: &str) -> Result<Self, ConversionError> {
         Ok(Self::from(self.take::<Map<_, _>>(name)?))

@@ -8,7 +8,9 @@ use strongroom_api::{
     namespaces::Namespace,
 };
 
-use crate::{SourceSnapshot, error::ConversionError, source::json_record::JsonRecord};
+use crate::{
+    SourceSnapshot, error::ConversionError, job::ConversionContext, source::json_record::JsonRecord,
+};
 
 /// An entry of a mount table: the parsed fields that identify and locate the mount, and its
 /// remaining fields.
@@ -94,7 +96,7 @@ impl SourceMountEntry {
     /// Converts the entry to a new mount. The four built-in mounts use [`Self::apply_to`] instead.
     pub(super) fn convert(
         mut self,
-        source: &SourceSnapshot,
+        context: &ConversionContext<'_>,
         namespace: &Namespace,
     ) -> Result<Mount, ConversionError> {
         if self.remaining_fields.take::<bool>("tainted")? {
@@ -103,7 +105,7 @@ impl SourceMountEntry {
                  snapshot",
             ));
         }
-        if self.is_external_plugin(source) {
+        if self.is_external_plugin(context.source) {
             return Err(ConversionError::Skipped(format!(
                 "it runs the external plugin {}, and Strongroom has only built-in ones",
                 self.mount_type
@@ -124,7 +126,9 @@ impl SourceMountEntry {
                 self.mount_type
             )));
         }
-        self.apply_to(new_mount?)
+        let new_mount = new_mount?;
+        new_mount.require_level(context.feature_level)?;
+        self.apply_to(new_mount)
     }
 
     /// Whether the mount runs an external plugin. A plugin in the catalog replaces a built-in one

@@ -180,7 +180,7 @@ fn add_mount(
         let target = entry.apply_to(built_in_mount.target.clone());
         *built_in_mount = to_source_mount(target.map_err(|cause| into_fatal_error(&path, cause))?);
     } else {
-        match entry.convert(context.source, &namespace.target) {
+        match entry.convert(context, &namespace.target) {
             Ok(target) => namespace.mounts.push(to_source_mount(target)),
             Err(ConversionError::Skipped(reason)) => {
                 let reason = format!(

@@ -125,7 +125,7 @@ fn an_endpoint_governing_policy_stops_the_import() {
 fn legacy_types_are_renamed_and_foreign_mounts_are_left_out() {
     let engines = json!({ "entries": [
         { "path": "old/", "type": "plugin", "uuid": "1", "config": { "plugin_name": "kv-v2" } },
-        { "path": "ldap/", "type": "ldap", "uuid": "2" },
+        { "path": "nomad/", "type": "nomad", "uuid": "2" },
         { "path": "fork/", "type": "kv", "uuid": "3", "running_sha256": "ab" },
         { "path": "going/", "type": "kv", "uuid": "4", "tainted": true },
         { "path": "agent-registry/", "type": "agent_registry", "uuid": "5" },
@@ -149,7 +149,7 @@ fn legacy_types_are_renamed_and_foreign_mounts_are_left_out() {
     assert_eq!(mounts[5].folder, "auth/6/");
     assert_eq!(
         outcome.subjects(FindingEffect::NotImported),
-        ["ldap/", "fork/", "going/"]
+        ["nomad/", "fork/", "going/"]
     );
 }
 
@@ -201,17 +201,17 @@ fn a_quota_that_cannot_be_enforced_stops_the_import() {
 
 #[test]
 fn the_quota_of_a_moved_mount_is_reported() {
-    let engines = json!({ "entries": [{ "path": "ldap/", "type": "ldap", "uuid": "1" }] });
+    let engines = json!({ "entries": [{ "path": "nomad/", "type": "nomad", "uuid": "1" }] });
     let quota = |mount: &str| json!({ "rate": 1, "namespace_path": "root", "mount_path": mount });
     let records = [
         ("core/mounts", engines),
-        ("sys/quotas/rate-limit/foreign", quota("ldap/")),
+        ("sys/quotas/rate-limit/foreign", quota("nomad/")),
         ("sys/quotas/rate-limit/moved", quota("old/")),
     ];
     let outcome = run(SourceProduct::Vault, &records).unwrap();
     assert_eq!(
         outcome.subjects(FindingEffect::NotImported),
-        ["ldap/", "quotas/rate-limit/moved"]
+        ["nomad/", "quotas/rate-limit/moved"]
     );
 }
 

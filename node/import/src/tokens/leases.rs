@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     FindingEffect, ImportError,
+    engines::ldap::{self, library::CheckOutLeases},
     error::ConversionError,
     job::{SourceMount, SourceNamespace},
     source::{ConversionStatus, json_record::JsonRecord},
@@ -53,6 +54,7 @@ struct LeaseConverter<'l, 'j, 'a> {
     findings: &'l mut AggregatedFindings,
     /// Read on first use.
     owner_index: Option<LeaseOwnerIndex>,
+    check_outs: CheckOutLeases,
 }
 
 /// Converts the leases that no converter has handled. It must run after the tokens are sent, which
@@ -61,12 +63,13 @@ pub(super) fn convert(
     token_converter: &TokenConverter<'_, '_>,
     tree: &SourceTokenTree<'_>,
     findings: &mut AggregatedFindings,
-) -> Result<(), ImportError> {
+) -> Result<CheckOutLeases, ImportError> {
     let mut leases = LeaseConverter {
         token_converter,
         tree,
         findings,
         owner_index: None,
+        check_outs: CheckOutLeases::default(),
     };
 
     for namespace in token_converter.namespaces {
@@ -92,7 +95,7 @@ pub(super) fn convert(
             records.mark(id, status);
         }
     }
-    Ok(())
+    Ok(leases.check_outs)
 }
 
 impl LeaseConverter<'_, '_, '_> {
@@ -120,7 +123,7 @@ impl LeaseConverter<'_, '_, '_> {
 
         let mut secret = stored.take_object("secret")?;
         let (external_system, internal) =
-            self.convert_internal_data(mount, secret.take_object("internal_data")?)?;
+            self.convert_internal_data(mount, &id, secret.take_object("internal_data")?)?;
         let mut lease = ImportedLease {
             id,
             mount: mount.target.uuid.clone(),
@@ -140,6 +143,11 @@ impl LeaseConverter<'_, '_, '_> {
                 "its ID or its expiry time is not supported",
             ));
         }
+
+        let token = stored.peek("client_token").and_then(Value::as_str);
+        let token = token.and_then(|token| self.tree.tokens.get(self.tree.find(token)?));
+        let accessor = token.map_or("", |token| token.links.accessor.as_str());
+        self.check_outs.add(&lease, accessor);
 
         let now_ms = self.token_converter.context.now_ms;
         let is_irrevocable = !stored.take::<String>("revokeErr")?.is_empty();
@@ -241,13 +249,14 @@ impl LeaseConverter<'_, '_, '_> {
     fn convert_internal_data(
         &self,
         mount: &SourceMount,
+        lease_id: &str,
         mut data: JsonRecord,
     ) -> Result<(String, Map<String, Value>), ConversionError> {
         let mut internal = Map::new();
         let mut external_system = SINGLE_SYSTEM_NAME.to_owned();
         match mount.target.kind.as_str() {
             "database" => {
-                let role = take_required(&mut data, "role")?;
+                let role = data.take_required("role")?;
                 external_system = data.take("db_name")?;
                 if external_system.is_empty() {
                     // Early versions stored `db_name` only in the role.
@@ -255,22 +264,23 @@ impl LeaseConverter<'_, '_, '_> {
                     let stored = records.get(&format!("role/{role}"))?;
                     let stored =
                         stored.ok_or_else(|| ConversionError::skipped("its role is gone"))?;
-                    external_system = take_required(&mut JsonRecord::parse(&stored)?, "db_name")?;
+                    external_system = JsonRecord::parse(&stored)?.take_required("db_name")?;
                 }
 
                 let statements: Vec<String> = data.take("revocation_statements")?;
-                let username = take_required(&mut data, "username")?;
+                let username = data.take_required("username")?;
                 internal.insert("username".to_owned(), username.into());
                 internal.insert("role".to_owned(), role.into());
                 internal.insert("db_name".to_owned(), external_system.as_str().into());
                 internal.insert("revocation_statements".to_owned(), statements.into());
             }
+            "ldap" | "openldap" => internal = ldap::lease_data(lease_id, data)?,
             "rabbitmq" => {
-                let username = take_required(&mut data, "username")?;
+                let username = data.take_required("username")?;
                 internal.insert("username".to_owned(), username.into());
             }
             "pki" => {
-                let serial = take_required(&mut data, "serial_number")?;
+                let serial = data.take_required("serial_number")?;
                 let serial = serial.replace('-', ":").to_ascii_lowercase();
                 internal.insert("serial_number".to_owned(), serial.into());
             }
@@ -282,11 +292,4 @@ impl LeaseConverter<'_, '_, '_> {
         }
         Ok((external_system, internal))
     }
-}
-
-fn take_required(data: &mut JsonRecord, name: &str) -> Result<String, ConversionError> {
-    let value = data
-        .take_optional::<String>(name)?
-        .filter(|text| !text.is_empty());
-    value.ok_or_else(|| ConversionError::Skipped(format!("its internal data have no {name}")))
 }

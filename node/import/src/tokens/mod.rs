@@ -26,6 +26,7 @@ use self::{
 };
 use crate::{
     FindingEffect, ImportError, ImportItem,
+    engines::ldap::library::CheckOutLeases,
     error::ConversionError,
     job::{ConversionContext, MountJob, SourceMount, SourceNamespace},
     source::{ConversionStatus, SourceFolder, json_record::JsonRecord},
@@ -93,7 +94,7 @@ impl AggregatedFindings {
 pub(crate) fn convert(
     context: &ConversionContext<'_>,
     namespaces: &[SourceNamespace],
-) -> Result<(), ImportError> {
+) -> Result<CheckOutLeases, ImportError> {
     let mounts = namespaces.iter().flat_map(|namespace| &namespace.mounts);
     let converter = TokenConverter {
         context,
@@ -123,7 +124,7 @@ pub(crate) fn convert(
         converter.send_token(&tree, index, token, &mut findings)?;
     }
     cubbyholes::convert(&converter, &tree)?;
-    leases::convert(&converter, &tree, &mut findings)?;
+    let check_outs = leases::convert(&converter, &tree, &mut findings)?;
 
     findings.report(context);
     context.add_finding(
@@ -132,7 +133,7 @@ pub(crate) fn convert(
         "batch tokens",
         "batch tokens are not in a snapshot and stop working; their clients must log in again",
     );
-    Ok(())
+    Ok(check_outs)
 }
 
 /// Whether the server can store a record under `path`, after adding its own prefix and name. A path

@@ -28,6 +28,7 @@ pub(super) async fn add(
     table: &MountTable,
     mut mount: Mount,
 ) -> Result<Batch, Failure> {
+    mount.require_level(storage.feature_level())?;
     mount.inherit_seal_wrap_mode(SealWrapConfig::load(storage).await?.default_mode);
 
     // In the root namespace, an imported built-in mount replaces the cluster's own.

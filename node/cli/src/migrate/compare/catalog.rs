@@ -37,6 +37,10 @@ pub(super) fn endpoints(kind: &str) -> Option<&'static [ComparedEndpoint]> {
             Each("config/"), Each("roles/"), Each("static-roles/"),
             Indexed("static-roles/", "static-creds/"),
         ],
+        "ldap" | "openldap" => &[
+            One("config"), Each("role/"), Each("library/"), Each("static-role/"),
+            Indexed("static-role/", "static-cred/"),
+        ],
         "pki" => &[
             Each("roles/"), Indexed("issuers/", "issuer/"), Indexed("keys/", "key/"),
             Indexed("certs/", "cert/"), One("config/issuers"), One("config/keys"),
@@ -72,7 +76,7 @@ pub(super) fn ignored_fields(kind: &str, path: &str) -> &'static [&'static str] 
         ("identity", "entity-alias/id/") => &["local"],
         ("identity", "mfa/method/") => &["namespace_id", "namespace_path"],
         ("transit", "keys/") => &["backup_info", "kdf_mode", "restore_info"],
-        ("database", "static-creds/") => &["ttl"],
+        ("database", "static-creds/") | ("ldap" | "openldap", "static-cred/") => &["ttl"],
         ("pki", "cert/") => &["issuer_id", "revocation_time_rfc3339"],
         ("auth/token", "roles/") => &["bound_cidrs", "explicit_max_ttl", "period"],
         ("auth/jwt" | "auth/oidc", "config") => &["status"],
@@ -96,6 +100,7 @@ pub(super) fn blind_spot(kind: &str) -> Option<&'static str> {
         "identity" => "MFA enrollments and OIDC signing keys",
         "transit" | "totp" | "ssh" => "private and symmetric keys",
         "pki" => "private keys, CRLs and ACME accounts",
+        "ldap" | "openldap" => "the bind password, and the passwords and borrowers of the library",
         "auth/aws" => "the secret key and denied role tags",
         "kv" | "auth/token" | "auth/cert" | "auth/github" => return None,
         _ => "passwords and other credentials that the API does not return",

@@ -2,7 +2,6 @@
 //!
 //! In a list of fields to copy, `a=b` copies the stored field `a` to the request field `b`.
 
-mod rotations;
 #[cfg(test)]
 mod tests;
 
@@ -12,7 +11,7 @@ use serde_json::{Map, Value};
 use strongroom_database::import::{self, ConnectionImportProblem, StaticAccount};
 use strongroom_kit::{Failure, fields::StringMap};
 
-use self::rotations::InFlightRotations;
+use super::rotations::InFlightRotations;
 use crate::{
     FindingEffect, ImportError,
     error::ConversionError,

@@ -94,12 +94,18 @@ impl InFlightRotations {
             .map(|pending| pending.password)
     }
 
-    /// Returns the pending password of a static role, unless its entry is stale: the role has been
-    /// rotated since, or the entry is from a failed creation of the role.
+    /// The names of the static roles whose first password was being set.
+    pub(super) fn first_rotations(&self) -> impl Iterator<Item = &str> {
+        self.static_role_passwords
+            .iter()
+            .filter(|(_, pending)| pending.order.previous_rotation_ms == 0)
+            .map(|(name, _)| name.as_str())
+    }
+
+    /// Returns the pending password of a static role, unless the role has been rotated since.
     pub(super) fn static_role_password(&self, name: &str, rotated_ms: u64) -> Option<Secret> {
         let pending = self.static_role_passwords.get(name)?;
-        let previous_ms = pending.order.previous_rotation_ms;
-        if previous_ms == 0 || previous_ms < rotated_ms {
+        if pending.order.previous_rotation_ms < rotated_ms {
             return None;
         }
         Some(pending.password.clone())
