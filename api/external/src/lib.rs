@@ -11,5 +11,6 @@
     )
 )]
 
+pub mod import;
 pub mod ldap;
 pub mod rotation;

@@ -4,13 +4,10 @@
 //! Invariant: nothing here calls another system. A `fields` parameter holds the request fields of
 //! the corresponding write endpoint, and is validated as there, except for the checks that need
 //! such a call, or the host's files or credentials.
-//!
-//! `Params::take` decodes request fields into a handler's parameters, and collects the unknown
-//! names.
 
+pub(crate) use strongroom_external::import::parse_fields;
 use strongroom_kit::{
-    Failure, Params, PartialUpdate, RequestFields, case::Case as _, fields::RawField,
-    table::is_generic_name,
+    Failure, Params, PartialUpdate, RequestFields, case::Case as _, table::is_generic_name,
 };
 
 use crate::check::require;
@@ -28,21 +25,6 @@ pub use crate::{
     ldap::{import_group as ldap_group, import_user as ldap_user, use_dn_names as ldap_dn_names},
     userpass::import_user as userpass_user,
 };
-
-/// Parses `fields` into a handler's parameters. An unknown field is an error.
-pub(crate) fn parse_fields<A: Params>(fields: &RequestFields) -> Result<A, Failure> {
-    let raw_fields = fields
-        .iter()
-        .map(|(name, value)| RawField::from_json(name, value));
-    let raw_fields: Vec<_> = raw_fields.collect();
-    let mut unknown = Vec::new();
-    let parsed = A::take(&raw_fields, &mut unknown)?;
-    require(
-        unknown.is_empty(),
-        &format!("unsupported settings: {}", unknown.join(", ")),
-    )?;
-    Ok(parsed)
-}
 
 /// Parses `fields` as a write request for the object `name`.
 pub(crate) fn parse_change<T>(

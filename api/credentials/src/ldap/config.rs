@@ -395,12 +395,11 @@ pub(super) async fn delete_config(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
 
 /// Stores another server's configuration. It is not validated, because it may hold the only copy of
 /// `bindpass`. `rotated_ms` is 0 if that was never rotated.
-pub(super) async fn import(
+pub(super) fn import(
     cx: Cx<'_>,
     change: PartialUpdate<LdapEngineConfig>,
     previous_password: Option<Secret>,
     rotated_ms: u64,
-    pending_password: Option<Secret>,
 ) -> Result<(), Failure> {
     let config = LdapEngineConfig::updated(None, &change)?;
     if rotated_ms > 0 {
@@ -409,12 +408,6 @@ pub(super) async fn import(
             rotated_ms,
         };
         cx.store.put("", &previous)?;
-    }
-    if let Some((account, password)) = config.bind_account().zip(pending_password) {
-        bind_password::store_pending(cx, &account, password)?;
-        bind_password::credential::<LdapEngineConfig>()
-            .resume_soon(cx)
-            .await?;
     }
     cx.store.put("", &config)
 }

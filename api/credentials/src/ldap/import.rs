@@ -1,7 +1,10 @@
 //! Lets `strongroom operator import` store passwords and times, without calling the directory.
 
-use strongroom_kit::{Cx, Failure, Params, RequestFields, Secret, fields::RawField};
+use serde_json::{Map, Value};
+use strongroom_external::import::parse_fields;
+use strongroom_kit::{Cx, Failure, RequestFields, Secret, fields::from_object};
 
+use super::{dynamic_roles::cleanup_changes, lease::LdapLease};
 pub use super::{
     library::{
         ImportedCheckOut, ImportedLibraryAccount, ImportedLibrarySet, import_set as library_set,
@@ -10,15 +13,19 @@ pub use super::{
 };
 
 /// Stores the fields of `config`. `rotated_ms` is 0 if `bindpass` was never rotated.
-pub async fn config(
+pub fn config(
     cx: Cx<'_>,
     fields: &RequestFields,
     previous_password: Option<Secret>,
     rotated_ms: u64,
 ) -> Result<(), Failure> {
-    let raw_fields = fields
-        .iter()
-        .map(|(name, value)| RawField::from_json(name, value));
-    let change = Params::take(&raw_fields.collect::<Vec<_>>(), &mut Vec::new())?;
-    super::config::import(cx, change, previous_password, rotated_ms, None).await
+    super::config::import(cx, parse_fields(fields)?, previous_password, rotated_ms)
+}
+
+/// Fails if a lease with this internal data could never be revoked.
+pub fn check_lease(data: &Map<String, Value>) -> Result<(), Failure> {
+    let lease: LdapLease = from_object(data.clone())?;
+    lease
+        .user
+        .map_or(Ok(()), |user| cleanup_changes(&user, 0).map(drop))
 }

@@ -70,7 +70,7 @@ pub async fn pending(cx: Cx<'_>, name: &str) -> Result<Option<Secret>, Failure> 
 }
 
 /// Records that the directory may have `password` for `account`.
-pub fn store_pending(cx: Cx<'_>, account: &BindAccount, password: Secret) -> Result<(), Failure> {
+fn store_pending(cx: Cx<'_>, account: &BindAccount, password: Secret) -> Result<(), Failure> {
     let record = PendingBindPassword {
         binddn: account.name.clone(),
         password,

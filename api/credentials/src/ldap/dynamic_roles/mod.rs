@@ -18,7 +18,7 @@ use strongroom_kit::{Endpoint, delete, list, read, write};
 
 pub(super) use self::{
     creation::renew,
-    revocation::revoke,
+    revocation::{cleanup_changes, revoke},
     role::{LdapDynamicRole, store},
 };
 use super::names;

@@ -38,7 +38,7 @@ fn may_still_be_created(user: &LdapUserLease, now: u64) -> bool {
 }
 
 /// A rollback is followed by the deletion, because an interrupted creation may have completed.
-pub(super) fn cleanup_changes(
+pub(in crate::ldap) fn cleanup_changes(
     user: &LdapUserLease,
     now_ms: u64,
 ) -> Result<Vec<LdapChange>, Failure> {

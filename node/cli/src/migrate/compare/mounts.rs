@@ -112,7 +112,9 @@ impl ComparedServers {
                 }
                 "kv" => self.compare_kv(&mount)?,
                 "ssh" => self.compare_ssh_issuers(&mount)?,
-                "database" | "rabbitmq" | "pki" => self.compare_leases(namespace, name)?,
+                "database" | "ldap" | "openldap" | "rabbitmq" | "pki" => {
+                    self.compare_leases(namespace, name)?
+                }
                 "auth/approle" => self.compare_approle_credentials(&mount)?,
                 "auth/token" => self.compare_tokens(namespace)?,
                 _ => {}
@@ -157,9 +159,8 @@ impl ComparedServers {
         let index = format!("{mount}{index}");
         let names = match (kind, folder) {
             // Only these names can have slashes. Elsewhere a slash leads to another endpoint.
-            ("system", "policies/acl/") | ("auth/ldap" | "totp" | "ssh", _) => {
-                self.list_all(&index)?
-            }
+            ("system", "policies/acl/")
+            | ("auth/ldap" | "ldap" | "openldap" | "totp" | "ssh", _) => self.list_all(&index)?,
             _ => self.list(&index)?.into_iter().collect(),
         };
         for name in names {

@@ -65,7 +65,7 @@ fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionE
     let previous = previous.filter(|password| !password.reveal().is_empty());
     let rotated_ms = config.take_unix_ms("last_bind_password_rotation")?;
     let fields = config.into_request()?;
-    job.run_in_engine(async |cx| import::config(cx, &fields, previous, rotated_ms).await)
+    job.run_in_engine(async |cx| import::config(cx, &fields, previous, rotated_ms))
 }
 
 fn convert_dynamic_role(
@@ -138,5 +138,7 @@ pub(crate) fn lease_data(
         "deletion_ldif": data.take_required("deletion_ldif")?,
         "template_data": values,
     });
-    Ok(Map::from_iter([("user".to_owned(), user)]))
+    let internal = Map::from_iter([("user".to_owned(), user)]);
+    import::check_lease(&internal)?;
+    Ok(internal)
 }

@@ -88,3 +88,14 @@ fn a_lease_does_not_keep_the_password() {
     assert_eq!(lease["user"]["template_data"]["IssueTimeSeconds"], "7");
     assert!(!lease.to_string().contains("hunter2"));
 }
+
+#[test]
+fn a_lease_that_could_never_be_revoked_is_left_out() {
+    let data = json!({
+        "name": "r",
+        "deletion_ldif": "dn: cn={{.Password}}\nchangetype: delete",
+        "template_data": {"Username": "u", "Password": "hunter2"},
+    });
+    let data = JsonRecord::parse(data.to_string().as_bytes()).unwrap();
+    assert!(super::lease_data("id", data).is_err());
+}
