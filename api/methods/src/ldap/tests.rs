@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 use strongroom_external::ldap::{
     LdapChange,
     testing::{
-        MockLdapRequest as Request, MockLdapResponse as Response, MockLdapServer as Mock, entry,
+        MockLdapEntry, MockLdapRequest as Request, MockLdapResponse as Response,
+        MockLdapServer as Mock, entry,
     },
 };
 use strongroom_kit::{
@@ -72,7 +73,7 @@ fn with_ada(
     }
 }
 
-fn group(name: &str) -> Vec<mock::Entry> {
+fn group(name: &str) -> Vec<MockLdapEntry> {
     vec![entry(&format!("cn={name},ou=groups"), &[])]
 }
 
