@@ -43,9 +43,10 @@ impl LibraryCheckOut {
     }
 }
 
-/// One path segment, which is the same for every case of `username`.
+/// One path segment, which is the same for all spellings that share a claim.
 pub(super) fn record_name(username: &str) -> String {
-    username.fold_case().replace('%', "%25").replace('/', "%2f")
+    let key = username.trim().case_insensitive_key();
+    key.replace('%', "%25").replace('/', "%2f")
 }
 
 impl LibraryAccount {
