@@ -239,6 +239,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot revoke expired or revoked leases"
           description: "Their credentials still work. `sys/leases?type=irrevocable` gives the cause."
+      - alert: StrongroomRotationFails
+        expr: increase(strongroom_rotations_total{outcome="failure"}[15m]) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} failed to rotate a {{ $labels.kind }} credential"
+          description: "The log names the mount. `LIST MOUNT/rotation-failures`, or reading the role or configuration, gives the cause."
       - alert: StrongroomImportNotActivated
         expr: strongroom_import_paused == 1
         for: 1h

@@ -221,3 +221,15 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 9m
         exp_samples: []
+  - name: a rotation fails once
+    interval: 1m
+    input_series:
+      - { series: 'strongroom_rotations_total{instance="a",kind="root",outcome="failure"}', values: "0x2 1x20" }
+      - { series: 'strongroom_rotations_total{instance="a",kind="root",outcome="success"}', values: "0+1x23" }
+    promql_expr_test:
+      - expr: count by (kind) (ALERTS{alertname="StrongroomRotationFails", alertstate="firing"})
+        eval_time: 4m
+        exp_samples: [{ labels: '{kind="root"}', value: 1 }]
+      - expr: count by (kind) (ALERTS{alertname="StrongroomRotationFails", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: []

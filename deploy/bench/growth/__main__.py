@@ -30,7 +30,7 @@ def options() -> argparse.Namespace:
     add = parser.add_argument
     add("--growth", action="store_true", help=argparse.SUPPRESS)
     add("--binary", type=Path, metavar="FILE", help="the server to measure, instead of building one")
-    add("--records", type=positive, default=10_000, metavar="N", help="the smaller size (default: 10000); revoke-prefix uses 2 N, and namespaces N / 100")
+    add("--records", type=positive, default=10_000, metavar="N", help="smaller size (default: 10000); revoke-prefix 2 N, static-roles N/10, namespaces N/100")
     add("--revoked", type=positive, default=20, metavar="PERCENT", help="the share of certificates that are revoked, one commit at a time (default: 20)")
     add("--rounds", type=positive, default=3, metavar="R", help="the least number of runs of bulk work at the smaller size (default: 3)")
     add("--only", nargs="+", choices=AREAS, default=AREAS, metavar="NAME", help=f"the areas to measure: {', '.join(AREAS)}")

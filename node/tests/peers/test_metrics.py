@@ -401,7 +401,7 @@ def test_a_cluster(tmp_path):
 def test_the_page_lists_exactly_the_metrics_that_exist(server):
     """Metrics that need an HSM or a rare event are found in the source; those whose names are composed, in a scrape."""
     in_source = set()
-    for folder in ["api/core/src", "api/kit/src/cpu_pool", "node/server/src", "node/telemetry/src", "raft/src", "seal/src"]:
+    for folder in ["api/core/src", "api/external/src", "api/kit/src/cpu_pool", "node/server/src", "node/telemetry/src", "raft/src", "seal/src"]:
         for file in (REPO / folder).rglob("*.rs"):
             code = file.read_text().split("\nmod tests {")[0]
             in_source |= {re.sub("[.-]", "_", name) for name in re.findall(r'"((?:strongroom|vault|process)\.[\w.-]+)"', code)}

@@ -3,7 +3,7 @@
 import functools
 
 from ..step import Scenario
-from . import identity, kv, namespaces, pki, policies, tokens
+from . import identity, kv, namespaces, pki, policies, static_roles, tokens
 
 
 def scenarios(revoked_percent: int) -> list[Scenario]:
@@ -16,6 +16,7 @@ def scenarios(revoked_percent: int) -> list[Scenario]:
         Scenario(("pki",), functools.partial(pki.steps, revoked_percent=revoked_percent)),
         Scenario(("identity",), identity.steps, once="identity"),
         Scenario(("policies",), policies.steps, once="policies"),
+        Scenario(("static-roles",), static_roles.steps, scale=0.1),
         Scenario(("namespaces",), namespaces.steps, scale=0.01, once="namespaces"),
     ]
 
