@@ -73,6 +73,7 @@ impl Fixture {
         fixture.transit().await;
         fixture.pki().await;
         fixture.other_engines().await;
+        fixture.credential_engines().await;
         fixture.local_auth().await;
         fixture.remote_auth().await;
         fixture.identity().await;
@@ -326,6 +327,16 @@ impl Fixture {
         for prefix in ["sys/leases/renew/", "sys/leases/revoke/", "sys/renew/", "sys/revoke/"] {
             self.values(prefix, json!({ "url_lease_id": lease }));
         }
+    }
+
+    #[rustfmt::skip]
+    async fn credential_engines(&mut self) {
+        let ldap = format!("ldap://127.0.0.1:{}", self.mocks.ldap_port);
+        self.create_with("ldap/config", json!({ "url": ldap, "userdn": "dc=x", "binddn": "cn=y", "bindpass": SECRET })).await;
+        let creation = "dn: cn=x\nchangetype: modify\nreplace: userPassword\nuserPassword: {{.Password}}\n-\n";
+        self.create_with("ldap/role/{name}", json!({ "creation_ldif": creation, "deletion_ldif": "dn: cn=x\nchangetype: delete\n" })).await;
+        self.create_with("ldap/static-role/{name}", json!({ "username": "z", "dn": "cn=z", "rotation_period": "1h" })).await;
+        self.create_with("ldap/library/{name}", json!({ "service_account_names": ["x"] })).await;
     }
 
     #[rustfmt::skip]

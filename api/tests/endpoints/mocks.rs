@@ -81,8 +81,8 @@ fn http(request: &MockRequest, jwks: Option<&Value>) -> MockResponse {
     MockResponse::new(200, body)
 }
 
-/// Accepts every bind and change, and finds the entry `cn=x` in every search. Source: RFC 4511,
-/// section 4.
+/// Accepts every bind and change, and finds the entry `cn=x` in every search, except those at
+/// `cn=y` and `cn=z`, which find these. Source: RFC 4511, section 4.
 fn ldap(request: &[u8]) -> Vec<u8> {
     let header = match request {
         [_, length @ 0x80..=0xff, ..] => 2 + usize::from(length & 0x7f),
@@ -98,10 +98,15 @@ fn ldap(request: &[u8]) -> Vec<u8> {
     let success = b"\x0a\x01\x00\x04\x00\x04\x00";
     match operation {
         0x60 => message(0x61, success),
-        0x66 => message(0x67, success),
+        0x66 | 0x68 => message(operation + 1, success),
+        0x4a => message(0x6b, success),
         0x63 => {
-            let entry = b"\x04\x04cn=x\x30\x0b\x30\x09\x04\x02cn\x31\x03\x04\x01x";
-            [message(0x64, entry), message(0x65, success)].concat()
+            let base = request
+                .windows(4)
+                .find(|name| name.starts_with(b"cn=") && b"yz".contains(&name[3]));
+            let attributes = b"\x30\x0b\x30\x09\x04\x02cn\x31\x03\x04\x01x";
+            let entry = [&b"\x04\x04"[..], base.unwrap_or(b"cn=x"), attributes].concat();
+            [message(0x64, &entry), message(0x65, success)].concat()
         }
         _ => Vec::new(),
     }

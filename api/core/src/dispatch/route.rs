@@ -343,9 +343,14 @@ impl RouteTarget<'_> {
 impl RoutedRequest<'_> {
     /// The path as the caller's policies see it. `None` outside the namespace of its token.
     pub(super) fn policy_path(&self, caller: &AuthenticatedCaller) -> Option<RequestPath<'_>> {
-        caller
-            .effective_policies
-            .request_path(self.namespace, &self.request.path)
+        let policies = &caller.effective_policies;
+        let path = policies.request_path(self.namespace, &self.request.path)?;
+        Some(match self.target {
+            Some(target) if target.mount.ignores_name_case() => {
+                path.ignoring_case_in(target.relative_path)
+            }
+            Some(_) | None => path,
+        })
     }
 
     /// The authentication that the endpoint requires. A missing endpoint needs the same

@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Endpoints, Failure, TtlCalculation};
+use strongroom_kit::{Endpoints, Failure, Feature, TtlCalculation};
 
 pub(crate) use self::table::bump_version_if_settings_change;
 use self::timers::RouteTimers;
@@ -414,6 +414,23 @@ impl Mount {
         } else {
             engines::endpoints_for(&self.kind, self.options.as_ref())
         }
+    }
+
+    /// Whether it is a secrets engine of [`Feature::CredentialEngines`]. Auth methods have the same
+    /// type names.
+    pub(crate) fn is_credential_engine(&self) -> bool {
+        matches!(self.kind.as_str(), "ldap" | "openldap") && !self.is_auth()
+    }
+
+    /// Whether it is a secrets engine that ignores the case of the names in its paths.
+    pub(crate) fn ignores_name_case(&self) -> bool {
+        self.is_credential_engine()
+    }
+
+    /// Fails if a cluster at feature level `level` may have nodes that lack the mount's type.
+    pub fn require_level(&self, level: u32) -> Result<(), Failure> {
+        let subject = format!("the {} secrets engine", self.kind);
+        Feature::CredentialEngines.require_for(&subject, self.is_credential_engine(), level)
     }
 
     /// Whether the mount does not use seal wrap, and never has.

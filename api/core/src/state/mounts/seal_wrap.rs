@@ -118,6 +118,7 @@ impl Mount {
     /// use it.
     pub(crate) fn wants_seal_wrap(&self) -> bool {
         self.seal_wrap
+            || self.is_credential_engine()
             || matches!(
                 self.kind.as_str(),
                 "database" | "identity" | "pki" | "rabbitmq" | "ssh" | "totp" | "transit"

@@ -65,6 +65,7 @@ const RULES: &[ImpactRule] = {
     use Condition::{Changed, Created, Deleted, DeletedUnexpired};
     use ImpactKind::*;
     use Label::{LeasePath, Mount, Nothing, Record};
+    const LDAP: &[&str] = &["ldap", "openldap"];
     const UNEXPIRED: Condition = DeletedUnexpired("/expires_ms", 1);
     &[
         (&["transit"],  "archive",          Created,                         TransitVersionsLost,    Record),
@@ -87,9 +88,15 @@ const RULES: &[ImpactRule] = {
         (&["database"], "static-role",      Created,                         PasswordsLost,          Record),
         (&["database"], "static-role",      Changed(&["/account/password", "/account/next"]), PasswordsLost, Record),
         (&["database"], "static-role",      Deleted,                         PasswordsRevived,       Record),
-        (&["ldap"],     "config",           Created,                         PasswordsLost,          Mount),
-        (&["ldap"],     "config",           Changed(&["/bindpass"]),         PasswordsLost,          Mount),
-        (&["ldap"],     "pending-bindpass", Created,                         PasswordsLost,          Mount),
+        (LDAP,          "config",           Created,                         PasswordsLost,          Mount),
+        (LDAP,          "config",           Changed(&["/bindpass"]),         PasswordsLost,          Mount),
+        (LDAP,          "pending-bindpass", Created,                         PasswordsLost,          Mount),
+        (LDAP,          "static-role",      Created,                         PasswordsLost,          Record),
+        (LDAP,          "static-role",      Changed(&["/password", "/pending_password"]), PasswordsLost,          Record),
+        (LDAP,          "static-role",      Deleted,                         PasswordsRevived,       Record),
+        (LDAP,          "library-account",  Created,                         PasswordsLost,          Record),
+        (LDAP,          "library-account",  Changed(&["/password"]),         PasswordsLost,          Record),
+        (LDAP,          "library-account",  Deleted,                         PasswordsRevived,       Record),
         (&["azure"],    "client-secret",    Created,                         PasswordsLost,          Mount),
         (&["azure"],    "client-secret",    Changed(&["/current", "/next"]), PasswordsLost,          Mount),
         (&["approle"],  "secret-id",        UNEXPIRED,                       SecretIdsRevived,       Mount),

@@ -286,7 +286,7 @@ fn add_folder(
     required: Layer,
     counts: HeaderCounts,
 ) {
-    let secrets = MountSecretPaths::for_mount_type(mount.map_or("", |mount| &mount.kind));
+    let secrets = MountSecretPaths::for_mount(mount);
     let mut groups = Vec::new();
     for ((class, header), values) in merge_equivalent_headers(counts) {
         let (class, contents, required) = match class {

@@ -119,7 +119,7 @@ impl SealReportPosition {
                 .await;
         }
 
-        let secrets = MountSecretPaths::for_mount_type(mount.map_or("", |mount| &mount.kind));
+        let secrets = MountSecretPaths::for_mount(mount);
         let cubbyhole = mount.filter(|mount| mount.kind == "cubbyhole");
         loop {
             let after = Some(self.after.as_slice()).filter(|key| !key.is_empty());

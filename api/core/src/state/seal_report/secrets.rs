@@ -3,6 +3,8 @@
 //! `api/tests/endpoints/seal_report.rs` compares this table with what every endpoint writes, and a
 //! unit test compares it with the stored formats in `node/schema`.
 
+use crate::state::mounts::Mount;
+
 /// The mount types, what their secrets are, and the folders that hold them.
 #[rustfmt::skip]
 const SECRET_FOLDERS: &[(&[&str], &str, &[&str])] = &[
@@ -24,6 +26,12 @@ const SECRET_FOLDERS: &[(&[&str], &str, &[&str])] = &[
     (&["userpass"],    "password hashes",                 &["user"]),
 ];
 
+/// Like [`SECRET_FOLDERS`], for the secrets engines whose type is also that of an auth method.
+#[rustfmt::skip]
+const CREDENTIAL_ENGINE_FOLDERS: &[(&[&str], &str, &[&str])] = &[
+    (&["ldap", "openldap"], "directory passwords",   &["config", "library-account", "pending-bindpass", "previous-bindpass", "static-role"]),
+];
+
 /// The secrets of one type of mount.
 #[derive(Clone, Copy)]
 pub(super) enum MountSecretPaths {
@@ -38,14 +46,17 @@ pub(super) enum MountSecretPaths {
 }
 
 impl MountSecretPaths {
-    pub(super) fn for_mount_type(kind: &str) -> Self {
+    pub(super) fn for_mount(mount: Option<&Mount>) -> Self {
+        let kind = mount.map_or("", |mount| &mount.kind);
         if matches!(kind, "kv" | "generic" | "cubbyhole") {
             return Self::KeyValue;
         }
-        match SECRET_FOLDERS
-            .iter()
-            .find(|(kinds, ..)| kinds.contains(&kind))
-        {
+        let table = if mount.is_some_and(Mount::is_credential_engine) {
+            CREDENTIAL_ENGINE_FOLDERS
+        } else {
+            SECRET_FOLDERS
+        };
+        match table.iter().find(|(kinds, ..)| kinds.contains(&kind)) {
             Some((_, name, folders)) => Self::Folders { name, folders },
             None => Self::Folders {
                 name: "secrets",
@@ -100,9 +111,12 @@ mod tests {
         // PKI's records below `secret/` are covered by its entry `secret`.
         wrapped.retain(|folder| !folder.starts_with("secret/"));
         wrapped.sort_unstable();
-        let listed = SECRET_FOLDERS.iter().flat_map(|(_, _, folders)| *folders);
+        let rows = SECRET_FOLDERS.iter().chain(CREDENTIAL_ENGINE_FOLDERS);
+        let listed = rows.flat_map(|(_, _, folders)| *folders);
         let mut listed: Vec<_> = listed.copied().collect();
         listed.sort_unstable();
+        // An engine and its auth method share the record type of a pending secret.
+        listed.dedup_by(|next, previous| next == previous && next.starts_with("pending-"));
         assert_eq!(listed, wrapped);
     }
 }

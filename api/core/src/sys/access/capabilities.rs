@@ -104,9 +104,11 @@ fn with_policy_path<T>(
     with_path: impl FnOnce(RequestPath<'_>) -> T,
 ) -> Option<T> {
     let full_path = cx.engine.namespace.full_path(path.trim_start_matches('/'));
-    effective_policies
-        .request_path(mounts.namespace_of(&full_path), &full_path)
-        .map(with_path)
+    let path = effective_policies.request_path(mounts.namespace_of(&full_path), &full_path)?;
+    Some(with_path(match mounts.route(&full_path) {
+        Some((mount, names)) if mount.ignores_name_case() => path.ignoring_case_in(names),
+        Some(_) | None => path,
+    }))
 }
 
 /// Whether the checks that version 0.2.0 lacked apply: merging entities requires `sudo`, and access

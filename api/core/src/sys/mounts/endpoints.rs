@@ -324,6 +324,7 @@ async fn add_mount(cx: SysContext<'_>, mount: Mount) -> Result<Response, Failure
     let mut mount = mount.into_namespace(&cx.engine.namespace);
     let sys = cx.engine;
     let core = sys.core()?;
+    mount.require_level(core.storage().feature_level())?;
     let digest = core
         .storage()
         .barrier()
