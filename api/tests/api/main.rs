@@ -19,6 +19,7 @@ mod clients;
 mod cluster;
 mod compat;
 mod control_groups;
+mod credential_engines;
 mod deposed;
 mod direct_wrap;
 mod fields;

@@ -1,0 +1,161 @@
+"""A copy of the data leaves an engine's other system alone, and takes over once it is promoted or activated."""
+
+import os
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass
+
+import pytest
+from directories import openldap
+from faults import FaultProxy, ldap_proxy
+from importing import imported, raft_server
+from servers import Refused, Server, Vault
+from three_nodes import eventually
+
+pytestmark = pytest.mark.full_tier
+DR = "sys/replication/dr"
+# Longer than the rotation periods below and the scheduler's poll interval together.
+OBSERVED_SECONDS = 11
+
+
+@dataclass
+class Engine:
+    """Mounted at `e`. The first of `changes`, the requests that reach the other system, returns a lease."""
+
+    kind: str
+    proxy: FaultProxy
+    records: dict[str, dict]
+    changes: list[tuple[str, str]]
+    accepts: Callable[[dict], bool]
+    static_path: str = ""
+
+    def mount(self, server):
+        """Returns a leased credential."""
+        server.write("sys/mounts/e", type=self.kind)
+        for path, body in self.records.items():
+            server.write(f"e/{path}", **body)
+        return self.issue(server)
+
+    def issue(self, server):
+        method, path = self.changes[0]
+        issued = server.ask(method, f"e/{path}")
+        assert eventually(lambda: self.accepts(issued["data"]))
+        return issued
+
+    def leave_revocation_pending(self, server, issued):
+        self.proxy.fail_at(0)
+        server.write("sys/leases/revoke", lease_id=issued["lease_id"], sync=False)
+
+    def assert_left_alone_by(self, server, refusal, issued):
+        """The proxy works again from here on."""
+        self.proxy.heal()
+        calls = len(self.proxy.calls)
+        for method, path in self.changes:
+            with pytest.raises(Refused, match=refusal):
+                server.ask(method, f"e/{path}")
+        for method, path in [("PUT", f"sys/leases/revoke/{issued['lease_id']}"), ("PUT", "sys/leases/revoke-prefix/e")]:
+            server.http(method, f"/v1/{path}", headers={"X-Vault-Token": server.token})
+        due = clock(server) + OBSERVED_SECONDS
+        eventually(lambda: clock(server) >= due)
+        assert self.proxy.calls[calls:] == []
+        assert self.accepts(issued["data"])
+
+    def assert_managed_by(self, server, issued):
+        eventually(lambda: server.write("sys/leases/revoke", lease_id=issued["lease_id"]) or True)
+        eventually(lambda: not self.accepts(issued["data"]))
+        self.issue(server)
+        for method, path in self.changes[1:]:
+            server.ask(method, f"e/{path}")
+        if self.static_path:
+            eventually(lambda: self.accepts(server.read(f"e/{self.static_path}")))
+
+
+def clock(server):
+    return server.http("GET", "/v1/sys/health").json()["server_time_utc"]
+
+
+def ldap_engine(stack):
+    directory = stack.enter_context(openldap())
+    proxy = stack.enter_context(ldap_proxy(directory))
+    for name in ["app", "lent"]:
+        directory.add_user(name)
+    records = {
+        "config": directory.config() | {"url": proxy.url},
+        "role/r": directory.dynamic_role(),
+        "library/l": {"service_account_names": ["lent"]},
+        "static-role/s": {"username": "app", "rotation_period": "5s"},
+    }
+    posts = ["rotate-root", "rotate-role/s", "library/l/check-out", "library/l/check-in"]
+    changes = [("GET", "creds/r"), *(("POST", path) for path in posts)]
+    return Engine("ldap", proxy, records, changes, lambda data: directory.binds(data["username"], data["password"]), "static-cred/s")
+
+
+@pytest.fixture(params=[ldap_engine])
+def engine(request):
+    with ExitStack() as stack:
+        yield request.param(stack)
+
+
+@pytest.fixture
+def sites(tmp_path):
+    """Two initialized clusters of one node, with the same seal key."""
+    seal = {"static": {"current_key_id": "tests", "current_key": os.urandom(32).hex()}}
+    with ExitStack() as stack:
+        servers = [Server(tmp_path / name, seal=seal, dr_startup_wait="unlimited") for name in "ab"]
+        for server in servers:
+            stack.enter_context(server.started(graceful=False))
+            server.init()
+        yield servers
+
+
+def test_a_fenced_primary_and_a_secondary_wait_for_the_promotion(engine, sites):
+    primary, secondary = sites
+    issued = engine.mount(primary)
+    engine.leave_revocation_pending(primary, issued)
+    primary.write("sys/policy/dr", policy=f'path "{DR}/*" {{ capabilities = ["update"] }}')
+    operator = primary.write("auth/token/create-orphan", type="batch", policies=["dr"])["auth"]["client_token"]
+    primary.write(f"{DR}/primary/enable")
+    activation = eventually(lambda: primary.write(f"{DR}/primary/secondary-token", id="b"))
+    secondary.write(f"{DR}/secondary/enable", token=activation["wrap_info"]["token"])
+    secondary.token = primary.token
+    eventually(lambda: secondary.read(f"{DR}/status")["state"] == "stream-wals")
+    secondary.stop()
+
+    primary.kill()
+    primary.start()
+    eventually(lambda: primary.read(f"{DR}/status").get("fenced"))
+    engine.assert_left_alone_by(primary, "fenced", issued)
+    primary.kill()
+
+    secondary.start()
+    eventually(lambda: secondary.read(f"{DR}/status")["mode"] == "secondary")
+    engine.assert_left_alone_by(secondary, "DR secondary", issued)
+    Vault(secondary.address, operator).write(f"{DR}/secondary/promote", force=True)
+    engine.assert_managed_by(secondary, issued)
+
+
+def test_a_drill_waits_for_its_activation(engine, sites, tmp_path):
+    original, drill = sites
+    issued = engine.mount(original)
+    engine.leave_revocation_pending(original, issued)
+    file = str(tmp_path / "snapshot")
+    original.cli("operator", "raft", "snapshot", "save", file).check_returncode()
+    original.kill()
+    restored = drill.cli("operator", "raft", "snapshot", "restore", "-paused", "-force", file)
+    assert restored.returncode == 0, restored.stderr
+    drill.token = original.token
+    eventually(lambda: drill.read("sys/mounts/e"))
+    engine.assert_left_alone_by(drill, "paused", issued)
+    drill.write("sys/import/activate")
+    engine.assert_managed_by(drill, issued)
+
+
+def test_a_rehearsal_waits_for_its_activation(engine):
+    with ExitStack() as stack:
+        with raft_server("vault") as source:
+            issued = engine.mount(source)
+            engine.proxy.fail_at(0)
+            target = stack.enter_context(imported(source)).target
+        engine.assert_left_alone_by(target, "activate", issued)
+        target.write("sys/import/activate")
+        engine.assert_managed_by(target, issued)
