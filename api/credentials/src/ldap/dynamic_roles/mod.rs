@@ -19,7 +19,7 @@ use strongroom_kit::{Endpoint, delete, list, read, write};
 pub(super) use self::{
     creation::renew,
     revocation::{cleanup_changes, revoke},
-    role::{LdapDynamicRole, store},
+    role::LdapDynamicRole,
 };
 use super::names;
 

@@ -89,13 +89,13 @@ fn invalid_field(field: &str, failure: Failure) -> Failure {
     failure
 }
 
-/// Validates and stores a role.
-pub(in crate::ldap) fn store(
+pub(super) async fn write_role(
     cx: Cx<'_>,
-    name: &str,
-    mut role: LdapDynamicRole,
+    change: PartialUpdate<LdapDynamicRole>,
 ) -> Result<(), Failure> {
-    let name = names::normalize(name)?;
+    let name = names::normalize(&change.name)?;
+    let mut role = change.apply_to(cx.store.get(&name).await?)?;
+
     let data = role.template_data(cx, &name, SAMPLE_VALUE)?;
     for (field, template, password) in [
         ("creation_ldif", &mut role.creation_ldif, Some(SAMPLE_VALUE)),
@@ -116,15 +116,6 @@ pub(in crate::ldap) fn store(
         }
     }
     cx.store.put(&name, &role)
-}
-
-pub(super) async fn write_role(
-    cx: Cx<'_>,
-    change: PartialUpdate<LdapDynamicRole>,
-) -> Result<(), Failure> {
-    let name = names::normalize(&change.name)?;
-    let role = change.apply_to(cx.store.get(&name).await?)?;
-    store(cx, &name, role)
 }
 
 pub(super) async fn read_role(
