@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use strongroom_external::rotation::{
-    ChangeError, CredentialChange, CredentialKind, RotatedCredential, Rotator,
+    ChangeError, CredentialChange, CredentialKind, RotatedCredential, RotationLock, Rotator,
 };
 use strongroom_kit::{Caller, Cx, Failure, Secret, StoredRecord, case::Case as _, record};
 
@@ -93,6 +93,25 @@ impl LibraryAccount {
     pub(super) fn credential(&self) -> RotatedCredential<'_> {
         RotatedCredential::new(&LibraryRotator, &self.username)
     }
+}
+
+/// Rotates the password of an account that meets `condition`, and then returns its lock.
+pub(super) async fn rotate_if(
+    cx: Cx<'_>,
+    username: &str,
+    condition: fn(&LibraryAccount) -> bool,
+) -> Result<Option<RotationLock>, Failure> {
+    let found = LibraryAccount::get_untracked(cx, username).await?;
+    let Some(account) = found.filter(condition) else {
+        return Ok(None);
+    };
+    let lock = account.credential().lock(cx).await?;
+    let current = LibraryAccount::get_untracked(cx, username).await?;
+    if !current.as_ref().is_some_and(condition) {
+        return Ok(None);
+    }
+    account.credential().rotate_locked(cx, &lock).await?;
+    Ok(Some(lock))
 }
 
 pub(in crate::ldap) struct LibraryRotator;

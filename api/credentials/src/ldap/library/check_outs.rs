@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Data, Failure, Lease, NamePath, Response, Seconds, Secret, random};
 
 use super::{
-    accounts::{LibraryAccount, LibraryCheckOut},
+    accounts::{LibraryAccount, LibraryCheckOut, rotate_if},
     sets::LibrarySet,
 };
 use crate::ldap::{check_out_lease::LdapCheckOutLease, lease, names};
@@ -36,17 +36,9 @@ pub(super) async fn check_out(cx: Cx<'_>, request: CheckOutRequest) -> Result<Re
     let set = LibrarySet::load(cx, &set_name).await?;
     let mut first_failure = None;
     for username in &set.service_account_names {
-        let found = LibraryAccount::get_untracked(cx, username).await?;
-        let Some(account) = found.filter(LibraryAccount::is_available) else {
-            continue;
-        };
-        let lock = account.credential().lock(cx).await?;
-        let current = LibraryAccount::get_untracked(cx, username).await?;
-        if !current.as_ref().is_some_and(LibraryAccount::is_available) {
-            continue;
-        }
-        match account.credential().rotate_locked(cx, &lock).await {
-            Ok(()) => return lend(cx, set_name, username, request.ttl).await,
+        match rotate_if(cx, username, LibraryAccount::is_available).await {
+            Ok(Some(_lock)) => return lend(cx, set_name, username, request.ttl).await,
+            Ok(None) => {}
             // One deleted or protected account must not block the rest of the set.
             Err(failure @ (Failure::BadRequest(_) | Failure::Refused(_))) => {
                 first_failure.get_or_insert(failure);
@@ -119,28 +111,39 @@ pub(super) struct CheckInResponse {
     check_ins: Vec<String>,
 }
 
-pub(super) async fn check_in(
-    cx: Cx<'_>,
-    request: CheckInRequest,
-) -> Result<Data<CheckInResponse>, Failure> {
+pub(super) async fn check_in(cx: Cx<'_>, request: CheckInRequest) -> Result<Response, Failure> {
     let set = LibrarySet::load(cx, &request.name).await?;
-    check_in_to_set(cx, &set, &request.service_account_names).await
+    let check_ins = check_in_to_set(cx, &set, &request.service_account_names).await?;
+    let is_empty = check_ins.is_empty();
+    let response = Response::from_data(&CheckInResponse { check_ins })?;
+    if is_empty {
+        return Ok(response.with_warning(
+            "nothing was checked in: no such check-out belongs to this entity or service token",
+        ));
+    }
+    Ok(response)
 }
 
 pub(super) async fn force_check_in(
     cx: Cx<'_>,
     request: CheckInRequest,
-) -> Result<Data<CheckInResponse>, Failure> {
+) -> Result<Response, Failure> {
     let mut set = LibrarySet::load(cx, &request.name).await?;
     set.disable_check_in_enforcement = true;
-    check_in_to_set(cx, &set, &request.service_account_names).await
+    let named = &request.service_account_names;
+    let check_ins = check_in_to_set(cx, &set, named).await?;
+    // A restore may have undone the check-out of an account that now looks available.
+    for username in named.iter().filter(|name| !check_ins.contains(name)) {
+        rotate_if(cx, username, LibraryAccount::is_available).await?;
+    }
+    Response::from_data(&CheckInResponse { check_ins })
 }
 
 async fn check_in_to_set(
     cx: Cx<'_>,
     set: &LibrarySet,
     named: &[String],
-) -> Result<Data<CheckInResponse>, Failure> {
+) -> Result<Vec<String>, Failure> {
     if let Some(username) = set.non_members(named).first() {
         return Err(Failure::BadRequest(format!(
             "{username:?} is not in this set"
@@ -177,8 +180,7 @@ async fn check_in_to_set(
     for (username, id) in &check_out_ids {
         end_check_out(cx, username, id).await?;
     }
-    let check_ins = check_out_ids.into_keys().collect();
-    Ok(Data(CheckInResponse { check_ins }))
+    Ok(check_out_ids.into_keys().collect())
 }
 
 /// Rotates the password and makes the account available, unless the check-out `id` has ended.

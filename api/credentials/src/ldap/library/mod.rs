@@ -23,7 +23,10 @@ pub(super) use self::{
     accounts::LibraryRotator,
     check_outs::{renew, revoke},
 };
-use self::{check_outs::CheckOutResponse, sets::LibrarySet};
+use self::{
+    check_outs::{CheckInResponse, CheckOutResponse},
+    sets::LibrarySet,
+};
 use super::names;
 
 #[rustfmt::skip]
@@ -35,8 +38,8 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         delete("library/{*name}",                 sets::delete_set,           "Deletes a set whose service accounts are all checked in").runs_on(Leader).atomic(),
         read  ("library/{*name}/status",          check_outs::read_status,    "Reads which service accounts of a set are available"),
         write ("library/{*name}/check-out",       check_outs::check_out,      "Checks out an available service account with a new password").response_schema::<CheckOutResponse>().runs_on(Leader).changes_external_system(),
-        write ("library/{*name}/check-in",        check_outs::check_in,       "Checks in the caller's service accounts, and rotates their passwords").runs_on(Leader).changes_external_system(),
-        write ("library/manage/{*name}/check-in", check_outs::force_check_in, "Checks in any borrower's service accounts, and rotates their passwords").runs_on(Leader).changes_external_system(),
+        write ("library/{*name}/check-in",        check_outs::check_in,       "Checks in the caller's service accounts, and rotates their passwords").response_schema::<CheckInResponse>().runs_on(Leader).changes_external_system(),
+        write ("library/manage/{*name}/check-in", check_outs::force_check_in, "Checks in any borrower's service accounts; a named account is rotated even if it is available").response_schema::<CheckInResponse>().runs_on(Leader).changes_external_system(),
     ]
 }
 

@@ -9,7 +9,7 @@ use strongroom_kit::{
     with_external_timeout,
 };
 
-use super::accounts::{LibraryAccount, record_name};
+use super::accounts::{LibraryAccount, record_name, rotate_if};
 use crate::ldap::{
     claims,
     config::LdapEngineConfig,
@@ -124,7 +124,7 @@ pub(super) async fn write_set(
     cx.store.commit_now().await?;
 
     for username in &set.service_account_names {
-        rotate_if_new(cx, username)
+        rotate_if(cx, username, LibraryAccount::is_new)
             .await
             .map_err(|failure| explain_partial_write(failure, username))?;
     }
@@ -144,22 +144,6 @@ async fn add_accounts(cx: Cx<'_>, set_name: &str, usernames: &[&str]) -> Result<
         account.add_to_set(cx, set_name, &dn).await?;
         // In case this request is interrupted before the account's first rotation.
         account.credential().resume_soon(cx).await?;
-    }
-    Ok(())
-}
-
-/// Takes an account away from those who knew its password before it was added.
-async fn rotate_if_new(cx: Cx<'_>, username: &str) -> Result<(), Failure> {
-    let Some(account) = LibraryAccount::get_untracked(cx, username)
-        .await?
-        .filter(LibraryAccount::is_new)
-    else {
-        return Ok(());
-    };
-    let lock = account.credential().lock(cx).await?;
-    let current = LibraryAccount::get_untracked(cx, username).await?;
-    if current.as_ref().is_some_and(LibraryAccount::is_new) {
-        account.credential().rotate_locked(cx, &lock).await?;
     }
     Ok(())
 }

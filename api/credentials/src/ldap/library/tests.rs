@@ -212,6 +212,16 @@ async fn a_failing_directory_loses_no_account() {
     }
 }
 
+#[tokio::test]
+async fn only_a_forced_check_in_rotates_an_available_account() {
+    let library = Library::with_set("ada").await;
+    let changes = library.directory.change_count();
+    library.write("team/check-in", "ada").await.unwrap();
+    assert_eq!(library.directory.change_count(), changes);
+    library.write("manage/team/check-in", "ada").await.unwrap();
+    assert_eq!(library.directory.change_count(), changes + 1);
+}
+
 fn crashes() -> impl Iterator<Item = Crash> {
     (0..5).flat_map(|commit| [false, true].map(|is_applied| Crash { commit, is_applied }))
 }
