@@ -96,7 +96,7 @@ openldap() {
     printf '%s\n' 'moduleload /usr/lib/ldap/back_mdb' 'TLSCertificateFile /run/tls/server.pem' 'TLSCertificateKeyFile /run/tls/server-key.pem' \
       'database mdb' 'suffix dc=example,dc=com' "directory $HOME" 'access to * by dn=cn=strongroom,dc=example,dc=com write by * read'
   } >slapd.conf
-  printf 'dn: %sdc=example,dc=com\nobjectClass: %b\n\n' '' domain "$@" | slapadd -s -f slapd.conf
+  printf 'dn: %sdc=example,dc=com\nobjectClass: %b\n\n' '' domain "$@" | slapadd -f slapd.conf
   background slapd prlimit --nofile=1024 slapd -d stats -f slapd.conf -h ldaps://127.0.0.1
   wait_for listens 636
 }
