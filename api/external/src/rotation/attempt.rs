@@ -19,7 +19,7 @@ const RESUME_DELAY_SECONDS: u64 = 2;
 /// The delay of the first [`QUICK_RETRIES`] retries. It then doubles up to [`MAX_RETRY_DELAY`].
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 const QUICK_RETRIES: u32 = 6;
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
+pub(super) const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
 /// How often an outcome is written if other requests keep changing its records.
 const MAX_COMMIT_ATTEMPTS: usize = 8;
 

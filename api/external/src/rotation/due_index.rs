@@ -3,6 +3,8 @@
 //! It is read by pages, which the leader serves from a sorted index in memory. A poll therefore
 //! costs what is due, not what is stored.
 
+use std::ops::RangeInclusive;
+
 use strongroom_kit::{Cx, Failure, Page, store::empty_value};
 
 const DUE_INDEX_FOLDER: &str = "turn";
@@ -27,11 +29,15 @@ pub(super) fn remove(cx: Cx<'_>, due: u64, key: &str) {
     cx.store.write(due_index_path(due, key), None, false);
 }
 
-/// The entries that are due, oldest first. It stops after the due time at which it has `enough`.
-pub(super) async fn due_entries(cx: Cx<'_>, enough: usize) -> Result<Vec<DueIndexEntry>, Failure> {
+/// The entries within `times`, oldest first. It stops after the due time at which it has `enough`.
+pub(super) async fn entries(
+    cx: Cx<'_>,
+    times: RangeInclusive<u64>,
+    enough: usize,
+) -> Result<Vec<DueIndexEntry>, Failure> {
     let mut entries = Vec::new();
     let mut page = Page {
-        after: String::new(),
+        after: format!("{:012}", times.start()),
         limit: Some(TIMES_PER_PAGE),
     };
     loop {
@@ -39,7 +45,7 @@ pub(super) async fn due_entries(cx: Cx<'_>, enough: usize) -> Result<Vec<DueInde
         let is_last_page = !page.is_full(folders.len());
         for folder in folders {
             if let Ok(due) = folder.trim_end_matches('/').parse::<u64>() {
-                if due > cx.now() || entries.len() >= enough {
+                if !times.contains(&due) || entries.len() >= enough {
                     return Ok(entries);
                 }
                 let keys = cx.store.list(&due_index_path(due, "")).await?;

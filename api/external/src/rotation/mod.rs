@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `failures.rs` | shows failed rotations to operators |
 //! | `scheduler.rs` | the periodic task |
+//! | `clock_check.rs` | corrects due times after a clock step |
 //! | `attempt.rs` | one rotation: save, change, commit |
 //! | `credential.rs` | a credential's lock and due time |
 //! | `due_index.rs` | finds what is due |
@@ -22,6 +23,7 @@
 //!   stored credential may no longer work.
 
 mod attempt;
+mod clock_check;
 mod credential;
 mod cron;
 mod due_index;

@@ -14,6 +14,7 @@ use tokio::sync::Semaphore;
 
 use super::{
     attempt::{RotationRetry, concerns_credential, rotation_counter},
+    clock_check,
     credential::RotatedCredential,
     due_index::{self, DueIndexEntry},
     records::CredentialKind,
@@ -52,8 +53,10 @@ pub async fn rotate_due(cx: Cx<'_>, rotators: &[&dyn Rotator]) -> Result<(), Fai
         rotation_counter(rotator.kind(), "failure").increment(0);
     }
 
+    clock_check::advance(cx, rotators).await?;
+
     let mut queues = BTreeMap::new();
-    for entry in due_index::due_entries(cx, ROTATIONS_PER_RUN).await? {
+    for entry in due_index::entries(cx, 0..=cx.now(), ROTATIONS_PER_RUN).await? {
         match enqueue(cx, rotators, entry, &mut queues).await {
             Err(Failure::Internal(error)) => tracing::warn!(error, "skipping a rotation"),
             Err(Failure::Overtaken) => {}

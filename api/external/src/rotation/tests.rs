@@ -206,6 +206,19 @@ async fn an_outage_postpones_the_rest_and_a_rejection_does_not() {
     assert_eq!(fixture.attempts_at(210).await, 100);
 }
 
+#[tokio::test]
+async fn rotations_go_on_after_the_clock_is_set_back() {
+    let mut fixture = Fixture::new("clock", CredentialKind::StaticRole);
+    fixture
+        .schedule("a", RotationSchedule::every(Seconds(20)))
+        .await;
+    fixture.schedule("b", nightly()).await;
+    assert_eq!(fixture.attempts_at(483 * HOUR).await, 2);
+    assert_eq!(fixture.attempts_at(10).await, 0);
+    assert_eq!(fixture.attempts_at(30).await, 1);
+    assert_eq!(fixture.attempts_at(3 * HOUR).await, 2);
+}
+
 /// Counts the values that are read, listed or written.
 struct CountingStorage<'a>(&'a dyn StorageView, AtomicUsize);
 
@@ -239,8 +252,8 @@ impl StorageView for CountingStorage<'_> {
 #[tokio::test]
 async fn a_poll_costs_the_same_with_ten_times_the_credentials() {
     let mut costs = Vec::new();
-    for size in [1000, 10_000] {
-        let mut fixture = Fixture::new("cost", CredentialKind::StaticRole);
+    for (accessor, size) in [("small", 1000), ("large", 10_000)] {
+        let mut fixture = Fixture::new(accessor, CredentialKind::StaticRole);
         for period in 1..=size {
             fixture
                 .schedule(

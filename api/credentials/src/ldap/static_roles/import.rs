@@ -48,6 +48,7 @@ pub async fn import_static_role(
         password: imported.password,
         last_password: imported.last_password,
         pending_password: imported.pending,
+        awaits_first_password: false,
     };
     match role.claim(cx, name, &role.dn).await {
         // The source allows two roles for one entry, and this one may have its current password.

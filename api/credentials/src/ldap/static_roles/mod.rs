@@ -130,7 +130,7 @@ async fn read_credentials(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<Res
     // Read first, so that a rotation in between cannot give the old password the new TTL.
     let timing = credential(name).timing(cx).await?;
     let role = LdapStaticRole::load(cx, name).await?;
-    if role.awaits_first_password() {
+    if role.awaits_first_password {
         return Err(Failure::Refused(
             "the role's first password rotation has not finished".to_owned(),
         ));
@@ -183,18 +183,16 @@ async fn write_role(cx: Cx<'_>, request: WriteLdapStaticRoleRequest) -> Result<(
         window: request.rotation_window,
     })?;
     credential.set_schedule(cx, schedule).await?;
-    cx.store.put(name, &role)?;
 
-    let needs_password = if is_new {
+    if is_new {
         role.claim(cx, name, &role.dn).await?;
         let default = LdapEngineConfig::load(cx)
             .await?
             .skip_static_role_import_rotation;
-        !request.skip_import_rotation.unwrap_or(default)
-    } else {
-        role.awaits_first_password()
-    };
-    if needs_password {
+        role.awaits_first_password = !request.skip_import_rotation.unwrap_or(default);
+    }
+    cx.store.put(name, &role)?;
+    if role.awaits_first_password {
         credential.rotate_locked(cx, &lock).await?;
     }
     Ok(())

@@ -16,6 +16,8 @@ pub(super) struct LdapStaticRole {
     pub(super) last_password: Secret,
     /// The password of an unfinished rotation, which the directory may have already.
     pub(super) pending_password: Option<Secret>,
+    /// Whether the rotation that is part of the role's creation is unfinished.
+    pub(super) awaits_first_password: bool,
 }
 
 impl StoredRecord for LdapStaticRole {
@@ -43,10 +45,5 @@ impl LdapStaticRole {
             ..self.account()
         };
         claims::claim(cx, account, &format!("static-role/{name}")).await
-    }
-
-    /// Whether the role's first rotation is unfinished.
-    pub(super) fn awaits_first_password(&self) -> bool {
-        self.pending_password.is_some() && self.password.reveal().is_empty()
     }
 }

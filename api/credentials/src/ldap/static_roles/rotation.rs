@@ -99,6 +99,7 @@ impl CredentialChange for LdapStaticPasswordChange {
         let mut role = LdapStaticRole::load(cx, name).await?;
         role.last_password = std::mem::replace(&mut role.password, self.password.clone());
         role.pending_password = None;
+        role.awaits_first_password = false;
         cx.store.put(name, &role)
     }
 
