@@ -5,10 +5,10 @@ use std::{collections::HashMap, sync::Arc};
 use bytes::Bytes;
 use http::{HeaderValue, Request};
 use serde_json::json;
-use strongroom_api::reference::{ApiSection, parts};
+use strongroom_api::reference::{ApiSection, equivalents, parts};
 use strongroom_kit::{AuthRequirement, Operation, Row};
 
-use super::reference::{enable, example};
+use super::reference::{enable, example, raise_level};
 use crate::support::{Cluster, TestNode, TestResponse, request};
 
 /// All capabilities but `sudo`.
@@ -49,6 +49,7 @@ struct AuthorizationFixture {
 impl AuthorizationFixture {
     async fn new() -> Self {
         let (cluster, nodes, root) = Cluster::start(2).await;
+        raise_level(&nodes);
         for part in parts() {
             enable(&nodes[0], &root, &part).await;
         }
@@ -197,12 +198,13 @@ async fn denied_is_denied() {
                 .await;
         }
         if row.auth == AuthRequirement::Sudo {
-            // It needs `sudo` only with strict policies, which `policies.rs` tests.
-            if row.pattern != "entity/merge" {
-                let some = world.token(&ALL).await;
-                world.is_denied(&asked, Some(&some), "without sudo").await;
-            }
+            let some = world.token(&ALL).await;
+            world.is_denied(&asked, Some(&some), "without sudo").await;
             enough.push("sudo");
+        }
+        // `added_endpoints.rs` tests what the equivalents require.
+        if equivalents(row).is_some() {
+            enough = ALL.into_iter().chain(["sudo"]).collect();
         }
         let some = world.token(&enough).await;
         world

@@ -159,6 +159,7 @@ async fn they_are_made_changed_and_found_by_header_and_by_path() {
 /// With every engine and method enabled in `namespaces`.
 async fn full_lab(namespaces: &[&str]) -> Lab {
     let lab = lab().await;
+    lab.raise_level(strongroom_kit::feature::MAX_LEVEL);
     for namespace in namespaces {
         for part in parts()
             .iter()
@@ -250,6 +251,7 @@ async fn every_endpoint_is_either_a_namespaces_own_or_only_in_the_root() {
         "sys/token/family/",
         "sys/lease/a/",
         "sys/expiry/",
+        "sys/console-sessions/",
     ];
     let before = lab.cluster.stored();
     for (part, row) in all() {

@@ -17,6 +17,15 @@ pub(crate) fn example(pattern: &str) -> String {
     path
 }
 
+/// Some engines can be enabled only at the highest feature level.
+pub(crate) fn raise_level(nodes: &[std::sync::Arc<TestNode>]) {
+    for node in nodes {
+        let core = node.port().core().unwrap();
+        core.storage()
+            .raise_feature_level(strongroom_kit::feature::MAX_LEVEL);
+    }
+}
+
 /// Enables what has to be.
 pub(crate) async fn enable(node: &std::sync::Arc<TestNode>, token: &str, part: &ApiSection) {
     let Some(kind) = part.kind else {
@@ -35,6 +44,7 @@ pub(crate) async fn enable(node: &std::sync::Arc<TestNode>, token: &str, part: &
 #[tokio::test]
 async fn every_endpoint_has_help() {
     let (cluster, nodes, token) = Cluster::start(1).await;
+    raise_level(&nodes);
     for part in parts() {
         enable(&nodes[0], &token, &part).await;
         let applied = cluster.applied();

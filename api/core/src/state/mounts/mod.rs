@@ -429,8 +429,7 @@ impl Mount {
 
     /// Fails if a cluster at feature level `level` may have nodes that lack the mount's type.
     pub fn require_level(&self, level: u32) -> Result<(), Failure> {
-        let subject = format!("the {} secrets engine", self.kind);
-        Feature::CredentialEngines.require_for(&subject, self.is_credential_engine(), level)
+        Feature::CredentialEngines.require_for(&self.kind, self.is_credential_engine(), level)
     }
 
     /// Whether the mount does not use seal wrap, and never has.
