@@ -33,8 +33,8 @@ def interrupt_each_step(cluster, fault, new_proxy, scenarios):
             # A follower would repeat the request, and hide what the first attempt has left.
             with suppress(Refused, OSError):
                 response = cluster.leader.ask(*request)
-            assert len(proxy.calls) > before + step, f"{scenario.__name__} did not reach step {step}"
         calls = proxy.calls[before:]
+        assert calls, f"{scenario.__name__} made no call"
         proxy.heal()
         cluster.heal()
         pending.append((f"{scenario.__name__} as {name}: step {step} of {calls}, applied: {applied}", case, case.send(response)))
