@@ -1,12 +1,13 @@
 //! The mount's configuration: the directory, the account that changes it, and how passwords are
 //! generated.
 
+use async_trait::async_trait;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_external::ldap::{
     LdapConnectionSettings, PasswordRules, PasswordSchema,
     bind_password::{self, BindAccount, BindAccountConfig},
-    filter,
+    dn, filter,
     settings::{DEFAULT_GROUP_FILTER, DEFAULT_USER_FILTER, TLS_VERSIONS},
 };
 use strongroom_kit::{
@@ -17,6 +18,8 @@ use strongroom_kit::{
 /// For how long after a rotation the previous `bindpass` is tried too, because a replica of the
 /// directory may lag.
 const PREVIOUS_PASSWORD_MS: u64 = 10 * 60 * 1000;
+
+const INVALID_FILTER: &str = "userfilter must be one LDAP filter in parentheses";
 
 const USE_ROTATE_ROOT: &str = "call rotate-root instead";
 pub(super) const UNSUPPORTED_FIELDS: &[UnsupportedField] = &[
@@ -125,7 +128,8 @@ pub(super) struct LdapEngineConfig {
     use_pre111_group_cn_behavior: Option<bool>,
     /// Stored for compatibility with Vault, and has no effect.
     use_token_groups: bool,
-    /// Stored for compatibility with Vault, and has no effect.
+    /// Template of an LDAP filter that every account of a static role or library set must match.
+    /// Can use `{{.UserAttr}}` and `{{.Username}}`. The default restricts nothing.
     userfilter: String,
     /// Stored for compatibility with Vault, and has no effect.
     username_as_alias: bool,
@@ -186,11 +190,40 @@ impl StoredRecord for LdapEngineConfig {
 struct PreviousBindPassword {
     password: Option<Secret>,
     rotated_ms: u64,
+    /// Set once an operator has overwritten the generated `bindpass`, for example by repeating the
+    /// first configuration. `password` is then the generated one, and this is its account.
+    overwritten_account: Option<String>,
+}
+
+impl PreviousBindPassword {
+    fn is_overwritten_for(&self, name: &str) -> bool {
+        self.overwritten_account.as_deref().map(dn::comparison_key)
+            == Some(dn::comparison_key(name))
+    }
+
+    /// Whether the account `name` may have this password.
+    fn is_worth_trying(&self, name: &str, now_ms: u64) -> bool {
+        match self.overwritten_account {
+            Some(_) => self.is_overwritten_for(name),
+            None => now_ms.abs_diff(self.rotated_ms) < PREVIOUS_PASSWORD_MS,
+        }
+    }
 }
 
 impl StoredRecord for PreviousBindPassword {
     const FOLDER: &str = "previous-bindpass";
     const WRAPPED: bool = true;
+}
+
+/// Encodes the [account filter](LdapEngineConfig::account_filter) for one username.
+pub(super) fn render_filter(
+    template: &str,
+    userattr: &str,
+    username: &str,
+) -> Result<Vec<u8>, Failure> {
+    filter::from_template(template, &[("UserAttr", userattr), ("Username", username)])
+        .map(|filter| filter.encoded)
+        .map_err(|_| Failure::bad_request(INVALID_FILTER))
 }
 
 pub(super) fn no_bind_account() -> Failure {
@@ -208,7 +241,7 @@ impl LdapEngineConfig {
         let pending = bind_password::pending(cx, &config.bind_name()).await?;
         config.fallback_passwords.extend(pending);
         if let Some(previous) = cx.store.get::<PreviousBindPassword>("").await?
-            && cx.request.now_ms.abs_diff(previous.rotated_ms) < PREVIOUS_PASSWORD_MS
+            && previous.is_worth_trying(&config.bind_name(), cx.request.now_ms)
         {
             config.fallback_passwords.extend(previous.password);
         }
@@ -231,6 +264,11 @@ impl LdapEngineConfig {
             ("", LdapSchema::Racf) => "racfid",
             (attribute, _) => attribute,
         }
+    }
+
+    /// `userfilter`, unless it restricts nothing.
+    pub(super) fn account_filter(&self) -> Option<&str> {
+        Some(self.userfilter.as_str()).filter(|text| !matches!(*text, "" | DEFAULT_USER_FILTER))
     }
 
     fn bind_name(&self) -> String {
@@ -287,6 +325,11 @@ impl LdapEngineConfig {
             "binddn and bindpass are required"
         } else if !filter::is_attribute(self.username_attribute()) {
             "userattr is not the name of an attribute"
+        } else if self
+            .account_filter()
+            .is_some_and(|template| render_filter(template, "cn", "name").is_err())
+        {
+            INVALID_FILTER
         } else if self.length.is_some() && !self.password_policy.is_empty() {
             "length cannot be combined with password_policy"
         } else if self
@@ -301,6 +344,7 @@ impl LdapEngineConfig {
     }
 }
 
+#[async_trait]
 impl BindAccountConfig for LdapEngineConfig {
     fn bind_account(&self) -> Option<BindAccount> {
         if self.binddn.is_empty() {
@@ -321,10 +365,17 @@ impl BindAccountConfig for LdapEngineConfig {
         })
     }
 
+    async fn overwritten_password(cx: Cx<'_>, name: &str) -> Result<Option<Secret>, Failure> {
+        let previous = cx.store.get::<PreviousBindPassword>("").await?;
+        let overwritten = previous.filter(|previous| previous.is_overwritten_for(name));
+        Ok(overwritten.and_then(|previous| previous.password))
+    }
+
     fn store_with_password(mut self, cx: Cx<'_>, password: Secret) -> Result<(), Failure> {
         let previous = PreviousBindPassword {
             password: self.bindpass.replace(password),
             rotated_ms: cx.request.now_ms,
+            overwritten_account: None,
         };
         cx.store.put("", &previous)?;
         cx.store.put("", &self)
@@ -365,18 +416,23 @@ pub(super) async fn write_config(
     let config = LdapEngineConfig::updated(old, &change)?;
     config.validate()?;
     let root = bind_password::credential::<LdapEngineConfig>();
-    if old_credentials != Some(credentials(&config)) {
-        cx.store.remove::<PreviousBindPassword>("");
+    let mut response = Response::default();
+    if let Some((name, password)) = old_credentials.filter(|old| *old != credentials(&config)) {
         root.abandon(cx).await?;
+        if let Some(mut previous) = cx.store.get::<PreviousBindPassword>("").await?
+            && previous.overwritten_account.is_none()
+        {
+            previous.password = password;
+            previous.overwritten_account = Some(name);
+            cx.store.put("", &previous)?;
+            response = response.with_warning(
+                "this replaces the bindpass that rotate-root generated; until the next rotate-root, \
+                 that one is still tried for its account if the directory rejects the new one",
+);
+        }
     }
     cx.store.put("", &config)?;
 
-    let mut response = Response::default();
-    if !matches!(config.userfilter.as_str(), "" | DEFAULT_USER_FILTER) {
-        response = response.with_warning(
-            "userfilter has no effect: limit the accounts with userdn and the rights of binddn",
-        );
-    }
     if config.insecure_tls {
         response = response
             .with_warning("insecure_tls is set: the directory's certificate is not verified");
@@ -406,6 +462,7 @@ pub(super) fn import(
         let previous = PreviousBindPassword {
             password: previous_password,
             rotated_ms,
+            overwritten_account: None,
         };
         cx.store.put("", &previous)?;
     }

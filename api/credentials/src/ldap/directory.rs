@@ -39,6 +39,7 @@ pub(super) struct LdapDirectory {
     bind_account: BindAccount,
     userattr: String,
     upndomain: String,
+    account_filter: Option<String>,
 }
 
 impl LdapDirectory {
@@ -54,6 +55,7 @@ impl LdapDirectory {
                     bind_account,
                     userattr: config.username_attribute().to_owned(),
                     upndomain: config.upndomain.clone(),
+                    account_filter: config.account_filter().map(str::to_owned),
                 });
             }
         }
@@ -79,6 +81,14 @@ impl LdapDirectory {
             return Err(Failure::BadRequest(format!(
                 "{username:?} is an account in Active Directory; configure schema=ad"
             )));
+        }
+        if let Some(template) = &self.account_filter {
+            let filter = config::render_filter(template, &self.userattr, username)?;
+            let search = LdapSearch {
+                filter: &filter,
+                ..LdapSearch::for_entry(&entry.dn, ATTRIBUTES)
+            };
+            self.connection.find_one(search, username).await?;
         }
         Ok(entry.dn)
     }

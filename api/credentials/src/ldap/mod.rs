@@ -5,7 +5,7 @@
 //! - The intent to change the directory is committed before the change is sent.
 //! - An account belongs to at most one static role or library set, and never to one if it is the
 //!   mount's own: a second owner's rotation would invalidate the password that the first has.
-//! - A username is sent as the value of an encoded filter, and is never parsed as filter text.
+//! - A username is only ever a value in a search filter.
 
 use strongroom_external::{
     ldap::bind_password::{BindPasswordRotator, rotate_root},

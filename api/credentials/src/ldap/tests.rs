@@ -197,3 +197,34 @@ async fn racf_gets_an_unexpired_password_or_phrase() {
         assert_eq!(directory.values(&dn, "racfAttributes"), ["noexpired"]);
     }
 }
+
+#[tokio::test]
+async fn repeating_the_first_configuration_does_not_lose_the_rotated_password() {
+    let (mut mount, directory) = mount().await;
+    for _ in 0..2 {
+        data(&mount, Write, "rotate-root", "{}").await.unwrap();
+        for password in ["a typo", BIND_PASSWORD] {
+            data(&mount, Write, "config", json!({"bindpass": password}))
+                .await
+                .unwrap();
+        }
+        mount.now_ms += 3_600_000;
+        assert!(works(&mount, &directory).await);
+    }
+}
+
+#[tokio::test]
+async fn userfilter_limits_the_accounts() {
+    let (mount, directory) = mount().await;
+    directory.add_user("ada", "old");
+    let other = directory.add_user("bob", "old");
+    data(&mount, Write, "config", json!({"userfilter": "cn=ada"}))
+        .await
+        .unwrap_err();
+    data(&mount, Write, "config", json!({"userfilter": "(cn=ada)"}))
+        .await
+        .unwrap();
+    manage(&mount, "bob", "bob", "").await.unwrap_err();
+    manage(&mount, "bob", "ada", &other).await.unwrap_err();
+    manage(&mount, "ada", "ada", "").await.unwrap();
+}

@@ -36,9 +36,16 @@ pub struct BindAccount {
 }
 
 /// A mount's configuration record, which holds the password of its [`BindAccount`].
+#[async_trait]
 pub trait BindAccountConfig: StoredRecord {
     /// The account, unless `binddn` or `bindpass` is not set.
     fn bind_account(&self) -> Option<BindAccount>;
+
+    /// A generated password of the account `name` that an operator has overwritten in the
+    /// configuration, but perhaps not in the directory.
+    async fn overwritten_password(_cx: Cx<'_>, _name: &str) -> Result<Option<Secret>, Failure> {
+        Ok(None)
+    }
 
     /// Stores the configuration with the password that the directory now has.
     fn store_with_password(self, cx: Cx<'_>, password: Secret) -> Result<(), Failure>;
@@ -129,7 +136,11 @@ impl<C: BindAccountConfig> Rotator for BindPasswordRotator<C> {
             Some(pending) => account.bind(&mut connection, &pending.password).await?,
             None => false,
         };
-        if !is_applied && !account.bind(&mut connection, &account.password).await? {
+        let mut is_bound = is_applied || account.bind(&mut connection, &account.password).await?;
+        if !is_bound && let Some(password) = C::overwritten_password(cx, &account.name).await? {
+            is_bound = account.bind(&mut connection, &password).await?;
+        }
+        if !is_bound {
             return Err(Failure::Refused(
                 "failed to rotate bindpass: the directory rejected binddn and bindpass".to_owned(),
             ));

@@ -212,7 +212,7 @@ impl LdapConnection {
             (0, Some(entry), None) => return Ok(entry),
             (_, _, Some(_)) => "several entries match".to_owned(),
             (0, ..) => {
-                "no entry that binddn may read matches; check userdn and userattr".to_owned()
+                "no entry that binddn may read matches userdn, userattr and userfilter".to_owned()
             }
             (code @ (REFERRAL | NO_SUCH_OBJECT | INVALID_DN), ..) => {
                 format!(
