@@ -7,7 +7,11 @@ use crate::support::lab::Lab;
 
 #[tokio::test]
 async fn the_engines_need_level_3_and_their_auth_methods_do_not() {
-    for (engine, method) in [("ldap", "ldap"), ("openldap", "ldap")] {
+    for (engine, method) in [
+        ("kubernetes", "kubernetes"),
+        ("ldap", "ldap"),
+        ("openldap", "ldap"),
+    ] {
         let lab = Lab::new(1).await;
         lab.raise_level(2);
         lab.set("sys/auth/a", json!({ "type": method })).await;

@@ -337,6 +337,9 @@ impl Fixture {
         self.create_with("ldap/role/{name}", json!({ "creation_ldif": creation, "deletion_ldif": "dn: cn=x\nchangetype: delete\n" })).await;
         self.create_with("ldap/static-role/{name}", json!({ "username": "z", "dn": "cn=z", "rotation_period": "1h" })).await;
         self.create_with("ldap/library/{name}", json!({ "service_account_names": ["x"] })).await;
+
+        self.create_with("kubernetes/config", json!({ "disable_local_ca_jwt": true, "service_account_jwt": SECRET })).await;
+        self.create_with("kubernetes/roles/{name}", json!({ "allowed_kubernetes_namespaces": ["x"], "service_account_name": "x" })).await;
     }
 
     #[rustfmt::skip]

@@ -72,6 +72,10 @@ fn http(request: &MockRequest, jwks: Option<&Value>) -> MockResponse {
             "audiences": ["vault/x"],
             "user": { "username": "system:serviceaccount:x:x", "uid": "x" },
         } }),
+        "/api/v1/namespaces/x/serviceaccounts/x/token" => json!({
+            "spec": { "expirationSeconds": 600 },
+            "status": { "token": crate::call::SECRET },
+        }),
         // RabbitMQ has one user, its administrator.
         "/api/users/x" => json!({}),
         _ if request.line.starts_with("GET /api/users/") => return MockResponse::new(404, "{}"),

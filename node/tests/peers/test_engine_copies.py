@@ -7,8 +7,9 @@ from dataclasses import dataclass
 
 import pytest
 from directories import openldap
-from faults import FaultProxy, ldap_proxy
+from faults import FaultProxy, http_proxy, ldap_proxy
 from importing import imported, raft_server
+from kube import kube_apiserver
 from servers import Refused, Server, Vault
 from three_nodes import eventually
 
@@ -90,7 +91,17 @@ def ldap_engine(stack):
     return Engine("ldap", proxy, records, changes, lambda data: directory.binds(data["username"], data["password"]), "static-cred/s")
 
 
-@pytest.fixture(params=[ldap_engine])
+def kubernetes_engine(stack):
+    cluster = stack.enter_context(kube_apiserver())
+    config = cluster.config()
+    proxy = stack.enter_context(http_proxy(config["kubernetes_host"]))
+    cluster.namespace("apps")
+    rules = '{"rules": [{"apiGroups": [""], "resources": ["pods"], "verbs": ["list"]}]}'
+    records = {"config": config | {"kubernetes_host": proxy.url}, "roles/r": {"allowed_kubernetes_namespaces": ["apps"], "generated_role_rules": rules}}
+    return Engine("kubernetes", proxy, records, [("POST", "creds/r")], lambda data: cluster.accepts(data["service_account_token"]))
+
+
+@pytest.fixture(params=[ldap_engine, kubernetes_engine])
 def engine(request):
     with ExitStack() as stack:
         yield request.param(stack)

@@ -419,7 +419,7 @@ impl Mount {
     /// Whether it is a secrets engine of [`Feature::CredentialEngines`]. Auth methods have the same
     /// type names.
     pub(crate) fn is_credential_engine(&self) -> bool {
-        matches!(self.kind.as_str(), "ldap" | "openldap") && !self.is_auth()
+        matches!(self.kind.as_str(), "kubernetes" | "ldap" | "openldap") && !self.is_auth()
     }
 
     /// Whether it is a secrets engine that ignores the case of the names in its paths.
