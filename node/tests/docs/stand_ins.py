@@ -30,6 +30,9 @@ def signed(claims):
 def answer(host, path, body):
     base, last = f"https://{host}{path}".replace("/.well-known", "").rsplit("/", 1)
     match last:
+        case _ if "/namespaces/" in path:
+            sent = json.loads(body or "{}")
+            return {**sent, "metadata": {**sent.get("metadata", {}), "uid": "1"}, "status": {"token": signed({})}}
         case "sign":
             return signed(json.loads(body)).encode()
         case "clients.crl":
@@ -63,7 +66,7 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(body)
 
-    do_POST = do_GET
+    do_POST = do_DELETE = do_GET
 
 
 tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

@@ -75,8 +75,17 @@ const BUTTON_PATHS: [&str; 4] = [
 ];
 /// Mount types that use seal wrap without the mount's `seal_wrap` setting. It should match
 /// `Mount::wants_seal_wrap` in the core.
-const TYPES_SEAL_WRAPPED_BY_DEFAULT: [&str; 9] = [
-    "database", "identity", "ldap", "openldap", "pki", "rabbitmq", "ssh", "totp", "transit",
+const TYPES_SEAL_WRAPPED_BY_DEFAULT: [&str; 10] = [
+    "database",
+    "identity",
+    "kubernetes",
+    "ldap",
+    "openldap",
+    "pki",
+    "rabbitmq",
+    "ssh",
+    "totp",
+    "transit",
 ];
 
 /// A mount that the user may see.

@@ -20,6 +20,7 @@ mod duration;
 mod field;
 mod form;
 mod inputs;
+mod kubernetes;
 mod ldap;
 mod listing;
 mod output;
@@ -75,6 +76,7 @@ async fn serve(task: &TaskRequest) -> PageResult {
         TaskEngine::Transit => Box::pin(transit::serve(task)).await,
         TaskEngine::Database => Box::pin(database::serve(task)).await,
         TaskEngine::Ldap => Box::pin(ldap::serve(task)).await,
+        TaskEngine::Kubernetes => Box::pin(kubernetes::serve(task)).await,
         TaskEngine::Userpass => Box::pin(userpass::serve(task)).await,
         TaskEngine::AppRole => Box::pin(approle::serve(task)).await,
     }

@@ -44,6 +44,7 @@ pub(super) enum TaskEngine {
     Transit,
     Database,
     Ldap,
+    Kubernetes,
     Userpass,
     AppRole,
 }
@@ -59,6 +60,7 @@ impl TaskEngine {
             "transit" => Some(Self::Transit),
             "database" => Some(Self::Database),
             "ldap" | "openldap" => Some(Self::Ldap),
+            "kubernetes" => Some(Self::Kubernetes),
             _ => None,
         }
     }
@@ -69,6 +71,7 @@ impl TaskEngine {
             Self::Transit => "Transit secrets engine",
             Self::Database => "Database secrets engine",
             Self::Ldap => "LDAP secrets engine",
+            Self::Kubernetes => "Kubernetes secrets engine",
             Self::Userpass => "Userpass auth method",
             Self::AppRole => "AppRole auth method",
         }
@@ -96,6 +99,7 @@ impl TaskEngine {
                 ("library", "Library"),
                 ("roles", "Dynamic roles"),
             ],
+            Self::Kubernetes => &[("config", "Configuration"), ("roles", "Roles")],
             Self::Userpass => &[("users", "Users")],
             Self::AppRole => &[("roles", "Roles")],
         }
@@ -112,7 +116,9 @@ impl TaskEngine {
 
     fn area(self) -> NavigationArea {
         match self {
-            Self::Pki | Self::Transit | Self::Database | Self::Ldap => NavigationArea::Secrets,
+            Self::Pki | Self::Transit | Self::Database | Self::Ldap | Self::Kubernetes => {
+                NavigationArea::Secrets
+            }
             Self::Userpass | Self::AppRole => NavigationArea::Access,
         }
     }
