@@ -99,11 +99,19 @@ peer_tests() {
 }
 run_peers() { peer_tests 'not full_tier'; }
 
-prepare_peers_full() { prepare_peers; ensure_import_sources; }
-run_peers_full() { ensure_import_sources; peer_tests 'full_tier and not samba and not engine_faults'; }
+# Without it, the tests of the Kubernetes engine are skipped.
+find_kube_apiserver() {
+  ensure_kubernetes || return 0
+  STRONGROOM_TEST_KUBE_APISERVER=$(command -v kube-apiserver)
+  STRONGROOM_TEST_ETCD=$(command -v etcd)
+  export STRONGROOM_TEST_KUBE_APISERVER STRONGROOM_TEST_ETCD
+}
 
-prepare_engine_faults() { prepare_peers; }
-run_engine_faults() { peer_tests engine_faults; }
+prepare_peers_full() { prepare_peers; find_kube_apiserver; ensure_import_sources; }
+run_peers_full() { find_kube_apiserver; ensure_import_sources; peer_tests 'full_tier and not samba and not engine_faults'; }
+
+prepare_engine_faults() { prepare_peers; find_kube_apiserver; }
+run_engine_faults() { find_kube_apiserver; peer_tests engine_faults; }
 
 # The server's package is unpacked: installing it would start a file server.
 prepare_samba() {
@@ -139,6 +147,7 @@ prepare_clients() {
   ensure_vault || skip "needs Vault $VAULT_VERSION: micromamba and conda-forge, or its path in STRONGROOM_TEST_VAULT"
   ensure_terraform || skip 'needs Terraform and its Vault provider: micromamba and conda-forge, or their prefix in STRONGROOM_TEST_TERRAFORM'
   ensure_third_party_clients
+  find_kube_apiserver
   ensure_packages "${RUN_PACKAGES[@]}" ldap-utils postgresql slapd
   need_pytest
 }
@@ -147,6 +156,7 @@ run_clients() {
   ensure_vault
   ensure_terraform
   ensure_third_party_clients
+  find_kube_apiserver
   python_tests pytest -- -p no:warnings --timeout=600 -k "${CLIENT_TESTS:-}" node/tests/clients | tee "$WORK/output" || code=$?
   if grep -aq '^Terraform: ' "$WORK/output"; then record summary "$(grep -a '^Terraform: ' "$WORK/output")"; fi
   return $code

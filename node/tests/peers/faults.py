@@ -6,7 +6,7 @@ from contextlib import contextmanager, suppress
 from socketserver import StreamRequestHandler, ThreadingTCPServer
 from urllib.parse import urlsplit
 
-from servers import free_port
+from servers import Vault, free_port, stand_in
 
 LDAP_REQUESTS = {0x60: "bind", 0x63: "search", 0x66: "modify", 0x68: "add", 0x4A: "delete", 0x77: "extended"}
 # A search's entries and references, which precede its result.
@@ -84,3 +84,16 @@ def ldap_proxy(directory):
             yield proxy
         finally:
             listener.shutdown()
+
+
+def forward_http(request, url, ca=True):
+    """Sends a request that a `stand_in` has received to `url`. Its Host header stays, because a signature may cover it."""
+    response = Vault(url, ca=ca).http(request.command, request.path, data=request.body, headers=dict(request.headers))
+    return response.status_code, response.content, {"Content-Type": response.headers.get("Content-Type", "text/plain")}
+
+
+@contextmanager
+def http_proxy(url, ca=True):
+    proxy = FaultProxy()
+    with stand_in(lambda request: proxy.relay(f"{request.command} {request.path}", lambda: forward_http(request, url, ca))) as proxy.url:
+        yield proxy

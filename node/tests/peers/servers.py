@@ -174,12 +174,14 @@ def slapd(entries, port, settings="", urls=""):
 
 @contextmanager
 def stand_in(answer, tls=None):
-    """Gives the URL of a server that asks `answer(request)` for status and body: bytes, or what becomes JSON. Headers may follow."""
+    """Gives the URL of a server that asks `answer(request)` for status and body: bytes, or what becomes JSON. Headers may follow. None hangs up."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self):
             self.body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-            status, body, *headers = answer(self)
+            if (response := answer(self)) is None:
+                return
+            status, body, *headers = response
             body = body if isinstance(body, bytes) else json.dumps(body).encode()
             self.send_response(status)
             self.send_header("Content-Length", len(body))
