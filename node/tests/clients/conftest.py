@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 from cluster import HSM, MODULE, Api, Cluster, run
 from directories import openldap
+from kube import kube_apiserver
 from servers import dev_server, free_port, running, stand_in
 
 CONTROL = os.environ.get("STRONGROOM_TEST_CONTROL") == "1"
@@ -135,7 +136,14 @@ def material(tmp_path_factory, mock):
 @pytest.fixture
 def peers_in(request):
     """`peers_in(text, prefix)` starts the servers that the text names after that prefix, and returns their addresses."""
-    return lambda text, prefix: {name: request.getfixturevalue(name) for name in ("postgres", "slapd") if prefix + name in text}
+    return lambda text, prefix: {name: request.getfixturevalue(name) for name in ("kube_config", "postgres", "slapd") if prefix + name in text}
+
+
+@pytest.fixture(scope="session")
+def kube_config():
+    """The Kubernetes engine's configuration for a real API server, as JSON."""
+    with kube_apiserver() as kube:
+        yield json.dumps(kube.config())
 
 
 @pytest.fixture(scope="session")

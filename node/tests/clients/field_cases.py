@@ -67,6 +67,13 @@ LDAP_CONNECTION: dict[str, object] = (
 SLAPD: dict[str, object] = {"url": "$slapd", "binddn": "cn=manager,ou=users,dc=bank,dc=test", "bindpass": "secret", "userdn": "ou=users,dc=bank,dc=test"}
 LDIF: dict[str, object] = {"creation_ldif": "dn: cn={{.Username}}\nobjectClass: person\n", "deletion_ldif": "dn: cn={{.Username}}\nchangetype: delete\n"}
 
+KUBERNETES_ROLE: dict[str, object] = (
+    lists("allowed_kubernetes_namespaces token_default_audiences", "Shop", "bank", "bank")
+    | {"allowed_kubernetes_namespace_selector": "matchLabels:\n  team: Shop\n", "extra_annotations": {"Owner": "Shop"}, "extra_labels": {"Team": "Shop"}}
+    | {"kubernetes_role_type": "clusterrole", "name_template": "v-{{random 8 | lowercase}}"}
+    | omit("generated_role_rules kubernetes_role_name service_account_name")
+)
+
 POSTGRES: dict[str, object] = {
     "plugin_name": "postgresql-database-plugin",
     "connection_url": "postgresql://{{username}}:{{password}}@$postgres/postgres?sslmode=disable",
@@ -241,6 +248,13 @@ CASES = {
         | omit("backend no_store"),
         {"root/generate/internal": {"common_name": "Root", "key_type": "ec", "issuer_name": "root"}},
     ),
+    "kubernetes-engine": Case("kubernetes/config", {"kubernetes_host": "$mock", "kubernetes_ca_cert": "$certificate", "service_account_jwt": "secret"}),
+    "kubernetes-engine-defaults": Case("kubernetes/config", {"kubernetes_host": "$mock", "disable_local_ca_jwt": True}, with_defaults=True),
+    "kubernetes-bound-role": Case("kubernetes/roles/Shop", KUBERNETES_ROLE | {"kubernetes_role_name": "Reader"}),
+    "kubernetes-generated-role": Case(
+        "kubernetes/roles/shop", KUBERNETES_ROLE | {"generated_role_rules": "rules:\n- {apiGroups: [''], resources: [pods], verbs: [list]}\n"}
+    ),
+    "kubernetes-role-defaults": Case("kubernetes/roles/Shop", {"allowed_kubernetes_namespaces": "*", "service_account_name": "app"}, with_defaults=True),
     "ldap-engine": Case("ldap/config", LDAP_CONNECTION | {"credential_type": "password"}),
     "ldap-engine-defaults": Case("ldap/config", SLAPD, with_defaults=True),
     "ldap-engine-ad-defaults": Case("ldap/config", SLAPD | {"schema": "ad", "url": "ldaps://$mock_address"}, with_defaults=True),

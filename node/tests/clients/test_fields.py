@@ -14,6 +14,7 @@ from servers import wait_for
 
 ABSENT = "(absent)"
 SECRETS = {"bindpass", "client_tls_key", "connection_details.password", "credentials", "oidc_client_secret", "password", "secret_key", "token_reviewer_jwt"}
+SECRETS |= {"service_account_jwt"}
 
 
 def split(case):
