@@ -94,7 +94,7 @@ def ldap_engine(stack):
 def kubernetes_engine(stack):
     cluster = stack.enter_context(kube_apiserver())
     config = cluster.config()
-    proxy = stack.enter_context(http_proxy(config["kubernetes_host"]))
+    proxy = stack.enter_context(http_proxy(cluster.url, cluster.ca))
     cluster.namespace("apps")
     rules = '{"rules": [{"apiGroups": [""], "resources": ["pods"], "verbs": ["list"]}]}'
     records = {"config": config | {"kubernetes_host": proxy.url}, "roles/r": {"allowed_kubernetes_namespaces": ["apps"], "generated_role_rules": rules}}
