@@ -44,7 +44,7 @@ pub(super) fn concerns_credential(failure: &Failure) -> bool {
     )
 }
 
-fn timed_out() -> Failure {
+pub(super) fn timed_out() -> Failure {
     Failure::Away("the external system did not respond in time".to_owned())
 }
 

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `failures.rs` | shows failed rotations to operators |
 //! | `scheduler.rs` | the periodic task |
+//! | `stale_check.rs` | finds the rotations that a restore has undone |
 //! | `clock_check.rs` | corrects due times after a clock step |
 //! | `attempt.rs` | one rotation: save, change, commit |
 //! | `credential.rs` | a credential's lock and due time |
@@ -32,6 +33,7 @@ mod records;
 mod rotator;
 mod schedule;
 mod scheduler;
+mod stale_check;
 #[cfg(test)]
 mod tests;
 
@@ -42,4 +44,5 @@ pub use self::{
     rotator::{ChangeError, CredentialChange, Rotator},
     schedule::{RotationSchedule, ScheduleUpdate},
     scheduler::{POLL_INTERVAL, rotate_due},
+    stale_check::{StaleCredentialCheck, check_for_stale},
 };

@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use strongroom_external::rotation::{
-    ChangeError, CredentialChange, CredentialKind, RotatedCredential, Rotator,
+    ChangeError, CredentialChange, CredentialKind, RotatedCredential, Rotator, StaleCredentialCheck,
 };
 use strongroom_kit::{Cx, Failure, Secret};
 
@@ -63,6 +63,19 @@ impl Rotator for LdapStaticRotator {
             may_be_set,
             is_new_role,
         }))
+    }
+}
+
+#[async_trait]
+impl StaleCredentialCheck for LdapStaticRotator {
+    async fn is_stale(&self, cx: Cx<'_>, name: &str) -> Result<bool, Failure> {
+        let role = LdapStaticRole::load(cx, name).await?;
+        if role.password.reveal().is_empty() {
+            return Ok(false);
+        }
+        let mut directory = LdapDirectory::connect(&LdapEngineConfig::load(cx).await?).await?;
+        let dn = directory.find_dn(role.account()).await?;
+        Ok(!directory.accepts(&dn, &role.password).await?)
     }
 }
 

@@ -1,6 +1,7 @@
 use serde_json::{Value, json};
 use strongroom_kit::{
     Operation::{Delete, List, Read, Write},
+    RequestFields,
     testing::TestMount,
 };
 
@@ -44,6 +45,15 @@ impl Fixture {
     async fn advance(&mut self, seconds: u64) {
         self.mount.now_ms += seconds * 1000;
         run_periodic(&self.mount).await.unwrap();
+    }
+
+    async fn poll_on(&self, timeline: &str) {
+        let fields = serde_json::Map::from_iter([("timeline".to_owned(), timeline.into())]);
+        let fields = RequestFields::from(fields);
+        let mount = &self.mount;
+        let poll =
+            mount.with_transaction(&fields, async |cx| mount.table.run_periodic_task(cx).await);
+        poll.await.unwrap();
     }
 
     async fn read(&self, path: &str) -> Value {
@@ -90,6 +100,24 @@ async fn a_skipped_first_rotation_reads_as_in_vault() {
     assert_eq!(fixture.read(CREDENTIALS).await, expected);
     assert!(fixture.directory.accepts(&fixture.dn, "first"));
     fixture.advance(3600).await;
+    fixture.working_password().await;
+}
+
+#[tokio::test]
+async fn a_new_timeline_rotates_only_a_password_that_no_longer_works() {
+    let mut fixture = Fixture::with_role().await;
+    let first = fixture.working_password().await;
+    fixture.poll_on("first").await;
+    fixture.advance(10).await;
+    assert_eq!(fixture.working_password().await, first);
+
+    fixture.directory.add_user("app", "set by a lost rotation");
+    for (timeline, warnings) in [("first", 0), ("restored", 1)] {
+        fixture.poll_on(timeline).await;
+        let response = fixture.mount.run(Read, CREDENTIALS, "{}").await.unwrap();
+        assert_eq!(response.warnings.len(), warnings);
+    }
+    fixture.advance(10).await;
     fixture.working_password().await;
 }
 
