@@ -59,9 +59,27 @@ pub struct ExpirySweeper {
     import_version: u64,
     import_reminder: ImportReminder,
     ttl_extension: TtlExtension,
+    /// The request fields of the engines' periodic tasks.
+    periodic_fields: Arc<strongroom_kit::RequestFields>,
 }
 
 impl ExpirySweeper {
+    /// Tells the engines' periodic tasks the `timeline` of the data, and since when this node leads
+    /// on it, so that they can repair what a restore has undone. Call it before each round.
+    pub fn set_timeline(&mut self, timeline: &str, now_ms: u64) {
+        if self
+            .periodic_fields
+            .get("timeline")
+            .is_none_or(|known| known != timeline)
+        {
+            let fields = serde_json::Map::from_iter([
+                ("timeline".to_owned(), timeline.into()),
+                ("leading_since_ms".to_owned(), now_ms.into()),
+            ]);
+            self.periodic_fields = Arc::new(fields.into());
+        }
+    }
+
     /// Runs one round. Only the leader can; it should do so about every second, and when
     /// [`Core::wait_for_sweep_request`] returns.
     ///
@@ -105,7 +123,9 @@ impl ExpirySweeper {
         } else {
             self.expiry.run(core, now_ms).await
         };
-        self.workers.schedule(core, now_ms).await?;
+        self.workers
+            .schedule(core, now_ms, &self.periodic_fields)
+            .await?;
         version_result.and(expiry_result).and(cleanup_result)
     }
 

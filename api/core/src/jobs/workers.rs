@@ -17,7 +17,7 @@ use std::{
 };
 
 use metrics::gauge;
-use strongroom_kit::backoff::backoff_delay;
+use strongroom_kit::{RequestFields, backoff::backoff_delay};
 use tokio::task::{Id, JoinSet};
 
 use super::{namespace_removal, poll::ScanPacer};
@@ -95,7 +95,12 @@ impl Drop for LeaderTasks {
 
 impl LeaderTasks {
     /// Collects the tasks that have finished, and starts those that are due.
-    pub(crate) async fn schedule(&mut self, core: &Arc<Core>, now_ms: u64) -> Result<(), ApiError> {
+    pub(crate) async fn schedule(
+        &mut self,
+        core: &Arc<Core>,
+        now_ms: u64,
+        periodic_fields: &Arc<RequestFields>,
+    ) -> Result<(), ApiError> {
         while let Some(joined) = self.tasks.try_join_next_with_id() {
             self.record_completion(joined);
         }
@@ -159,7 +164,8 @@ impl LeaderTasks {
             let key = (LeaderTaskKind::Periodic, mount.uuid.clone());
             self.spawn_if_ready(key, mount.namespace.tenant(), now, |state| {
                 state.not_before = Some(now + interval);
-                run_periodic_task(Arc::clone(core), mount.uuid.clone(), clock)
+                let fields = Arc::clone(periodic_fields);
+                run_periodic_task(Arc::clone(core), mount.uuid.clone(), fields, clock)
             });
         }
 
@@ -273,6 +279,7 @@ impl LeaderTaskState {
 async fn run_periodic_task(
     core: Arc<Core>,
     uuid: String,
+    fields: Arc<RequestFields>,
     clock: RevocationClock,
 ) -> Result<RevocationOutcome, ApiError> {
     let task = async {
@@ -286,7 +293,7 @@ async fn run_periodic_task(
             let execution = run(
                 &core,
                 (&*mounts, &**mount),
-                EngineCall::Periodic,
+                EngineCall::Periodic(&fields),
                 clock.now_ms(),
                 deadline,
             );

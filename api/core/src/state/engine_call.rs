@@ -24,7 +24,7 @@ pub(crate) enum EngineCall<'a> {
     /// Renews a lease with this internal data.
     Renew(&'a RequestFields, RenewalParams),
     /// See [`with_periodic_task`](strongroom_kit::Endpoints::with_periodic_task).
-    Periodic,
+    Periodic(&'a RequestFields),
     /// See [`on_outage`](strongroom_kit::Endpoints::on_outage).
     Extend(CutOverOutage),
 }
@@ -52,7 +52,8 @@ pub(crate) async fn run(
             renewal = requested;
             internal_data
         }
-        EngineCall::Periodic | EngineCall::Extend(_) => &no_fields,
+        EngineCall::Periodic(fields) => fields,
+        EngineCall::Extend(_) => &no_fields,
     };
 
     let early_commit = EarlyCommit::new(core.storage(), deadline, None);
@@ -100,7 +101,7 @@ pub(crate) async fn run(
             None
         }
         // No overall timeout: the task may have much to do, and bounds each step itself.
-        EngineCall::Periodic => {
+        EngineCall::Periodic(_) => {
             endpoints.run_periodic_task(cx).await?;
             None
         }

@@ -140,20 +140,25 @@ impl LdapDirectory {
         // last resort, because a failed one counts towards the account's lockout.
         if attempt == PasswordAttempt::Repeated
             && matches!(outcome, Err(LdapChangeError::Rejected(_)))
+            && self
+                .accepts(&dn, password)
+                .await
+                .map_err(LdapChangeError::Unknown)?
         {
-            let unknown = |error| LdapChangeError::Unknown(unavailable(error));
-            let mut connection = LdapConnection::open(&self.bind_account.connection)
-                .await
-                .map_err(unknown)?;
-            if connection
-                .bind(&dn, password.reveal())
-                .await
-                .map_err(unknown)?
-            {
-                return Ok(());
-            }
+            return Ok(());
         }
         outcome
+    }
+
+    /// Binds as `dn` on another connection. A refusal counts towards the account's lockout.
+    pub(super) async fn accepts(&mut self, dn: &str, password: &Secret) -> Result<bool, Failure> {
+        let mut connection = LdapConnection::open(&self.bind_account.connection)
+            .await
+            .map_err(unavailable)?;
+        connection
+            .bind(dn, password.reveal())
+            .await
+            .map_err(unavailable)
     }
 
     pub(super) async fn apply(&mut self, change: &LdapChange) -> Result<(), LdapChangeError> {

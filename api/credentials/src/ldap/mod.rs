@@ -77,5 +77,6 @@ async fn rotate_due(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
             &library::LibraryRotator,
         ],
     )
-    .await
+    .await?;
+    rotation::check_for_stale(cx, &static_roles::LdapStaticRotator).await
 }
