@@ -12,5 +12,6 @@
 )]
 
 pub mod import;
+pub mod kubernetes;
 pub mod ldap;
 pub mod rotation;

@@ -2,17 +2,13 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use strongroom_external::kubernetes::pod::{self, PodCaError};
 use strongroom_kit::{
-    Cx, Data, Failure, Feature, RequestFields, Response, Secret, StoredRecord, encoding,
-    remote::ServerTrust,
+    Cx, Data, Failure, Feature, RequestFields, Response, Secret, StoredRecord, remote::ServerTrust,
 };
 use zeroize::Zeroizing;
 
 use crate::jose::{parse_pem_key, strip_whitespace};
-
-/// The CA certificate and service account token that Kubernetes mounts into a pod.
-const POD_CA_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt";
-const POD_TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 
 /// Configuration of the Kubernetes auth method. A write replaces the whole configuration.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
@@ -172,23 +168,17 @@ pub fn import_config(cx: Cx<'_>, fields: &RequestFields) -> Result<(), Failure> 
     cx.store.put("", &config)
 }
 
-/// The pod's CA certificate cannot be read. The message is the same for every cause.
-#[derive(Debug, thiserror::Error)]
-#[error("open {}: no such file or directory", POD_CA_PATH)]
-pub(super) struct PodCaError(#[from] std::io::Error);
-
 impl KubernetesAuthConfig {
     /// The TLS trust settings for the Kubernetes API.
     pub(super) async fn trust(&self) -> Result<ServerTrust, PodCaError> {
         if self.disable_local_ca_jwt || !self.kubernetes_ca_cert.is_empty() {
             return Ok(ServerTrust::from_ca_pem(&self.kubernetes_ca_cert));
         }
-        let pod_ca = tokio::fs::read_to_string(POD_CA_PATH).await?;
-        Ok(ServerTrust::from_ca_pem(&pod_ca))
+        pod::trust().await
     }
 
     /// The bearer token for the Kubernetes API: the configured one, else the pod's, else
-    /// `client_jwt`. The pod's token is read each time because it changes about once an hour.
+    /// `client_jwt`.
     pub(super) async fn reviewer_token(&self, client_jwt: &str) -> Zeroizing<String> {
         // Version 0.1.0 stored the token with its whitespace.
         let configured = strip_whitespace(self.token_reviewer_jwt.reveal());
@@ -198,15 +188,8 @@ impl KubernetesAuthConfig {
         let pod_token = if self.disable_local_ca_jwt {
             None
         } else {
-            tokio::fs::read_to_string(POD_TOKEN_PATH).await.ok()
+            pod::token().await
         };
-        pod_token.map_or_else(
-            || client_jwt.to_owned().into(),
-            |pod_token| {
-                encoding::trimmed(&Zeroizing::new(pod_token))
-                    .to_owned()
-                    .into()
-            },
-        )
+        pod_token.unwrap_or_else(|| client_jwt.to_owned().into())
     }
 }

@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
+use strongroom_external::kubernetes::{KubernetesApi, KubernetesApiError, LabelSelector};
 use strongroom_kit::{
     Cx, Failure, LoginAlias, LoginGrant, Secret, TokenSettings, addresses, fields::StringMap, glob,
 };
@@ -11,7 +12,6 @@ use super::{
     config::KubernetesAuthConfig,
     review::{KubernetesAuthApi, KubernetesServiceAccount},
     role,
-    selector::LabelSelector,
 };
 use crate::jose::{
     JwsAlgorithm, UnverifiedJwt, parse_pem_key, strip_whitespace,
@@ -66,14 +66,14 @@ pub(super) async fn login(
         return Err(denied("service account name not authorized"));
     }
 
-    let api = KubernetesAuthApi {
-        host: &config.kubernetes_host,
+    let api = KubernetesAuthApi(KubernetesApi {
+        host: config.kubernetes_host.clone(),
         trust: config
             .trust()
             .await
             .map_err(|error| Failure::Unavailable(error.to_string()))?,
         bearer_token: config.reviewer_token(&jwt).await,
-    };
+    });
     check_namespace(&api, &stored_role, &claimed.namespace).await?;
 
     let audiences = match stored_role.audience.as_str() {
@@ -105,7 +105,7 @@ pub(super) async fn login(
 
 /// Fetches the alias metadata from the annotations of a reviewed service account.
 async fn fetch_annotation_metadata(
-    api: &KubernetesAuthApi<'_>,
+    api: &KubernetesAuthApi,
     account: &KubernetesServiceAccount,
 ) -> Result<StringMap, Failure> {
     let path = [&account.namespace, "/serviceaccounts/", &account.name].concat();
@@ -191,7 +191,7 @@ fn claimed_service_account(claims: &Value) -> Option<KubernetesServiceAccount> {
 }
 
 async fn check_namespace(
-    api: &KubernetesAuthApi<'_>,
+    api: &KubernetesAuthApi,
     role: &role::KubernetesAuthRole,
     namespace: &str,
 ) -> Result<(), Failure> {

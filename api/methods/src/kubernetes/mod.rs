@@ -16,10 +16,8 @@ mod config;
 mod login;
 mod review;
 mod role;
-mod selector;
 #[cfg(test)]
 mod tests;
-mod yaml;
 
 pub use self::config::import_config;
 

@@ -8,12 +8,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use strongroom_external::kubernetes::{KubernetesApi, KubernetesApiError, KubernetesObjectMeta};
 use strongroom_kit::{
     crypto::Sha256,
-    external_json,
     fetch_cache::{CacheMaxAges, FetchCache},
-    fields::StringMap,
-    remote::{OutboundError, OutboundRequest, OutboundResponse, ServerTrust},
 };
 use zeroize::Zeroizing;
 
@@ -26,10 +24,9 @@ const CACHE_AGES: CacheMaxAges = CacheMaxAges {
 };
 const CACHE_CAPACITY: usize = 1_000;
 
-static REVIEW_CACHE: LazyLock<
-    FetchCache<Option<KubernetesServiceAccount>, KubernetesAuthApiError>,
-> = LazyLock::new(|| FetchCache::new(CACHE_CAPACITY));
-static METADATA_CACHE: LazyLock<FetchCache<KubernetesObjectMeta, KubernetesAuthApiError>> =
+static REVIEW_CACHE: LazyLock<FetchCache<Option<KubernetesServiceAccount>, KubernetesApiError>> =
+    LazyLock::new(|| FetchCache::new(CACHE_CAPACITY));
+static METADATA_CACHE: LazyLock<FetchCache<KubernetesObjectMeta, KubernetesApiError>> =
     LazyLock::new(|| FetchCache::new(CACHE_CAPACITY));
 
 /// A service account.
@@ -40,20 +37,8 @@ pub(super) struct KubernetesServiceAccount {
     pub(super) uid: String,
 }
 
-/// Part of a Kubernetes object's `metadata`.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(super) struct KubernetesObjectMeta {
-    pub(super) labels: StringMap,
-    pub(super) annotations: StringMap,
-}
-
-/// A Kubernetes cluster's API, and the bearer token for requests to it.
-pub(super) struct KubernetesAuthApi<'a> {
-    pub(super) host: &'a str,
-    pub(super) trust: ServerTrust,
-    pub(super) bearer_token: Zeroizing<String>,
-}
+/// The Kubernetes API, with cached responses.
+pub(super) struct KubernetesAuthApi(pub(super) KubernetesApi);
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -76,40 +61,11 @@ struct TokenReviewUser {
     uid: String,
 }
 
-/// Why a request to the API failed.
-#[derive(Clone, Debug, thiserror::Error)]
-pub(super) enum KubernetesAuthApiError {
-    #[error("the Kubernetes API responds with status {0}")]
-    Status(u16),
-    #[error(transparent)]
-    Call(#[from] OutboundError),
-}
-
-impl KubernetesAuthApiError {
-    /// Whether the API rejected the bearer token, which may be the client's own.
-    pub(super) fn is_denied(&self) -> bool {
-        matches!(self, Self::Status(401 | 403))
-    }
-
-    pub(super) fn is_not_found(&self) -> bool {
-        matches!(self, Self::Status(404))
-    }
-}
-
-fn status_error(response: &OutboundResponse) -> KubernetesAuthApiError {
-    KubernetesAuthApiError::Status(response.status)
-}
-
-impl KubernetesAuthApi<'_> {
-    fn url(&self, path: &str) -> String {
-        let host = self.host.trim_end_matches('/');
-        let scheme = if host.contains("://") { "" } else { "https://" };
-        [scheme, host, path].concat()
-    }
-
+impl KubernetesAuthApi {
     /// The cache key of a request. It is a hash, so that the tokens in it cannot be recovered.
     fn cache_key(&self, request: &impl Serialize) -> String {
-        let key_material = json!([self.host, self.trust.ca_pem, *self.bearer_token, request]);
+        let Self(api) = self;
+        let key_material = json!([api.host, api.trust.ca_pem, *api.bearer_token, request]);
         hex::encode(Sha256::digest(
             Zeroizing::new(key_material.to_string()).as_bytes(),
         ))
@@ -121,7 +77,7 @@ impl KubernetesAuthApi<'_> {
         &self,
         token: &str,
         audiences: &[&str],
-    ) -> Result<Arc<Option<KubernetesServiceAccount>>, KubernetesAuthApiError> {
+    ) -> Result<Arc<Option<KubernetesServiceAccount>>, KubernetesApiError> {
         let fetch = async {
             let spec = if audiences.is_empty() {
                 json!({"token": token})
@@ -133,15 +89,8 @@ impl KubernetesAuthApi<'_> {
                 "kind": "TokenReview",
                 "spec": spec,
             });
-            let url = self.url("/apis/authentication.k8s.io/v1/tokenreviews");
-            let body = body.to_string().into_bytes().into();
-            let call = OutboundRequest::post(&url, &self.trust, "application/json", body);
-            let response = call.bearer(&self.bearer_token).send().await?;
-            if !response.is_success() {
-                return Err(status_error(&response));
-            }
-            let review: TokenReview =
-                external_json::decode(&response.body).map_err(|_| status_error(&response))?;
+            let path = "/apis/authentication.k8s.io/v1/tokenreviews";
+            let review: TokenReview = self.0.create(path, &body).await?;
             Ok(review.status.into_service_account(audiences))
         };
 
@@ -151,28 +100,12 @@ impl KubernetesAuthApi<'_> {
             .await
     }
 
-    /// The metadata of the object at `path` below `/api/v1/namespaces/`: a namespace, or a service
-    /// account in one.
+    /// See [`KubernetesApi::metadata`].
     pub(super) async fn fetch_metadata(
         &self,
         path: &str,
-    ) -> Result<Arc<KubernetesObjectMeta>, KubernetesAuthApiError> {
-        #[derive(Deserialize)]
-        struct KubernetesApiObject {
-            /// Required: an object without labels would satisfy a selector that excludes some.
-            metadata: KubernetesObjectMeta,
-        }
-        let fetch = async {
-            let url = self.url(&["/api/v1/namespaces/", path].concat());
-            let call = OutboundRequest::get(&url, &self.trust).bearer(&self.bearer_token);
-            let response = call.send().await?;
-            if !response.is_success() {
-                return Err(status_error(&response));
-            }
-            let object: KubernetesApiObject =
-                external_json::decode(&response.body).map_err(|_| status_error(&response))?;
-            Ok(object.metadata)
-        };
+    ) -> Result<Arc<KubernetesObjectMeta>, KubernetesApiError> {
+        let fetch = self.0.metadata(path);
         METADATA_CACHE
             .get_or_fetch(&self.cache_key(&path), CACHE_AGES, fetch)
             .await

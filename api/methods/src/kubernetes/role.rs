@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use strongroom_external::kubernetes::LabelSelector;
 use strongroom_kit::{
     Cx, Data, Failure, Feature, NamePath, PartialUpdate, Response, Seconds, StoredRecord,
     case::Case as _, duration, settings::normalize_policies, with_token_settings,
 };
-
-use super::selector::LabelSelector;
 
 with_token_settings! {
     /// Settings of a Kubernetes role.

@@ -1,6 +1,6 @@
-//! Reads the YAML of a label selector into JSON values.
+//! Reads the YAML of a label selector or of RBAC rules into JSON values.
 //!
-//! Every scalar except null becomes a string, as label values are strings. Aliases are rejected and
+//! Every scalar except null becomes a string, as these have no other scalars. Aliases are rejected and
 //! the depth is limited, so the result is no larger than the text; `YamlLoader` has neither bound.
 
 use std::str::Chars;
@@ -14,7 +14,7 @@ use yaml_rust2::{
 const MAX_DEPTH: usize = 8;
 
 /// Returns `None` if `text` is not exactly one document, or repeats a key.
-pub(super) fn parse(text: &str) -> Option<Value> {
+pub fn parse(text: &str) -> Option<Value> {
     let text = text.trim_start_matches('\u{feff}');
     let mut events = YamlEventReader(Parser::new_from_str(text));
     events.expect(&Event::StreamStart)?;

@@ -9,7 +9,7 @@ use super::yaml;
 /// A label selector. All of its labels and expressions must match.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
-pub(super) struct LabelSelector {
+pub struct LabelSelector {
     match_labels: StringMap,
     match_expressions: Vec<LabelSelectorRequirement>,
 }
@@ -33,12 +33,12 @@ enum LabelSelectorOperator {
 
 impl LabelSelector {
     /// Whether `text` is JSON without nulls, the only form that version 0.1.0 reads.
-    pub(super) fn is_parsable_at_level_1(text: &str) -> bool {
+    pub fn is_parsable_at_level_1(text: &str) -> bool {
         serde_json::from_str::<Self>(text).is_ok()
     }
 
     /// Parses JSON or YAML. An empty selector is rejected, because it would select everything.
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let strict = serde_json::from_str(text).ok();
         let selector: Self = strict.or_else(|| Self::from_yaml(text))?;
         let is_valid = |expression: &LabelSelectorRequirement| match expression.operator {
@@ -71,7 +71,7 @@ impl LabelSelector {
     }
 
     /// Whether an object with these labels is selected.
-    pub(super) fn matches(&self, labels: &StringMap) -> bool {
+    pub fn matches(&self, labels: &StringMap) -> bool {
         let mut required_labels = self.match_labels.iter();
         required_labels.all(|(name, value)| labels.get(name) == Some(value))
             && self.match_expressions.iter().all(|expression| {
