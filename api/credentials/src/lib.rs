@@ -10,6 +10,7 @@
     )
 )]
 
+pub mod kubernetes;
 pub mod ldap;
 #[cfg(test)]
 mod testing;
@@ -18,7 +19,8 @@ use std::sync::LazyLock;
 
 use strongroom_kit::Endpoints;
 
-static TABLES: LazyLock<Vec<Endpoints>> = LazyLock::new(|| vec![ldap::endpoints()]);
+static TABLES: LazyLock<Vec<Endpoints>> =
+    LazyLock::new(|| vec![kubernetes::endpoints(), ldap::endpoints()]);
 
 /// Returns the endpoints of a mount of type `engine_type`, or `None` for any other type.
 #[must_use]

@@ -1,0 +1,92 @@
+//! The objects of a lease, and their deletion.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use strongroom_external::kubernetes::KubernetesApi;
+use strongroom_kit::{Cx, Failure, Lease, fields::StringMap, with_external_timeout};
+
+use super::{
+    config,
+    objects::{KubernetesKind, KubernetesObjectRef},
+};
+
+/// The name of an object that the lease does not own is empty.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub(super) struct KubernetesLease {
+    pub(super) service_account_namespace: String,
+    pub(super) cluster_role_binding: bool,
+    pub(super) created_service_account: String,
+    pub(super) created_role_binding: String,
+    pub(super) created_role: String,
+    pub(super) created_role_type: String,
+    /// The objects' UIDs by kind. Provisional and imported leases have none.
+    pub(super) uids: StringMap,
+}
+
+impl KubernetesLease {
+    /// It is not renewable, because a token's expiry is fixed.
+    pub(super) fn to_lease(&self, ttl: u64) -> Result<Lease, Failure> {
+        Ok(Lease {
+            renewable: false,
+            ..Lease::new(self)?.with_ttl(ttl, ttl)
+        })
+    }
+
+    /// The objects that the lease owns, in the order of their creation.
+    pub(super) fn objects(&self) -> Result<Vec<KubernetesObjectRef>, Failure> {
+        let role = KubernetesKind::from_role_type(&self.created_role_type)?;
+        let binding = if self.cluster_role_binding {
+            KubernetesKind::ClusterRoleBinding
+        } else {
+            KubernetesKind::RoleBinding
+        };
+        let objects = [
+            (role, &self.created_role),
+            (binding, &self.created_role_binding),
+            (
+                KubernetesKind::ServiceAccount,
+                &self.created_service_account,
+            ),
+        ];
+        objects
+            .into_iter()
+            .filter(|(_, name)| !name.is_empty())
+            .map(|(kind, name)| {
+                KubernetesObjectRef::new(kind, &self.service_account_namespace, name)
+            })
+            .collect()
+    }
+
+    pub(super) fn uid(&self, object: &KubernetesObjectRef) -> Option<&str> {
+        let uid = self.uids.get(object.kind.name());
+        uid.map(String::as_str).filter(|uid| !uid.is_empty())
+    }
+
+    /// Deletes the service account first, which invalidates its token. If one deletion is refused,
+    /// the others still take the token's rights away.
+    pub(super) async fn delete(
+        &self,
+        api: &KubernetesApi,
+        objects: &[KubernetesObjectRef],
+    ) -> Result<(), Failure> {
+        let mut outcome = Ok(());
+        for object in objects.iter().rev() {
+            let deleted = api.delete(&object.path(), self.uid(object)).await;
+            match deleted.map_err(|error| object.failure("delete", &error)) {
+                Err(outage @ Failure::Away(_)) => return Err(outage),
+                deleted => outcome = outcome.and(deleted),
+            }
+        }
+        outcome
+    }
+}
+
+pub(super) async fn revoke(cx: Cx<'_>, lease: KubernetesLease) -> Result<(), Failure> {
+    let objects = lease.objects()?;
+    if objects.is_empty() {
+        return Ok(());
+    }
+    let api = config::load_api(cx).await?;
+    with_external_timeout(lease.delete(&api, &objects)).await
+}

@@ -1,0 +1,43 @@
+//! Parses `generated_role_rules`.
+
+use serde_json::Value;
+use strongroom_external::kubernetes::yaml;
+use strongroom_kit::Failure;
+
+/// The fields of a `PolicyRule`. Kubernetes drops any other, so a misspelled `resourceNames` would
+/// grant all names.
+const RULE_FIELDS: [&str; 5] = [
+    "apiGroups",
+    "nonResourceURLs",
+    "resourceNames",
+    "resources",
+    "verbs",
+];
+
+/// Returns the list under `rules` in a JSON or YAML document.
+pub(super) fn parse(text: &str) -> Result<Vec<Value>, Failure> {
+    let invalid =
+        |reason: &str| Failure::BadRequest(format!("invalid generated_role_rules: {reason}"));
+    let document = yaml::parse(text).or_else(|| serde_json::from_str(text).ok());
+    let document =
+        document.ok_or_else(|| invalid("expected JSON, or one YAML document without aliases"))?;
+    let rules = document.get("rules").and_then(Value::as_array);
+    let rules = rules.ok_or_else(|| invalid("expected a list under \"rules\""))?;
+    for rule in rules {
+        let fields = rule
+            .as_object()
+            .ok_or_else(|| invalid("a rule must be a map"))?;
+        for (name, value) in fields {
+            if !RULE_FIELDS.contains(&name.as_str()) {
+                return Err(invalid(&format!("unknown field {name:?}")));
+            }
+            let is_list = value
+                .as_array()
+                .is_some_and(|items| items.iter().all(Value::is_string));
+            if !is_list && !value.is_null() {
+                return Err(invalid(&format!("{name} must be a list of strings")));
+            }
+        }
+    }
+    Ok(rules.clone())
+}
