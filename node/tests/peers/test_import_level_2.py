@@ -7,7 +7,7 @@ import pytest
 from importing import Imported, raft_server, run_import
 from servers import Server, free_port, wait_for
 
-NEWER_ENGINES = ["ldap", "openldap"]
+NEWER_ENGINES = ["kubernetes", "ldap", "openldap"]
 
 
 def fill(source):

@@ -51,7 +51,9 @@ def fill(source, log):
     move(source, "old", "a/moved")
     post(source, "sys/mounts/plain", type="kv")
     post(source, "sys/mounts/versioned", type="kv-v2")
-    post(source, "sys/mounts/cluster", type="kubernetes")
+    # Strongroom has every engine that is built into OpenBao.
+    if source.product == "vault":
+        post(source, "sys/mounts/cluster", type="nomad")
     post(source, "sys/auth/staff", type="userpass", config={**TUNING, "token_type": "batch"})
     move(source, "auth/staff", "auth/people")
     post(source, "sys/auth/people/tune", user_lockout_config=LOCKOUT)

@@ -101,6 +101,17 @@ pub(super) const CHECKS: &[RecordCheck] = &[
                  for everyone; send valid_principals, or set allow_empty_principals",
     },
     RecordCheck {
+        records: &[("kubernetes", "config")],
+        applies: |config| {
+            !config.has("kubernetes_host")
+                || !config.has("disable_local_ca_jwt")
+                    && (!config.has("service_account_jwt") || !config.has("kubernetes_ca_cert"))
+        },
+        reason: "it takes the address, token or CA from the server's own pod, which only a mount \
+                 in the root namespace can; set them, or run Strongroom in the same Kubernetes \
+                 cluster with the source's permissions",
+    },
+    RecordCheck {
         records: &[("database", "config/")],
         applies: |config| {
             config.has("connection_details.tls_ca")

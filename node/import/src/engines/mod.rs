@@ -1,6 +1,7 @@
 //! Dispatches a secrets engine's mount to the converter for its type.
 
 mod database;
+pub(crate) mod kubernetes;
 mod kv;
 pub(crate) mod ldap;
 mod pki;
@@ -9,6 +10,7 @@ mod rotations;
 mod ssh;
 mod totp;
 mod transit;
+pub(crate) mod unfinished_creations;
 
 use crate::{FindingEffect, ImportError, job::MountJob};
 
@@ -16,6 +18,7 @@ use crate::{FindingEffect, ImportError, job::MountJob};
 pub(crate) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     match job.mount.target.kind.as_str() {
         "database" => database::convert(job),
+        "kubernetes" => kubernetes::convert(job),
         "kv" | "generic" => kv::convert(job),
         "ldap" | "openldap" => ldap::convert(job),
         "pki" => pki::convert(job),

@@ -15,7 +15,11 @@ use super::{
 };
 use crate::{
     FindingEffect, ImportError,
-    engines::ldap::{self, library::CheckOutLeases},
+    engines::{
+        kubernetes,
+        ldap::{self, library::CheckOutLeases},
+        unfinished_creations::SINGLE_SYSTEM_NAME,
+    },
     error::ConversionError,
     job::{SourceMount, SourceNamespace},
     source::{ConversionStatus, json_record::JsonRecord},
@@ -23,9 +27,6 @@ use crate::{
 
 /// The stored number of the batch token type.
 const BATCH_TOKEN_TYPE: u8 = 2;
-/// The name of a lease's external system, which holds its credentials, for an engine that talks to
-/// only one system.
-const SINGLE_SYSTEM_NAME: &str = "-";
 
 /// The source's index of the token that each lease is revoked with, by lease ID.
 type LeaseOwnerIndex = HashMap<String, IndexedOwner>;
@@ -274,6 +275,7 @@ impl LeaseConverter<'_, '_, '_> {
                 internal.insert("db_name".to_owned(), external_system.as_str().into());
                 internal.insert("revocation_statements".to_owned(), statements.into());
             }
+            "kubernetes" => internal = kubernetes::lease_data(data)?,
             "ldap" | "openldap" => internal = ldap::lease_data(lease_id, data)?,
             "rabbitmq" => {
                 let username = data.take_required("username")?;

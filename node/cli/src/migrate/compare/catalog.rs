@@ -37,6 +37,7 @@ pub(super) fn endpoints(kind: &str) -> Option<&'static [ComparedEndpoint]> {
             Each("config/"), Each("roles/"), Each("static-roles/"),
             Indexed("static-roles/", "static-creds/"),
         ],
+        "kubernetes" => &[One("config"), Each("roles/")],
         "ldap" | "openldap" => &[
             One("config"), Each("role/"), Each("library/"), Each("static-role/"),
             Indexed("static-role/", "static-cred/"),

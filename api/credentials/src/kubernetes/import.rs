@@ -1,0 +1,9 @@
+//! Lets `strongroom operator import` store a configuration on a machine outside the cluster.
+
+use strongroom_external::import::parse_fields;
+use strongroom_kit::{Cx, Failure, RequestFields};
+
+/// Stores the fields of `config`, without looking for a pod's files or variables.
+pub fn config(cx: Cx<'_>, fields: &RequestFields) -> Result<(), Failure> {
+    super::config::store(cx, parse_fields(fields)?)
+}
