@@ -109,7 +109,8 @@ def data(server, path, namespace=""):
 
 def test_only_the_foreign_mount_and_the_mfa_policy_are_reported(moved):
     serious = {(one["effect"], one["mount"], one["subject"]) for one in moved.report["findings"] if one["effect"] != "changed"}
-    assert serious == {("not_imported", "cluster/", "cluster/"), ("disabled", "sys/", "policy/guarded")}
+    foreign = [("not_imported", "cluster/", "cluster/")] if moved.source.product == "vault" else []
+    assert serious == {*foreign, ("disabled", "sys/", "policy/guarded")}
     assert "default_lease_ttl" in moved.findings("sys/", "changed")["server configuration"]
 
 

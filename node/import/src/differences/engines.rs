@@ -1,5 +1,7 @@
 //! The differences that depend on the settings of a role, key or connection of a secrets engine.
 
+use strongroom_external::ldap::settings::DEFAULT_USER_FILTER;
+
 use super::{dialect::SourceDialect, record_check::RecordCheck};
 
 pub(super) const CHECKS: &[RecordCheck] = &[
@@ -99,6 +101,12 @@ pub(super) const CHECKS: &[RecordCheck] = &[
         },
         reason: "a request without principals is refused, because the certificate would be valid \
                  for everyone; send valid_principals, or set allow_empty_principals",
+    },
+    RecordCheck {
+        records: &[("ldap", "config"), ("openldap", "config")],
+        applies: |config| !matches!(config.text("LDAP.userfilter"), "" | DEFAULT_USER_FILTER),
+        reason: "userfilter, which the source ignored, must find the account of every static role \
+                 and library set, or its rotation fails; check it, or clear it",
     },
     RecordCheck {
         records: &[("kubernetes", "config")],

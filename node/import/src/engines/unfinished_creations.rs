@@ -22,6 +22,10 @@ pub(super) fn convert(
         let mut entry = JsonRecord::parse(json)?;
         let kind: String = entry.take("type")?;
         let internal = to_lease_data(&kind, entry.take_object("data")?)?.ok_or_else(unknown)?;
+        let reason = format!(
+            "the source left this half created, and the activation deletes it: {}",
+            serde_json::to_string(&internal)?
+        );
         let now_ms = job.context.now_ms;
         let lease = ImportedLease {
             id: format!("{}unfinished/{uuid}", job.mount.target.path),
@@ -42,8 +46,6 @@ pub(super) fn convert(
         }
         let lease = ImportedCredential::Lease(Box::new(lease));
         job.send(ImportItem::Credential(Box::new(lease)));
-        let reason = "the source had not finished creating these credentials; they are deleted \
-                      when the import is activated";
         job.report_difference(&format!("wal/{uuid}"), reason);
         Ok(())
     })?;
