@@ -68,6 +68,14 @@ pub(super) fn endpoints(kind: &str) -> Option<&'static [ComparedEndpoint]> {
     Some(endpoints)
 }
 
+/// Whether a type of mount issues leases that are imported.
+pub(super) fn has_leases(kind: &str) -> bool {
+    matches!(
+        kind,
+        "database" | "kubernetes" | "ldap" | "openldap" | "pki" | "rabbitmq"
+    )
+}
+
 /// The fields at `path` that count down, repeat other fields, or describe the server or a backup.
 pub(super) fn ignored_fields(kind: &str, path: &str) -> &'static [&'static str] {
     match (kind, path) {

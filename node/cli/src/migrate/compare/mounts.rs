@@ -112,9 +112,7 @@ impl ComparedServers {
                 }
                 "kv" => self.compare_kv(&mount)?,
                 "ssh" => self.compare_ssh_issuers(&mount)?,
-                "database" | "ldap" | "openldap" | "rabbitmq" | "pki" => {
-                    self.compare_leases(namespace, name)?
-                }
+                kind if catalog::has_leases(kind) => self.compare_leases(namespace, name)?,
                 "auth/approle" => self.compare_approle_credentials(&mount)?,
                 "auth/token" => self.compare_tokens(namespace)?,
                 _ => {}
