@@ -186,7 +186,9 @@ impl KubernetesIssuance<'_> {
         audiences: &[String],
     ) -> Result<GrantedTokenRequest, Failure> {
         let objects = self.lease.objects()?;
-        if !self.role.name_template.is_empty() {
+        if self.role.name_template.is_empty() {
+            self.lease.unique_since = cx.now();
+        } else {
             self.require_free_names(&objects).await?;
         }
         // Also without objects: a deposed leader or an exhausted lease quota then creates no token.

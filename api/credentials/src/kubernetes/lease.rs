@@ -3,7 +3,9 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_external::kubernetes::KubernetesApi;
-use strongroom_kit::{Cx, Failure, Lease, fields::StringMap, with_external_timeout};
+use strongroom_kit::{
+    Cx, Failure, Lease, fields::StringMap, lease::PROVISIONAL_LEASE_TIMEOUT, with_external_timeout,
+};
 
 use super::{
     config,
@@ -22,6 +24,9 @@ pub(super) struct KubernetesLease {
     pub(super) created_role_type: String,
     /// The objects' UIDs by kind. Provisional and imported leases have none.
     pub(super) uids: StringMap,
+    /// When the creation of objects with a unique name began, in seconds since the Unix epoch. Else 0,
+    /// because repeating a deletion by name could hit the objects of a later lease.
+    pub(super) unique_since: u64,
 }
 
 impl KubernetesLease {
@@ -88,5 +93,15 @@ pub(super) async fn revoke(cx: Cx<'_>, lease: KubernetesLease) -> Result<(), Fai
         return Ok(());
     }
     let api = config::load_api(cx).await?;
-    with_external_timeout(lease.delete(&api, &objects)).await
+    with_external_timeout(lease.delete(&api, &objects)).await?;
+    // A deletion can overtake a creation that has timed out, so it is repeated for a while.
+    if lease.uids.is_empty()
+        && cx.now().abs_diff(lease.unique_since) < PROVISIONAL_LEASE_TIMEOUT.as_secs()
+    {
+        return Err(Failure::Refused(
+            "Kubernetes may still create an object of a failed request; retry in a minute"
+                .to_owned(),
+        ));
+    }
+    Ok(())
 }

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
-use strongroom_external::kubernetes::{KubernetesApi, KubernetesApiError, LabelSelector};
+use strongroom_external::kubernetes::{KubernetesApi, LabelSelector};
 use strongroom_kit::{
     Cx, Failure, LoginAlias, LoginGrant, Secret, TokenSettings, addresses, fields::StringMap, glob,
 };
