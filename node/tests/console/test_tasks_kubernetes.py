@@ -4,7 +4,7 @@ import json
 
 import pytest
 from servers import stand_in
-from tasks import error, mount, reveal, submit
+from tasks import error, mount, reveal, submit, tick
 
 RULES = 'rules:\n- apiGroups: [""]\n  resources: [pods]\n  verbs: [get]'
 
@@ -23,7 +23,8 @@ def api_server():
 
 def test_the_configuration_each_kind_of_role_and_a_token(admin, server, api_server):
     page = mount(server, "kubernetes", "pods")
-    submit(admin.go(page).press("Configure").fill(kubernetes_host=api_server, service_account_jwt="the-managing-token"))
+    tick(admin.go(page).press("Configure").press("More options"), "Never use")
+    submit(admin.fill(kubernetes_host=api_server, service_account_jwt="the-managing-token"))
     assert server.read("pods/config")["kubernetes_host"] == api_server and "the-managing-token" not in admin.source
     for kind, field, value in [
         ("Existing service account", "service_account_name", "ci"),

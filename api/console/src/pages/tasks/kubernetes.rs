@@ -30,7 +30,7 @@ const CONFIGURATION_FIELDS: &[TaskField] = &[
     )
     .hint("It is never shown again. Leave it empty to keep the stored token, or to use the pod’s."),
     TaskField::new("kubernetes_ca_cert", "CA certificate", InputKind::Multiline)
-        .hint("The CA of the API server’s TLS certificate, in PEM format."),
+        .hint("The CA of the API server’s TLS certificate, in PEM format. Required outside a pod."),
     TaskField::new(
         "disable_local_ca_jwt",
         "Never use the pod’s token and CA",
@@ -119,11 +119,13 @@ const REQUEST_FIELDS: &[TaskField] = &[
     TaskField::new("audiences", "Audiences", InputKind::List)
         .when_empty("the role’s default")
         .advanced(),
+    // A checkbox would always be sent, and policies often deny this parameter.
     TaskField::new(
         "cluster_role_binding",
-        "Grant the ClusterRole in all namespaces",
-        InputKind::Checkbox,
+        "Scope of a ClusterRole",
+        InputKind::Select(&[("true", "All namespaces")]),
     )
+    .when_empty("only this namespace")
     .advanced(),
 ];
 const CREDENTIAL_FIELDS: &[TaskField] = &[
