@@ -96,7 +96,9 @@ def test_objects_are_those_that_vault_creates(server, real_vault, kube, name, mo
         for manifest in created.values():
             metadata = manifest["metadata"]
             owners = [(owner["kind"], owner["name"]) for owner in metadata.get("ownerReferences", [])]
-            manifest["metadata"] = metadata["labels"], metadata["annotations"], owners
+            # Each product names itself in these labels.
+            labels = {key: value for key, value in metadata["labels"].items() if not key.startswith("app.kubernetes.io/")}
+            manifest["metadata"] = labels, metadata["annotations"], owners
         results.append((data | {"service_account_token": ""}, created))
         revoke_all(each, name)
     assert results[1] == results[0]

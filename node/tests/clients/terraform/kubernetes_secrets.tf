@@ -16,13 +16,13 @@ resource "vault_kubernetes_secret_backend_role" "account" {
   name                                  = "account"
   allowed_kubernetes_namespace_selector = jsonencode({ matchLabels = { team = "shop" } })
   service_account_name                  = "app"
-  token_default_audiences               = var.updated ? ["b", "a"] : ["a"]
+  token_default_audiences               = var.updated ? ["a", "b"] : ["a"]
 }
 
 resource "vault_kubernetes_secret_backend_role" "bound" {
   backend                       = vault_kubernetes_secret_backend.cluster.path
   name                          = "bound"
-  allowed_kubernetes_namespaces = var.updated ? ["shop", "default"] : ["*"]
+  allowed_kubernetes_namespaces = var.updated ? ["default", "shop"] : ["*"]
   kubernetes_role_name          = "read-pods"
   kubernetes_role_type          = "ClusterRole"
   extra_labels                  = var.updated ? {} : { team = "shop" }
