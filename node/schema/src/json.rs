@@ -437,7 +437,10 @@ fn serialized_names(
     let name = |option| options.get(option).or(options.get("rename"));
     let written = name("rename.serialize").unwrap_or(&default_name);
     let aliases = options.0.iter().filter(|(option, _)| option == "alias");
-    let mut read: Vec<_> = aliases.map(|(_, alias)| alias.as_str()).collect();
+    let mut read: Vec<_> = aliases
+        // The lines of a level file are trimmed.
+        .map(|(_, alias)| if alias.is_empty() { "\"\"" } else { alias })
+        .collect();
     read.push(name("rename.deserialize").unwrap_or(&default_name));
     if !read.contains(&written) {
         return Err(unsupported_error(
