@@ -124,6 +124,16 @@ def test_a_rejected_request_leaves_nothing_and_deletes_nothing_else(server, kube
     assert kube.manifests(name) == before
 
 
+def test_a_revocation_spares_a_later_object_with_the_same_name(server, kube, name):
+    before, accounts = kube.objects(name), f"/api/v1/namespaces/{name}/serviceaccounts"
+    mount(server, kube, name, GENERATED | {"name_template": "reused"})
+    server.write(f"{name}/creds/r")
+    assert kube.call("DELETE", f"{accounts}/reused").ok
+    kube.create(accounts, "reused")
+    revoke_all(server, name)
+    assert kube.objects(name) == before | {"serviceaccounts/reused"}
+
+
 @pytest.mark.engine_faults
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("fault", FAULTS)
