@@ -246,7 +246,9 @@ impl PathSpec {
             .pattern
             .rsplit('/')
             .find(|segment| !segment.starts_with('{'));
+        // Unlike `config/sts/` of the AWS auth method, the AWS engine's `sts/` issues credentials.
         is_setting
+            && !self.pattern.starts_with("sts/")
             && !matches!(
                 last_literal,
                 Some(

@@ -9,6 +9,7 @@ use super::{
     confirm::ConfirmationPage,
     duration,
     field::{ChoiceSource, InputKind, TaskField},
+    form::TaskForm,
     output,
     resource::{self, ActionButton, TaskResource},
     task::TaskRequest,
@@ -149,9 +150,20 @@ pub(super) async fn read_and_show(
     show(task, &response, fields, "role")
 }
 
+/// Shows `form`, or posts its submission to `path` and shows the credentials in the response.
+pub(super) async fn post_and_show(
+    form: &TaskForm<'_>,
+    path: &str,
+    fields: &[TaskField],
+    noun: &str,
+) -> PageResult {
+    let body = form.submitted_body().await?;
+    show(form.task, &form.post(path, &body).await?, fields, noun)
+}
+
 /// Shows those `fields` that the response has, and its lease or next rotation. `noun` names the
 /// type of item that the credentials belong to.
-pub(super) fn show(
+fn show(
     task: &TaskRequest,
     response: &ApiResponse,
     fields: &[TaskField],

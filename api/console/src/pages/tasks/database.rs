@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::{
     credentials,
-    field::{ChoiceSource, FieldScope, InputKind, SelectOptions, TaskField},
+    field::{self, ChoiceSource, FieldScope, InputKind, SelectOptions, TaskField},
     resource::{ResourceUpdateMethod, TaskResource},
     task::TaskRequest,
 };
@@ -188,17 +188,8 @@ fn connection_fields(data: &Value) -> Vec<TaskField> {
         Some("mysql") => &MYSQL_FIELDS,
         _ => &POSTGRESQL_FIELDS,
     };
-    // The other fields depend on the type, so the select offers only the chosen one.
-    let chosen = PLUGINS
-        .chunks(1)
-        .find(|option| option.iter().any(|(name, _)| *name == plugin));
-    let type_field = TaskField::new(
-        "plugin_name",
-        "Type",
-        InputKind::Select(chosen.unwrap_or(PLUGINS)),
-    );
     [
-        &[type_field.only_in(FieldScope::Create)][..],
+        &[field::chosen_type("plugin_name", PLUGINS, data)][..],
         address_fields,
         &ACCOUNT_FIELDS,
     ]

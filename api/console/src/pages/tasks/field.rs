@@ -294,6 +294,16 @@ impl TaskField {
     }
 }
 
+/// The select for an item's type. The other fields depend on it, so it offers only the type in
+/// `data`, if that has one.
+pub(super) fn chosen_type(name: &'static str, options: SelectOptions, data: &Value) -> TaskField {
+    let chosen = options
+        .iter()
+        .find(|(value, _)| *value == json_str(data, name));
+    let options = chosen.map_or(options, std::slice::from_ref);
+    TaskField::new(name, "Type", InputKind::Select(options)).only_in(FieldScope::Create)
+}
+
 /// Whether the commas of a line belong to one URL, as in `ldap://host/CN=a,DC=b`.
 fn is_url_with_commas(line: &str) -> bool {
     let mut parts = line.split(',').filter(|part| !part.trim().is_empty());

@@ -165,9 +165,7 @@ pub(super) async fn serve(task: &TaskRequest) -> PageResult {
         ("roles", Some("credentials")) => {
             let title = format!("Generate a token of {}", task.item_name);
             let form = TaskForm::new(task, &title, "Generate", REQUEST_FIELDS);
-            let body = form.submitted_body().await?;
-            let response = form.post(&path, &body).await?;
-            credentials::show(task, &response, CREDENTIAL_FIELDS, ROLES.noun)
+            credentials::post_and_show(&form, &path, CREDENTIAL_FIELDS, ROLES.noun).await
         }
         ("roles", _) => ROLES.serve(task).await,
         _ => Err(task.not_found()),

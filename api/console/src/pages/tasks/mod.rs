@@ -12,6 +12,7 @@
 //!   into a secret field.
 
 mod approle;
+mod aws;
 mod configuration;
 mod confirm;
 mod credentials;
@@ -77,6 +78,7 @@ async fn serve(task: &TaskRequest) -> PageResult {
         TaskEngine::Database => Box::pin(database::serve(task)).await,
         TaskEngine::Ldap => Box::pin(ldap::serve(task)).await,
         TaskEngine::Kubernetes => Box::pin(kubernetes::serve(task)).await,
+        TaskEngine::Aws => Box::pin(aws::serve(task)).await,
         TaskEngine::Userpass => Box::pin(userpass::serve(task)).await,
         TaskEngine::AppRole => Box::pin(approle::serve(task)).await,
     }

@@ -45,6 +45,7 @@ pub(super) enum TaskEngine {
     Database,
     Ldap,
     Kubernetes,
+    Aws,
     Userpass,
     AppRole,
 }
@@ -61,6 +62,7 @@ impl TaskEngine {
             "database" => Some(Self::Database),
             "ldap" | "openldap" => Some(Self::Ldap),
             "kubernetes" => Some(Self::Kubernetes),
+            "aws" => Some(Self::Aws),
             _ => None,
         }
     }
@@ -72,6 +74,7 @@ impl TaskEngine {
             Self::Database => "Database secrets engine",
             Self::Ldap => "LDAP secrets engine",
             Self::Kubernetes => "Kubernetes secrets engine",
+            Self::Aws => "AWS secrets engine",
             Self::Userpass => "Userpass auth method",
             Self::AppRole => "AppRole auth method",
         }
@@ -100,6 +103,11 @@ impl TaskEngine {
                 ("roles", "Dynamic roles"),
             ],
             Self::Kubernetes => &[("config", "Configuration"), ("roles", "Roles")],
+            Self::Aws => &[
+                ("config", "Configuration"),
+                ("roles", "Roles"),
+                ("static-roles", "Static roles"),
+            ],
             Self::Userpass => &[("users", "Users")],
             Self::AppRole => &[("roles", "Roles")],
         }
@@ -116,9 +124,12 @@ impl TaskEngine {
 
     fn area(self) -> NavigationArea {
         match self {
-            Self::Pki | Self::Transit | Self::Database | Self::Ldap | Self::Kubernetes => {
-                NavigationArea::Secrets
-            }
+            Self::Pki
+            | Self::Transit
+            | Self::Database
+            | Self::Ldap
+            | Self::Kubernetes
+            | Self::Aws => NavigationArea::Secrets,
             Self::Userpass | Self::AppRole => NavigationArea::Access,
         }
     }

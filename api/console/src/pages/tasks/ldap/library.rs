@@ -62,9 +62,13 @@ pub(super) async fn serve(task: &TaskRequest) -> PageResult {
         Some("check-out") => {
             let title = format!("Check out an account of {}", task.item_name);
             let form = TaskForm::new(task, &title, "Check out", CHECK_OUT_FIELDS);
-            let body = form.submitted_body().await?;
-            let response = form.post(&set_path(task, "check-out"), &body).await?;
-            credentials::show(task, &response, CREDENTIAL_FIELDS, SETS.noun)
+            credentials::post_and_show(
+                &form,
+                &set_path(task, "check-out"),
+                CREDENTIAL_FIELDS,
+                SETS.noun,
+            )
+            .await
         }
         Some("check-in") => check_in(task).await,
         _ => SETS.serve(task).await,
