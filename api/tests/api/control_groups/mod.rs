@@ -1,6 +1,7 @@
 //! Control groups: a controlled request runs once, after distinct approvals, and in no other way.
 
 mod approvers;
+mod child_tokens;
 mod execution;
 mod side_paths;
 

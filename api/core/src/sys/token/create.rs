@@ -145,8 +145,8 @@ pub(super) async fn create_token(
     };
     builder.check_permissions()?;
     let (mut entry, mut warnings) = builder.build_entry(&path, role_name)?;
-    builder.require_control_groups_kept(&entry.policies).await?;
     entry.entity_id = builder.resolve_entity_id().await?;
+    builder.require_control_groups_kept(&entry).await?;
     let identity_policies = identity_policies(sys, &entry.entity_id).await?;
     // The entity's `deny` rules would not apply to a root token. Vault rejects every request of
     // such a token.
@@ -377,20 +377,25 @@ impl TokenBuilder<'_> {
 
     /// Without a policy that has a control group, a child could use the parent's other policies
     /// unapproved. Exempt are those who can assign policies that they lack anyway.
-    async fn require_control_groups_kept(&self, granted: &[String]) -> Result<(), Failure> {
+    async fn require_control_groups_kept(&self, entry: &TokenEntry) -> Result<(), Failure> {
         let role = self.role.as_ref();
         if self.has_sudo || role.is_some_and(|role| !role.allowed_policies.is_empty()) {
             return Ok(());
         }
         let core = self.cx.engine.core()?;
         let parent = &self.parent.cached_token.entry;
-        for name in &parent.policies {
-            if !granted.contains(name)
+        // Identity policies and templated rules apply only with the entity.
+        let keeps_entity = entry.entity_id == parent.entity_id;
+        let identity_policies = &self.parent.effective_policies.identity_policies;
+        for name in parent.policies.iter().chain(identity_policies) {
+            let keeps_policy = entry.policies.contains(name) || identity_policies.contains(name);
+            if !(keeps_entity && keeps_policy)
                 && let Some(policy) = core.read_policy(&parent.namespace, name).await?
                 && policy.has_control_group()
             {
                 return Err(Failure::BadRequest(format!(
-                    "the new token must keep the policy {name:?}, which has a control group"
+                    "the new token must keep the policy {name:?}, which has a control group, and \
+                     the entity, which an orphan lacks"
                 )));
             }
         }
