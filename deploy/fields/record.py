@@ -17,7 +17,7 @@ from typing import Any
 # deploy/record-fields provides a network namespace of its own, so the port is free.
 ADDRESS = "127.0.0.1:8200"
 AUTH_METHODS = ("approle", "aws", "azure", "cert", "gcp", "github", "jwt", "kubernetes", "ldap", "userpass")
-ENGINES = ("database", "kubernetes", "kv-v2", "ldap", "pki", "rabbitmq", "ssh", "totp", "transit")
+ENGINES = ("aws", "database", "kubernetes", "kv-v2", "ldap", "pki", "rabbitmq", "ssh", "totp", "transit")
 HEADER = "# Request fields of Vault and OpenBao. Regenerate with: deploy/record-fields\n"
 OPERATIONS_HEADER = "# The operations of Vault with Raft storage. Regenerate with: deploy/record-fields\n"
 

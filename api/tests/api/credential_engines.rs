@@ -8,6 +8,7 @@ use crate::support::lab::Lab;
 #[tokio::test]
 async fn the_engines_need_level_3_and_their_auth_methods_do_not() {
     for (engine, method) in [
+        ("aws", "aws"),
         ("kubernetes", "kubernetes"),
         ("ldap", "ldap"),
         ("openldap", "ldap"),

@@ -338,6 +338,10 @@ impl Fixture {
         self.create_with("ldap/static-role/{name}", json!({ "username": "z", "dn": "cn=z", "rotation_period": "1h" })).await;
         self.create_with("ldap/library/{name}", json!({ "service_account_names": ["x"] })).await;
 
+        // Without keys and endpoints, the engine would use those of the machine and of AWS.
+        self.create_with("aws/config/root", json!({ "access_key": "x", "secret_key": SECRET, "region": "us-east-1", "max_retries": 0 })).await;
+        self.create_with("aws/roles/{name}", json!({ "credential_type": "session_token" })).await;
+
         self.create_with("kubernetes/config", json!({ "disable_local_ca_jwt": true, "service_account_jwt": SECRET })).await;
         self.create_with("kubernetes/roles/{name}", json!({ "allowed_kubernetes_namespaces": ["x"], "service_account_name": "x" })).await;
     }

@@ -45,6 +45,18 @@ fn http(request: &MockRequest, jwks: Option<&Value>) -> MockResponse {
     let url = format!("http://{}", request.header("host"));
     let (_, target) = request.line.split_once(' ').unwrap_or_default();
     let body = match target.split('?').next().unwrap_or_default() {
+        "/" if String::from_utf8_lossy(request.body.as_ref()).contains("GetSessionToken") => {
+            let secret = crate::call::SECRET;
+            return MockResponse::new(
+                200,
+                format!(
+                    "<GetSessionTokenResponse><GetSessionTokenResult><Credentials>\
+                     <AccessKeyId>x</AccessKeyId><SecretAccessKey>{secret}</SecretAccessKey>\
+                     <SessionToken>{secret}</SessionToken><Expiration>2099-01-01T00:00:00Z</Expiration>\
+                     </Credentials></GetSessionTokenResult></GetSessionTokenResponse>"
+                ),
+            );
+        }
         "/" => {
             let result = format!("<Arn>{AWS_USER}</Arn><UserId>AIDAX</UserId>");
             let result = format!("<GetCallerIdentityResult>{result}</GetCallerIdentityResult>");

@@ -10,12 +10,13 @@ from directories import openldap
 from faults import FaultProxy, http_proxy, ldap_proxy
 from importing import imported, raft_server
 from kube import kube_apiserver
+from moto_aws import moto
 from servers import Refused, Server, Vault
 from three_nodes import eventually
 
 pytestmark = pytest.mark.full_tier
 DR = "sys/replication/dr"
-# Longer than the rotation periods below and the scheduler's poll interval together.
+# Longer than the LDAP role's rotation period and the scheduler's poll interval together.
 OBSERVED_SECONDS = 11
 
 
@@ -101,7 +102,22 @@ def kubernetes_engine(stack):
     return Engine("kubernetes", proxy, records, [("POST", "creds/r")], lambda data: cluster.accepts(data["service_account_token"]))
 
 
-@pytest.fixture(params=[ldap_engine, kubernetes_engine])
+def aws_engine(stack):
+    aws = stack.enter_context(moto())
+    proxy = stack.enter_context(http_proxy(aws.url))
+    aws.administer("CreateUser", UserName="app")
+    policy = '{"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "s3:*", "Resource": "*"}]}'
+    records = {
+        "config/root": aws.config() | {"iam_endpoint": proxy.url, "sts_endpoint": proxy.url, "region": "us-east-1", "max_retries": 0},
+        "roles/r": {"credential_type": "iam_user", "policy_document": policy},
+        "roles/t": {"credential_type": "session_token"},
+        "static-roles/s": {"username": "app", "rotation_period": "1m"},
+    }
+    changes = [("GET", "creds/r"), ("POST", "sts/t"), ("POST", "config/rotate-root")]
+    return Engine("aws", proxy, records, changes, lambda data: aws.accepts(data["access_key"], data["secret_key"]), "static-creds/s")
+
+
+@pytest.fixture(params=[ldap_engine, kubernetes_engine, aws_engine])
 def engine(request):
     with ExitStack() as stack:
         yield request.param(stack)

@@ -419,12 +419,15 @@ impl Mount {
     /// Whether it is a secrets engine of [`Feature::CredentialEngines`]. Auth methods have the same
     /// type names.
     pub(crate) fn is_credential_engine(&self) -> bool {
-        matches!(self.kind.as_str(), "kubernetes" | "ldap" | "openldap") && !self.is_auth()
+        matches!(
+            self.kind.as_str(),
+            "aws" | "kubernetes" | "ldap" | "openldap"
+        ) && !self.is_auth()
     }
 
     /// Whether it is a secrets engine that ignores the case of the names in its paths.
     pub(crate) fn ignores_name_case(&self) -> bool {
-        self.is_credential_engine()
+        self.is_credential_engine() && self.kind != "aws"
     }
 
     /// Fails if a cluster at feature level `level` may have nodes that lack the mount's type.

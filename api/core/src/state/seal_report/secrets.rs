@@ -29,6 +29,7 @@ const SECRET_FOLDERS: &[(&[&str], &str, &[&str])] = &[
 /// Like [`SECRET_FOLDERS`], for the secrets engines whose type is also that of an auth method.
 #[rustfmt::skip]
 const CREDENTIAL_ENGINE_FOLDERS: &[(&[&str], &str, &[&str])] = &[
+    (&["aws"],              "access keys",           &["config/root", "pending-root-key", "static-role"]),
     (&["kubernetes"],       "service account token", &["config"]),
     (&["ldap", "openldap"], "directory passwords",   &["config", "library-account", "pending-bindpass", "previous-bindpass", "static-role"]),
 ];
