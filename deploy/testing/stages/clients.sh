@@ -45,12 +45,13 @@ prepare_console() {
   ensure_packages "${RUN_PACKAGES[@]}" ldap-utils redis-server slapd
   need_pytest
   ensure_browser
+  ensure_moto
   ensure_promtool
 }
 # The nodes' files and logs are kept if a test has failed or was flaky.
 run_console() {
   mkdir "$STAGE_FILES"
-  python_tests browser PYTEST_DEBUG_TEMPROOT="$STAGE_FILES" -- --timeout=180 node/tests/console
+  python_tests browser STRONGROOM_TEST_MOTO="$STRONGROOM_MOTO/bin/moto_server" PYTEST_DEBUG_TEMPROOT="$STAGE_FILES" -- --timeout=180 node/tests/console
   grep -q ^flaky "$STAGE_REPORT" || rm -rf "$STAGE_FILES"
 }
 
@@ -60,6 +61,7 @@ prepare_docs() {
     rabbitmq-server redis-server slapd systemd xxd
   need_pytest
   ensure_certbot
+  ensure_moto
   ensure_sshd
 }
 run_docs() {
@@ -150,6 +152,7 @@ prepare_clients() {
   find_kube_apiserver
   ensure_packages "${RUN_PACKAGES[@]}" ldap-utils postgresql slapd
   need_pytest
+  ensure_moto
 }
 run_clients() {
   local code=0
@@ -157,7 +160,8 @@ run_clients() {
   ensure_terraform
   ensure_third_party_clients
   find_kube_apiserver
-  python_tests pytest -- -p no:warnings --timeout=600 -k "${CLIENT_TESTS:-}" node/tests/clients | tee "$WORK/output" || code=$?
+  python_tests pytest STRONGROOM_TEST_MOTO="$STRONGROOM_MOTO/bin/moto_server" -- \
+    -p no:warnings --timeout=600 -k "${CLIENT_TESTS:-}" node/tests/clients | tee "$WORK/output" || code=$?
   if grep -aq '^Terraform: ' "$WORK/output"; then record summary "$(grep -a '^Terraform: ' "$WORK/output")"; fi
   return $code
 }
