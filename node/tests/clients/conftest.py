@@ -11,7 +11,8 @@ from types import SimpleNamespace
 import pytest
 from cluster import HSM, MODULE, Api, Cluster, run
 from directories import openldap
-from kube import kube_apiserver
+from kube import ENGINE_TOKEN, kube_apiserver
+from moto_aws import moto
 from servers import dev_server, free_port, running, stand_in
 
 CONTROL = os.environ.get("STRONGROOM_TEST_CONTROL") == "1"
@@ -135,15 +136,33 @@ def material(tmp_path_factory, mock):
 
 @pytest.fixture
 def peers_in(request):
-    """`peers_in(text, prefix)` starts the servers that the text names after that prefix, and returns their addresses."""
-    return lambda text, prefix: {name: request.getfixturevalue(name) for name in ("kube_config", "postgres", "slapd") if prefix + name in text}
+    """`peers_in(text, prefix)` starts the servers that the text names after that prefix, and returns their addresses and credentials."""
+
+    def peers_in(text, prefix):
+        given = {}
+        for name in ("aws", "kube", "postgres", "slapd"):
+            if prefix + name in text:
+                value = request.getfixturevalue(name)
+                given |= value if isinstance(value, dict) else {name: value}
+        return given
+
+    return peers_in
 
 
 @pytest.fixture(scope="session")
-def kube_config():
-    """The Kubernetes engine's configuration for a real API server, as JSON."""
-    with kube_apiserver() as kube:
-        yield json.dumps(kube.config())
+def aws():
+    """moto, with users for static roles."""
+    with moto() as account:
+        for name in ("terraform", "Oracle"):
+            account.administer("CreateUser", UserName=name)
+        access_key, secret_key = account.add_user("root")
+        yield {"aws_url": account.url, "aws_access_key": access_key, "aws_secret_key": secret_key}
+
+
+@pytest.fixture(scope="session")
+def kube():
+    with kube_apiserver() as cluster:
+        yield {"kube_host": cluster.url, "kube_ca_cert": Path(cluster.ca).read_text(), "kube_token": ENGINE_TOKEN}
 
 
 @pytest.fixture(scope="session")

@@ -34,6 +34,8 @@ NOT_WRITTEN = [
     ("auth/*/config*", "identity_token_audience identity_token_ttl role_arn service_account_email", "Vault Enterprise"),
     ("database/config/*", "rotation_period rotation_policy rotation_schedule rotation_window disable_automated_rotation", "Vault Enterprise"),
     ("ldap/config", "rotation_period rotation_policy rotation_schedule rotation_window disable_automated_rotation", "Vault Enterprise"),
+    ("aws/config/root", "rotation_period rotation_policy rotation_schedule rotation_window disable_automated_rotation", "Vault Enterprise"),
+    ("aws/config/root", "identity_token_audience identity_token_ttl role_arn", "Vault Enterprise"),
     ("pki/config/crl", "cross_cluster_revocation unified_crl unified_crl_on_existing_paths", "Vault Enterprise"),
     ("pki/config/auto-tidy", "tidy_cert_metadata tidy_cmpv2_nonce_store tidy_cross_cluster_revoked_certs", "Vault Enterprise"),
     ("pki/config/auto-tidy", "tidy_revocation_queue revocation_queue_safety_buffer", "Vault Enterprise"),
@@ -72,6 +74,14 @@ KUBERNETES_ROLE: dict[str, object] = (
     | {"allowed_kubernetes_namespace_selector": "matchLabels:\n  team: Shop\n", "extra_annotations": {"Owner": "Shop"}, "extra_labels": {"Team": "Shop"}}
     | {"kubernetes_role_type": "clusterrole", "name_template": "v-{{random 8 | lowercase}}"}
     | omit("generated_role_rules kubernetes_role_name service_account_name")
+)
+
+MOTO: dict[str, object] = {"access_key": "$aws_access_key", "secret_key": "$aws_secret_key", "region": "us-east-1"}
+MOTO |= {"iam_endpoint": "$aws_url", "sts_endpoint": "$aws_url"}
+AWS_POLICIES: dict[str, object] = (
+    {"policy_document": '{"Version": "2012-10-17",\n "Statement": {"Effect": "Allow", "Action": "s3:*", "Resource": "a b<"}}'}
+    | lists("policy_arns", "arn:aws:iam::aws:policy/B", "arn:aws:iam::aws:policy/A")
+    | lists("iam_groups", "Writers", "Readers")
 )
 
 POSTGRES: dict[str, object] = {
@@ -248,6 +258,30 @@ CASES = {
         | omit("backend no_store"),
         {"root/generate/internal": {"common_name": "Root", "key_type": "ec", "issuer_name": "root"}},
     ),
+    "aws-engine": Case(
+        "aws/config/root",
+        MOTO
+        | {"max_retries": 2, "sts_region": "eu-west-1", "username_template": "v-{{random 8}}"}
+        | {"sts_fallback_endpoints": ["$mock/b", "$mock/a"], "sts_fallback_regions": ["us-west-2", "eu-west-2"]},
+    ),
+    "aws-engine-defaults": Case("aws/config/root", MOTO, with_defaults=True),
+    "aws-engine-lease": Case("aws/config/lease", {"lease": "90m", "lease_max": "7200"}),
+    "aws-engine-user": Case(
+        "aws/roles/Shop",
+        AWS_POLICIES
+        | {"credential_type": "iam_user", "iam_tags": ["Team=Shop"], "user_path": "/Apps/", "permissions_boundary_arn": "arn:aws:iam::aws:policy/A"}
+        | omit("default_sts_ttl external_id max_sts_ttl mfa_serial_number role_arns session_tags"),
+    ),
+    "aws-engine-assumed": Case(
+        "aws/roles/shop",
+        AWS_POLICIES
+        | {"credential_type": "assumed_role", "external_id": "Bank", "session_tags": {"Team": "Shop"}, "role_arns": "arn:aws:iam::123456789012:role/Shop"}
+        | omit("iam_tags mfa_serial_number permissions_boundary_arn user_path"),
+    ),
+    "aws-engine-federation": Case("aws/roles/shop", AWS_POLICIES | {"credential_type": "federation_token"}, with_defaults=True),
+    "aws-engine-session": Case("aws/roles/shop", {"credential_type": "session_token", "mfa_serial_number": "GAHT12345678"}, with_defaults=True),
+    "aws-engine-legacy": Case("aws/roles/shop", {"arn": "arn:aws:iam::aws:policy/A"}, with_defaults=True),
+    "aws-engine-static": Case("aws/static-roles/Shop", {"username": "Oracle", "rotation_period": "2h"}, {"config/root": MOTO}, with_defaults=True),
     "kubernetes-engine": Case("kubernetes/config", {"kubernetes_host": "$mock", "kubernetes_ca_cert": "$certificate", "service_account_jwt": "secret"}),
     "kubernetes-engine-defaults": Case("kubernetes/config", {"kubernetes_host": "$mock", "disable_local_ca_jwt": True}, with_defaults=True),
     "kubernetes-bound-role": Case("kubernetes/roles/Shop", KUBERNETES_ROLE | {"kubernetes_role_name": "Reader"}),

@@ -2,36 +2,25 @@
 
 import json
 import os
-import re
 from base64 import b64encode
 from types import SimpleNamespace
 
 import hvac
 import pytest
-import requests
 from hvac.aws_utils import SigV4Auth, generate_sigv4_auth_request
 from hvac.exceptions import InternalServerError, InvalidRequest
+from moto_aws import ALL, IAM, Moto, elements
 from pytest import raises
 from servers import Refused, free_port, running, stand_in
 
-IAM = "arn:aws:iam::123456789012:"
-ALL = json.dumps({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "*", "Resource": "*"}]})
-
 
 def administer(url, action, service="iam", **fields):
-    """Signatures are not checked for so long; gives the credentials in the answer."""
-    requests.post(f"{url}/moto-api/reset-auth", b"1000", timeout=90).raise_for_status()
-    headers = {"Authorization": f"AWS4-HMAC-SHA256 Credential=a/20200101/us-east-1/{service}/aws4_request, SignedHeaders=host, Signature=0"}
-    answer = requests.post(url, {"Action": action, **fields}, headers=headers, timeout=90)
-    assert answer.ok, answer.text
-    requests.post(f"{url}/moto-api/reset-auth", b"0", timeout=90).raise_for_status()
-    return [value for name in ["AccessKeyId", "SecretAccessKey", "SessionToken"] for value in re.findall(f"<{name}>(.*?)<", answer.text)]
+    """Gives the credentials in the response."""
+    return elements(Moto(url).administer(action, service, **fields), "AccessKeyId", "SecretAccessKey", "SessionToken")
 
 
 def user(url, name):
-    administer(url, "CreateUser", UserName=name)
-    administer(url, "PutUserPolicy", UserName=name, PolicyName="all", PolicyDocument=ALL)
-    return administer(url, "CreateAccessKey", UserName=name)
+    return Moto(url).add_user(name)
 
 
 @pytest.fixture(scope="module")

@@ -1,13 +1,9 @@
-locals {
-  cluster = jsondecode(var.given.kube_config)
-}
-
 resource "vault_kubernetes_secret_backend" "cluster" {
   path                 = "tf-kubernetes-secrets"
   description          = var.updated ? "second" : "first"
-  kubernetes_host      = local.cluster.kubernetes_host
-  kubernetes_ca_cert   = var.updated ? "${local.cluster.kubernetes_ca_cert}${var.given.certificate}" : local.cluster.kubernetes_ca_cert
-  service_account_jwt  = local.cluster.service_account_jwt
+  kubernetes_host      = var.given.kube_host
+  kubernetes_ca_cert   = var.updated ? "${var.given.kube_ca_cert}${var.given.certificate}" : var.given.kube_ca_cert
+  service_account_jwt  = var.given.kube_token
   disable_local_ca_jwt = true
 }
 
