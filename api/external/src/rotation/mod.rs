@@ -5,6 +5,7 @@
 //!
 //! | file | |
 //! |---|---|
+//! | `aws_root.rs`, `aws_key.rs` | IAM access keys, for the AWS engine and auth method |
 //! | `failures.rs` | shows failed rotations to operators |
 //! | `scheduler.rs` | the periodic task |
 //! | `stale_check.rs` | finds the rotations that a restore has undone |
@@ -24,6 +25,8 @@
 //!   stored credential may no longer work.
 
 mod attempt;
+pub mod aws_key;
+pub mod aws_root;
 mod clock_check;
 mod credential;
 mod cron;

@@ -1,0 +1,130 @@
+//! Lets [`aws_root`](strongroom_external::rotation::aws_root) rotate the engine's access key.
+
+use async_trait::async_trait;
+use strongroom_cloud::aws::iam::IamClient;
+use strongroom_external::rotation::aws_root::AwsRootKeyConfig;
+use strongroom_kit::{Cx, Failure, Secret};
+
+use super::{clients, config::AwsEngineConfig};
+
+#[async_trait]
+impl AwsRootKeyConfig for AwsEngineConfig {
+    fn access_key_id(&self) -> Option<&str> {
+        let is_set = !self.access_key.is_empty() && !self.secret_key.reveal().is_empty();
+        is_set.then_some(self.access_key.as_str())
+    }
+
+    fn set_access_key(&mut self, id: String, secret: Secret) {
+        self.access_key = id;
+        self.secret_key = secret;
+    }
+
+    async fn iam_client(&self, cx: Cx<'_>) -> Result<IamClient, Failure> {
+        clients::iam(cx, self).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use strongroom_cloud::aws::testing::{AwsFault, FakeAws};
+    use strongroom_kit::{Operation::Write, Transaction, testing::TestMount};
+
+    use super::*;
+    use crate::{
+        aws::testing,
+        testing::{Crash, crash, data, run_periodic},
+    };
+
+    const ROTATE: &str = "config/rotate-root";
+
+    async fn working_key(mount: &TestMount<'_>, aws: &FakeAws) -> String {
+        let config: AwsEngineConfig = Transaction::new(&mount.data)
+            .get_or_not_found("")
+            .await
+            .unwrap();
+        assert!(aws.accepts(&config.access_key, config.secret_key.reveal()));
+        config.access_key.clone()
+    }
+
+    async fn assert_recovers(mut mount: TestMount<'static>, aws: &FakeAws) {
+        working_key(&mount, aws).await;
+        mount.now_ms += 10_000;
+        run_periodic(&mount).await.unwrap();
+        assert_eq!(aws.keys("root"), [working_key(&mount, aws).await]);
+        assert!(
+            !mount
+                .data
+                .paths()
+                .iter()
+                .any(|(path, _)| path == "pending-root-key")
+        );
+    }
+
+    #[tokio::test]
+    async fn a_crash_at_any_commit_leaves_one_working_key() {
+        for commit in 0..4 {
+            for is_applied in [false, true] {
+                let (mount, aws) = testing::mount().await;
+                assert!(
+                    crash(
+                        &mount,
+                        Crash { commit, is_applied },
+                        Write,
+                        ROTATE,
+                        json!({})
+                    )
+                    .await
+                );
+                assert_recovers(mount, &aws).await;
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_failure_of_any_call_leaves_one_working_key() {
+        for call in 0..5 {
+            for fault in [AwsFault::Error(403, "AccessDenied"), AwsFault::LostResponse] {
+                let (mount, aws) = testing::mount().await;
+                aws.fail_call(call, fault);
+                assert!(mount.run(Write, ROTATE, "{}").await.is_err());
+                assert_recovers(mount, &aws).await;
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn the_rotation_waits_until_iam_knows_the_new_key() {
+        let (mount, aws) = testing::mount().await;
+        let before = aws.keys("root");
+        aws.fail_call(3, AwsFault::Error(403, "InvalidClientTokenId"));
+        let response = data(&mount, Write, ROTATE, json!({})).await.unwrap();
+        assert_eq!(response["access_key"], working_key(&mount, &aws).await);
+        assert!(!aws.keys("root").contains(&before[0]));
+    }
+
+    #[tokio::test]
+    async fn a_key_that_was_added_after_an_interruption_is_not_deleted() {
+        let (mut mount, aws) = testing::mount().await;
+        assert!(
+            crash(
+                &mount,
+                Crash {
+                    commit: 0,
+                    is_applied: true
+                },
+                Write,
+                ROTATE,
+                json!({})
+            )
+            .await
+        );
+        mount.now_ms += 3_600_000;
+        aws.set_time(1_700_003_600);
+        aws.add_key("root");
+        let before = aws.keys("root");
+        let error = data(&mount, Write, ROTATE, json!({})).await.unwrap_err();
+        assert!(error.to_string().contains("second access key"));
+        assert_eq!(aws.keys("root"), before);
+    }
+}

@@ -1,0 +1,222 @@
+//! `config/rotate-root`: replaces a mount's own access key with one that only this server knows.
+//!
+//! The steps: create a key, store it, wait until IAM accepts it, make it the mount's key, delete the
+//! old one. The mount has a working key throughout, and a later attempt continues at any step.
+
+use std::{marker::PhantomData, time::Duration};
+
+use async_trait::async_trait;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use strongroom_cloud::aws::{credentials::AwsCredentials, iam::IamClient, query::AwsCallError};
+use strongroom_kit::{Cx, Data, Failure, Secret, StoredRecord};
+
+use super::{
+    aws_key::{AccessKeyPlan, delete_access_key},
+    credential::RotatedCredential,
+    records::CredentialKind,
+    rotator::{ChangeError, CredentialChange, Rotator},
+};
+
+/// How often, and after what delay, a call is repeated because IAM does not know the new key yet.
+const PROPAGATION_RETRIES: usize = 20;
+const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
+
+/// A mount's configuration record, which holds its access key.
+#[async_trait]
+pub trait AwsRootKeyConfig: StoredRecord + Default {
+    /// The key's ID. `None` unless both parts of a key are configured.
+    fn access_key_id(&self) -> Option<&str>;
+
+    /// Replaces the key.
+    fn set_access_key(&mut self, id: String, secret: Secret);
+
+    /// A client that signs with the key.
+    async fn iam_client(&self, cx: Cx<'_>) -> Result<IamClient, Failure>;
+}
+
+/// An unfinished rotation.
+#[derive(Serialize, Deserialize)]
+struct PendingRootKey {
+    username: String,
+    old_id: String,
+    plan: AccessKeyPlan,
+    /// Empty until the key is created.
+    new_id: String,
+    new_secret: Secret,
+}
+
+impl StoredRecord for PendingRootKey {
+    const FOLDER: &str = "pending-root-key";
+    const WRAPPED: bool = true;
+}
+
+/// The response of `config/rotate-root`.
+#[derive(Serialize, JsonSchema)]
+pub struct RotateAwsRootResponse {
+    /// ID of the new access key.
+    access_key: String,
+}
+
+/// The access key of a mount whose configuration is a `C`.
+pub fn credential<C: AwsRootKeyConfig>() -> RotatedCredential<'static> {
+    RotatedCredential::new(const { &AwsRootKeyRotator::<C>::NEW }, "")
+}
+
+/// The handler of `config/rotate-root`.
+pub async fn rotate_root<C: AwsRootKeyConfig>(
+    cx: Cx<'_>,
+    (): (),
+) -> Result<Data<RotateAwsRootResponse>, Failure> {
+    credential::<C>().rotate(cx).await?;
+    // Outside the request's transaction: a conflict would rotate again.
+    let config: C = cx.store.independent().get("").await?.unwrap_or_default();
+    let access_key = config.access_key_id().unwrap_or_default().to_owned();
+    Ok(Data(RotateAwsRootResponse { access_key }))
+}
+
+/// Rotates the access key of mounts whose configuration is a `C`.
+pub struct AwsRootKeyRotator<C>(PhantomData<fn() -> C>);
+
+impl<C> AwsRootKeyRotator<C> {
+    /// The only value of this type.
+    pub const NEW: Self = Self(PhantomData);
+}
+
+#[async_trait]
+impl<C: AwsRootKeyConfig> Rotator for AwsRootKeyRotator<C> {
+    fn kind(&self) -> CredentialKind {
+        CredentialKind::Root
+    }
+
+    async fn prepare(&self, cx: Cx<'_>, _: &str) -> Result<Box<dyn CredentialChange>, Failure> {
+        let config: C = cx.store.get("").await?.unwrap_or_default();
+        let current = config.access_key_id().ok_or_else(|| {
+            Failure::bad_request(
+                "there is no key to rotate, because access_key and secret_key are not set",
+            )
+        })?;
+        let iam = config.iam_client(cx).await?;
+        let pending = match cx.store.get::<PendingRootKey>("").await? {
+            Some(pending) if pending.new_id == current => pending,
+            earlier => plan_rotation(&iam, earlier, current, cx.now()).await?,
+        };
+        cx.store.put("", &pending)?;
+        Ok(Box::new(AwsRootKeyChange::<C> {
+            iam,
+            pending,
+            config: PhantomData,
+        }))
+    }
+}
+
+async fn plan_rotation(
+    iam: &IamClient,
+    earlier: Option<PendingRootKey>,
+    current: &str,
+    now: u64,
+) -> Result<PendingRootKey, Failure> {
+    let username = iam.get_user(None).await?.name;
+    let keys = iam.list_access_keys(&username).await?;
+    let mut earlier = earlier.filter(|earlier| earlier.username == username);
+    let has_usable_key = |earlier: &mut PendingRootKey| {
+        // A key that is not listed is either too new or deleted.
+        let is_listed = keys
+            .iter()
+            .any(|key| key.id == earlier.new_id && key.is_active);
+        earlier.old_id == current
+            && !earlier.new_id.is_empty()
+            && (is_listed || earlier.plan.is_recent(now))
+    };
+    if let Some(earlier) = earlier.take_if(has_usable_key) {
+        return Ok(earlier);
+    }
+
+    let earlier_plan = earlier.as_ref().map(|earlier| &earlier.plan);
+    let plan = AccessKeyPlan::new(earlier_plan, &keys, current, now);
+    if !plan.has_room() {
+        return Err(Failure::BadRequest(format!(
+            "the IAM user {username:?} has a second access key; delete it to make room for the new one"
+        )));
+    }
+    Ok(PendingRootKey {
+        username,
+        old_id: current.to_owned(),
+        plan,
+        new_id: String::new(),
+        new_secret: Secret::default(),
+    })
+}
+
+/// Repeats a call that is signed with a new key until IAM, which is eventually consistent, knows it.
+async fn once_propagated<T, F>(call: impl Fn() -> F) -> Result<T, Failure>
+where
+    F: Future<Output = Result<T, AwsCallError>>,
+{
+    for _ in 0..PROPAGATION_RETRIES {
+        match call().await {
+            Err(error) if error.is_invalid_key() => {}
+            result => return Ok(result?),
+        }
+        tokio::time::sleep(PROPAGATION_DELAY).await;
+    }
+    Err(Failure::Refused(
+        "IAM does not accept the new access key yet; the rotation continues in the background"
+            .to_owned(),
+    ))
+}
+
+struct AwsRootKeyChange<C> {
+    iam: IamClient,
+    pending: PendingRootKey,
+    config: PhantomData<fn() -> C>,
+}
+
+#[async_trait]
+impl<C: AwsRootKeyConfig> CredentialChange for AwsRootKeyChange<C> {
+    async fn apply(&mut self, cx: Cx<'_>) -> Result<(), ChangeError> {
+        if self.pending.new_id.is_empty() {
+            let key = self
+                .pending
+                .plan
+                .execute(&self.iam, &self.pending.username)
+                .await?;
+            self.pending.new_id = key.access_key_id;
+            self.pending.new_secret = key.secret_access_key;
+            cx.store.put("", &self.pending)?;
+            cx.store.commit_now().await?;
+        }
+
+        let pending = &self.pending;
+        let iam = &self.iam.with_credentials(AwsCredentials {
+            access_key_id: pending.new_id.clone(),
+            secret_access_key: pending.new_secret.clone(),
+            token: None,
+        });
+        once_propagated(|| iam.get_user(None)).await?;
+
+        let mut config: C = cx.store.get("").await?.unwrap_or_default();
+        if config.access_key_id() == Some(pending.old_id.as_str()) {
+            config.set_access_key(pending.new_id.clone(), pending.new_secret.clone());
+            cx.store.put("", &config)?;
+            cx.store.commit_now().await?;
+        }
+        // A key that an operator has configured meanwhile takes precedence.
+        let is_replaced = config.access_key_id() == Some(pending.new_id.as_str());
+        let unused = if is_replaced {
+            &pending.old_id
+        } else {
+            &pending.new_id
+        };
+        Ok(once_propagated(|| delete_access_key(iam, &pending.username, unused)).await?)
+    }
+
+    async fn record(&mut self, cx: Cx<'_>, name: &str) -> Result<(), Failure> {
+        self.discard(cx, name).await
+    }
+
+    async fn discard(&mut self, cx: Cx<'_>, _: &str) -> Result<(), Failure> {
+        cx.store.remove::<PendingRootKey>("");
+        Ok(())
+    }
+}
