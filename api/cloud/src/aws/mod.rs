@@ -4,4 +4,7 @@ pub mod arn;
 pub mod credentials;
 pub mod partition;
 pub mod sigv4;
+pub mod iam;
+pub mod query;
+pub mod testing;
 pub mod xml;

@@ -30,7 +30,8 @@ pub const RETRY: Retry = Retry {
 
 /// Whether a response reports an outage or throttling. AWS reports some of these with status 400.
 pub fn is_transient(response: &OutboundResponse) -> bool {
-    const CODES: [&str; 6] = [
+    const CODES: [&str; 7] = [
+"ConcurrentModification",
         "IDPCommunicationError",
         "RequestLimitExceeded",
         "RequestThrottled",

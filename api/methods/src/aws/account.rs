@@ -15,15 +15,13 @@ use strongroom_cloud::{
         arn::IamArn,
         credentials::AwsCredentials,
         partition::{self, COMMERCIAL, Partition},
-        sigv4::is_transient,
-        xml,
+        query::{AwsCallError, AwsQueryApi, AwsQueryClient},
     },
     source::CredentialsError,
 };
 use strongroom_kit::{
     Cx, Failure, PartialUpdate, StoredRecord, ZeroizingVec, table::is_generic_name,
 };
-use url::form_urlencoded::Serializer;
 
 use super::AwsClientConfig;
 use crate::check::require;
@@ -83,14 +81,9 @@ impl AwsLookupError {
     }
 }
 
-/// The endpoint and signing parameters of an AWS query API.
-pub(super) struct AwsQueryApi<'a> {
-    pub(super) service: &'static str,
-    pub(super) version: &'static str,
-    pub(super) region: &'a str,
-    pub(super) url: String,
-    pub(super) max_response_bytes: usize,
-}
+impl From<AwsCallError> for AwsLookupError { fn from(error: AwsCallError) -> Self {
+let reason = error.to_string();
+if error.is_transient() { Self::Unavailable(reason) } else if error.code().starts_with("InvalidInstanceID.") || error.status() == Some(404) { Self::NotFound(reason) } else { Self::Misconfigured(reason) } } }
 
 /// The mount's settings for calls about one AWS account.
 pub(super) struct AwsAccount {
@@ -126,7 +119,7 @@ impl AwsAccount {
     pub(super) async fn call(
         &self,
         cx: Cx<'_>,
-        api: &AwsQueryApi<'_>,
+        api: &AwsQueryApi,
         action: &str,
         parameters: &[(&str, &str)],
     ) -> Result<ZeroizingVec, AwsLookupError> {
@@ -180,13 +173,7 @@ impl AwsAccount {
             "" => partition::endpoint("sts", region).map_err(AwsLookupError::Misconfigured)?,
             configured => configured.to_owned(),
         };
-        let api = AwsQueryApi {
-            service: "sts",
-            version: "2011-06-15",
-            region,
-            url,
-            max_response_bytes: xml::MAX_RESPONSE_BYTES,
-        };
+        let api = AwsQueryApi::sts(region, url);
 
         let mut parameters = vec![
             ("DurationSeconds", "900"),
@@ -217,41 +204,9 @@ impl AwsAccount {
         &self,
         cx: Cx<'_>,
         credentials: &AwsCredentials,
-        api: &AwsQueryApi<'_>,
+        api: &AwsQueryApi,
         action: &str,
         parameters: &[(&str, &str)],
     ) -> Result<ZeroizingVec, AwsLookupError> {
-        let form = Serializer::new(String::new())
-            .append_pair("Action", action)
-            .extend_pairs(parameters)
-            .append_pair("Version", api.version)
-            .finish();
-        let signer = credentials.signer(api.region, api.service);
-        let response = signer
-            .post_retrying(
-                &api.url,
-                form,
-                cx.now(),
-                api.max_response_bytes,
-                self.config.retry_policy(),
-            )
-            .await;
-
-        let failed = |reason: &str| format!("{}:{action} failed: {reason}", api.service);
-        let response =
-            response.map_err(|error| AwsLookupError::Unavailable(failed(&error.to_string())))?;
-        if response.status == 200 {
-            return Ok(response.body);
-        }
-
-        let reason = failed(&xml::describe_error(&response));
-        let is_not_found = xml::error_code(&response).starts_with("InvalidInstanceID.");
-        Err(if is_transient(&response) {
-            AwsLookupError::Unavailable(reason)
-        } else if is_not_found || response.status == 404 {
-            AwsLookupError::NotFound(reason)
-        } else {
-            AwsLookupError::Misconfigured(reason)
-        })
-    }
-}
+let client = AwsQueryClient { api: api.clone(), credentials: credentials.clone(), max_retries: self.config.retry_policy().max_retries, now: cx.now() };
+Ok(client.call(action, parameters).await?) } }

@@ -8,7 +8,7 @@ use std::{sync::LazyLock, time::Duration};
 use strongroom_cloud::aws::{
     arn::IamArn,
     partition::{COMMERCIAL, Partition},
-    xml,
+query::AwsQueryApi, xml,
 };
 use strongroom_kit::{
     Cx, Secret,
@@ -16,7 +16,7 @@ use strongroom_kit::{
     fetch_cache::{CacheMaxAges, FetchCache},
 };
 
-use super::account::{AwsAccount, AwsLookupError, AwsQueryApi};
+use super::account::{AwsAccount, AwsLookupError};
 
 /// An IAM role's path, which is part of its ARN, never changes while it has the same unique ID, so
 /// a cached ARN of any age is used if a lookup fails.
@@ -27,7 +27,7 @@ const FULL_ARN_CACHE_AGES: CacheMaxAges = CacheMaxAges {
 static FULL_ARN_CACHE: LazyLock<FetchCache<String, AwsLookupError>> =
     LazyLock::new(|| FetchCache::new(10_000));
 
-fn iam_api(account: &AwsAccount, partition: &str) -> Result<AwsQueryApi<'static>, AwsLookupError> {
+fn iam_api(account: &AwsAccount, partition: &str) -> Result<AwsQueryApi, AwsLookupError> {
     let partition = Partition::from_name(partition);
     let url = match (account.config.iam_endpoint.as_str(), partition) {
         ("", Some(partition)) => partition.iam_url(),
@@ -37,13 +37,8 @@ fn iam_api(account: &AwsAccount, partition: &str) -> Result<AwsQueryApi<'static>
         }
         (configured, _) => configured.to_owned(),
     };
-    Ok(AwsQueryApi {
-        service: "iam",
-        version: "2010-05-08",
-        region: partition.unwrap_or(COMMERCIAL).home_region,
-        url,
-        max_response_bytes: xml::MAX_RESPONSE_BYTES,
-    })
+    let region = partition.unwrap_or(COMMERCIAL).home_region;
+Ok(AwsQueryApi::iam(region, url))
 }
 
 /// Returns the principal's full ARN, which includes its path, and its unique ID.

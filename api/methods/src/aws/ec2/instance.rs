@@ -1,12 +1,12 @@
 //! Describes an instance through the EC2 API, and checks it against a role's bounds: its `bound_*`
 //! constraints.
 
-use strongroom_cloud::aws::{partition, xml};
+use strongroom_cloud::aws::{partition, query::AwsQueryApi, xml};
 use strongroom_kit::{Cx, Failure, fields::StringMap, table::is_generic_name};
 
 use crate::{
     aws::{
-        account::{AwsAccount, AwsLookupError, AwsQueryApi},
+        account::{AwsAccount, AwsLookupError},
         iam,
         role::AwsAuthRole,
     },
@@ -82,8 +82,8 @@ async fn describe_instance(
     let api = AwsQueryApi {
         service: "ec2",
         version: "2016-11-15",
-        region: target.region,
-        url: account.config.endpoint.clone().unwrap_or(regional_endpoint),
+        region: target.region.to_owned(),
+ url: account.config.endpoint.clone().unwrap_or(regional_endpoint),
         max_response_bytes: MAX_RESPONSE_BYTES,
     };
     let parameters = [("InstanceId.1", target.id)];
