@@ -3,7 +3,11 @@
 use roxmltree::Node;
 use strongroom_kit::time;
 
-use super::{credentials::AwsCredentials, query::{AwsCallError, AwsQueryClient}, xml};
+use super::{
+    credentials::AwsCredentials,
+    query::{AwsCallError, AwsQueryClient},
+    xml,
+};
 
 /// IAM's quotas keep the lists of one user or group far shorter.
 const MAX_PAGES: usize = 100;
@@ -38,14 +42,23 @@ pub struct IamClient(pub AwsQueryClient);
 
 impl IamClient {
     #[must_use]
-    pub fn with_credentials(&self, credentials: AwsCredentials) -> Self { Self(AwsQueryClient { credentials, ..self.0.clone() }) }
+    pub fn with_credentials(&self, credentials: AwsCredentials) -> Self {
+        Self(AwsQueryClient {
+            credentials,
+            ..self.0.clone()
+        })
+    }
 
     /// Looks up the named user, or else the one whose key signs the call.
     pub async fn get_user(&self, name: Option<&str>) -> Result<IamUser, AwsCallError> {
         let parameter = name.map(|name| ("UserName", name));
         let body = self.0.call("GetUser", parameter.as_slice()).await?;
         let field = |name| self.0.result_text("GetUser", &body, &["User", name]);
-        Ok(IamUser { name: field("UserName")?, id: field("UserId")?, arn: field("Arn")? })
+        Ok(IamUser {
+            name: field("UserName")?,
+            id: field("UserId")?,
+            arn: field("Arn")?,
+        })
     }
 
     pub async fn list_access_keys(&self, user: &str) -> Result<Vec<IamAccessKey>, AwsCallError> {
@@ -56,24 +69,45 @@ impl IamClient {
                 is_active: xml::text_at(member, &["Status"])? == "Active",
             })
         };
-        self.list("ListAccessKeys", "AccessKeyMetadata", &[("UserName", user)], parse).await
+        self.list(
+            "ListAccessKeys",
+            "AccessKeyMetadata",
+            &[("UserName", user)],
+            parse,
+        )
+        .await
     }
 
     /// Is not repeated after a lost response: that would leave a key whose secret nobody has.
     pub async fn create_access_key(&self, user: &str) -> Result<AwsCredentials, AwsCallError> {
         const ACTION: &str = "CreateAccessKey";
-        let body = self.0.call_at_most_once(ACTION, &[("UserName", user)]).await?;
+        let body = self
+            .0
+            .call_at_most_once(ACTION, &[("UserName", user)])
+            .await?;
         let field = |name| self.0.result_text(ACTION, &body, &["AccessKey", name]);
-        Ok(AwsCredentials { access_key_id: field("AccessKeyId")?, secret_access_key: field("SecretAccessKey")?.into(), token: None })
+        Ok(AwsCredentials {
+            access_key_id: field("AccessKeyId")?,
+            secret_access_key: field("SecretAccessKey")?.into(),
+            token: None,
+        })
     }
 
     pub async fn delete_access_key(&self, user: &str, id: &str) -> Result<(), AwsCallError> {
-        self.apply("DeleteAccessKey", &[("AccessKeyId", id), ("UserName", user)]).await
+        self.apply(
+            "DeleteAccessKey",
+            &[("AccessKeyId", id), ("UserName", user)],
+        )
+        .await
     }
 
     /// Calls an action that has no result and is safe to repeat. A 200 from anything but IAM, such
     /// as a proxy's error page, is a failure.
-    pub async fn apply(&self, action: &str, parameters: &[(&str, &str)]) -> Result<(), AwsCallError> {
+    pub async fn apply(
+        &self,
+        action: &str,
+        parameters: &[(&str, &str)],
+    ) -> Result<(), AwsCallError> {
         let body = self.0.call(action, parameters).await?;
         let root = format!("{action}Response");
         match xml::parse(&body) {
@@ -83,13 +117,24 @@ impl IamClient {
     }
 
     /// Returns the names on all pages of a list.
-    pub async fn list_names(&self, listing: IamListing, parameters: &[(&str, &str)]) -> Result<Vec<String>, AwsCallError> {
+    pub async fn list_names(
+        &self,
+        listing: IamListing,
+        parameters: &[(&str, &str)],
+    ) -> Result<Vec<String>, AwsCallError> {
         let parse = |member: Node<'_, '_>| xml::text_at(member, listing.name);
-        self.list(listing.action, listing.list, parameters, parse).await
+        self.list(listing.action, listing.list, parameters, parse)
+            .await
     }
 
     /// IAM may truncate a list at any length, whatever `MaxItems` is.
-    async fn list<T>(&self, action: &str, list: &str, parameters: &[(&str, &str)], parse: impl Fn(Node<'_, '_>) -> Option<T>) -> Result<Vec<T>, AwsCallError> {
+    async fn list<T>(
+        &self,
+        action: &str,
+        list: &str,
+        parameters: &[(&str, &str)],
+        parse: impl Fn(Node<'_, '_>) -> Option<T>,
+    ) -> Result<Vec<T>, AwsCallError> {
         let mut members = Vec::new();
         let mut marker: Option<String> = None;
         for _ in 0..MAX_PAGES {
@@ -108,11 +153,22 @@ impl IamClient {
     }
 }
 
-struct IamListPage<T> { members: Vec<T>, next_marker: Option<String> }
+struct IamListPage<T> {
+    members: Vec<T>,
+    next_marker: Option<String>,
+}
 
-fn parse_page<T>(body: &[u8], action: &str, list: &str, parse: &impl Fn(Node<'_, '_>) -> Option<T>) -> Option<IamListPage<T>> {
+fn parse_page<T>(
+    body: &[u8],
+    action: &str,
+    list: &str,
+    parse: &impl Fn(Node<'_, '_>) -> Option<T>,
+) -> Option<IamListPage<T>> {
     let document = xml::parse(body)?;
-    let result = xml::element(document.root(), &[&format!("{action}Response"), &format!("{action}Result")])?;
+    let result = xml::element(
+        document.root(),
+        &[&format!("{action}Response"), &format!("{action}Result")],
+    )?;
     let mut members = Vec::new();
     if let Some(list) = xml::element(result, &[list]) {
         for member in list.children().filter(Node::is_element) {
@@ -123,5 +179,8 @@ fn parse_page<T>(body: &[u8], action: &str, list: &str, parse: &impl Fn(Node<'_,
         Some("true") => Some(xml::text_at(result, &["Marker"])?),
         Some(_) | None => None,
     };
-    Some(IamListPage { members, next_marker })
+    Some(IamListPage {
+        members,
+        next_marker,
+    })
 }

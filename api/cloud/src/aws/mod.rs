@@ -2,9 +2,9 @@
 
 pub mod arn;
 pub mod credentials;
-pub mod partition;
-pub mod sigv4;
 pub mod iam;
+pub mod partition;
 pub mod query;
+pub mod sigv4;
 pub mod testing;
 pub mod xml;

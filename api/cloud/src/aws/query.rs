@@ -2,10 +2,18 @@
 
 use std::time::Duration;
 
-use strongroom_kit::{Failure, ZeroizingVec, backoff::Backoff, remote::{OutboundResponse, Retry}};
+use strongroom_kit::{
+    Failure, ZeroizingVec,
+    backoff::Backoff,
+    remote::{OutboundResponse, Retry},
+};
 use url::form_urlencoded::Serializer;
 
-use super::{credentials::AwsCredentials, sigv4::{self, SigV4Error}, xml};
+use super::{
+    credentials::AwsCredentials,
+    sigv4::{self, SigV4Error},
+    xml,
+};
 
 /// A page of 1,000 IAM objects, or a policy document, fits into this.
 const MAX_IAM_RESPONSE_BYTES: usize = 4 << 20;
@@ -13,7 +21,16 @@ const MAX_THROTTLING_RETRIES: u32 = 8;
 const MAX_MESSAGE_CHARS: usize = 500;
 /// The errors whose message is passed on. That of others may quote a signed request, with its
 /// session token.
-const EXPLAINED_CODES: [&str; 8] = ["AccessDenied", "DeleteConflict", "InvalidInput", "LimitExceeded", "MalformedPolicyDocument", "NoSuchEntity", "PackedPolicyTooLarge", "ValidationError"];
+const EXPLAINED_CODES: [&str; 8] = [
+    "AccessDenied",
+    "DeleteConflict",
+    "InvalidInput",
+    "LimitExceeded",
+    "MalformedPolicyDocument",
+    "NoSuchEntity",
+    "PackedPolicyTooLarge",
+    "ValidationError",
+];
 
 /// The endpoint and signing parameters of a query API.
 #[derive(Clone)]
@@ -27,25 +44,45 @@ pub struct AwsQueryApi {
 
 impl AwsQueryApi {
     pub fn iam(region: &str, url: String) -> Self {
-        Self { service: "iam", version: "2010-05-08", region: region.to_owned(), url, max_response_bytes: MAX_IAM_RESPONSE_BYTES }
+        Self {
+            service: "iam",
+            version: "2010-05-08",
+            region: region.to_owned(),
+            url,
+            max_response_bytes: MAX_IAM_RESPONSE_BYTES,
+        }
     }
 
     pub fn sts(region: &str, url: String) -> Self {
-        Self { service: "sts", version: "2011-06-15", region: region.to_owned(), url, max_response_bytes: xml::MAX_RESPONSE_BYTES }
+        Self {
+            service: "sts",
+            version: "2011-06-15",
+            region: region.to_owned(),
+            url,
+            max_response_bytes: xml::MAX_RESPONSE_BYTES,
+        }
     }
 }
 
 /// Why a call failed. Its `Display` text has no key and no name, so it can be logged.
 #[derive(Debug, thiserror::Error)]
 #[error("{call} failed: {cause}")]
-pub struct AwsCallError { call: String, cause: AwsCallCause }
+pub struct AwsCallError {
+    call: String,
+    cause: AwsCallCause,
+}
 
 #[derive(Debug, thiserror::Error)]
 enum AwsCallCause {
     #[error("{0}")]
     NoResponse(SigV4Error),
     #[error("{}", format!("status {status} {code}").trim_end())]
-    Status { status: u16, code: String, message: String, is_transient: bool },
+    Status {
+        status: u16,
+        code: String,
+        message: String,
+        is_transient: bool,
+    },
     #[error("the response cannot be parsed")]
     Malformed,
 }
@@ -54,10 +91,17 @@ impl AwsCallCause {
     fn from_response(response: &OutboundResponse) -> Self {
         let code = xml::error_code(response);
         let mut message = String::new();
-        if EXPLAINED_CODES.contains(&code.as_str()) && let Some(text) = xml::text(&response.body, &["ErrorResponse", "Error", "Message"]) {
+        if EXPLAINED_CODES.contains(&code.as_str())
+            && let Some(text) = xml::text(&response.body, &["ErrorResponse", "Error", "Message"])
+        {
             message.extend(text.chars().take(MAX_MESSAGE_CHARS));
         }
-        Self::Status { status: response.status, code, message, is_transient: sigv4::is_transient(response) }
+        Self::Status {
+            status: response.status,
+            code,
+            message,
+            is_transient: sigv4::is_transient(response),
+        }
     }
 }
 
@@ -79,15 +123,32 @@ impl AwsCallError {
     }
 
     /// IAM is eventually consistent, so it can also say this of an object that is new.
-    pub fn is_not_found(&self) -> bool { self.code() == "NoSuchEntity" }
+    pub fn is_not_found(&self) -> bool {
+        self.code() == "NoSuchEntity"
+    }
 
-    pub fn is_invalid_key(&self) -> bool { matches!(self.code(), "InvalidClientTokenId" | "SignatureDoesNotMatch") }
+    pub fn is_invalid_key(&self) -> bool {
+        matches!(
+            self.code(),
+            "InvalidClientTokenId" | "SignatureDoesNotMatch"
+        )
+    }
 
     /// Whether the cause is an outage or throttling, and not the request.
-    pub fn is_transient(&self) -> bool { !matches!(self.cause, AwsCallCause::Status { is_transient: false, .. }) }
+    pub fn is_transient(&self) -> bool {
+        !matches!(
+            self.cause,
+            AwsCallCause::Status {
+                is_transient: false,
+                ..
+            }
+        )
+    }
 
     /// False if the last attempt was rejected, and therefore changed nothing.
-    pub fn may_have_applied(&self) -> bool { !matches!(self.status(), Some(400..500)) }
+    pub fn may_have_applied(&self) -> bool {
+        !matches!(self.status(), Some(400..500))
+    }
 }
 
 impl From<AwsCallError> for Failure {
@@ -95,7 +156,9 @@ impl From<AwsCallError> for Failure {
         if error.is_transient() || error.is_invalid_key() {
             return Self::Away(error.to_string());
         }
-        if let AwsCallCause::Status { message, .. } = &error.cause && !message.is_empty() {
+        if let AwsCallCause::Status { message, .. } = &error.cause
+            && !message.is_empty()
+        {
             return Self::BadRequest(format!("{error}: {message}"));
         }
         Self::BadRequest(error.to_string())
@@ -115,13 +178,24 @@ pub struct AwsQueryClient {
 impl AwsQueryClient {
     /// Calls an action that is safe to repeat, and retries after outages and throttling. Returns
     /// the body of a successful response.
-    pub async fn call(&self, action: &str, parameters: &[(&str, &str)]) -> Result<ZeroizingVec, AwsCallError> {
-        let retry = Retry { max_retries: self.max_retries, ..sigv4::RETRY };
+    pub async fn call(
+        &self,
+        action: &str,
+        parameters: &[(&str, &str)],
+    ) -> Result<ZeroizingVec, AwsCallError> {
+        let retry = Retry {
+            max_retries: self.max_retries,
+            ..sigv4::RETRY
+        };
         self.send(action, parameters, retry).await
     }
 
     /// Like [`AwsQueryClient::call`], but retries only if AWS has not applied the call.
-    pub async fn call_at_most_once(&self, action: &str, parameters: &[(&str, &str)]) -> Result<ZeroizingVec, AwsCallError> {
+    pub async fn call_at_most_once(
+        &self,
+        action: &str,
+        parameters: &[(&str, &str)],
+    ) -> Result<ZeroizingVec, AwsCallError> {
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
         for _ in 0..self.max_retries.min(MAX_THROTTLING_RETRIES) {
             match self.send(action, parameters, Retry::NEVER).await {
@@ -134,7 +208,12 @@ impl AwsQueryClient {
     }
 
     /// The text at `path` in the result of `action`.
-    pub fn result_text(&self, action: &str, body: &[u8], path: &[&str]) -> Result<String, AwsCallError> {
+    pub fn result_text(
+        &self,
+        action: &str,
+        body: &[u8],
+        path: &[&str],
+    ) -> Result<String, AwsCallError> {
         let root = format!("{action}Response");
         let result = format!("{action}Result");
         let path = [&[root.as_str(), result.as_str()][..], path].concat();
@@ -142,15 +221,29 @@ impl AwsQueryClient {
     }
 
     /// The error for a successful response that lacks what `action` returns.
-    pub fn malformed(&self, action: &str) -> AwsCallError { self.error(action, AwsCallCause::Malformed) }
-
-    fn error(&self, action: &str, cause: AwsCallCause) -> AwsCallError {
-        AwsCallError { call: format!("{}:{action}", self.api.service), cause }
+    pub fn malformed(&self, action: &str) -> AwsCallError {
+        self.error(action, AwsCallCause::Malformed)
     }
 
-    async fn send(&self, action: &str, parameters: &[(&str, &str)], retry: Retry) -> Result<ZeroizingVec, AwsCallError> {
+    fn error(&self, action: &str, cause: AwsCallCause) -> AwsCallError {
+        AwsCallError {
+            call: format!("{}:{action}", self.api.service),
+            cause,
+        }
+    }
+
+    async fn send(
+        &self,
+        action: &str,
+        parameters: &[(&str, &str)],
+        retry: Retry,
+    ) -> Result<ZeroizingVec, AwsCallError> {
         let api = &self.api;
-        let form = Serializer::new(String::new()).append_pair("Action", action).extend_pairs(parameters).append_pair("Version", api.version).finish();
+        let form = Serializer::new(String::new())
+            .append_pair("Action", action)
+            .extend_pairs(parameters)
+            .append_pair("Version", api.version)
+            .finish();
         let signer = self.credentials.signer(&api.region, api.service);
         let request = signer.post_retrying(&api.url, form, self.now, api.max_response_bytes, retry);
         match Box::pin(request).await {

@@ -31,7 +31,7 @@ pub const RETRY: Retry = Retry {
 /// Whether a response reports an outage or throttling. AWS reports some of these with status 400.
 pub fn is_transient(response: &OutboundResponse) -> bool {
     const CODES: [&str; 7] = [
-"ConcurrentModification",
+        "ConcurrentModification",
         "IDPCommunicationError",
         "RequestLimitExceeded",
         "RequestThrottled",

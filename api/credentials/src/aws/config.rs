@@ -4,7 +4,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use strongroom_cloud::aws::partition;
-use strongroom_kit::{Cx, Failure, PartialUpdate, Response, Secret, StoredRecord, UnsupportedField, fields::to_object, template::UsernameTemplate};
+use strongroom_kit::{
+    Cx, Failure, PartialUpdate, Response, Secret, StoredRecord, UnsupportedField,
+    fields::to_object, template::UsernameTemplate,
+};
 use url::Url;
 
 use super::parameters::{MAX_NAME_BYTES, check_name, sanitize_name};
@@ -66,10 +69,15 @@ impl StoredRecord for AwsEngineConfig {
 }
 
 impl AwsEngineConfig {
-    pub(super) async fn load(cx: Cx<'_>) -> Result<Self, Failure> { Ok(cx.store.get("").await?.unwrap_or_default()) }
+    pub(super) async fn load(cx: Cx<'_>) -> Result<Self, Failure> {
+        Ok(cx.store.get("").await?.unwrap_or_default())
+    }
 
     fn template_text(&self) -> &str {
-        match self.username_template.as_str() { "" => DEFAULT_USERNAME_TEMPLATE, configured => configured }
+        match self.username_template.as_str() {
+            "" => DEFAULT_USERNAME_TEMPLATE,
+            configured => configured,
+        }
     }
 
     fn parse_template(&self) -> Result<UsernameTemplate, Failure> {
@@ -77,12 +85,19 @@ impl AwsEngineConfig {
             .map_err(|error| Failure::BadRequest(format!("invalid username_template: {error}")))
     }
 
-    pub(super) fn has_custom_template(&self) -> bool { self.template_text() != DEFAULT_USERNAME_TEMPLATE }
+    pub(super) fn has_custom_template(&self) -> bool {
+        self.template_text() != DEFAULT_USERNAME_TEMPLATE
+    }
 
     /// Generates the name of an IAM user, or of an assumed role's session.
     pub(super) fn generate_name(&self, cx: Cx<'_>, role_name: &str) -> Result<String, Failure> {
-        let display_name = sanitize_name(cx.request.caller.map_or("", |caller| caller.display_name));
-        let fields = [("Type", "IAM"), ("DisplayName", &display_name), ("PolicyName", role_name)];
+        let display_name =
+            sanitize_name(cx.request.caller.map_or("", |caller| caller.display_name));
+        let fields = [
+            ("Type", "IAM"),
+            ("DisplayName", &display_name),
+            ("PolicyName", role_name),
+        ];
         self.render_name(cx, &fields, MAX_NAME_BYTES)
     }
 
@@ -90,7 +105,12 @@ impl AwsEngineConfig {
         self.render_name(cx, &[("Type", "STS")], MAX_FEDERATED_NAME_BYTES)
     }
 
-    fn render_name(&self, cx: Cx<'_>, fields: &[(&str, &str)], max_bytes: usize) -> Result<String, Failure> {
+    fn render_name(
+        &self,
+        cx: Cx<'_>,
+        fields: &[(&str, &str)],
+        max_bytes: usize,
+    ) -> Result<String, Failure> {
         let name = self.parse_template()?.render(fields, cx.request.now_ms)?;
         let name = name.trim();
         check_name("the name from username_template", name, max_bytes)?;
@@ -102,14 +122,22 @@ impl AwsEngineConfig {
 pub(super) fn store(cx: Cx<'_>, config: AwsEngineConfig) -> Result<(), Failure> {
     config.parse_template()?;
     if config.sts_fallback_endpoints.len() != config.sts_fallback_regions.len() {
-        return Err(Failure::bad_request("sts_fallback_regions must have one region for each of sts_fallback_endpoints"));
+        return Err(Failure::bad_request(
+            "sts_fallback_regions must have one region for each of sts_fallback_endpoints",
+        ));
     }
-    for region in [&config.region, &config.sts_region].into_iter().chain(&config.sts_fallback_regions) {
+    for region in [&config.region, &config.sts_region]
+        .into_iter()
+        .chain(&config.sts_fallback_regions)
+    {
         if !region.is_empty() {
             partition::endpoint("sts", region).map_err(Failure::BadRequest)?;
         }
     }
-    for endpoint in [&config.iam_endpoint, &config.sts_endpoint].into_iter().chain(&config.sts_fallback_endpoints) {
+    for endpoint in [&config.iam_endpoint, &config.sts_endpoint]
+        .into_iter()
+        .chain(&config.sts_fallback_endpoints)
+    {
         if !endpoint.is_empty() {
             endpoint_url(endpoint)?;
         }
@@ -119,14 +147,23 @@ pub(super) fn store(cx: Cx<'_>, config: AwsEngineConfig) -> Result<(), Failure> 
 
 /// As in AWS's SDKs, an endpoint without a scheme uses HTTPS.
 pub(super) fn endpoint_url(endpoint: &str) -> Result<String, Failure> {
-    let scheme = if endpoint.contains("://") { "" } else { "https://" };
+    let scheme = if endpoint.contains("://") {
+        ""
+    } else {
+        "https://"
+    };
     match Url::parse(&[scheme, endpoint].concat()) {
         Ok(url) if matches!(url.scheme(), "http" | "https") => Ok(url.into()),
-        Ok(_) | Err(_) => Err(Failure::bad_request("the IAM and STS endpoints must be http:// or https:// URLs")),
+        Ok(_) | Err(_) => Err(Failure::bad_request(
+            "the IAM and STS endpoints must be http:// or https:// URLs",
+        )),
     }
 }
 
-pub(super) async fn write_config(cx: Cx<'_>, change: PartialUpdate<AwsEngineConfig>) -> Result<(), Failure> {
+pub(super) async fn write_config(
+    cx: Cx<'_>,
+    change: PartialUpdate<AwsEngineConfig>,
+) -> Result<(), Failure> {
     store(cx, change.apply_to(cx.store.get("").await?)?)
 }
 

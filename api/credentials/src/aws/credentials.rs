@@ -2,14 +2,24 @@
 
 use strongroom_kit::{Cx, Failure, Response, with_external_timeout};
 
-use super::{config::AwsEngineConfig, iam_user, roles::{AwsCredentialType, AwsEngineRole}, sts::{AwsCredentialsRequest, StsIssuance}};
+use super::{
+    config::AwsEngineConfig,
+    iam_user,
+    roles::{AwsCredentialType, AwsEngineRole},
+    sts::{AwsCredentialsRequest, StsIssuance},
+};
 
 pub(super) async fn issue(cx: Cx<'_>, request: AwsCredentialsRequest) -> Result<Response, Failure> {
     let name = &request.name;
     let role = AwsEngineRole::load(cx, name).await?;
     let role = role.ok_or_else(|| Failure::BadRequest(format!("unknown role: {name}")))?;
     let config = AwsEngineConfig::load(cx).await?;
-    let session = StsIssuance { cx, config: &config, role: &role, request: &request };
+    let session = StsIssuance {
+        cx,
+        config: &config,
+        role: &role,
+        request: &request,
+    };
 
     with_external_timeout(Box::pin(async {
         match role.type_for_path(cx.request.path)? {
@@ -18,5 +28,6 @@ pub(super) async fn issue(cx: Cx<'_>, request: AwsCredentialsRequest) -> Result<
             AwsCredentialType::FederationToken => session.get_federation_token().await,
             AwsCredentialType::SessionToken => session.get_session_token().await,
         }
-    })).await
+    }))
+    .await
 }

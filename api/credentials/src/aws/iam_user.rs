@@ -5,11 +5,23 @@
 
 use std::time::Duration;
 
-use strongroom_cloud::aws::{iam::{IamClient, IamListing}, query::AwsCallError};
-use strongroom_kit::{Cx, Failure, Response, backoff::Backoff, weak_map::WeakMap, with_external_timeout};
+use strongroom_cloud::aws::{
+    iam::{IamClient, IamListing},
+    query::AwsCallError,
+};
+use strongroom_kit::{
+    Cx, Failure, Response, backoff::Backoff, weak_map::WeakMap, with_external_timeout,
+};
 use tokio::sync::Mutex;
 
-use super::{clients, config::AwsEngineConfig, lease::{self, AwsLease}, parameters::AwsCallParameters, response::AwsCredentialsResponse, roles::AwsEngineRole};
+use super::{
+    clients,
+    config::AwsEngineConfig,
+    lease::{self, AwsLease},
+    parameters::AwsCallParameters,
+    response::AwsCredentialsResponse,
+    roles::AwsEngineRole,
+};
 
 /// How long after its creation a user that IAM does not find may still exist.
 const PROPAGATION_SECONDS: u64 = 300;
@@ -20,33 +32,90 @@ const PROPAGATION_RETRIES: usize = 5;
 static USER_LOCKS: WeakMap<(String, String), Mutex<()>> = WeakMap::empty();
 
 /// Something that must be removed from a user before it can be deleted.
-struct IamUserAttachment { listing: IamListing, removal: &'static str, parameter: &'static str }
+struct IamUserAttachment {
+    listing: IamListing,
+    removal: &'static str,
+    parameter: &'static str,
+}
 
-const GROUPS: IamListing = IamListing { action: "ListGroupsForUser", list: "Groups", name: &["GroupName"] };
+const GROUPS: IamListing = IamListing {
+    action: "ListGroupsForUser",
+    list: "Groups",
+    name: &["GroupName"],
+};
 /// Keys come first: removing a policy that denies something would give them more permissions.
 const ATTACHMENTS: [IamUserAttachment; 4] = [
-    IamUserAttachment { listing: IamListing { action: "ListAccessKeys", list: "AccessKeyMetadata", name: &["AccessKeyId"] }, removal: "DeleteAccessKey", parameter: "AccessKeyId" },
-    IamUserAttachment { listing: IamListing { action: "ListAttachedUserPolicies", list: "AttachedPolicies", name: &["PolicyArn"] }, removal: "DetachUserPolicy", parameter: "PolicyArn" },
-    IamUserAttachment { listing: IamListing { action: "ListUserPolicies", list: "PolicyNames", name: &[] }, removal: "DeleteUserPolicy", parameter: "PolicyName" },
-    IamUserAttachment { listing: GROUPS, removal: "RemoveUserFromGroup", parameter: "GroupName" },
+    IamUserAttachment {
+        listing: IamListing {
+            action: "ListAccessKeys",
+            list: "AccessKeyMetadata",
+            name: &["AccessKeyId"],
+        },
+        removal: "DeleteAccessKey",
+        parameter: "AccessKeyId",
+    },
+    IamUserAttachment {
+        listing: IamListing {
+            action: "ListAttachedUserPolicies",
+            list: "AttachedPolicies",
+            name: &["PolicyArn"],
+        },
+        removal: "DetachUserPolicy",
+        parameter: "PolicyArn",
+    },
+    IamUserAttachment {
+        listing: IamListing {
+            action: "ListUserPolicies",
+            list: "PolicyNames",
+            name: &[],
+        },
+        removal: "DeleteUserPolicy",
+        parameter: "PolicyName",
+    },
+    IamUserAttachment {
+        listing: GROUPS,
+        removal: "RemoveUserFromGroup",
+        parameter: "GroupName",
+    },
 ];
 
-pub(super) async fn issue(cx: Cx<'_>, config: &AwsEngineConfig, role_name: &str, role: &AwsEngineRole) -> Result<Response, Failure> {
+pub(super) async fn issue(
+    cx: Cx<'_>,
+    config: &AwsEngineConfig,
+    role_name: &str,
+    role: &AwsEngineRole,
+) -> Result<Response, Failure> {
     let iam = clients::iam(cx, config).await?;
     let username = config.generate_name(cx, role_name)?;
-    let lock = USER_LOCKS.get_or_default((cx.request.mount.accessor.to_owned(), username.to_ascii_lowercase()));
+    let lock = USER_LOCKS.get_or_default((
+        cx.request.mount.accessor.to_owned(),
+        username.to_ascii_lowercase(),
+    ));
     let _guard = lock.lock().await;
     if config.has_custom_template() {
         require_free_name(&iam, &username).await?;
     }
 
-    let user = AwsLease { is_sts: false, username: username.clone(), created_at: cx.now() };
+    let user = AwsLease {
+        is_sts: false,
+        username: username.clone(),
+        created_at: cx.now(),
+    };
     let lease = lease::for_user(cx, user).await?;
     cx.store.commit_provisional_lease(&lease).await?;
 
-    let path = match role.user_path.as_str() { "" => "/", configured => configured };
-    let parameters = user_parameters(&username).with("Path", path).with("PermissionsBoundary", &role.permissions_boundary_arn);
-    if let Err(error) = iam.0.call_at_most_once("CreateUser", &parameters.pairs()).await {
+    let path = match role.user_path.as_str() {
+        "" => "/",
+        configured => configured,
+    };
+    let parameters = user_parameters(&username)
+        .with("Path", path)
+        .with("PermissionsBoundary", &role.permissions_boundary_arn);
+    if let Err(error) = iam
+        .0
+        .call_at_most_once("CreateUser", &parameters.pairs())
+        .await
+    {
         // A user of that name would be someone else's.
         if !error.may_have_applied() {
             cx.store.discard_provisional_lease().await?;
@@ -62,13 +131,17 @@ pub(super) async fn issue(cx: Cx<'_>, config: &AwsEngineConfig, role_name: &str,
     Ok(Response::from_data(&AwsCredentialsResponse::from(key))?.with_lease(lease))
 }
 
-fn user_parameters(username: &str) -> AwsCallParameters { AwsCallParameters::default().with("UserName", username) }
+fn user_parameters(username: &str) -> AwsCallParameters {
+    AwsCallParameters::default().with("UserName", username)
+}
 
 /// A provisional lease deletes by name, so it must not name someone else's user. Unlike `GetUser`,
 /// this call needs no permission beyond those for revocation.
 async fn require_free_name(iam: &IamClient, username: &str) -> Result<(), Failure> {
     match iam.list_names(GROUPS, &[("UserName", username)]).await {
-        Ok(_) => Err(Failure::BadRequest(format!("the IAM user {username:?} already exists; username_template must generate unique names"))),
+        Ok(_) => Err(Failure::BadRequest(format!(
+            "the IAM user {username:?} already exists; username_template must generate unique names"
+        ))),
         // A policy for one `user_path` denies calls about other users, including missing ones. It
         // then denies their revocation too.
         Err(error) if error.is_not_found() || error.code() == "AccessDenied" => Ok(()),
@@ -77,14 +150,20 @@ async fn require_free_name(iam: &IamClient, username: &str) -> Result<(), Failur
 }
 
 /// The actions and parameters that give a new user the role's policies, groups and tags.
-fn grant_calls(username: &str, role_name: &str, role: &AwsEngineRole) -> Vec<(&'static str, AwsCallParameters)> {
+fn grant_calls(
+    username: &str,
+    role_name: &str,
+    role: &AwsEngineRole,
+) -> Vec<(&'static str, AwsCallParameters)> {
     let user = || user_parameters(username);
     let mut calls = Vec::new();
     for arn in role.policy_arns.iter().flatten() {
         calls.push(("AttachUserPolicy", user().with("PolicyArn", arn)));
     }
     if !role.policy_document.is_empty() {
-        let policy = user().with("PolicyName", role_name).with("PolicyDocument", &role.policy_document);
+        let policy = user()
+            .with("PolicyName", role_name)
+            .with("PolicyDocument", &role.policy_document);
         calls.push(("PutUserPolicy", policy));
     }
     for group in role.iam_groups.iter().flatten() {
@@ -96,7 +175,9 @@ fn grant_calls(username: &str, role_name: &str, role: &AwsEngineRole) -> Vec<(&'
     calls
 }
 
-async fn retry_while_not_found<T, F: Future<Output = Result<T, AwsCallError>>>(call: impl Fn() -> F) -> Result<T, AwsCallError> {
+async fn retry_while_not_found<T, F: Future<Output = Result<T, AwsCallError>>>(
+    call: impl Fn() -> F,
+) -> Result<T, AwsCallError> {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
     for _ in 0..PROPAGATION_RETRIES {
         match call().await {
@@ -129,15 +210,22 @@ pub(super) async fn revoke(cx: Cx<'_>, lease: AwsLease) -> Result<(), Failure> {
             Err(error) if error.is_not_found() => Ok(()),
             outcome => Ok(outcome?),
         }
-    })).await
+    }))
+    .await
 }
 
 /// If a list is out of date, `DeleteUser` fails with `DeleteConflict` until a later attempt.
 async fn delete_user(iam: &IamClient, username: &str) -> Result<(), AwsCallError> {
     let user = ("UserName", username);
     for attachment in &ATTACHMENTS {
-        for name in iam.list_names(attachment.listing, &[("MaxItems", "1000"), user]).await? {
-            match iam.apply(attachment.removal, &[(attachment.parameter, &name), user]).await {
+        for name in iam
+            .list_names(attachment.listing, &[("MaxItems", "1000"), user])
+            .await?
+        {
+            match iam
+                .apply(attachment.removal, &[(attachment.parameter, &name), user])
+                .await
+            {
                 Err(error) if error.is_not_found() => {}
                 outcome => outcome?,
             }

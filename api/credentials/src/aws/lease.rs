@@ -39,9 +39,15 @@ pub(super) struct AwsLeaseConfigResponse {
     lease_max: String,
 }
 
-pub(super) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Data<AwsLeaseConfigResponse>, Failure> {
+pub(super) async fn read_config(
+    cx: Cx<'_>,
+    (): (),
+) -> Result<Data<AwsLeaseConfigResponse>, Failure> {
     let config: AwsLeaseConfig = cx.store.get_or_not_found("").await?;
-    Ok(Data(AwsLeaseConfigResponse { lease: format_go(Duration::from_secs(config.lease.0)), lease_max: format_go(Duration::from_secs(config.lease_max.0)) }))
+    Ok(Data(AwsLeaseConfigResponse {
+        lease: format_go(Duration::from_secs(config.lease.0)),
+        lease_max: format_go(Duration::from_secs(config.lease_max.0)),
+    }))
 }
 
 /// The lease of an IAM user, with the current TTLs.
@@ -51,6 +57,12 @@ pub(super) async fn for_user(cx: Cx<'_>, user: AwsLease) -> Result<Lease, Failur
 }
 
 pub(super) fn for_session(ttl: u64) -> Result<Lease, Failure> {
-    let session = AwsLease { is_sts: true, ..AwsLease::default() };
-    Ok(Lease { renewable: false, ..Lease::new(&session)?.with_ttl(ttl, ttl) })
+    let session = AwsLease {
+        is_sts: true,
+        ..AwsLease::default()
+    };
+    Ok(Lease {
+        renewable: false,
+        ..Lease::new(&session)?.with_ttl(ttl, ttl)
+    })
 }

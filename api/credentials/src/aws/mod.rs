@@ -7,10 +7,16 @@
 //! - A session is never issued with fewer restrictions than its role has.
 //! - The server's own AWS credentials are used only in the root namespace.
 
-use strongroom_external::rotation;
-use strongroom_kit::{Cx, Endpoints, Failure, Placement::Leader, delete, exists, list, list_records, read, write, write_record};
+use strongroom_external::rotation::{self, aws_root};
+use strongroom_kit::{
+    Cx, Endpoints, Failure, Placement::Leader, delete, exists, list, list_records, read, write,
+    write_record,
+};
 
-use self::{config::AwsEngineConfig, lease::AwsLeaseConfig, response::AwsCredentialsResponse, roles::AwsEngineRole};
+use self::{
+    config::AwsEngineConfig, lease::AwsLeaseConfig, response::AwsCredentialsResponse,
+    roles::AwsEngineRole,
+};
 
 mod clients;
 mod config;
@@ -31,11 +37,12 @@ mod testing;
 mod tests;
 
 pub(crate) fn endpoints() -> Endpoints {
+    let rotate_root = aws_root::rotate_root::<AwsEngineConfig>;
     #[rustfmt::skip]
     let mut rows = vec![
         read  ("config/root",        config::read_config,            "Reads the engine's configuration").response_schema::<AwsEngineConfig>(),
         write ("config/root",        config::write_config,           "Configures the credentials and endpoints for calls to AWS").existence_check(exists::<AwsEngineConfig>).unsupported(config::UNSUPPORTED_FIELDS),
-        write ("config/rotate-root", rotate_root::rotate_root,       "Replaces the configured access key with a new one, whose secret cannot be read").runs_on(Leader).not_idempotent().changes_external_system(),
+        write ("config/rotate-root", rotate_root,                    "Replaces the configured access key with a new one, whose secret cannot be read").runs_on(Leader).not_idempotent().changes_external_system(),
         read  ("config/lease",       lease::read_config,             "Reads the TTLs of generated IAM users"),
         write ("config/lease",       write_record::<AwsLeaseConfig>, "Sets the TTLs of generated IAM users"),
         list  ("roles",              list_records::<AwsEngineRole>,  "Lists roles"),
@@ -48,12 +55,24 @@ pub(crate) fn endpoints() -> Endpoints {
         write ("sts/{+name}",        credentials::issue,             "Generates credentials, like `creds/{name}`").runs_on(Leader).changes_external_system().response_schema::<AwsCredentialsResponse>(),
     ];
     rows.extend(static_roles::endpoints());
-    Endpoints::new("aws", "Generates AWS credentials, and rotates the access keys of IAM users", rows)
+    Endpoints::new(
+        "aws",
+        "Generates AWS credentials, and rotates the access keys of IAM users",
+        rows,
+    )
     .on_lease_revocation(iam_user::revoke)
     .on_lease_renewal(lease::for_user)
     .with_periodic_task(rotation::POLL_INTERVAL, rotate_due)
 }
 
 async fn rotate_due(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
-    rotation::rotate_due(cx, &[&rotate_root::AwsRootRotator, &static_roles::AwsStaticRotator]).await
+    rotation::rotate_due(
+        cx,
+        &[
+            &aws_root::AwsRootKeyRotator::<AwsEngineConfig>::NEW,
+            &static_roles::AwsStaticRotator,
+        ],
+    )
+    .await?;
+    rotation::check_for_stale(cx, &static_roles::AwsStaticRotator).await
 }

@@ -5,15 +5,21 @@ use strongroom_kit::{Failure, fields::StringMap};
 /// The limit for an IAM user and for a role's session.
 pub(super) const MAX_NAME_BYTES: usize = 64;
 
-fn is_name_character(character: char) -> bool { character.is_ascii_alphanumeric() || "+=,.@_-".contains(character) }
+fn is_name_character(character: char) -> bool {
+    character.is_ascii_alphanumeric() || "+=,.@_-".contains(character)
+}
 
-pub(super) fn sanitize_name(name: &str) -> String { name.replace(|character| !is_name_character(character), "_") }
+pub(super) fn sanitize_name(name: &str) -> String {
+    name.replace(|character| !is_name_character(character), "_")
+}
 
 pub(super) fn check_name(subject: &str, name: &str, max_bytes: usize) -> Result<(), Failure> {
     if (2..=max_bytes).contains(&name.len()) && name.chars().all(is_name_character) {
         return Ok(());
     }
-    Err(Failure::BadRequest(format!("{subject} must have 2 to {max_bytes} letters, digits or characters of +=,.@_-")))
+    Err(Failure::BadRequest(format!(
+        "{subject} must have 2 to {max_bytes} letters, digits or characters of +=,.@_-"
+    )))
 }
 
 #[derive(Default)]
@@ -30,20 +36,26 @@ impl AwsCallParameters {
 
     pub(super) fn with_tags(mut self, tags: Option<&StringMap>) -> Self {
         for (number, (key, value)) in (1_usize..).zip(tags.into_iter().flatten()) {
-            self.0.push((format!("Tags.member.{number}.Key"), key.clone()));
-            self.0.push((format!("Tags.member.{number}.Value"), value.clone()));
+            self.0
+                .push((format!("Tags.member.{number}.Key"), key.clone()));
+            self.0
+                .push((format!("Tags.member.{number}.Value"), value.clone()));
         }
         self
     }
 
     pub(super) fn with_policy_arns(mut self, arns: Vec<String>) -> Self {
         for (number, arn) in (1_usize..).zip(arns) {
-            self.0.push((format!("PolicyArns.member.{number}.arn"), arn));
+            self.0
+                .push((format!("PolicyArns.member.{number}.arn"), arn));
         }
         self
     }
 
     pub(super) fn pairs(&self) -> Vec<(&str, &str)> {
-        self.0.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect()
+        self.0
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()))
+            .collect()
     }
 }

@@ -26,6 +26,11 @@ pub(super) struct AwsCredentialsResponse {
 
 impl From<AwsCredentials> for AwsCredentialsResponse {
     fn from(key: AwsCredentials) -> Self {
-        Self { access_key: key.access_key_id, secret_key: key.secret_access_key, session_token: key.token, ..Self::default() }
+        Self {
+            access_key: key.access_key_id,
+            secret_key: key.secret_access_key,
+            session_token: key.token,
+            ..Self::default()
+        }
     }
 }

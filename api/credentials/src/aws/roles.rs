@@ -3,7 +3,10 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use strongroom_kit::{Cx, Data, Failure, NamePath, PartialUpdate, Response, Seconds, StoredRecord, fields::StringMap, store::warning, table::is_generic_name};
+use strongroom_kit::{
+    Cx, Data, Failure, NamePath, PartialUpdate, Response, Seconds, StoredRecord, fields::StringMap,
+    store::warning, table::is_generic_name,
+};
 
 use self::AwsCredentialType::{AssumedRole, FederationToken, IamUser, SessionToken};
 
@@ -13,7 +16,12 @@ const MAX_USER_PATH_BYTES: usize = 512;
 const MAX_TAGS: usize = 50;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum AwsCredentialType { IamUser, AssumedRole, FederationToken, SessionToken }
+pub(super) enum AwsCredentialType {
+    IamUser,
+    AssumedRole,
+    FederationToken,
+    SessionToken,
+}
 
 /// The type and the permissions of generated credentials.
 #[derive(Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -75,20 +83,28 @@ impl AwsEngineRole {
             "federation_token" => Ok(&[FederationToken]),
             "session_token" => Ok(&[SessionToken]),
             USER_OR_FEDERATION => Ok(&[IamUser, FederationToken]),
-            _ => Err(Failure::bad_request("credential_type must be iam_user, assumed_role, federation_token or session_token")),
+            _ => Err(Failure::bad_request(
+                "credential_type must be iam_user, assumed_role, federation_token or session_token",
+            )),
         }
     }
 
     /// The type that a request to `path` gets.
     pub(super) fn type_for_path(&self, path: &str) -> Result<AwsCredentialType, Failure> {
         let types = self.types()?;
-        if let [only] = types && !self.is_legacy {
+        if let [only] = types
+            && !self.is_legacy
+        {
             return Ok(*only);
         }
         let wants_user = path.starts_with("creds/");
         let matching = types.iter().find(|kind| (**kind == IamUser) == wants_user);
         let other_path = if wants_user { "sts" } else { "creds" };
-        matching.copied().ok_or_else(|| Failure::BadRequest(format!("this legacy role issues credentials only at {other_path}/")))
+        matching.copied().ok_or_else(|| {
+            Failure::BadRequest(format!(
+                "this legacy role issues credentials only at {other_path}/"
+            ))
+        })
     }
 
     /// Rejects a setting that the role's credentials would not be subject to.
@@ -113,7 +129,10 @@ impl AwsEngineRole {
         ];
         for (field, is_unset, applies_to) in fields {
             if !is_unset && !types.iter().any(|kind| applies_to.contains(kind)) {
-                return Err(Failure::BadRequest(format!("{field} does not apply to credential_type={}", self.credential_type)));
+                return Err(Failure::BadRequest(format!(
+                    "{field} does not apply to credential_type={}",
+                    self.credential_type
+                )));
             }
         }
         Ok(())
@@ -121,10 +140,15 @@ impl AwsEngineRole {
 
     fn check_values(&self) -> Result<(), Failure> {
         if self.max_sts_ttl.0 > 0 && self.default_sts_ttl > self.max_sts_ttl {
-            return Err(Failure::bad_request("default_sts_ttl cannot be greater than max_sts_ttl"));
+            return Err(Failure::bad_request(
+                "default_sts_ttl cannot be greater than max_sts_ttl",
+            ));
         }
         let path = &self.user_path;
-        let is_path = path.starts_with('/') && path.ends_with('/') && path.len() <= MAX_USER_PATH_BYTES && path.bytes().all(|byte| byte.is_ascii_graphic());
+        let is_path = path.starts_with('/')
+            && path.ends_with('/')
+            && path.len() <= MAX_USER_PATH_BYTES
+            && path.bytes().all(|byte| byte.is_ascii_graphic());
         if !path.is_empty() && !is_path {
             return Err(Failure::BadRequest(format!(
                 "user_path must begin and end with a slash, and have at most \
@@ -133,21 +157,42 @@ impl AwsEngineRole {
         }
         let boundary = &self.permissions_boundary_arn;
         if !boundary.is_empty() && iam_resource_type(boundary) != Some("policy") {
-            return Err(Failure::bad_request("permissions_boundary_arn is not the ARN of an IAM policy"));
+            return Err(Failure::bad_request(
+                "permissions_boundary_arn is not the ARN of an IAM policy",
+            ));
         }
-        if self.iam_tags.iter().chain(&self.session_tags).any(|tags| tags.len() > MAX_TAGS) {
-            return Err(Failure::BadRequest(format!("AWS allows at most {MAX_TAGS} iam_tags or session_tags")));
+        if self
+            .iam_tags
+            .iter()
+            .chain(&self.session_tags)
+            .any(|tags| tags.len() > MAX_TAGS)
+        {
+            return Err(Failure::BadRequest(format!(
+                "AWS allows at most {MAX_TAGS} iam_tags or session_tags"
+            )));
         }
         Ok(())
     }
 
     /// Converts the value of the deprecated `policy` or `arn`.
     fn from_legacy(text: String) -> Self {
-        let mut role = Self { is_legacy: true, ..Self::default() };
+        let mut role = Self {
+            is_legacy: true,
+            ..Self::default()
+        };
         let credential_type = match iam_resource_type(&text) {
-            Some("role") => { role.role_arns = Some(vec![text]); "assumed_role" }
-            Some("policy") => { role.policy_arns = Some(vec![text]); "iam_user" }
-            Some(_) | None => { role.policy_document = text; USER_OR_FEDERATION }
+            Some("role") => {
+                role.role_arns = Some(vec![text]);
+                "assumed_role"
+            }
+            Some("policy") => {
+                role.policy_arns = Some(vec![text]);
+                "iam_user"
+            }
+            Some(_) | None => {
+                role.policy_document = text;
+                USER_OR_FEDERATION
+            }
         };
         credential_type.clone_into(&mut role.credential_type);
         role
@@ -157,14 +202,18 @@ impl AwsEngineRole {
 /// Returns `policy` for `arn:aws:iam::123456789012:policy/name`.
 fn iam_resource_type(arn: &str) -> Option<&str> {
     let parts: Vec<_> = arn.splitn(6, ':').collect();
-    let ["arn", _, "iam", _, _, resource] = *parts else { return None; };
+    let ["arn", _, "iam", _, _, resource] = *parts else {
+        return None;
+    };
     Some(resource.split_once('/')?.0)
 }
 
 /// Removes white space, which counts toward AWS's size limits, and keeps the order of members.
 fn compact_policy(document: &str) -> Result<String, Failure> {
     let mut document = document.trim_start_matches('\u{feff}').to_owned();
-    serde_json::from_str::<Map<String, Value>>(&document).map_err(|error| Failure::BadRequest(format!("policy_document is not a JSON object: {error}")))?;
+    serde_json::from_str::<Map<String, Value>>(&document).map_err(|error| {
+        Failure::BadRequest(format!("policy_document is not a JSON object: {error}"))
+    })?;
     let mut is_in_string = false;
     let mut is_escaped = false;
     document.retain(|character| {
@@ -194,13 +243,22 @@ pub(super) fn store(cx: Cx<'_>, name: &str, mut role: AwsEngineRole) -> Result<(
     cx.store.put(name, &role)
 }
 
-pub(super) async fn write_role(cx: Cx<'_>, change: PartialUpdate<AwsEngineRole>) -> Result<Response, Failure> {
+pub(super) async fn write_role(
+    cx: Cx<'_>,
+    change: PartialUpdate<AwsEngineRole>,
+) -> Result<Response, Failure> {
     let mut sent = change.apply_to(None)?;
-    let legacy_field = if sent.arn.is_empty() { &mut sent.policy } else { &mut sent.arn };
+    let legacy_field = if sent.arn.is_empty() {
+        &mut sent.policy
+    } else {
+        &mut sent.arn
+    };
     let legacy_value = std::mem::take(legacy_field);
     if !legacy_value.is_empty() {
         if sent != AwsEngineRole::default() {
-            return Err(Failure::bad_request("the deprecated policy or arn cannot be combined with another field"));
+            return Err(Failure::bad_request(
+                "the deprecated policy or arn cannot be combined with another field",
+            ));
         }
         store(cx, &change.name, AwsEngineRole::from_legacy(legacy_value))?;
         return warning("policy and arn are deprecated; set credential_type and its fields");
@@ -212,9 +270,15 @@ pub(super) async fn write_role(cx: Cx<'_>, change: PartialUpdate<AwsEngineRole>)
     Ok(Response::default())
 }
 
-pub(super) async fn read_role(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<Data<AwsEngineRole>, Failure> {
+pub(super) async fn read_role(
+    cx: Cx<'_>,
+    NamePath { name }: NamePath,
+) -> Result<Data<AwsEngineRole>, Failure> {
     let role = AwsEngineRole::load(cx, &name).await?;
-    Ok(Data(AwsEngineRole { is_legacy: false, ..role.ok_or(Failure::NotFound)? }))
+    Ok(Data(AwsEngineRole {
+        is_legacy: false,
+        ..role.ok_or(Failure::NotFound)?
+    }))
 }
 
 pub(super) async fn delete_role(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {

@@ -5,16 +5,36 @@ use serde_json::{Value, json};
 use strongroom_cloud::aws::iam::{IamClient, IamListing};
 use strongroom_kit::{Cx, Failure};
 
-use super::{clients, config::AwsEngineConfig, parameters::AwsCallParameters, roles::AwsEngineRole};
+use super::{
+    clients, config::AwsEngineConfig, parameters::AwsCallParameters, roles::AwsEngineRole,
+};
 
-const MANAGED_POLICIES: IamListing = IamListing { action: "ListAttachedGroupPolicies", list: "AttachedPolicies", name: &["PolicyArn"] };
-const INLINE_POLICIES: IamListing = IamListing { action: "ListGroupPolicies", list: "PolicyNames", name: &[] };
+const MANAGED_POLICIES: IamListing = IamListing {
+    action: "ListAttachedGroupPolicies",
+    list: "AttachedPolicies",
+    name: &["PolicyArn"],
+};
+const INLINE_POLICIES: IamListing = IamListing {
+    action: "ListGroupPolicies",
+    list: "PolicyNames",
+    name: &[],
+};
 
-pub(super) struct SessionPolicy { document: String, arns: Vec<String> }
+pub(super) struct SessionPolicy {
+    document: String,
+    arns: Vec<String>,
+}
 
 impl SessionPolicy {
-    pub(super) async fn load(cx: Cx<'_>, config: &AwsEngineConfig, role: &AwsEngineRole) -> Result<Self, Failure> {
-        let mut policy = Self { document: role.policy_document.clone(), arns: role.policy_arns.clone().unwrap_or_default() };
+    pub(super) async fn load(
+        cx: Cx<'_>,
+        config: &AwsEngineConfig,
+        role: &AwsEngineRole,
+    ) -> Result<Self, Failure> {
+        let mut policy = Self {
+            document: role.policy_document.clone(),
+            arns: role.policy_arns.clone().unwrap_or_default(),
+        };
         let groups = role.iam_groups.as_deref().unwrap_or_default();
         if groups.is_empty() {
             return Ok(policy);
@@ -39,24 +59,36 @@ impl SessionPolicy {
             if !policy.document.is_empty() {
                 statements.extend(parse_statements(&policy.document)?);
             }
-            policy.document = format!(r#"{{"Version":"2012-10-17","Statement":{}}}"#, json!(statements));
+            policy.document = format!(
+                r#"{{"Version":"2012-10-17","Statement":{}}}"#,
+                json!(statements)
+            );
         }
         if policy.is_empty() {
-            return Err(Failure::bad_request("the role's iam_groups have no policies, so nothing would limit the session"));
+            return Err(Failure::bad_request(
+                "the role's iam_groups have no policies, so nothing would limit the session",
+            ));
         }
         Ok(policy)
     }
 
-    pub(super) fn is_empty(&self) -> bool { self.document.is_empty() && self.arns.is_empty() }
+    pub(super) fn is_empty(&self) -> bool {
+        self.document.is_empty() && self.arns.is_empty()
+    }
 
     pub(super) fn into_parameters(self) -> AwsCallParameters {
-        AwsCallParameters::default().with("Policy", &self.document).with_policy_arns(self.arns)
+        AwsCallParameters::default()
+            .with("Policy", &self.document)
+            .with_policy_arns(self.arns)
     }
 }
 
 async fn inline_policy(iam: &IamClient, group: &str, name: &str) -> Result<String, Failure> {
     const ACTION: &str = "GetGroupPolicy";
-    let body = iam.0.call(ACTION, &[("GroupName", group), ("PolicyName", name)]).await?;
+    let body = iam
+        .0
+        .call(ACTION, &[("GroupName", group), ("PolicyName", name)])
+        .await?;
     let encoded = iam.0.result_text(ACTION, &body, &["PolicyDocument"])?;
     let document = percent_decode_str(&encoded).decode_utf8();
     Ok(document.map_err(|_| iam.0.malformed(ACTION))?.into_owned())
@@ -67,6 +99,8 @@ fn parse_statements(document: &str) -> Result<Vec<Value>, Failure> {
     match document.get_mut("Statement").map(Value::take) {
         Some(Value::Array(statements)) => Ok(statements),
         Some(statement @ Value::Object(_)) => Ok(vec![statement]),
-        Some(_) | None => Err(Failure::bad_request("policy_document or a policy of iam_groups has no valid Statement")),
+        Some(_) | None => Err(Failure::bad_request(
+            "policy_document or a policy of iam_groups has no valid Statement",
+        )),
     }
 }

@@ -81,9 +81,18 @@ impl AwsLookupError {
     }
 }
 
-impl From<AwsCallError> for AwsLookupError { fn from(error: AwsCallError) -> Self {
-let reason = error.to_string();
-if error.is_transient() { Self::Unavailable(reason) } else if error.code().starts_with("InvalidInstanceID.") || error.status() == Some(404) { Self::NotFound(reason) } else { Self::Misconfigured(reason) } } }
+impl From<AwsCallError> for AwsLookupError {
+    fn from(error: AwsCallError) -> Self {
+        let reason = error.to_string();
+        if error.is_transient() {
+            Self::Unavailable(reason)
+        } else if error.code().starts_with("InvalidInstanceID.") || error.status() == Some(404) {
+            Self::NotFound(reason)
+        } else {
+            Self::Misconfigured(reason)
+        }
+    }
+}
 
 /// The mount's settings for calls about one AWS account.
 pub(super) struct AwsAccount {
@@ -208,5 +217,12 @@ impl AwsAccount {
         action: &str,
         parameters: &[(&str, &str)],
     ) -> Result<ZeroizingVec, AwsLookupError> {
-let client = AwsQueryClient { api: api.clone(), credentials: credentials.clone(), max_retries: self.config.retry_policy().max_retries, now: cx.now() };
-Ok(client.call(action, parameters).await?) } }
+        let client = AwsQueryClient {
+            api: api.clone(),
+            credentials: credentials.clone(),
+            max_retries: self.config.retry_policy().max_retries,
+            now: cx.now(),
+        };
+        Ok(client.call(action, parameters).await?)
+    }
+}

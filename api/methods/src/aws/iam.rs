@@ -8,7 +8,8 @@ use std::{sync::LazyLock, time::Duration};
 use strongroom_cloud::aws::{
     arn::IamArn,
     partition::{COMMERCIAL, Partition},
-query::AwsQueryApi, xml,
+    query::AwsQueryApi,
+    xml,
 };
 use strongroom_kit::{
     Cx, Secret,
@@ -38,7 +39,7 @@ fn iam_api(account: &AwsAccount, partition: &str) -> Result<AwsQueryApi, AwsLook
         (configured, _) => configured.to_owned(),
     };
     let region = partition.unwrap_or(COMMERCIAL).home_region;
-Ok(AwsQueryApi::iam(region, url))
+    Ok(AwsQueryApi::iam(region, url))
 }
 
 /// Returns the principal's full ARN, which includes its path, and its unique ID.

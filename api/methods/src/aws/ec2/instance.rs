@@ -83,7 +83,7 @@ async fn describe_instance(
         service: "ec2",
         version: "2016-11-15",
         region: target.region.to_owned(),
- url: account.config.endpoint.clone().unwrap_or(regional_endpoint),
+        url: account.config.endpoint.clone().unwrap_or(regional_endpoint),
         max_response_bytes: MAX_RESPONSE_BYTES,
     };
     let parameters = [("InstanceId.1", target.id)];
