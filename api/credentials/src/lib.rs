@@ -10,6 +10,7 @@
     )
 )]
 
+pub mod aws;
 pub mod kubernetes;
 pub mod ldap;
 #[cfg(test)]
@@ -20,7 +21,7 @@ use std::sync::LazyLock;
 use strongroom_kit::Endpoints;
 
 static TABLES: LazyLock<Vec<Endpoints>> =
-    LazyLock::new(|| vec![kubernetes::endpoints(), ldap::endpoints()]);
+    LazyLock::new(|| vec![aws::endpoints(), kubernetes::endpoints(), ldap::endpoints()]);
 
 /// Returns the endpoints of a mount of type `engine_type`, or `None` for any other type.
 #[must_use]
