@@ -191,6 +191,8 @@ fn show(
                 dt { "Lease ID" } dd { (output::render_copyable(lease_id)) }
             } @else if let Some(ttl) = response.data_field("ttl").as_u64() {
                 dt { "Next rotation in" } dd { (text::format_rounded_duration(ttl)) }
+            } @else if let Some(time) = response.data_field("expiration").as_str() {
+                dt { "Next rotation" } dd { (text::render_time(time)) }
             }
         }
         @if !lease_id.is_empty() {
