@@ -7,12 +7,14 @@ import pytest
 from importing import Imported, raft_server, run_import
 from servers import Server, free_port, wait_for
 
-NEWER_ENGINES = ["kubernetes", "ldap", "openldap"]
+NEWER_ENGINES = ["aws", "kubernetes", "ldap", "openldap"]
 
 
 def fill(source):
     for kind in NEWER_ENGINES:
         source.write(f"sys/mounts/{kind}", type=kind)
+    closed = f"http://127.0.0.1:{free_port()}"
+    source.write("aws/config/root", access_key="a", secret_key="s", region="us-east-1", iam_endpoint=closed, sts_endpoint=closed)
     source.write("sys/mounts/pki", type="pki")
     source.write("pki/root/generate/internal", common_name="Root", key_type="ec")
     source.write("pki/roles/web", allow_any_name=True, key_type="ec", ttl="1h")
@@ -39,7 +41,7 @@ def level_2_target(home):
 @pytest.fixture(scope="module")
 def done(tmp_path_factory):
     home = tmp_path_factory.mktemp("level2")
-    with raft_server("vault") as source, level_2_target(home) as target:
+    with raft_server("vault", env={"AWS_EC2_METADATA_DISABLED": "true"}) as source, level_2_target(home) as target:
         fill(source)
         snapshot = source.save_snapshot(home / "source.snap")
         process = run_import(target, snapshot, source.shares, "-format=json")

@@ -1,5 +1,6 @@
 //! Dispatches a secrets engine's mount to the converter for its type.
 
+pub(crate) mod aws;
 mod database;
 pub(crate) mod kubernetes;
 mod kv;
@@ -17,6 +18,7 @@ use crate::{FindingEffect, ImportError, job::MountJob};
 /// Converts the records of a secrets engine.
 pub(crate) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     match job.mount.target.kind.as_str() {
+        "aws" => aws::convert(job),
         "database" => database::convert(job),
         "kubernetes" => kubernetes::convert(job),
         "kv" | "generic" => kv::convert(job),

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     FindingEffect, ImportError,
     engines::{
-        kubernetes,
+        aws, kubernetes,
         ldap::{self, library::CheckOutLeases},
         unfinished_creations::SINGLE_SYSTEM_NAME,
     },
@@ -275,6 +275,7 @@ impl LeaseConverter<'_, '_, '_> {
                 internal.insert("db_name".to_owned(), external_system.as_str().into());
                 internal.insert("revocation_statements".to_owned(), statements.into());
             }
+            "aws" => internal = aws::lease_data(data)?,
             "kubernetes" => internal = kubernetes::lease_data(data)?,
             "ldap" | "openldap" => internal = ldap::lease_data(lease_id, data)?,
             "rabbitmq" => {

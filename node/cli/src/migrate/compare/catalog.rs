@@ -37,6 +37,10 @@ pub(super) fn endpoints(kind: &str) -> Option<&'static [ComparedEndpoint]> {
             Each("config/"), Each("roles/"), Each("static-roles/"),
             Indexed("static-roles/", "static-creds/"),
         ],
+        "aws" => &[
+            One("config/root"), One("config/lease"), Each("roles/"), Each("static-roles/"),
+            Indexed("static-roles/", "static-creds/"),
+        ],
         "kubernetes" => &[One("config"), Each("roles/")],
         "ldap" | "openldap" => &[
             One("config"), Each("role/"), Each("library/"), Each("static-role/"),
@@ -72,7 +76,7 @@ pub(super) fn endpoints(kind: &str) -> Option<&'static [ComparedEndpoint]> {
 pub(super) fn has_leases(kind: &str) -> bool {
     matches!(
         kind,
-        "database" | "kubernetes" | "ldap" | "openldap" | "pki" | "rabbitmq"
+        "aws" | "database" | "kubernetes" | "ldap" | "openldap" | "pki" | "rabbitmq"
     )
 }
 

@@ -1,0 +1,20 @@
+//! Lets `strongroom operator import` store what no endpoint can, without calling AWS.
+
+use strongroom_external::import::parse_fields;
+use strongroom_kit::{Cx, Failure, RequestFields};
+
+use super::roles::{self, AwsEngineRole};
+pub use super::static_roles::{ImportedStaticRole, import_static_role as static_role};
+
+/// Stores the fields of `roles/{name}`. A legacy role issues users only at `creds/`, and sessions
+/// only at `sts/`.
+pub fn role(
+    cx: Cx<'_>,
+    name: &str,
+    fields: &RequestFields,
+    is_legacy: bool,
+) -> Result<(), Failure> {
+    let mut role: AwsEngineRole = parse_fields(fields)?;
+    role.is_legacy = is_legacy;
+    roles::store(cx, name, role)
+}
