@@ -109,9 +109,17 @@ pub(super) async fn write_config(
     cx: Cx<'_>,
     change: PartialUpdate<KubernetesEngineConfig>,
 ) -> Result<Response, Failure> {
-    let config = change.apply_to(cx.store.get("").await?)?;
-    config.host(cx)?;
+    let old = cx.store.get::<KubernetesEngineConfig>("").await?;
+    let old_host = old.as_ref().and_then(|old| old.host(cx).ok());
+    let config = change.apply_to(old)?;
+    let host = config.host(cx)?;
     let mut response = Response::default();
+    if old_host.is_some_and(|old_host| old_host != host) {
+        response = response.with_warning(
+            "kubernetes_host has changed: if it is another cluster, revoking an existing lease \
+             leaves its objects and its token in the former one",
+        );
+    }
     if !config.kubernetes_ca_cert.is_empty()
         && let Err(error) = ServerTrust::from_ca_pem(&config.kubernetes_ca_cert).check()
     {

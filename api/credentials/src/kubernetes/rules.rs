@@ -18,9 +18,19 @@ const RULE_FIELDS: [&str; 5] = [
 pub(super) fn parse(text: &str) -> Result<Vec<Value>, Failure> {
     let invalid =
         |reason: &str| Failure::BadRequest(format!("invalid generated_role_rules: {reason}"));
-    let document = yaml::parse(text).or_else(|| serde_json::from_str(text).ok());
-    let document =
-        document.ok_or_else(|| invalid("expected JSON, or one YAML document without aliases"))?;
+    // JSON is YAML, except for its tabs. Only the YAML reader rejects a repeated key.
+    let document = match serde_json::from_str::<Value>(text) {
+        Ok(_) => yaml::parse(&text.replace('\t', " ")),
+        Err(_) => yaml::parse(text),
+    };
+    let document = document
+        .ok_or_else(|| invalid("expected JSON or YAML, without aliases and repeated keys"))?;
+    if let Some(name) = RULE_FIELDS
+        .into_iter()
+        .find(|name| document.get(name).is_some())
+    {
+        return Err(invalid(&format!("{name} is outside a rule")));
+    }
     let rules = document.get("rules").and_then(Value::as_array);
     let rules = rules.ok_or_else(|| invalid("expected a list under \"rules\""))?;
     for rule in rules {

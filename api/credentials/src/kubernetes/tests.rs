@@ -41,6 +41,8 @@ async fn an_invalid_role_is_refused_with_the_fields_name() {
         ("kubernetes_role_type", "Group"),
         ("name_template", "{{ .Other }}"),
         ("generated_role_rules", ""),
+        ("generated_role_rules", "rules: []\nresourceNames: [a]"),
+        ("generated_role_rules", r#"{"rules":[],"rules":[]}"#),
         ("generated_role_rules", "- verbs: [get]"),
         ("generated_role_rules", "rules: [{verbs: get}]"),
         ("generated_role_rules", "rules: [{resourceName: [a]}]"),
@@ -182,4 +184,29 @@ async fn a_response_that_is_not_from_kubernetes_confirms_no_deletion() {
         cluster.fail_request(0, ClusterFault::Status(status));
         revoke(&mount, &lease).await.unwrap_err();
     }
+}
+
+#[test]
+fn json_rules_may_have_any_whitespace() {
+    let rule = json!({"apiGroups": [""], "verbs": ["*"], "resourceNames": null});
+    let document = json!({"rules": [rule]});
+    for text in [
+        document.to_string(),
+        format!("{document:#}").replace(' ', "\t"),
+    ] {
+        assert_eq!(super::rules::parse(&text), Ok(vec![rule.clone()]), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn a_refused_connection_leaves_no_lease() {
+    let (mount, _cluster) = mount().await;
+    // The port is reserved, but does not listen.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let config = json!({"kubernetes_host": socket.local_addr().unwrap().to_string()});
+    let response = mount.run(Write, "config", config).await.unwrap();
+    assert!(response.warnings[0].contains("another cluster"));
+    data(&mount, Write, "creds/bound", "{}").await.unwrap_err();
+    assert!(mount.data.take_provisional_leases().is_empty());
 }

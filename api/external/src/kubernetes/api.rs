@@ -77,7 +77,12 @@ impl KubernetesApiError {
 
     /// Whether the request has certainly changed nothing.
     pub fn is_rejection(&self) -> bool {
-        matches!(self, Self::Status(400..=407 | 409..=429, _))
+        match self {
+            Self::Status(code, _) => matches!(code, 400..=407 | 409..=429),
+            // The HTTP client's word for a failure of DNS, TCP or TLS, before anything is sent.
+            Self::Call(OutboundError::Broken(cause)) => cause.contains("client error (Connect)"),
+            Self::Call(error) => !matches!(error, OutboundError::Timeout | OutboundError::TooLarge),
+        }
     }
 }
 
