@@ -14,7 +14,7 @@ use strongroom_external::rotation::{
     failures_endpoint,
 };
 use strongroom_kit::{
-    Cx, Data, Endpoint, Failure, NamePath, Placement::Leader, Response, Seconds, Secret,
+    Cx, Endpoint, Failure, NamePath, Placement::Leader, Response, Seconds, Secret,
     UnsupportedField, delete, list, list_records, read, table::is_generic_name, time::rfc3339,
     with_external_timeout, write,
 };
@@ -43,7 +43,7 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![
         list  ("static-roles",         list_records::<AwsStaticRole>, "Lists static roles"),
         read  ("static-roles/{+name}", read_role,        "Reads a static role").response_schema::<AwsStaticRoleResponse>(),
-        write ("static-roles/{+name}", write_role,       "Creates or updates a static role; creating it gives the IAM user a new access key").runs_on(Leader).unsupported(UNSUPPORTED_ROLE_FIELDS).changes_external_system(),
+        write ("static-roles/{+name}", write_role,       "Creates or updates a static role; creating it gives the IAM user a new access key").response_schema::<AwsStaticRoleResponse>().runs_on(Leader).unsupported(UNSUPPORTED_ROLE_FIELDS).changes_external_system(),
         delete("static-roles/{+name}", delete_role,      "Deletes a static role and the access keys that it has created").runs_on(Leader).changes_external_system(),
         read  ("static-creds/{+name}", read_credentials, "Reads the current access key of a static role").response_schema::<AwsStaticCredentialsResponse>(),
         failures_endpoint("static-roles"),
@@ -55,8 +55,8 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
 struct WriteAwsStaticRoleRequest {
     /// Name of the role.
     name: String,
-    /// Name of the existing IAM user. If it has two access keys, one is deleted. Cannot be changed
-    /// later.
+    /// Name of the existing IAM user. It may have one access key, which the first scheduled
+    /// rotation deletes. Cannot be changed later.
     username: String,
     /// Interval between rotations: at least one minute.
     rotation_period: Option<Seconds>,
@@ -125,10 +125,7 @@ async fn read_credentials(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<Res
     credential(&name).respond(cx, response).await
 }
 
-async fn write_role(
-    cx: Cx<'_>,
-    request: WriteAwsStaticRoleRequest,
-) -> Result<Data<AwsStaticRoleResponse>, Failure> {
+async fn write_role(cx: Cx<'_>, request: WriteAwsStaticRoleRequest) -> Result<Response, Failure> {
     let name = &request.name;
     if !is_generic_name(&name.replace('@', "-")) {
         return Err(Failure::unsupported_path());
@@ -155,10 +152,19 @@ async fn write_role(
     credential
         .set_schedule(cx, RotationSchedule::every(period))
         .await?;
-    if role.access_key.is_empty() {
+    let needs_key = role.access_key.is_empty();
+    let mut response = Response::from_data(&AwsStaticRoleResponse::new(name, role, period))?;
+    if needs_key {
         credential.rotate_locked(cx, &lock).await?;
+        let role: AwsStaticRole = cx.store.independent().get_or_not_found(name).await?;
+        if !role.unmanaged_key.is_empty() {
+            response.warnings.push(format!(
+                "The IAM user's existing access key {} will be deleted at the next rotation.",
+                role.unmanaged_key
+            ));
+        }
     }
-    Ok(Data(AwsStaticRoleResponse::new(name, role, period)))
+    Ok(response)
 }
 
 /// Buffers a role that has no key yet.

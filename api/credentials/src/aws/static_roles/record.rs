@@ -15,6 +15,8 @@ pub(super) struct AwsStaticRole {
     pub(super) secret_key: Secret,
     /// The ID of the key before it, which works until the next rotation.
     pub(super) previous_key: String,
+    /// The ID of a key that the user had before the role. The second rotation deletes it.
+    pub(super) unmanaged_key: String,
     /// The plan of an unfinished rotation.
     pub(super) plan: Option<AccessKeyPlan>,
 }

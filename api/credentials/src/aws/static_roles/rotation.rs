@@ -48,10 +48,20 @@ impl Rotator for AwsStaticRotator {
         }
 
         let mut plan = AccessKeyPlan::new(role.plan.as_ref(), &keys, &role.access_key, cx.now());
-        if !plan.has_room() {
-            let others = keys.iter().filter(|key| key.id != role.access_key);
-            let oldest = others.min_by_key(|key| (key.is_active, key.created_at));
-            plan.obsolete.extend(oldest.map(|key| key.id.clone()));
+        let other = keys
+            .iter()
+            .filter(|key| key.id != role.access_key && !plan.obsolete.contains(&key.id))
+            .min_by_key(|key| (key.is_active, key.created_at))
+            .map(|key| key.id.clone());
+        match (role.access_key.is_empty(), plan.has_room()) {
+            (true, true) => role.unmanaged_key = other.unwrap_or_default(),
+            (true, false) => {
+                return Err(Failure::bad_request(
+                    "the IAM user has two access keys; delete one to make room for the role's",
+                ));
+            }
+            (false, true) => {}
+            (false, false) => plan.obsolete.extend(other),
         }
         role.plan = Some(plan.clone());
         cx.store.put(name, &role)?;

@@ -40,8 +40,9 @@ async fn a_failure_of_any_call_keeps_the_current_key_and_leaks_none() {
         for fault in [AwsFault::Error(403, "AccessDenied"), AwsFault::LostResponse] {
             let (mut mount, aws) = with_user().await;
             let paths = mount.data.paths();
-            aws.add_key("app");
-            mount.run(Write, ROLE, role_for("app")).await.unwrap();
+            let (own_key, _) = aws.add_key("app");
+            let created = mount.run(Write, ROLE, role_for("app")).await.unwrap();
+            assert!(created.warnings[0].contains(&own_key));
             let first = key_after(&mut mount, &aws, 59).await;
             aws.fail_call(call, fault);
             assert_eq!(key_after(&mut mount, &aws, 1).await, first);
@@ -87,8 +88,11 @@ async fn refused_requests_change_nothing() {
     mount.run(Write, ROLE, role_for("app")).await.unwrap();
     let paths = mount.data.paths();
     aws.add_user("protected");
+    aws.add_user("full");
+    aws.add_key("full");
+    aws.add_key("full");
     aws.fail_call(3, AwsFault::Error(403, "AccessDenied"));
-    for username in ["protected", "app", "root", "missing", ""] {
+    for username in ["protected", "full", "app", "root", "missing", ""] {
         assert!(
             mount
                 .run(Write, "static-roles/other", role_for(username))
