@@ -9,7 +9,7 @@ import pytest
 from faults import http_proxy
 from interruptions import FAULTS, NAMES, interrupt_each_step, revoke_all
 from moto_aws import ALL, IAM, moto
-from servers import Refused, dev_server, wait_for
+from servers import Refused, Vault, dev_server, wait_for
 from three_nodes import eventually, three_nodes
 
 pytestmark = pytest.mark.full_tier
@@ -84,8 +84,9 @@ def test_credentials_take_the_calls_that_vault_makes(server, real_vault, aws, ki
     def observe(each):
         name = mount(each, aws)
         each.write(f"{name}/roles/r", credential_type=kind, **ROLES[kind])
+        client = Vault(each.address, each.write("auth/token/create", display_name="app")["auth"]["client_token"])
         aws.calls.clear()
-        lease = each.write(f"{name}/creds/r", mfa_code="123456", **ttl)
+        lease = client.write(f"{name}/creds/r", mfa_code="123456", **ttl)
         yield sorted(lease["data"]), lease["renewable"]
         yield from comparable(aws.calls)
         yield works(aws, lease["data"])
@@ -148,10 +149,13 @@ def test_temporary_errors_are_retried(server, aws, monkeypatch, actions, respons
 
 
 def test_a_revocation_follows_pages_even_empty_ones(server, aws, monkeypatch):
+    second_pages = {}
+
     def paged(call, forward):
-        status, body, headers = forward()
-        # moto ignores the marker of these lists.
-        if call["Action"] in ("ListAccessKeys", "ListGroupsForUser", "ListUserPolicies") and call.get("Marker") != "a+b&c=":
+        if call.get("Marker") == "a+b&c=":
+            return second_pages[call["Action"]]
+        status, body, headers = second_pages[call["Action"]] = forward()
+        if call["Action"].startswith("List"):
             body = re.sub(rb"(?s)<member>.*</member>|<IsTruncated>\w*</IsTruncated>", b"", body)
             body = re.sub(rb"</\w+Result>", rb"<IsTruncated>true</IsTruncated><Marker>a+b&amp;c=</Marker>\g<0>", body)
         return status, body, headers
