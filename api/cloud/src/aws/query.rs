@@ -244,6 +244,8 @@ impl AwsQueryClient {
             .extend_pairs(parameters)
             .append_pair("Version", api.version)
             .finish();
+        // As AWS's SDKs do. Some implementations encode the form again to verify the signature.
+        let form = form.replace('*', "%2A").replace("%7E", "~");
         let signer = self.credentials.signer(&api.region, api.service);
         let request = signer.post_retrying(&api.url, form, self.now, api.max_response_bytes, retry);
         match Box::pin(request).await {

@@ -13,6 +13,8 @@ use strongroom_kit::{
 use url::form_urlencoded;
 
 const NO_SUCH_ENTITY: AwsFault = AwsFault::Error(404, "NoSuchEntity");
+/// The account of every caller except the user `foreign`.
+const ACCOUNT: &str = "123456789012";
 /// The inline policy of every group except `empty`.
 const GROUP_POLICY: &str = "%7B%22Statement%22%3A%20%7B%22Sid%22%3A%22a%2Bb%22%7D%7D";
 
@@ -206,7 +208,12 @@ impl FakeAwsState {
             "CreateUser" if self.users.contains_key(name) => {
                 return Err(AwsFault::Error(409, "EntityAlreadyExists"));
             }
-            "CreateUser" => self.add_user(name),
+            "CreateUser" => {
+                self.add_user(name);
+                return Ok(element("User/Arn", &user_arn(name)));
+            }
+            "GetCallerIdentity" if caller == "foreign" => return Ok(element("Account", "2")),
+            "GetCallerIdentity" => return Ok(element("Account", ACCOUNT)),
             "CreateAccessKey" => {
                 let id = self.add_key(name)?;
                 let fields =
@@ -251,7 +258,7 @@ impl FakeIamUser {
                 let fields = [
                     element("UserName", name),
                     element("UserId", &format!("AIDA{}", self.id)),
-                    element("Arn", &format!("arn:aws:iam::123456789012:user/{name}")),
+                    element("Arn", &user_arn(name)),
                 ];
                 return Ok(element("User", &fields.concat()));
             }
@@ -297,6 +304,10 @@ impl FakeIamUser {
             })
             .collect()
     }
+}
+
+fn user_arn(name: &str) -> String {
+    format!("arn:aws:iam::{ACCOUNT}:user/{name}")
 }
 
 fn secret_of(id: &str) -> String {

@@ -67,7 +67,13 @@ pub fn text(body: &[u8], path: &[&str]) -> Option<String> {
 /// The code of an error response, such as `Throttling`; empty if it has none.
 pub fn error_code(response: &OutboundResponse) -> String {
     let code = text(&response.body, &["ErrorResponse", "Error", "Code"])
-        .or_else(|| text(&response.body, &["Response", "Errors", "Error", "Code"]));
+        .or_else(|| text(&response.body, &["Response", "Errors", "Error", "Code"]))
+        .or_else(|| {
+            text(
+                &response.body,
+                &["ErrorResponse", "Errors", "Error", "Code"],
+            )
+        });
     code.filter(|code| code.len() <= 64 && is_generic_name(code))
         .unwrap_or_default()
 }

@@ -6,11 +6,12 @@
 use std::time::Duration;
 
 use strongroom_cloud::aws::{
+    arn::IamArn,
     iam::{IamClient, IamListing},
     query::AwsCallError,
 };
 use strongroom_kit::{
-    Cx, Failure, Response, backoff::Backoff, weak_map::WeakMap, with_external_timeout,
+    Cx, Failure, Lease, Response, backoff::Backoff, weak_map::WeakMap, with_external_timeout,
 };
 use tokio::sync::Mutex;
 
@@ -96,12 +97,13 @@ pub(super) async fn issue(
         require_free_name(&iam, &username).await?;
     }
 
-    let user = AwsLease {
-        is_sts: false,
+    let mut user = AwsLease {
         username: username.clone(),
         created_at: cx.now(),
+        created_by: iam.0.credentials.access_key_id.clone(),
+        ..AwsLease::default()
     };
-    let lease = lease::for_user(cx, user).await?;
+    let lease = lease::for_user(cx, user.clone()).await?;
     cx.store.commit_provisional_lease(&lease).await?;
 
     let path = match role.user_path.as_str() {
@@ -111,23 +113,28 @@ pub(super) async fn issue(
     let parameters = user_parameters(&username)
         .with("Path", path)
         .with("PermissionsBoundary", &role.permissions_boundary_arn);
-    if let Err(error) = iam
+    let created = iam
         .0
         .call_at_most_once("CreateUser", &parameters.pairs())
-        .await
+        .await;
+    if created
+        .as_ref()
+        .is_err_and(|error| !error.may_have_applied())
     {
         // A user of that name would be someone else's.
-        if !error.may_have_applied() {
-            cx.store.discard_provisional_lease().await?;
-        }
-        return Err(error.into());
+        cx.store.discard_provisional_lease().await?;
     }
+    let arn = iam
+        .0
+        .result_text("CreateUser", &created?, &["User", "Arn"])?;
+    user.account = IamArn::parse(&arn).map_or("", |arn| arn.account).to_owned();
 
     for (action, parameters) in grant_calls(&username, role_name, role) {
         let parameters = parameters.pairs();
         retry_while_not_found(|| iam.apply(action, &parameters)).await?;
     }
     let key = retry_while_not_found(|| iam.create_access_key(&username)).await?;
+    let lease = Lease::new(&user)?.with_ttl(lease.ttl, lease.max_ttl);
     Ok(Response::from_data(&AwsCredentialsResponse::from(key))?.with_lease(lease))
 }
 
@@ -207,11 +214,34 @@ pub(super) async fn revoke(cx: Cx<'_>, lease: AwsLease) -> Result<(), Failure> {
                 "IAM does not find the user, but may lag behind; the revocation is retried until \
                  {PROPAGATION_SECONDS}s after its creation"
             ))),
-            Err(error) if error.is_not_found() => Ok(()),
+            Err(error) if error.is_not_found() => require_same_account(cx, &config, &lease).await,
             outcome => Ok(outcome?),
         }
     }))
     .await
+}
+
+/// That IAM does not find a user says nothing if the mount now has another account's credentials.
+async fn require_same_account(
+    cx: Cx<'_>,
+    config: &AwsEngineConfig,
+    lease: &AwsLease,
+) -> Result<(), Failure> {
+    const ACTION: &str = "GetCallerIdentity";
+    if lease.account.is_empty() || lease.created_by == config.access_key {
+        return Ok(());
+    }
+    for sts in clients::sts(cx, config).await? {
+        if let Ok(body) = sts.call(ACTION, &[]).await
+            && sts.result_text(ACTION, &body, &["Account"])? == lease.account
+        {
+            return Ok(());
+        }
+    }
+    Err(Failure::Refused(format!(
+        "IAM does not find the user, and STS does not confirm that config/root is for account {}",
+        lease.account
+    )))
 }
 
 /// If a list is out of date, `DeleteUser` fails with `DeleteConflict` until a later attempt.

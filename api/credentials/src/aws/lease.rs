@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Data, Failure, Lease, Seconds, StoredRecord, duration::format_go};
 
-#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct AwsLease {
     /// A session from STS, which can be neither renewed nor revoked.
@@ -14,6 +14,10 @@ pub(super) struct AwsLease {
     pub(super) username: String,
     /// When the user was requested, in Unix seconds. 0 for an imported lease.
     pub(super) created_at: u64,
+    /// The user's AWS account. Empty for a provisional or imported lease.
+    pub(super) account: String,
+    /// The ID of the access key that created the user.
+    pub(super) created_by: String,
 }
 
 /// TTLs of generated IAM users.

@@ -312,3 +312,22 @@ async fn a_response_that_is_not_from_iam_confirms_no_revocation() {
     write(&mount, "config/root", json!({"iam_endpoint": proxy.url})).await;
     revoke(&mount, &lease).await.unwrap_err();
 }
+
+#[tokio::test]
+async fn only_the_users_own_account_can_confirm_that_it_is_gone() {
+    let (mut mount, aws) = mount_with_roles().await;
+    let (_, lease) = issue(&mount, "creds/user").await.unwrap();
+    mount.now_ms += 300_000;
+    for (caller, is_confirmed) in [("foreign", false), ("colleague", true)] {
+        aws.add_user(caller);
+        let (id, secret) = aws.add_key(caller);
+        write(
+            &mount,
+            "config/root",
+            json!({"access_key": id, "secret_key": secret}),
+        )
+        .await;
+        aws.fail_call(0, NOT_FOUND);
+        assert_eq!(revoke(&mount, &lease).await.is_ok(), is_confirmed);
+    }
+}
