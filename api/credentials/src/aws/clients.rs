@@ -83,16 +83,25 @@ async fn client(
 }
 
 async fn credentials(cx: Cx<'_>, config: &AwsEngineConfig) -> Result<AwsCredentials, Failure> {
+    if let Some(key) = configured_key(config, cx.request.mounts.may_use_host())? {
+        return Ok(key);
+    }
+    let cached = Box::pin(CachedAwsCredentials::from_host(&env_var, cx.now())).await;
+    let cached = cached.map_err(|error| {
+        Failure::Away(format!(
+            "config/root has no access_key, and the server has none: {error}"
+        ))
+    })?;
+    Ok(cached.credentials.clone())
+}
+
+/// Returns `None` if the server's own credentials are to be used.
+fn configured_key(
+    config: &AwsEngineConfig,
+    may_use_host: bool,
+) -> Result<Option<AwsCredentials>, Failure> {
     match (config.access_key.as_str(), config.secret_key.reveal()) {
-        ("", "") if cx.request.mounts.may_use_host() => {
-            let cached = Box::pin(CachedAwsCredentials::from_host(&env_var, cx.now())).await;
-            let cached = cached.map_err(|error| {
-                Failure::Away(format!(
-                    "config/root has no access_key, and the server has none: {error}"
-                ))
-            })?;
-            Ok(cached.credentials.clone())
-        }
+        ("", "") if may_use_host => Ok(None),
         ("", "") => Err(Failure::bad_request(
             "config/root has no access_key, and only the root namespace may use the server's AWS \
              credentials",
@@ -100,10 +109,24 @@ async fn credentials(cx: Cx<'_>, config: &AwsEngineConfig) -> Result<AwsCredenti
         ("", _) | (_, "") => Err(Failure::bad_request(
             "config/root must have both access_key and secret_key, or neither",
         )),
-        (access_key, _) => Ok(AwsCredentials {
+        (access_key, _) => Ok(Some(AwsCredentials {
             access_key_id: access_key.to_owned(),
             secret_access_key: config.secret_key.clone(),
             token: None,
-        }),
+        })),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_servers_credentials_need_the_root_namespace_and_no_part_of_a_key() {
+        let mut config = AwsEngineConfig::default();
+        assert!(matches!(configured_key(&config, true), Ok(None)));
+        assert!(configured_key(&config, false).is_err());
+        config.access_key.push_str("AKIA");
+        assert!(configured_key(&config, true).is_err());
     }
 }
