@@ -6,7 +6,7 @@ use serde_json::json;
 use strongroom_cloud::aws::partition;
 use strongroom_kit::{
     Cx, Failure, PartialUpdate, Response, Secret, StoredRecord, UnsupportedField,
-    fields::to_object, template::UsernameTemplate,
+    encoding::trimmed, fields::to_object, template::UsernameTemplate,
 };
 use url::Url;
 
@@ -25,7 +25,7 @@ const USE_ROTATE_ROOT: &str = "use config/rotate-root";
 pub(super) const UNSUPPORTED_FIELDS: &[UnsupportedField] = &[
     UnsupportedField::refused("identity_token_audience", NO_FEDERATION),
     UnsupportedField::ignored("identity_token_ttl", NO_FEDERATION).with_default("1h"),
-    UnsupportedField::ignored("role_arn", NO_FEDERATION),
+    UnsupportedField::refused("role_arn", NO_FEDERATION),
     UnsupportedField::ignored("disable_automated_rotation", USE_ROTATE_ROOT),
     UnsupportedField::refused("rotation_period", USE_ROTATE_ROOT),
     UnsupportedField::refused("rotation_policy", USE_ROTATE_ROOT),
@@ -119,7 +119,9 @@ impl AwsEngineConfig {
 }
 
 /// Validates and stores the configuration, without calling AWS.
-pub(super) fn store(cx: Cx<'_>, config: AwsEngineConfig) -> Result<(), Failure> {
+pub(super) fn store(cx: Cx<'_>, mut config: AwsEngineConfig) -> Result<(), Failure> {
+    config.access_key = trimmed(&config.access_key).to_owned();
+    config.secret_key = trimmed(config.secret_key.reveal()).to_owned().into();
     config.parse_template()?;
     if config.sts_fallback_endpoints.len() != config.sts_fallback_regions.len() {
         return Err(Failure::bad_request(

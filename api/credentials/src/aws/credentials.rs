@@ -23,7 +23,13 @@ pub(super) async fn issue(cx: Cx<'_>, request: AwsCredentialsRequest) -> Result<
 
     with_external_timeout(Box::pin(async {
         match role.type_for_path(cx.request.path)? {
-            AwsCredentialType::IamUser => iam_user::issue(cx, &config, name, &role).await,
+            AwsCredentialType::IamUser => {
+                let response = iam_user::issue(cx, &config, name, &role).await?;
+                Ok(match request.ttl.0 {
+                    0 => response,
+                    _ => response.with_warning("ttl is ignored for iam_user; see config/lease"),
+                })
+            }
             AwsCredentialType::AssumedRole => session.assume_role().await,
             AwsCredentialType::FederationToken => session.get_federation_token().await,
             AwsCredentialType::SessionToken => session.get_session_token().await,

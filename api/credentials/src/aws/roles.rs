@@ -46,7 +46,7 @@ pub(super) struct AwsEngineRole {
     pub(super) external_id: String,
     /// Default TTL of a session. 0 means 1 hour.
     pub(super) default_sts_ttl: Seconds,
-    /// Maximum TTL of a session. 0 uses the mount's maximum lease TTL.
+    /// Maximum TTL of a session. The mount's maximum lease TTL also applies.
     pub(super) max_sts_ttl: Seconds,
     /// Path of an IAM user. Empty means `/`.
     pub(super) user_path: String,

@@ -32,7 +32,7 @@ pub(super) struct AwsCredentialsRequest {
     pub(super) name: String,
     /// TTL of a session: at least 15 minutes. 0 uses the role's `default_sts_ttl`. An IAM user has
     /// the TTL of `config/lease` instead.
-    ttl: Seconds,
+    pub(super) ttl: Seconds,
     /// ARN of the IAM role to assume. Required if the role has several `role_arns`.
     role_arn: String,
     /// Name of an assumed role's session. Empty generates one with `username_template`.
@@ -110,11 +110,7 @@ impl StsIssuance<'_> {
             .request
             .ttl
             .or(self.role.default_sts_ttl.or(DEFAULT_TTL));
-        let ttl = requested.min(
-            self.role
-                .max_sts_ttl
-                .or(self.cx.request.mount.max_lease_ttl),
-        );
+        let ttl = self.cx.lease_ttl(requested, self.role.max_sts_ttl.0)?;
         if !(MIN_TTL..=sts_max_ttl).contains(&ttl) {
             return Err(Failure::BadRequest(format!(
                 "the ttl would be {ttl}s, but STS requires {MIN_TTL}s to {sts_max_ttl}s"

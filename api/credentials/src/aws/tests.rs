@@ -103,6 +103,7 @@ async fn settings_read_back_as_from_vault() {
 async fn bad_input_is_named_and_never_reaches_aws() {
     let (mount, aws) = mount_with_roles().await;
     for (path, field, value) in [
+        ("config/root", "role_arn", ROLE_ARN),
         ("config/root", "region", "a/b"),
         ("config/root", "username_template", "{{.Other}}"),
         ("config/root", "sts_fallback_regions", "eu-west-1"),
