@@ -85,13 +85,17 @@ def test_credentials_take_the_calls_that_vault_makes(server, real_vault, aws, ki
         name = mount(each, aws)
         each.write(f"{name}/roles/r", credential_type=kind, **ROLES[kind])
         client = Vault(each.address, each.write("auth/token/create", display_name="app")["auth"]["client_token"])
+        users = aws.users()
         aws.calls.clear()
         lease = client.write(f"{name}/creds/r", mfa_code="123456", **ttl)
         yield sorted(lease["data"]), lease["renewable"]
         yield from comparable(aws.calls)
         yield works(aws, lease["data"])
         aws.calls.clear()
-        revoke_all(each, name)
+        # A synchronous revocation can overlap with the background's, which repeats its calls.
+        each.write("sys/leases/revoke", lease_id=lease["lease_id"], sync=False)
+        wait_for(lambda: not each.http("PUT", "/v1/sys/leases/lookup", json={"lease_id": lease["lease_id"]}, headers={"X-Vault-Token": each.token}).ok)
+        wait_for(lambda: aws.users() == users)
         # Strongroom deletes the keys first.
         yield from sorted(comparable(aws.calls))
         yield works(aws, lease["data"])
