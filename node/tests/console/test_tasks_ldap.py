@@ -26,6 +26,10 @@ def test_the_configuration_and_a_static_role(admin, server, directory):
     assert server.read("directory/config") == {**before, "userdn": directory.users}
     confirm(admin.press("Rotate root credentials"))
     assert not directory.binds("manager", config["bindpass"])
+    submit(admin.press("Edit").press("More options").fill(rotation_period="30", rotation_period_unit="days"))
+    assert server.read("directory/config")["rotation_period"] == 30 * 86400
+    submit(admin.press("Edit").press("More options").fill(rotation_period="0"))
+    assert server.read("directory/config")["rotation_period"] == 0
     assert "already configured" in error(admin.go(f"{page}/config?do=create"))
 
     directory.add_user("billing")

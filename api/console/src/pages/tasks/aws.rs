@@ -36,6 +36,9 @@ const CONFIGURATION_FIELDS: &[TaskField] = &[
     SECRET_KEY_FIELD
         .hint("It is never shown again. When editing, leave it empty to keep the stored key."),
     TaskField::new("region", "Region", InputKind::Text).hint("Such as `eu-central-1`."),
+    credentials::ROOT_ROTATION_PERIOD_FIELD,
+    credentials::ROTATION_SCHEDULE_FIELD,
+    credentials::PAUSE_ROOT_ROTATION_FIELD,
     TaskField::new("iam_endpoint", "IAM endpoint", InputKind::Text).advanced(),
     TaskField::new("sts_endpoint", "STS endpoint", InputKind::Text).advanced(),
 ];
@@ -147,7 +150,7 @@ const STATIC_ROLES: TaskResource = TaskResource {
 
 const STATIC_ROLE_FIELDS: &[TaskField] = &[
     TaskField::new("username", "IAM user", InputKind::Text)
-        .hint("The user must exist. Rotations may delete its existing access keys.")
+        .hint("It must exist, with at most one access key. A later rotation deletes that key.")
         .required()
         .only_in(FieldScope::Create),
     credentials::ROTATION_PERIOD_FIELD.when_empty("").required(),

@@ -8,7 +8,7 @@ use strongroom_responses::envelope::ResponseEnvelope;
 use super::{
     confirm::ConfirmationPage,
     duration,
-    field::{ChoiceSource, InputKind, TaskField},
+    field::{ChoiceSource, FieldScope, InputKind, TaskField},
     form::TaskForm,
     output,
     resource::{self, ActionButton, TaskResource},
@@ -58,6 +58,17 @@ pub(super) const ROTATION_SCHEDULE_FIELD: TaskField =
     TaskField::new("rotation_schedule", "Rotation schedule", InputKind::Text)
         .hint("Instead of a period: five cron fields in UTC, such as `0 3 * * SAT`.")
         .advanced();
+pub(super) const ROOT_ROTATION_PERIOD_FIELD: TaskField =
+    TaskField::new("rotation_period", "Rotation period", InputKind::Duration)
+        .hint("Rotates the root credentials automatically. The new ones cannot be read.")
+        .advanced();
+pub(super) const PAUSE_ROOT_ROTATION_FIELD: TaskField = TaskField::new(
+    "disable_automated_rotation",
+    "Pause automatic rotation",
+    InputKind::Checkbox,
+)
+.advanced()
+.only_in(FieldScope::Edit);
 
 /// Serves roles that generate a username and a password at `creds/NAME`.
 pub(super) async fn serve_dynamic_roles(task: &TaskRequest, roles: &TaskResource) -> PageResult {

@@ -99,7 +99,7 @@ const REDIS_FIELDS: [TaskField; 4] = [
     },
 ];
 
-const ACCOUNT_FIELDS: [TaskField; 6] = [
+const ACCOUNT_FIELDS: [TaskField; 9] = [
     TaskField::new("username", "Username", InputKind::Text)
         .hint("An account that can create and drop users."),
     TaskField::new("password", "Password", InputKind::Password)
@@ -116,6 +116,9 @@ const ACCOUNT_FIELDS: [TaskField; 6] = [
         InputKind::Checkbox,
     )
     .initial("true"),
+    credentials::ROOT_ROTATION_PERIOD_FIELD,
+    credentials::ROTATION_SCHEDULE_FIELD,
+    credentials::PAUSE_ROOT_ROTATION_FIELD,
     credentials::PASSWORD_POLICY_FIELD,
     TaskField::new("username_template", "Username template", InputKind::Text)
         .hint("The template for generated usernames.")

@@ -42,6 +42,9 @@ const CONFIGURATION_FIELDS: &[TaskField] = &[
         .hint("The CA of the directory’s TLS certificate, in PEM format.")
         .when_empty("the system’s CAs"),
     TaskField::new("starttls", "Use StartTLS", InputKind::Checkbox).advanced(),
+    credentials::ROOT_ROTATION_PERIOD_FIELD,
+    credentials::ROTATION_SCHEDULE_FIELD,
+    credentials::PAUSE_ROOT_ROTATION_FIELD,
     credentials::PASSWORD_POLICY_FIELD,
 ];
 
