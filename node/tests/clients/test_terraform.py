@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 FAMILIES = Path(__file__).parent / "terraform"
-NO_CONTROL = {"enterprise", "managed_keys", "namespaces", "raft"}
+NO_CONTROL = {"enterprise", "managed_keys", "namespaces", "raft", "root_rotation"}
 PROVIDER = """
 terraform {
   required_providers {
