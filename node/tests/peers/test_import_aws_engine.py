@@ -46,6 +46,7 @@ def moved():
         aws.calls.clear()
         with imported(source) as done:
             done.assert_verified()
+            assert len({server.read("aws/static-creds/app")["expiration"][:19] for server in (source, done.target)}) == 1
             assert not aws.calls
             source.write("sys/seal")
             done.target.write("sys/import/activate")

@@ -90,6 +90,8 @@ pub(super) fn ignored_fields(kind: &str, path: &str) -> &'static [&'static str] 
         ("identity", "mfa/method/") => &["namespace_id", "namespace_path"],
         ("transit", "keys/") => &["backup_info", "kdf_mode", "restore_info"],
         ("database", "static-creds/") | ("ldap" | "openldap", "static-cred/") => &["ttl"],
+        // Due times are stored in whole seconds.
+        ("aws", "static-creds/") => &["expiration"],
         ("pki", "cert/") => &["issuer_id", "revocation_time_rfc3339"],
         ("auth/token", "roles/") => &["bound_cidrs", "explicit_max_ttl", "period"],
         ("auth/jwt" | "auth/oidc", "config") => &["status"],
