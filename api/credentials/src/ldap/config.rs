@@ -1,36 +1,29 @@
 //! The mount's configuration: the directory, the account that changes it, and how passwords are
 //! generated.
 
-use async_trait::async_trait;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_external::ldap::{
-    LdapConnectionSettings, PasswordRules, PasswordSchema,
-    bind_password::{self, BindAccount, BindAccountConfig},
-    dn, filter,
-    settings::{DEFAULT_GROUP_FILTER, DEFAULT_USER_FILTER, TLS_VERSIONS},
+use strongroom_external::{
+    ldap::{
+        LdapConnectionSettings, PasswordRules, PasswordSchema,
+        bind_password::{self, BindAccount, BindAccountConfig},
+        filter,
+        previous_password::PreviousBindPassword,
+        settings::{DEFAULT_GROUP_FILTER, DEFAULT_USER_FILTER, TLS_VERSIONS},
+    },
+    rotation::{WithRootRotation, with_root_status},
 };
 use strongroom_kit::{
     Cx, Failure, PartialUpdate, Response, Seconds, Secret, StoredRecord, UnsupportedField,
     fields::to_object, time,
 };
 
-/// For how long after a rotation the previous `bindpass` is tried too, because a replica of the
-/// directory may lag.
-const PREVIOUS_PASSWORD_MS: u64 = 10 * 60 * 1000;
-
 const INVALID_FILTER: &str = "userfilter must be one LDAP filter in parentheses";
 
-const USE_ROTATE_ROOT: &str = "call rotate-root instead";
 pub(super) const UNSUPPORTED_FIELDS: &[UnsupportedField] = &[
     UnsupportedField::ignored("ttl", "set TTLs on roles and library sets"),
     UnsupportedField::ignored("max_ttl", "set TTLs on roles and library sets"),
     UnsupportedField::refused("self_managed", "passwords are changed as binddn"),
-    UnsupportedField::ignored("disable_automated_rotation", USE_ROTATE_ROOT),
-    UnsupportedField::refused("rotation_period", USE_ROTATE_ROOT),
-    UnsupportedField::refused("rotation_policy", USE_ROTATE_ROOT),
-    UnsupportedField::refused("rotation_schedule", USE_ROTATE_ROOT),
-    UnsupportedField::refused("rotation_window", USE_ROTATE_ROOT),
 ];
 
 #[derive(Clone, Copy, Serialize, Deserialize, JsonSchema)]
@@ -185,36 +178,6 @@ impl StoredRecord for LdapEngineConfig {
     const WRAPPED: bool = true;
 }
 
-/// The last rotation of `bindpass`.
-#[derive(Serialize, Deserialize)]
-struct PreviousBindPassword {
-    password: Option<Secret>,
-    rotated_ms: u64,
-    /// Set once an operator has overwritten the generated `bindpass`, for example by repeating the
-    /// first configuration. `password` is then the generated one, and this is its account.
-    overwritten_account: Option<String>,
-}
-
-impl PreviousBindPassword {
-    fn is_overwritten_for(&self, name: &str) -> bool {
-        self.overwritten_account.as_deref().map(dn::comparison_key)
-            == Some(dn::comparison_key(name))
-    }
-
-    /// Whether the account `name` may have this password.
-    fn is_worth_trying(&self, name: &str, now_ms: u64) -> bool {
-        match self.overwritten_account {
-            Some(_) => self.is_overwritten_for(name),
-            None => now_ms.abs_diff(self.rotated_ms) < PREVIOUS_PASSWORD_MS,
-        }
-    }
-}
-
-impl StoredRecord for PreviousBindPassword {
-    const FOLDER: &str = "previous-bindpass";
-    const WRAPPED: bool = true;
-}
-
 /// Encodes the [account filter](LdapEngineConfig::account_filter) for one username.
 pub(super) fn render_filter(
     template: &str,
@@ -238,13 +201,7 @@ impl LdapEngineConfig {
             .get::<Self>("")
             .await?
             .ok_or_else(no_bind_account)?;
-        let pending = bind_password::pending(cx, &config.bind_name()).await?;
-        config.fallback_passwords.extend(pending);
-        if let Some(previous) = cx.store.get::<PreviousBindPassword>("").await?
-            && previous.is_worth_trying(&config.bind_name(), cx.request.now_ms)
-        {
-            config.fallback_passwords.extend(previous.password);
-        }
+        config.fallback_passwords = bind_password::fallbacks(cx, &config.bind_name()).await?;
         Ok(config)
     }
 
@@ -344,7 +301,6 @@ impl LdapEngineConfig {
     }
 }
 
-#[async_trait]
 impl BindAccountConfig for LdapEngineConfig {
     fn bind_account(&self) -> Option<BindAccount> {
         if self.binddn.is_empty() {
@@ -365,20 +321,8 @@ impl BindAccountConfig for LdapEngineConfig {
         })
     }
 
-    async fn overwritten_password(cx: Cx<'_>, name: &str) -> Result<Option<Secret>, Failure> {
-        let previous = cx.store.get::<PreviousBindPassword>("").await?;
-        let overwritten = previous.filter(|previous| previous.is_overwritten_for(name));
-        Ok(overwritten.and_then(|previous| previous.password))
-    }
-
-    fn store_with_password(mut self, cx: Cx<'_>, password: Secret) -> Result<(), Failure> {
-        let previous = PreviousBindPassword {
-            password: self.bindpass.replace(password),
-            rotated_ms: cx.request.now_ms,
-            overwritten_account: None,
-        };
-        cx.store.put("", &previous)?;
-        cx.store.put("", &self)
+    fn set_bind_password(&mut self, password: Secret) {
+        self.bindpass = Some(password);
     }
 }
 
@@ -393,46 +337,17 @@ pub(super) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure>
         let rotated = time::rfc3339(previous.rotated_ms);
         fields.insert("last_bind_password_rotation".to_owned(), rotated.into());
     }
-    fields.extend(to_object(&serde_json::json!({
-        "disable_automated_rotation": false,
-        "rotation_period": 0,
-        "rotation_policy": "",
-        "rotation_schedule": "",
-        "rotation_window": 0,
-    }))?);
-    let mut response = Response::from_data(&fields)?;
     let root = bind_password::credential::<LdapEngineConfig>();
-    response.warnings.extend(root.failure_warning(cx).await?);
-    Ok(response)
+    with_root_status(cx, root, Response::from_data(&fields)?).await
 }
 
 pub(super) async fn write_config(
     cx: Cx<'_>,
-    change: PartialUpdate<LdapEngineConfig>,
+    request: WithRootRotation<PartialUpdate<LdapEngineConfig>>,
 ) -> Result<Response, Failure> {
-    let credentials = |config: &LdapEngineConfig| (config.bind_name(), config.bindpass.clone());
-    let old = cx.store.get::<LdapEngineConfig>("").await?;
-    let old_credentials = old.as_ref().map(credentials);
-    let config = LdapEngineConfig::updated(old, &change)?;
+    let config = LdapEngineConfig::updated(cx.store.get("").await?, &request.params)?;
     config.validate()?;
-    let root = bind_password::credential::<LdapEngineConfig>();
-    let mut response = Response::default();
-    if let Some((name, password)) = old_credentials.filter(|old| *old != credentials(&config)) {
-        root.abandon(cx).await?;
-        if let Some(mut previous) = cx.store.get::<PreviousBindPassword>("").await?
-            && previous.overwritten_account.is_none()
-        {
-            previous.password = password;
-            previous.overwritten_account = Some(name);
-            cx.store.put("", &previous)?;
-            response = response.with_warning(
-                "this replaces the bindpass that rotate-root generated; until the next rotate-root, \
-                 that one is still tried for its account if the directory rejects the new one",
-);
-        }
-    }
-    cx.store.put("", &config)?;
-
+    let mut response = bind_password::store_config(cx, &config, request.rotation).await?;
     if config.insecure_tls {
         response = response
             .with_warning("insecure_tls is set: the directory's certificate is not verified");
@@ -459,11 +374,7 @@ pub(super) fn import(
 ) -> Result<(), Failure> {
     let config = LdapEngineConfig::updated(None, &change)?;
     if rotated_ms > 0 {
-        let previous = PreviousBindPassword {
-            password: previous_password,
-            rotated_ms,
-            overwritten_account: None,
-        };
+        let previous = PreviousBindPassword::new(previous_password, rotated_ms);
         cx.store.put("", &previous)?;
     }
     cx.store.put("", &config)

@@ -228,3 +228,18 @@ async fn userfilter_limits_the_accounts() {
     manage(&mount, "bob", "ada", &other).await.unwrap_err();
     manage(&mount, "ada", "ada", "").await.unwrap();
 }
+
+#[tokio::test]
+async fn the_bind_password_is_rotated_on_its_schedule_unless_that_is_disabled() {
+    for is_disabled in [false, true] {
+        let (mut mount, directory) = mount().await;
+        let config =
+            json!({"rotation_schedule": "0 * * * *", "disable_automated_rotation": is_disabled});
+        data(&mount, Write, "config", config).await.unwrap();
+        let config = data(&mount, Read, "config", "{}").await.unwrap();
+        assert_eq!(config["rotation_schedule"], "0 * * * *");
+        mount.now_ms += 3_600_000;
+        assert_recovers(mount, &directory).await;
+        assert_eq!(directory.accepts(BIND_DN, BIND_PASSWORD), is_disabled);
+    }
+}

@@ -8,16 +8,19 @@ use std::marker::PhantomData;
 
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Failure, Secret, StoredRecord};
+use strongroom_kit::{Cx, Failure, Feature, Response, Secret, StoredRecord};
 
 use super::{
     connection::{LdapConnection, unavailable},
     filter,
     message::LdapSearch,
     password::{PasswordRules, PasswordSchema},
+    previous_password::PreviousBindPassword,
     settings::LdapConnectionSettings,
 };
-use crate::rotation::{ChangeError, CredentialChange, CredentialKind, RotatedCredential, Rotator};
+use crate::rotation::{
+    ChangeError, CredentialChange, CredentialKind, RootRotationUpdate, RotatedCredential, Rotator,
+};
 
 /// A mount's own account in the directory.
 pub struct BindAccount {
@@ -36,19 +39,12 @@ pub struct BindAccount {
 }
 
 /// A mount's configuration record, which holds the password of its [`BindAccount`].
-#[async_trait]
 pub trait BindAccountConfig: StoredRecord {
     /// The account, unless `binddn` or `bindpass` is not set.
     fn bind_account(&self) -> Option<BindAccount>;
 
-    /// A generated password of the account `name` that an operator has overwritten in the
-    /// configuration, but perhaps not in the directory.
-    async fn overwritten_password(_cx: Cx<'_>, _name: &str) -> Result<Option<Secret>, Failure> {
-        Ok(None)
-    }
-
-    /// Stores the configuration with the password that the directory now has.
-    fn store_with_password(self, cx: Cx<'_>, password: Secret) -> Result<(), Failure>;
+    /// Replaces `bindpass`.
+    fn set_bind_password(&mut self, password: Secret);
 }
 
 /// The new password of a rotation that has not been completed.
@@ -71,9 +67,47 @@ async fn load_pending(cx: Cx<'_>, name: &str) -> Result<Option<PendingBindPasswo
     Ok(pending.filter(|pending| pending.binddn == name))
 }
 
-/// The password that an incomplete rotation may have given the account `name`.
-pub async fn pending(cx: Cx<'_>, name: &str) -> Result<Option<Secret>, Failure> {
-    Ok(load_pending(cx, name).await?.map(|record| record.password))
+async fn load_previous(cx: Cx<'_>, name: &str) -> Result<Option<Secret>, Failure> {
+    let previous = cx.store.get::<PreviousBindPassword>("").await?;
+    Ok(previous.and_then(|previous| previous.into_fallback(name, cx.request.now_ms)))
+}
+
+/// The passwords that the account `name` may have instead of `bindpass`, the most likely one first.
+pub async fn fallbacks(cx: Cx<'_>, name: &str) -> Result<Vec<Secret>, Failure> {
+    let pending = load_pending(cx, name).await?.map(|record| record.password);
+    let previous = load_previous(cx, name).await?;
+    Ok(pending.into_iter().chain(previous).collect())
+}
+
+/// Stores an operator's configuration and schedule, without losing a generated password.
+pub async fn store_config<C: BindAccountConfig>(
+    cx: Cx<'_>,
+    config: &C,
+    rotation: RootRotationUpdate,
+) -> Result<Response, Failure> {
+    let credentials = |config: &C| {
+        let account = config.bind_account()?;
+        Some((account.name, account.password))
+    };
+    let old = cx.store.get::<C>("").await?.as_ref().and_then(credentials);
+    let new = credentials(config);
+    let mut response = Response::default();
+    if old != new
+        && let Some((name, password)) = old
+    {
+        credential::<C>().abandon(cx).await?;
+        let previous = cx.store.get::<PreviousBindPassword>("").await?;
+        if let Some(kept) = previous.and_then(|previous| previous.overwritten(name, password)) {
+            cx.store.put("", &kept)?;
+            response = response.with_warning(
+                "this replaces a generated bindpass; until the next rotation, that one is still \
+                 tried for its account if the directory rejects the new one",
+            );
+        }
+    }
+    rotation.store(cx, credential::<C>(), new.is_some()).await?;
+    cx.store.put("", config)?;
+    Ok(response)
 }
 
 /// Records that the directory may have `password` for `account`.
@@ -137,7 +171,7 @@ impl<C: BindAccountConfig> Rotator for BindPasswordRotator<C> {
             None => false,
         };
         let mut is_bound = is_applied || account.bind(&mut connection, &account.password).await?;
-        if !is_bound && let Some(password) = C::overwritten_password(cx, &account.name).await? {
+        if !is_bound && let Some(password) = load_previous(cx, &account.name).await? {
             is_bound = account.bind(&mut connection, &password).await?;
         }
         if !is_bound {
@@ -231,12 +265,18 @@ impl<C: BindAccountConfig> CredentialChange for BindPasswordChange<C> {
 
     async fn record(&mut self, cx: Cx<'_>, _: &str) -> Result<(), Failure> {
         // If `binddn` has changed meanwhile, the pending record is the only copy of the password.
-        if let Some(config) = cx.store.get::<C>("").await?
+        if let Some(mut config) = cx.store.get::<C>("").await?
             && config
                 .bind_account()
                 .is_some_and(|account| account.name == self.account.name)
         {
-            config.store_with_password(cx, self.password.clone())?;
+            if cx.store.feature_level() >= Feature::RootRotation.level() {
+                let replaced = Some(self.account.password.clone());
+                cx.store
+                    .put("", &PreviousBindPassword::new(replaced, cx.request.now_ms))?;
+            }
+            config.set_bind_password(self.password.clone());
+            cx.store.put("", &config)?;
             remove_pending(cx);
         }
         Ok(())

@@ -7,6 +7,7 @@ pub mod dn;
 pub mod filter;
 pub mod message;
 mod password;
+pub mod previous_password;
 pub mod settings;
 #[doc(hidden)]
 pub mod testing;

@@ -4,31 +4,21 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use strongroom_external::ldap::{
-    LdapConnectionSettings, PasswordRules, PasswordSchema,
-    bind_password::{self, BindAccount, BindAccountConfig},
-    filter,
-    settings::{DEFAULT_GROUP_FILTER, DEFAULT_USER_FILTER, TLS_VERSIONS},
+use strongroom_external::{
+    ldap::{
+        LdapConnectionSettings, PasswordRules, PasswordSchema,
+        bind_password::{self, BindAccount, BindAccountConfig},
+        filter,
+        settings::{DEFAULT_GROUP_FILTER, DEFAULT_USER_FILTER, TLS_VERSIONS},
+    },
+    rotation::{WithRootRotation, with_root_status},
 };
 use strongroom_kit::{
-    Cx, Failure, Feature, PartialUpdate, Response, Seconds, Secret, StoredRecord, UnsupportedField,
-    case::Case as _, with_token_settings,
+    Cx, Failure, Feature, PartialUpdate, Response, Seconds, Secret, StoredRecord, case::Case as _,
+    with_token_settings,
 };
 
 use crate::{check::require, response::response_with_defaults};
-
-const USE_ROTATE_ROOT_HINT: &str = "call config/rotate-root instead";
-/// Vault Enterprise's settings for automated rotation.
-pub(super) const UNSUPPORTED_ROTATION_FIELDS: &[UnsupportedField] = &[
-    UnsupportedField::ignored(
-        "disable_automated_rotation",
-        "bindpass is never rotated automatically",
-    ),
-    UnsupportedField::refused("rotation_period", USE_ROTATE_ROOT_HINT),
-    UnsupportedField::refused("rotation_policy", USE_ROTATE_ROOT_HINT),
-    UnsupportedField::refused("rotation_schedule", USE_ROTATE_ROOT_HINT),
-    UnsupportedField::refused("rotation_window", USE_ROTATE_ROOT_HINT),
-];
 
 with_token_settings! {
     /// Configuration of the LDAP auth method.
@@ -346,9 +336,8 @@ impl BindAccountConfig for LdapAuthConfig {
         })
     }
 
-    fn store_with_password(mut self, cx: Cx<'_>, password: Secret) -> Result<(), Failure> {
+    fn set_bind_password(&mut self, password: Secret) {
         self.bindpass = Some(password);
-        cx.store.put("", &self)
     }
 }
 
@@ -361,40 +350,29 @@ pub(super) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure>
     // Version 0.1.0 stored `userattr` without converting it to lowercase.
     config.userattr.make_ascii_lowercase();
     let defaults = json!({
-        "disable_automated_rotation": false,
         "enable_samaccountname_login": false,
         "password_policy": "",
-        "rotation_period": 0,
-        "rotation_policy": "",
-        "rotation_schedule": "",
         "rotation_url": "",
-        "rotation_window": 0,
         "schema": "openldap",
         "use_pre111_group_cn_behavior": false,
     });
-    response_with_defaults(&config, defaults)
+    let root = bind_password::credential::<LdapAuthConfig>();
+    with_root_status(cx, root, response_with_defaults(&config, defaults)?).await
 }
 
 pub(super) async fn write_config(
     cx: Cx<'_>,
-    change: PartialUpdate<LdapAuthConfig>,
+    request: WithRootRotation<PartialUpdate<LdapAuthConfig>>,
 ) -> Result<Response, Failure> {
     let old = LdapAuthConfig::load_or_default(cx).await?;
-    let old_credentials = (old.binddn.clone(), old.bindpass.clone());
-    let mut config = change.apply_to(Some(old))?;
+    let mut config = request.params.apply_to(Some(old))?;
     config.normalize();
     // Normalize and validate the token settings.
     config.settle_at(cx.store.feature_level())?;
     config.validate()?;
     config.validate_filters(cx.store.feature_level())?;
     config.check_feature_level(cx.store.feature_level())?;
-    if old_credentials != (config.binddn.clone(), config.bindpass.clone()) {
-        bind_password::credential::<LdapAuthConfig>()
-            .abandon(cx)
-            .await?;
-    }
-    cx.store.put("", &config)?;
-    let mut response = Response::default();
+    let mut response = bind_password::store_config(cx, &config, request.rotation).await?;
     if config.insecure_tls {
         response = response
             .with_warning("insecure_tls is set: the directory's certificate is not verified");

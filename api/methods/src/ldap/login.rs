@@ -1,6 +1,4 @@
 //! LDAP login and token renewal.
-//!
-//! The *pending password* is the new `bindpass` of a rotation that has not completed.
 
 use std::collections::BTreeSet;
 
@@ -243,28 +241,34 @@ pub(super) async fn renew(
 async fn load_config(cx: Cx<'_>) -> Result<LdapAuthConfig, Failure> {
     let config = cx.store.get::<LdapAuthConfig>("").await?;
     let mut config = config.ok_or_else(|| Failure::bad_request("ldap backend not configured"))?;
-    Box::pin(use_pending_password(cx, &mut config)).await?;
+    Box::pin(select_bind_password(cx, &mut config)).await?;
     Ok(config)
 }
 
-/// Replaces `bindpass` in `config` if an incomplete rotation has changed it in the directory.
-async fn use_pending_password(cx: Cx<'_>, config: &mut LdapAuthConfig) -> Result<(), Failure> {
+/// Replaces `bindpass` in `config` if the directory has a pending or former password instead.
+async fn select_bind_password(cx: Cx<'_>, config: &mut LdapAuthConfig) -> Result<(), Failure> {
     let Some((dn, current)) = config.bind_credentials() else {
         return Ok(());
     };
-    let Some(pending) = bind_password::pending(cx, dn).await? else {
+    let fallbacks = bind_password::fallbacks(cx, dn).await?;
+    if fallbacks.is_empty() {
         return Ok(());
-    };
+    }
     let mut connection = LdapConnection::open(&config.connection_settings())
         .await
         .map_err(directory_unavailable)?;
-    if !connection
-        .bind(dn, current)
-        .await
-        .map_err(directory_unavailable)?
-    {
-        config.bindpass = Some(pending);
+    let mut selected = Secret::from(current.to_owned());
+    for next in fallbacks {
+        if connection
+            .bind(dn, selected.reveal())
+            .await
+            .map_err(directory_unavailable)?
+        {
+            break;
+        }
+        selected = next;
     }
+    config.bindpass = Some(selected);
     Ok(())
 }
 

@@ -14,6 +14,7 @@ use strongroom_external::ldap::{
 use strongroom_kit::{
     Failure, LoginGrant,
     Operation::{Read, Write},
+    RequestFields,
     case::Case as _,
     testing::TestMount,
 };
@@ -592,4 +593,41 @@ async fn a_dotted_capital_gives_no_more_guesses() {
     }
     let refused = log_in(&mount, "admİn", "right").await.err();
     assert_eq!(refused, Some(Failure::Denied));
+}
+
+#[tokio::test]
+async fn logins_survive_scheduled_rotations_and_a_repeated_configuration() {
+    let current = Arc::new(Mutex::new(b"first".to_vec()));
+    let shared = Arc::clone(&current);
+    let mut users = with_ada(|_, _, _| Response::Code(0));
+    let mock = Mock::start(None, move |request| {
+        let mut current = shared.lock().unwrap();
+        if let Some((_, value)) = modification(&request) {
+            *current = value;
+            return Response::Code(0);
+        }
+        if let Request::Bind { dn, password } = &request
+            && dn == "cn=service"
+        {
+            return Response::Code(if *password == *current { 0 } else { 49 });
+        }
+        users(request)
+    });
+    let config = json!({"binddn": "cn=service", "bindpass": "first", "rotation_period": "1h"});
+    let mut mount = mount(&mock.await, config.clone()).await;
+    mount.accessor = "scheduled_ldap";
+    for (minutes, is_due) in [(59, false), (2, true), (30, false), (31, true)] {
+        let before = current.lock().unwrap().clone();
+        mount.now_ms += minutes * 60_000;
+        mount
+            .with_transaction(&RequestFields::default(), async |cx| {
+                mount.table.run_periodic_task(cx).await
+            })
+            .await
+            .unwrap();
+        assert_eq!(*current.lock().unwrap() != before, is_due, "{minutes}");
+        groups(&mount).await.unwrap();
+        mount.run(Write, "config", &config).await.unwrap();
+        groups(&mount).await.unwrap();
+    }
 }
