@@ -1,8 +1,4 @@
-//! Manages database connections, and rotates their root passwords: those of the users as which the
-//! server connects.
-//!
-//! A new password is stored before it is set in the database. Until it is known whether the
-//! database has the old or the new one, drivers try to log in with both.
+//! Manages database connections.
 //!
 //! A username template is *extended* if it has syntax that version 0.1.0 rejects.
 //!
@@ -11,48 +7,27 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{
-    Cx, Data, Failure, Feature, NamePath, PartialUpdate, Response, Secret, StoredRecord,
-};
+use strongroom_external::rotation::{WithRootRotation, with_root_status};
+use strongroom_kit::{Cx, Data, Failure, Feature, NamePath, PartialUpdate, Response};
 use strongroom_responses::engines::DatabaseConnectionResponse;
 
 use crate::{
     details,
-    driver_api::{rejected, with_database_timeout},
-    drivers,
+    driver_api::with_database_timeout,
+    drivers::{self, load_connection},
     records::connection::DatabaseConnection,
+    root_rotation::{PendingRootRotation, credential},
 };
-
-/// Marks an unfinished root password rotation. Stored under the name of the connection.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct PendingRootRotation {
-    /// When the rotation started, in milliseconds since the Unix epoch.
-    pub(crate) since_ms: u64,
-}
-
-impl StoredRecord for PendingRootRotation {
-    const FOLDER: &str = "rotation";
-}
-
-/// Loads a connection, and fails with Vault's message if it does not exist.
-pub(crate) async fn load_connection(cx: Cx<'_>, name: &str) -> Result<DatabaseConnection, Failure> {
-    let connection = cx.store.get(name).await?;
-    connection.ok_or_else(|| {
-        rejected(format!(
-            "failed to find entry for connection with name: {name:?}"
-        ))
-    })
-}
 
 pub(crate) async fn read_connection(
     cx: Cx<'_>,
     NamePath { name }: NamePath,
-) -> Result<Data<DatabaseConnectionResponse>, Failure> {
+) -> Result<Response, Failure> {
     let mut connection: DatabaseConnection = cx.store.get_or_not_found(&name).await?;
     if let Some(url) = &mut connection.connection_url {
         *url = redact_url_password(url);
     }
-    Ok(Data(DatabaseConnectionResponse {
+    let response = Response::from_data(&DatabaseConnectionResponse {
         allowed_roles: connection.allowed_roles.clone(),
         connection_details: details::connection_details(&connection)?,
         password_policy: connection.password_policy.clone(),
@@ -62,7 +37,8 @@ pub(crate) async fn read_connection(
         verify_connection: connection.verify_connection != Some(false),
         disable_automated_rotation: connection.disable_automated_rotation,
         ..DatabaseConnectionResponse::default()
-    }))
+    })?;
+    with_root_status(cx, credential(&name), response).await
 }
 
 /// The start and end of a literal password in the `user:password@` of `url`. A placeholder does not
@@ -94,8 +70,14 @@ fn redact_url_password(url: &str) -> String {
 
 pub(crate) async fn write_connection(
     cx: Cx<'_>,
-    change: PartialUpdate<DatabaseConnection>,
+    WithRootRotation {
+        params: change,
+        mut rotation,
+    }: WithRootRotation<PartialUpdate<DatabaseConnection>>,
 ) -> Result<Response, Failure> {
+    let root = credential(&change.name);
+    // A rotation in flight would invalidate the password that this request verifies.
+    let _lock = root.lock(cx).await?;
     let old = cx.store.get::<DatabaseConnection>(&change.name).await?;
     let next_password = old.as_ref().and_then(|old| old.next_password.clone());
     let spellings = old.as_ref().map(|old| old.spellings.clone());
@@ -115,6 +97,7 @@ pub(crate) async fn write_connection(
         // An explicit password replaces that of an unfinished rotation.
         connection.next_password = None;
         cx.store.remove::<PendingRootRotation>(&change.name);
+        root.abandon(cx).await?;
     }
     connection.bump_revision()?;
 
@@ -163,7 +146,12 @@ pub(crate) async fn write_connection(
     }
     cx.store.put(&change.name, &connection)?;
 
-    if find_password_range(connection.connection_url.as_deref().unwrap_or_default()).is_some() {
+    let url = connection.connection_url.as_deref().unwrap_or_default();
+    let has_password_in_url = find_password_range(url).is_some();
+    let can_rotate = connection.missing_root_field().is_none() && !has_password_in_url;
+    rotation.disable_automated_rotation = Some(connection.disable_automated_rotation);
+    rotation.store(cx, root, can_rotate).await?;
+    if has_password_in_url {
         warnings.push(
             "connection_url contains a password. Write {{password}} in its place, so that \
              rotate-root works and readers of the connection cannot see it."
@@ -182,7 +170,7 @@ pub(crate) async fn delete_connection(
     cx.store.remove::<DatabaseConnection>(&name);
     cx.store.remove::<PendingRootRotation>(&name);
     drivers::evict_driver(cx, &name);
-    Ok(())
+    credential(&name).forget(cx).await
 }
 
 pub(crate) async fn reset_connection(
@@ -236,128 +224,6 @@ pub(crate) async fn reload_connections(
         count: matching.len(),
         connections: matching.into_iter().map(|(name, _)| name).collect(),
     }))
-}
-
-/// Rotates the password of the connection's own user.
-pub(crate) async fn rotate_root(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
-    let mut connection = load_connection(cx, &name).await?;
-    let missing = |field: &str| {
-        rejected(format!(
-            "unable to rotate root credentials: no {field} in configuration"
-        ))
-    };
-    let username = connection
-        .username
-        .clone()
-        .filter(|username| !username.is_empty())
-        .ok_or_else(|| missing("username"))?;
-    let is_set = |password: &Secret| !password.reveal().is_empty();
-    if !connection.password.as_ref().is_some_and(is_set) {
-        return Err(missing("password"));
-    }
-
-    if connection.next_password.is_some() {
-        // An earlier rotation was interrupted. Find out first which password the database has.
-        connection = resolve_pending_password(cx, &name, connection).await?;
-    }
-
-    let password = cx
-        .store
-        .generate_password(&connection.password_policy)
-        .await?;
-    let driver = drivers::cached_driver(cx, &name, &connection)?;
-    with_database_timeout(driver.ping()).await?;
-
-    // Commit the new password before the database gets it, so that a crash cannot lose it.
-    let since_ms = cx.request.now_ms;
-    connection.next_password = Some(password.clone());
-    connection.bump_revision()?;
-    cx.store.put(&name, &connection)?;
-    cx.store.put(&name, &PendingRootRotation { since_ms })?;
-    cx.store.commit_now().await?;
-
-    let statements = &connection.root_rotation_statements;
-    with_database_timeout(driver.set_password(statements, &username, &password)).await?;
-    store_root_password(cx, &name, connection, password).await
-}
-
-/// Stores the password that the database has, unless the connection has changed since `original`
-/// was read.
-async fn store_root_password(
-    cx: Cx<'_>,
-    name: &str,
-    original: DatabaseConnection,
-    password: Secret,
-) -> Result<(), Failure> {
-    let mut connection: DatabaseConnection = load_connection(cx, name).await?;
-    if connection.revision != original.revision {
-        // The revision ID differs: an operator has rewritten the connection in the meantime, and
-        // that takes precedence.
-        return Ok(());
-    }
-    connection.password = Some(password);
-    connection.next_password = None;
-    connection.bump_revision()?;
-    cx.store.put(name, &connection)?;
-    cx.store.remove::<PendingRootRotation>(name);
-    drivers::evict_driver(cx, name);
-    Ok(())
-}
-
-/// Finds out which password the database accepts, and stores only that one.
-async fn resolve_pending_password(
-    cx: Cx<'_>,
-    name: &str,
-    connection: DatabaseConnection,
-) -> Result<DatabaseConnection, Failure> {
-    let mut last_error = None;
-    for password in connection.candidate_passwords() {
-        let mut candidate_connection = connection.clone();
-        candidate_connection.password = Some(password.clone());
-        candidate_connection.next_password = None;
-        let driver = drivers::new_driver(cx, candidate_connection.kind()?, &candidate_connection)?;
-        match with_database_timeout(driver.ping()).await {
-            Ok(()) => {
-                store_root_password(cx, name, connection, password).await?;
-                cx.store.commit_now().await?;
-                return load_connection(cx, name).await;
-            }
-            Err(error) => last_error = Some(error),
-        }
-    }
-    Err(last_error.unwrap_or_else(|| rejected("no password")))
-}
-
-/// Finishes the root password rotations that were interrupted.
-pub(crate) async fn finish_root_rotations(cx: Cx<'_>) -> Result<(), Failure> {
-    for name in cx.store.names::<PendingRootRotation>("").await? {
-        match finish_root_rotation(cx, &name).await {
-            Err(Failure::Internal(error)) => {
-                tracing::warn!(error, "skipping an unfinished root password rotation");
-            }
-            result => result?,
-        }
-    }
-    Ok(())
-}
-
-async fn finish_root_rotation(cx: Cx<'_>, name: &str) -> Result<(), Failure> {
-    let Some(rotation) = cx.store.get::<PendingRootRotation>(name).await? else {
-        return Ok(());
-    };
-    // The request that started the rotation may still be in flight.
-    let grace_period_ms = strongroom_kit::lease::PROVISIONAL_LEASE_TIMEOUT.as_secs() * 1000;
-    if cx.request.now_ms < rotation.since_ms + grace_period_ms {
-        return Ok(());
-    }
-    match cx.store.get::<DatabaseConnection>(name).await? {
-        Some(connection) if connection.next_password.is_some() => {
-            // The database may be unavailable. The next run of the periodic task retries.
-            let _ = resolve_pending_password(cx, name, connection).await;
-        }
-        _ => cx.store.remove::<PendingRootRotation>(name),
-    }
-    Ok(())
 }
 
 #[cfg(test)]

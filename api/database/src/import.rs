@@ -13,12 +13,12 @@ use strongroom_kit::{
 #[allow(deprecated)]
 pub use crate::compat::import::*;
 use crate::{
-    connections::PendingRootRotation,
     details, drivers,
     records::{
         connection::DatabaseConnection,
         static_role::{StaticAccountState, StaticRole},
     },
+    root_rotation::PendingRootRotation,
     rotation,
 };
 

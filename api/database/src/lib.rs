@@ -10,7 +10,8 @@
 //! | `static_roles.rs` | static roles, which manage the passwords of existing users |
 //! | `rotation.rs` | password rotation for static roles |
 //! | `roles.rs` | dynamic roles and their leased users |
-//! | `connections.rs` | database connections, and rotation of the root password: that of the connection's own user |
+//! | `connections.rs` | database connections |
+//! | `root_rotation.rs` | rotation of the root password: that of the connection's own user |
 //! | `details.rs` | the `connection_details` of a response |
 //! | `locks.rs` | locks for the creation of users |
 //! | `drivers/` | the list of drivers and their open connections; a module for each driver; `pool.rs` and `tls.rs`, which they share |
@@ -51,6 +52,7 @@ pub mod import;
 mod locks;
 mod records;
 mod roles;
+mod root_rotation;
 mod rotation;
 mod statements;
 mod static_roles;

@@ -9,12 +9,12 @@ use strongroom_kit::{
 use strongroom_responses::engines::DatabaseCredentialsResponse;
 
 use crate::{
-    connections::load_connection,
     driver_api::{
         CreateUserError, DatabaseDriver, DatabaseUserRevocation, GENERATED_SQL_MARKER,
         NewDatabaseUser, rejected, with_database_timeout,
     },
-    drivers, locks,
+    drivers::{self, load_connection},
+    locks,
     records::{connection::DatabaseConnection, role::DatabaseRole, static_role::StaticRole},
     statements::sanitize_name,
 };

@@ -12,9 +12,8 @@ use strongroom_external::rotation::{
 use strongroom_kit::{Cx, Failure, Secret};
 
 use crate::{
-    connections::load_connection,
     driver_api::{DatabaseDriver, none_if_rejected, public_rotation_cause, rejected},
-    drivers,
+    drivers::{self, load_connection},
     records::static_role::StaticRole,
     roles::{generate_password, require_allowed_role},
 };

@@ -10,9 +10,8 @@ use strongroom_kit::{
 use strongroom_responses::engines::StaticCredentialsResponse;
 
 use crate::{
-    connections::load_connection,
     driver_api::map_rejection,
-    drivers,
+    drivers::{self, load_connection},
     records::{
         connection::DatabaseConnection,
         role::DatabaseRole,

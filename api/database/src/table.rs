@@ -2,12 +2,14 @@
 
 use std::sync::LazyLock;
 
-use strongroom_external::rotation::{POLL_INTERVAL, failures_endpoint, rotate_due};
+use strongroom_external::rotation::{
+    POLL_INTERVAL, UNSUPPORTED_ROOT_FIELDS, WithRootStatus, failures_endpoint, rotate_due,
+};
 use strongroom_kit::{
     Cx, Endpoints, Failure, Placement, UnsupportedField, delete, delete_record, exists, list,
     list_records, read, write,
 };
-use strongroom_responses::engines::StaticCredentialsResponse;
+use strongroom_responses::engines::{DatabaseConnectionResponse, StaticCredentialsResponse};
 
 use crate::{
     connections,
@@ -15,21 +17,15 @@ use crate::{
         connection::DatabaseConnection, kind::DatabaseKind, role::DatabaseRole,
         static_role::StaticRole,
     },
-    roles, rotation, static_roles,
+    roles, root_rotation, rotation, static_roles,
 };
 
-const NO_AUTO_ROOT_ROTATION: &str =
-    "root credentials are not rotated automatically; use rotate-root";
 const ROTATED_ON_CREATION: &str = "a static role's password is rotated when the role is created";
 const NO_CLOUD_LOGIN: &str = "cloud IAM authentication is not available";
 const NO_SNAPSHOTS: &str = "reading or recovering from a loaded snapshot is not supported";
 
 #[rustfmt::skip]
 const UNSUPPORTED_CONNECTION_FIELDS: &[UnsupportedField] = &[
-    UnsupportedField::refused("rotation_period", NO_AUTO_ROOT_ROTATION),
-    UnsupportedField::refused("rotation_policy", NO_AUTO_ROOT_ROTATION),
-    UnsupportedField::refused("rotation_schedule", NO_AUTO_ROOT_ROTATION),
-    UnsupportedField::refused("rotation_window", NO_AUTO_ROOT_ROTATION),
     UnsupportedField::refused("skip_static_role_import_rotation", ROTATED_ON_CREATION),
     UnsupportedField::refused("self_managed", "a connection needs a username and password of its own"),
     UnsupportedField::refused("auth_type", NO_CLOUD_LOGIN),
@@ -68,12 +64,12 @@ fn endpoints() -> Endpoints {
     use Placement::Leader;
     Endpoints::new("database", "Generates dynamic database credentials, and rotates the passwords of existing database users", [
         list  ("config",               list_records::<DatabaseConnection>,    "Lists database connections"),
-        read  ("config/{name}",        connections::read_connection,          "Reads the configuration of a database connection"),
-        write ("config/{name}",        connections::write_connection,         "Creates or updates a database connection, and verifies it").existence_check(exists::<DatabaseConnection>).runs_on(Leader).unsupported(UNSUPPORTED_CONNECTION_FIELDS).stores_pem(),
+        read  ("config/{name}",        connections::read_connection,          "Reads the configuration of a database connection").response_schema::<WithRootStatus<DatabaseConnectionResponse>>(),
+        write ("config/{name}",        connections::write_connection,         "Creates or updates a database connection, and verifies it").existence_check(exists::<DatabaseConnection>).runs_on(Leader).unsupported(UNSUPPORTED_CONNECTION_FIELDS).unsupported(UNSUPPORTED_ROOT_FIELDS).stores_pem(),
         delete("config/{name}",        connections::delete_connection,        "Deletes a database connection; its users cannot be revoked until it is configured again"),
         write ("reset/{name}",         connections::reset_connection,         "Closes the open connections to a database and reconnects").runs_on(Leader),
         write ("reload/{plugin_name}", connections::reload_connections,       "Resets every connection that uses the named plugin").runs_on(Leader),
-        write ("rotate-root/{name}",   connections::rotate_root,              "Rotates the password of the connection's own user; the new password cannot be read").runs_on(Leader).changes_external_system(),
+        write ("rotate-root/{name}",   root_rotation::rotate_root,            "Rotates the password of the connection's own user; the new password cannot be read").runs_on(Leader).changes_external_system(),
         list  ("roles",                list_records::<DatabaseRole>,          "Lists roles"),
         read  ("roles/{name}",         roles::read_role,                      "Reads a role"),
         write ("roles/{name}",         roles::write_role,                     "Creates or updates a role for dynamic credentials").existence_check(exists::<DatabaseRole>),
@@ -92,8 +88,14 @@ fn endpoints() -> Endpoints {
     .with_periodic_task(POLL_INTERVAL, run_due_rotations)
 }
 
-/// Finishes interrupted root password rotations, and rotates the static roles that are due.
 async fn run_due_rotations(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
-    connections::finish_root_rotations(cx).await?;
-    rotate_due(cx, &[&rotation::DatabaseStaticRotator]).await
+    root_rotation::resume_marked(cx).await?;
+    rotate_due(
+        cx,
+        &[
+            &root_rotation::DatabaseRootRotator,
+            &rotation::DatabaseStaticRotator,
+        ],
+    )
+    .await
 }

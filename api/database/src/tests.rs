@@ -1,6 +1,7 @@
 //! Against real servers.
 
 mod revocation;
+mod root_rotation;
 mod settings;
 mod static_roles;
 mod urls;
@@ -257,37 +258,6 @@ async fn redis_users_live_as_long_as_their_leases() {
         revoke(&mount, &internal).await,
         Err(Failure::Away(_))
     ));
-}
-
-/// Whatever a crash leaves is found again.
-#[tokio::test]
-async fn a_change_of_the_own_password_that_was_cut_off_is_finished() {
-    let database = Database::postgresql();
-    let (mut mount, config) = (mount("cut-off"), postgresql(&database));
-    mount.run(Write, "config/db", &config).await.unwrap();
-    for reached in [false, true] {
-        let before = mount.data.paths();
-        // Committed: what is saved before the database is asked. Not committed: the rest.
-        let (_, gathered) = mount
-            .run_uncommitted(Write, "rotate-root/db", "{}")
-            .await
-            .unwrap();
-        drop(gathered);
-        assert_ne!(mount.data.paths(), before);
-        if !reached {
-            // The crash came before the database was asked.
-            database.sql(&format!(
-                "ALTER ROLE postgres PASSWORD '{}'",
-                PASSWORD.replace('\'', "''")
-            ));
-        }
-        // It can be used all the same.
-        mount.run(Write, "reset/db", "{}").await.unwrap();
-        mount.now_ms += 61_000;
-        look_after(&mount).await;
-        assert_eq!(mount.data.paths(), before);
-        mount.run(Write, "reset/db", "{}").await.unwrap();
-    }
 }
 
 #[tokio::test]

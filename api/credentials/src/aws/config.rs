@@ -4,6 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use strongroom_cloud::aws::partition;
+use strongroom_external::rotation::{WithRootRotation, aws_root, with_root_status};
 use strongroom_kit::{
     Cx, Failure, PartialUpdate, Response, Secret, StoredRecord, UnsupportedField,
     encoding::trimmed, fields::to_object, template::UsernameTemplate,
@@ -21,16 +22,10 @@ const DEFAULT_USERNAME_TEMPLATE: &str = concat!(
 const MAX_FEDERATED_NAME_BYTES: usize = 32;
 
 const NO_FEDERATION: &str = "plugin workload identity federation is not available";
-const USE_ROTATE_ROOT: &str = "use config/rotate-root";
 pub(super) const UNSUPPORTED_FIELDS: &[UnsupportedField] = &[
     UnsupportedField::refused("identity_token_audience", NO_FEDERATION),
     UnsupportedField::ignored("identity_token_ttl", NO_FEDERATION).with_default("1h"),
     UnsupportedField::refused("role_arn", NO_FEDERATION),
-    UnsupportedField::ignored("disable_automated_rotation", USE_ROTATE_ROOT),
-    UnsupportedField::refused("rotation_period", USE_ROTATE_ROOT),
-    UnsupportedField::refused("rotation_policy", USE_ROTATE_ROOT),
-    UnsupportedField::refused("rotation_schedule", USE_ROTATE_ROOT),
-    UnsupportedField::refused("rotation_window", USE_ROTATE_ROOT),
 ];
 
 /// Credentials and endpoints for calls to AWS.
@@ -119,7 +114,11 @@ impl AwsEngineConfig {
 }
 
 /// Validates and stores the configuration, without calling AWS.
-pub(super) fn store(cx: Cx<'_>, mut config: AwsEngineConfig) -> Result<(), Failure> {
+pub(super) fn store(cx: Cx<'_>, config: AwsEngineConfig) -> Result<(), Failure> {
+    cx.store.put("", &validated(config)?)
+}
+
+fn validated(mut config: AwsEngineConfig) -> Result<AwsEngineConfig, Failure> {
     config.access_key = trimmed(&config.access_key).to_owned();
     config.secret_key = trimmed(config.secret_key.reveal()).to_owned().into();
     config.parse_template()?;
@@ -144,7 +143,7 @@ pub(super) fn store(cx: Cx<'_>, mut config: AwsEngineConfig) -> Result<(), Failu
             endpoint_url(endpoint)?;
         }
     }
-    cx.store.put("", &config)
+    Ok(config)
 }
 
 /// As in AWS's SDKs, an endpoint without a scheme uses HTTPS.
@@ -164,9 +163,14 @@ pub(super) fn endpoint_url(endpoint: &str) -> Result<String, Failure> {
 
 pub(super) async fn write_config(
     cx: Cx<'_>,
-    change: PartialUpdate<AwsEngineConfig>,
-) -> Result<(), Failure> {
-    store(cx, change.apply_to(cx.store.get("").await?)?)
+    WithRootRotation { params, rotation }: WithRootRotation<PartialUpdate<AwsEngineConfig>>,
+) -> Result<Response, Failure> {
+    let config = validated(params.apply_to(cx.store.get("").await?)?)?;
+    let mut response = Response::default();
+    response
+        .warnings
+        .extend(aws_root::store_config(cx, config, rotation).await?);
+    Ok(response)
 }
 
 pub(super) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
@@ -178,14 +182,14 @@ pub(super) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure>
     let mut fields = to_object(&config)?;
     fields.remove("secret_key");
     fields.extend(to_object(&json!({
-        "disable_automated_rotation": false,
         "identity_token_audience": "",
         "identity_token_ttl": 0,
         "role_arn": "",
-        "rotation_period": 0,
-        "rotation_policy": "",
-        "rotation_schedule": "",
-        "rotation_window": 0,
     }))?);
-    Response::from_data(&fields)
+    with_root_status(
+        cx,
+        aws_root::credential::<AwsEngineConfig>(),
+        Response::from_data(&fields)?,
+    )
+    .await
 }

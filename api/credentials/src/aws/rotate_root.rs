@@ -14,6 +14,10 @@ impl AwsRootKeyConfig for AwsEngineConfig {
         is_set.then_some(self.access_key.as_str())
     }
 
+    fn secret_key(&self) -> Secret {
+        self.secret_key.clone()
+    }
+
     fn set_access_key(&mut self, id: String, secret: Secret) {
         self.access_key = id;
         self.secret_key = secret;
@@ -59,6 +63,56 @@ mod tests {
                 .iter()
                 .any(|(path, _)| path == "pending-root-key")
         );
+    }
+
+    #[tokio::test]
+    async fn repeating_the_first_write_keeps_the_rotated_key_and_the_schedule() {
+        let (mut mount, aws) = testing::mount().await;
+        let supplied = working_key(&mount, &aws).await;
+        mount
+            .run(Write, "config/root", json!({ "rotation_period": 60 }))
+            .await
+            .unwrap();
+        let mut before = supplied.clone();
+        for _ in 0..2 {
+            mount.now_ms += 60_000;
+            run_periodic(&mount).await.unwrap();
+            let first = json!({ "access_key": supplied, "secret_key": "deleted" });
+            assert_eq!(
+                mount
+                    .run(Write, "config/root", first)
+                    .await
+                    .unwrap()
+                    .warnings
+                    .len(),
+                1
+            );
+            let current = working_key(&mount, &aws).await;
+            assert_ne!(current, before);
+            before = current;
+        }
+    }
+
+    #[tokio::test]
+    async fn another_key_ends_an_unfinished_rotation() {
+        let (mut mount, aws) = testing::mount().await;
+        aws.fail_call(4, AwsFault::Error(403, "AccessDenied"));
+        assert!(mount.run(Write, ROTATE, "{}").await.is_err());
+        aws.add_user("other");
+        let (id, secret) = aws.add_key("other");
+        let config = json!({ "access_key": id, "secret_key": secret });
+        assert_eq!(
+            mount
+                .run(Write, "config/root", config)
+                .await
+                .unwrap()
+                .warnings
+                .len(),
+            1
+        );
+        mount.now_ms += 60_000;
+        run_periodic(&mount).await.unwrap();
+        assert_eq!(aws.keys("other"), [id]);
     }
 
     #[tokio::test]

@@ -19,13 +19,23 @@ use strongroom_kit::{Cx, Failure};
 
 use self::{mysql::MySqlDriver, postgresql::PostgresqlDriver, redis::RedisDriver};
 use crate::{
-    driver_api::DatabaseDriver,
+    driver_api::{DatabaseDriver, rejected},
     records::{connection::DatabaseConnection, kind::DatabaseKind},
 };
 
 /// The limit of the cache, for all mounts together. When it is reached, the cache is emptied, and
 /// drivers are created again on demand.
 const MAX_CACHED_DRIVERS: usize = 4096;
+
+/// Loads a connection, and fails with Vault's message if it does not exist.
+pub(crate) async fn load_connection(cx: Cx<'_>, name: &str) -> Result<DatabaseConnection, Failure> {
+    let connection = cx.store.get(name).await?;
+    connection.ok_or_else(|| {
+        rejected(format!(
+            "failed to find entry for connection with name: {name:?}"
+        ))
+    })
+}
 
 /// Creates a driver of this kind, without connecting.
 pub(crate) fn new_driver(

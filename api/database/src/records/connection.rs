@@ -88,8 +88,7 @@ pub(crate) struct DatabaseConnection {
     /// Redis: CA certificates that verify the server's certificate, in PEM format. Empty uses the
     /// system's CAs.
     pub(crate) ca_cert: Option<String>,
-    /// Stored for compatibility with Vault. Has no effect: root credentials are never rotated
-    /// automatically.
+    /// Suspends automatic rotation, and keeps its schedule.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) disable_automated_rotation: bool,
     /// The JSON that the client sent for each connection setting, if it differs from the canonical
@@ -98,8 +97,7 @@ pub(crate) struct DatabaseConnection {
     #[schemars(skip)]
     pub(crate) spellings: StringMap,
     /// The revision ID of this record: a random UUID that [`Self::bump_revision`] replaces on every
-    /// change. It shows that a cached driver is stale, or that the record was rewritten during a
-    /// root password rotation.
+    /// change. It shows that a cached driver is stale.
     #[schemars(skip)]
     #[serde(rename = "form")]
     pub(crate) revision: String,
@@ -137,6 +135,15 @@ impl DatabaseConnection {
             .filter(|text| !text.is_empty())
             .unwrap_or(default);
         UsernameTemplate::parse(text, &USERNAME_TEMPLATE_FIELDS)
+    }
+
+    /// The field that the connection lacks for a rotation of its own password.
+    pub(crate) fn missing_root_field(&self) -> Option<&'static str> {
+        if self.username.as_deref().is_none_or(str::is_empty) {
+            return Some("username");
+        }
+        let password = self.password.as_ref().map(Secret::reveal);
+        password.is_none_or(str::is_empty).then_some("password")
     }
 
     /// The passwords that the database may have, newest first.

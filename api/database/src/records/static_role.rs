@@ -68,6 +68,7 @@ impl StaticRole {
                 period: self.rotation_period,
                 cron: self.rotation_schedule.clone(),
                 window: self.rotation_window,
+                is_disabled: false,
             },
             rotated_ms: self.account.changed_ms,
             due: Some(self.account.due),

@@ -92,8 +92,7 @@ async fn level_1_stores_nothing_new_and_returns_the_types_of_terraform() {
 async fn restrictions_that_are_not_enforced_are_rejected_or_reported() {
     let mount = mount("restrictions");
     for more in [
-        json!({ "rotation_period": "24h" }),
-        json!({ "rotation_schedule": "0 0 * * *" }),
+        json!({ "rotation_policy": "strict" }),
         json!({ "auth_type": "gcp_iam" }),
         json!({ "plugin_name": "mysql-database-plugin", "connection_url": "u@tcp(127.0.0.1)/?allowNativePasswords=false" }),
     ] {

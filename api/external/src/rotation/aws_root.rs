@@ -15,6 +15,7 @@ use super::{
     aws_key::{AccessKeyPlan, delete_access_key},
     credential::RotatedCredential,
     records::CredentialKind,
+    root::RootRotationUpdate,
     rotator::{ChangeError, CredentialChange, Rotator},
 };
 
@@ -27,6 +28,9 @@ const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 pub trait AwsRootKeyConfig: StoredRecord + Default {
     /// The key's ID. `None` unless both parts of a key are configured.
     fn access_key_id(&self) -> Option<&str>;
+
+    /// The key's secret.
+    fn secret_key(&self) -> Secret;
 
     /// Replaces the key.
     fn set_access_key(&mut self, id: String, secret: Secret);
@@ -49,6 +53,69 @@ struct PendingRootKey {
 impl StoredRecord for PendingRootKey {
     const FOLDER: &str = "pending-root-key";
     const WRAPPED: bool = true;
+}
+
+/// The key that an operator has configured, and the one that rotations have since put in its place.
+#[derive(Serialize, Deserialize)]
+struct RetiredRootKey {
+    supplied_id: String,
+    generated_id: String,
+}
+
+impl StoredRecord for RetiredRootKey {
+    const FOLDER: &str = "retired-root-key";
+}
+
+/// The ID of the configured key from which the key `id` descends.
+async fn supplied_key_id(cx: Cx<'_>, id: &str) -> Result<String, Failure> {
+    Ok(match cx.store.get::<RetiredRootKey>("").await? {
+        Some(retired) if retired.generated_id == id => retired.supplied_id,
+        Some(_) | None => id.to_owned(),
+    })
+}
+
+/// Stores an operator's configuration with its rotation settings. Returns a warning, if any.
+pub async fn store_config<C: AwsRootKeyConfig>(
+    cx: Cx<'_>,
+    mut config: C,
+    rotation: RootRotationUpdate,
+) -> Result<Option<String>, Failure> {
+    let old: C = cx.store.get("").await?.unwrap_or_default();
+    let mut warning = None;
+    if let Some(old_id) = old.access_key_id()
+        && config.access_key_id() != Some(old_id)
+    {
+        let supplied_id = supplied_key_id(cx, old_id).await?;
+        if config.access_key_id() == Some(supplied_id.as_str()) {
+            // A script that repeats its first write would destroy the only copy of the secret.
+            config.set_access_key(old_id.to_owned(), old.secret_key());
+            warning = Some(format!(
+                "The access key {supplied_id} was replaced by a rotation, so {old_id} stays in use."
+            ));
+        } else {
+            credential::<C>().abandon(cx).await?;
+            if let Some(PendingRootKey { username, .. }) = cx.store.get("").await? {
+                cx.store.remove::<PendingRootKey>("");
+                warning = Some(format!(
+                    "An unfinished rotation was given up. Delete the unused access keys of the IAM \
+                     user {username:?}."
+                ));
+            }
+        }
+    }
+    cx.store.put("", &config)?;
+    rotation
+        .store(cx, credential::<C>(), config.access_key_id().is_some())
+        .await?;
+    Ok(warning)
+}
+
+/// The handler that deletes a configuration, with its rotation settings.
+pub async fn delete_config<C: AwsRootKeyConfig>(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
+    cx.store.remove::<C>("");
+    cx.store.remove::<PendingRootKey>("");
+    cx.store.remove::<RetiredRootKey>("");
+    credential::<C>().forget(cx).await
 }
 
 /// The response of `config/rotate-root`.
@@ -197,6 +264,11 @@ impl<C: AwsRootKeyConfig> CredentialChange for AwsRootKeyChange<C> {
 
         let mut config: C = cx.store.get("").await?.unwrap_or_default();
         if config.access_key_id() == Some(pending.old_id.as_str()) {
+            let retired = RetiredRootKey {
+                supplied_id: supplied_key_id(cx, &pending.old_id).await?,
+                generated_id: pending.new_id.clone(),
+            };
+            cx.store.put("", &retired)?;
             config.set_access_key(pending.new_id.clone(), pending.new_secret.clone());
             cx.store.put("", &config)?;
             cx.store.commit_now().await?;

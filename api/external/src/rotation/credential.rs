@@ -91,8 +91,9 @@ impl<'a> RotatedCredential<'a> {
     /// again postpones nothing.
     pub async fn set_schedule(self, cx: Cx<'_>, schedule: RotationSchedule) -> Result<(), Failure> {
         let old = self.timing(cx).await?;
-        let has_new_times =
-            schedule.period != old.schedule.period || schedule.cron != old.schedule.cron;
+        let has_new_times = schedule.period != old.schedule.period
+            || schedule.cron != old.schedule.cron
+            || schedule.is_disabled != old.schedule.is_disabled;
         let mut timing = RotationTiming { schedule, ..old };
         if has_new_times {
             timing.due = timing.scheduled_due(cx.now())?;

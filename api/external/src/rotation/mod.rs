@@ -6,6 +6,7 @@
 //! | file | |
 //! |---|---|
 //! | `aws_root.rs`, `aws_key.rs` | IAM access keys, for the AWS engine and auth method |
+//! | `root.rs` | the settings that schedule a mount's own credential |
 //! | `failures.rs` | shows failed rotations to operators |
 //! | `scheduler.rs` | the periodic task |
 //! | `stale_check.rs` | finds the rotations that a restore has undone |
@@ -33,6 +34,7 @@ mod cron;
 mod due_index;
 mod failures;
 mod records;
+mod root;
 mod rotator;
 mod schedule;
 mod scheduler;
@@ -44,6 +46,10 @@ pub use self::{
     credential::{RotatedCredential, RotationLock},
     failures::failures_endpoint,
     records::{CredentialKind, RotationTiming},
+    root::{
+        CombinedFields, RootRotationStatus, RootRotationUpdate, UNSUPPORTED_ROOT_FIELDS,
+        WithRootRotation, WithRootStatus, with_root_status,
+    },
     rotator::{ChangeError, CredentialChange, Rotator},
     schedule::{RotationSchedule, ScheduleUpdate},
     scheduler::{POLL_INTERVAL, rotate_due},

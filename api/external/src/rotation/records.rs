@@ -92,8 +92,8 @@ impl RotationTiming {
     /// The due time that follows from the schedule alone.
     pub fn scheduled_due(&self, now: u64) -> Result<Option<u64>, Failure> {
         match self.period_end() {
-            Some(end) => Ok(Some(end.max(now))),
-            None => self.schedule.next_after(now),
+            Some(end) if self.schedule.is_active() => Ok(Some(end.max(now))),
+            Some(_) | None => self.schedule.next_after(now),
         }
     }
 
@@ -104,7 +104,7 @@ impl RotationTiming {
 
     /// Whether the record need not be stored.
     pub(super) fn is_empty(&self) -> bool {
-        self.due.is_none() && !self.schedule.is_set()
+        self.due.is_none() && self.schedule == RotationSchedule::default()
     }
 }
 

@@ -21,6 +21,8 @@ pub struct RotationSchedule {
     pub cron: String,
     /// `rotation_window`, or 0 for no limit.
     pub window: Seconds,
+    /// `disable_automated_rotation`.
+    pub is_disabled: bool,
 }
 
 /// The fields of a [`RotationSchedule`] that a request has sent.
@@ -96,10 +98,14 @@ impl RotationSchedule {
         self.period.0 > 0 || !self.cron.is_empty()
     }
 
+    pub(super) fn is_active(&self) -> bool {
+        self.is_set() && !self.is_disabled
+    }
+
     /// When the rotation after one at `time` is due.
     pub fn next_after(&self, time: u64) -> Result<Option<u64>, Failure> {
         match (self.cron.as_str(), self.period.0) {
-            ("", 0) => Ok(None),
+            _ if !self.is_active() => Ok(None),
             ("", period) => Ok(Some(time.saturating_add(period))),
             (cron, _) => CronSchedule::parse(cron)?.next_after(time).map(Some),
         }

@@ -169,6 +169,11 @@ impl<'a> SystemRotationQueue<'a> {
         }
 
         let mut unfinished = credential.unfinished(cx).await?.unwrap_or_default();
+        // The schedule was removed or suspended after a failure.
+        if !unfinished.is_uncertain && !timing.schedule.is_active() {
+            credential.abandon(cx).await?;
+            return cx.store.commit_now().await;
+        }
         // The attempt reports a schedule that this node cannot evaluate.
         if !unfinished.is_uncertain && timing.schedule.is_in_window(cx.now()) == Ok(false) {
             if unfinished.failures == 0 {

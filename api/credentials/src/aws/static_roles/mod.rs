@@ -209,7 +209,8 @@ async fn delete_keys(cx: Cx<'_>, role: &AwsStaticRole) -> Result<(), Failure> {
         ids = AccessKeyPlan::new(role.plan.as_ref(), &keys, &role.access_key, cx.now()).obsolete;
     }
     ids.extend([role.previous_key.clone(), role.access_key.clone()]);
-    ids.retain(|id| !id.is_empty());
+    // An operator may have made one of them the engine's own key.
+    ids.retain(|id| !id.is_empty() && *id != iam.0.credentials.access_key_id);
     for id in ids {
         delete_access_key(&iam, &role.username, &id).await?;
     }

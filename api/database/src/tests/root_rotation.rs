@@ -1,0 +1,139 @@
+//! Scheduled and interrupted rotations of a connection's own password.
+
+use super::*;
+use crate::{records::connection::DatabaseConnection, root_rotation::PendingRootRotation};
+
+async fn stored(mount: &Mount) -> DatabaseConnection {
+    let store = strongroom_kit::Transaction::new(&mount.data);
+    store.get_or_not_found("db").await.unwrap()
+}
+
+async fn rotates_after(mount: &mut Mount, seconds: u64) -> bool {
+    let before = stored(mount).await.password;
+    mount.now_ms += seconds * 1000;
+    look_after(mount).await;
+    mount.run(Write, "reset/db", "{}").await.unwrap();
+    stored(mount).await.password != before
+}
+
+async fn configure(mount: &Mount, fields: Value) {
+    mount.run(Write, "config/db", fields).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_schedule_starts_at_level_3_and_can_be_suspended() {
+    let database = Database::redis();
+    let mut mount = mount("root-schedule");
+    let hourly = json!({ "rotation_period": "1h" });
+    mount.data.set_feature_level(2);
+    configure(
+        &mount,
+        merged(
+            &redis(&database),
+            json!({ "disable_automated_rotation": true }),
+        ),
+    )
+    .await;
+    assert_fails(
+        mount.run(Write, "config/db", &hourly).await,
+        "feature level 3",
+    );
+    mount.run(Write, "rotate-root/db", "{}").await.unwrap();
+    assert_eq!(mount.data.paths().len(), 1);
+
+    mount.data.set_feature_level(3);
+    assert_fails(
+        mount
+            .run(Write, "config/db", json!({ "rotation_schedule": "x" }))
+            .await,
+        "5 fields",
+    );
+    assert!(
+        mount
+            .run(Write, "config/db", &hourly)
+            .await
+            .unwrap()
+            .warnings
+            .is_empty()
+    );
+    assert!(!rotates_after(&mut mount, 3600).await);
+    configure(&mount, json!({ "disable_automated_rotation": false })).await;
+    assert!(!rotates_after(&mut mount, 3599).await);
+    configure(&mount, hourly).await;
+    assert!(rotates_after(&mut mount, 1).await);
+    let config = json_of(&mount.run(Read, "config/db", "{}").await.unwrap());
+    assert_eq!(config["rotation_period"], 3600);
+    assert!(text(&config["next_vault_rotation"]) > text(&config["last_vault_rotation"]));
+
+    let no_password = json!({ "plugin_name": "postgresql-database-plugin", "connection_url": "host=127.0.0.1", "verify_connection": false, "rotation_period": 60 });
+    assert_fails(
+        mount.run(Write, "config/other", no_password).await,
+        "no password",
+    );
+    mount.run(Delete, "config/db", "{}").await.unwrap();
+    assert_eq!(mount.data.paths(), []);
+}
+
+#[tokio::test]
+async fn statements_that_fail_or_do_nothing_lose_no_password() {
+    let database = Database::postgresql();
+    let mut mount = mount("root-statements");
+    configure(&mount, postgresql(&database)).await;
+    for (statement, is_uncertain) in [("GARBAGE", false), ("SELECT 1", true)] {
+        configure(
+            &mount,
+            json!({ "root_rotation_statements": statement, "rotation_period": 60 }),
+        )
+        .await;
+        assert!(!rotates_after(&mut mount, 60).await);
+        assert_eq!(
+            mount
+                .run(Read, "config/db", "{}")
+                .await
+                .unwrap()
+                .warnings
+                .len(),
+            1
+        );
+        // Without a schedule, only a change that may have taken effect is finished.
+        configure(
+            &mount,
+            json!({ "root_rotation_statements": [], "rotation_period": 0 }),
+        )
+        .await;
+        assert_eq!(rotates_after(&mut mount, 10).await, is_uncertain);
+        assert_eq!(mount.data.paths().len(), 1);
+    }
+}
+
+#[tokio::test]
+async fn a_rotation_that_an_older_version_has_left_is_finished() {
+    for (level, has_reached_database) in [(2, false), (2, true), (3, false), (3, true)] {
+        let database = Database::redis();
+        let mut mount = mount("root-interrupted");
+        mount.data.set_feature_level(level);
+        configure(&mount, redis(&database)).await;
+        let mut connection = stored(&mount).await;
+        connection.next_password = Some("pending".to_owned().into());
+        connection.bump_revision().unwrap();
+        let interrupt = async |cx: strongroom_kit::Cx<'_>| {
+            cx.store.put(
+                "db",
+                &PendingRootRotation {
+                    since_ms: cx.request.now_ms,
+                },
+            )?;
+            cx.store.put("db", &connection)
+        };
+        mount
+            .with_transaction(&RequestFields::default(), interrupt)
+            .await
+            .unwrap();
+        if has_reached_database {
+            database.sql("ACL SETUSER admin resetpass >pending");
+        }
+        assert!(!rotates_after(&mut mount, 59).await);
+        assert!(rotates_after(&mut mount, 1).await);
+        assert_eq!(mount.data.paths().len(), 1);
+    }
+}
