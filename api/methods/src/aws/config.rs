@@ -4,6 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use strongroom_cloud::aws::sigv4::RETRY;
+use strongroom_external::rotation::{WithRootRotation, aws_root, with_root_status};
 use strongroom_kit::{
     Cx, Failure, PartialUpdate, Response, Secret, StoredRecord, remote::Retry, store::warning,
 };
@@ -60,7 +61,7 @@ pub(super) struct AwsClientConfig {
     pub(super) sts_endpoint: String,
     /// Region in which the server calls `sts:AssumeRole` for `config/sts`. Empty uses the main
     /// region of the role's partition, such as `us-east-1`. For a login, the client's signature
-    /// determines the region.
+    /// determines the region. It also selects the partition in which the access key is rotated.
     pub(super) sts_region: String,
     /// Sends each login request to the regional STS endpoint for which the client signed it.
     pub(super) use_sts_region_from_client: bool,
@@ -90,7 +91,8 @@ pub(super) async fn read_client_config(cx: Cx<'_>, (): ()) -> Result<Response, F
         ..cx.store.get_or_not_found("").await?
     };
     let defaults = json!({"endpoint": "", "max_retries": -1, "role_arn": ""});
-    cloud::config_response(&cloud::merge_defaults(&config, &defaults)?)
+    let response = cloud::config_response(&cloud::merge_defaults(&config, &defaults)?)?;
+    with_root_status(cx, aws_root::credential::<AwsClientConfig>(), response).await
 }
 
 /// Returns a header name in Go's canonical form, such as `X-Amz-Date`.
@@ -111,7 +113,10 @@ fn canonical_header(name: &str) -> String {
 
 pub(super) async fn write_client_config(
     cx: Cx<'_>,
-    change: PartialUpdate<AwsClientConfig>,
+    WithRootRotation {
+        params: change,
+        rotation,
+    }: WithRootRotation<PartialUpdate<AwsClientConfig>>,
 ) -> Result<Response, Failure> {
     let mut config = change.apply_to(cx.store.get("").await?)?;
     for name in &mut config.allowed_sts_header_values {
@@ -138,7 +143,8 @@ pub(super) async fn write_client_config(
             .with_warning("endpoint is not an http:// or https:// URL, so calls to EC2 will fail");
     }
 
-    cx.store.put("", &config)?;
+    let warnings = aws_root::store_config(cx, config, rotation).await?;
+    response.warnings.extend(warnings);
     Ok(response)
 }
 

@@ -15,9 +15,13 @@
 //! - A role has bounds (`bound_*` constraints) on instances only if every login with it verifies an
 //!   instance (`role.rs`).
 
+use strongroom_external::rotation::{self, aws_root};
 use strongroom_kit::{
-    Endpoints, Feature::VaultSettings, Placement::Leader, UnsupportedField, delete, delete_record,
-    exists, list, list_records, read, read_record, read_record_or_default, write,
+    Cx, Endpoints, Failure,
+    Feature::{RootRotation, VaultSettings},
+    Placement::Leader,
+    UnsupportedField, delete, delete_record, exists, list, list_records, read, read_record,
+    read_record_or_default, write,
 };
 
 use self::{
@@ -42,6 +46,7 @@ mod import;
 mod login;
 mod login_request;
 mod role;
+mod root_key;
 mod sts;
 #[cfg(test)]
 mod tests;
@@ -54,10 +59,11 @@ pub use self::{
     import::{ImportedRole, import_role},
 };
 
-const UNSUPPORTED_CLIENT_FIELDS: &[UnsupportedField] = &[UnsupportedField::ignored(
-    "role_arn",
-    cloud::NO_FEDERATION_REASON,
-)];
+const UNSUPPORTED_CLIENT_FIELDS: &[UnsupportedField] = &[
+    UnsupportedField::ignored("role_arn", cloud::NO_FEDERATION_REASON),
+    UnsupportedField::refused("identity_token_audience", cloud::NO_FEDERATION_REASON),
+    UnsupportedField::ignored("identity_token_ttl", cloud::NO_FEDERATION_REASON).with_default("1h"),
+];
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
@@ -67,8 +73,9 @@ pub(crate) fn endpoints() -> Endpoints {
         delete("config/certificate/{name}", delete_record::<AwsPublicCertificate>,       "Deletes a certificate for instance identity documents"),
         list  ("config/certificates",       list_records::<AwsPublicCertificate>,        "Lists the configured certificates for instance identity documents"),
         read  ("config/client",             config::read_client_config,                  "Reads the AWS client configuration").response_schema::<AwsClientConfig>(),
-        write ("config/client",             config::write_client_config,                 "Configures the credentials and endpoints for calls to AWS").unsupported(UNSUPPORTED_CLIENT_FIELDS).unsupported(cloud::UNSUPPORTED_ENTERPRISE_FIELDS),
-        delete("config/client",             delete_record::<AwsClientConfig>,            "Deletes the AWS client configuration"),
+        write ("config/client",             config::write_client_config,                 "Configures the credentials and endpoints for calls to AWS").unsupported(UNSUPPORTED_CLIENT_FIELDS).unsupported(rotation::UNSUPPORTED_ROOT_FIELDS),
+        delete("config/client",             aws_root::delete_config::<AwsClientConfig>,  "Deletes the AWS client configuration, including the only copy of a rotated key"),
+        write ("config/rotate-root",        aws_root::rotate_root::<AwsClientConfig>,    "Replaces the configured access key with a new one, whose secret cannot be read").requires_feature(RootRotation).runs_on(Leader).not_idempotent().changes_external_system(),
         read  ("config/identity",           read_record_or_default::<AwsIdentityConfig>, "Reads how logins map to entity aliases"),
         write ("config/identity",           config::write_identity_config,               "Configures how logins map to entity aliases"),
         list  ("config/sts",                list_records::<StsRole>,                     "Lists the IDs of AWS accounts that have an STS role"),
@@ -119,5 +126,11 @@ pub(crate) fn endpoints() -> Endpoints {
     ])
     .on_token_renewal(login::renew)
     .with_role_resolver(cloud::resolve_role_name::<AwsAuthRole>)
-    .with_periodic_task(tidy::TIDY_INTERVAL, tidy::tidy_periodically)
+    .with_periodic_task(rotation::POLL_INTERVAL, rotate_and_tidy)
+}
+
+async fn rotate_and_tidy(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
+    let rotator = aws_root::AwsRootKeyRotator::<AwsClientConfig>::NEW;
+    let rotated = rotation::rotate_due(cx, &[&rotator]).await;
+    rotated.and(tidy::tidy_if_due(cx).await)
 }

@@ -1,20 +1,24 @@
 //! Removes expired entries from the identity access list and the role tag deny list.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Cx, Data, Failure, PartialUpdate, Response, Seconds, StoredRecord, record, store::warning,
 };
+use tokio::sync::Mutex;
 
 use super::{access_list::AccessListEntry, deny_list::DeniedTag, expiration::ExpiringListEntry};
 
-pub(in crate::aws) const TIDY_INTERVAL: Duration = Duration::from_secs(3600);
+const TIDY_INTERVAL_SECONDS: u64 = 3600;
 /// Maximum number of entries that one transaction removes.
 const BATCH_SIZE: usize = 256;
 /// The default `safety_buffer` of a tidy request, for both lists.
 const DEFAULT_REQUEST_SAFETY_BUFFER: Seconds = Seconds(72 * 3600);
+
+/// When this node last tidied each mount, by accessor. Only the last interval is kept.
+static LAST_TIDIED: Mutex<BTreeMap<String, u64>> = Mutex::const_new(BTreeMap::new());
 
 /// Settings of the hourly removal of expired entries from the access list or the deny list.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
@@ -94,7 +98,17 @@ pub(in crate::aws) async fn tidy_now<T: ExpiringListEntry>(
     })
 }
 
-pub(in crate::aws) async fn tidy_periodically(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
+pub(in crate::aws) async fn tidy_if_due(cx: Cx<'_>) -> Result<(), Failure> {
+    let accessor = cx.request.mount.accessor;
+    let is_recent = |time: &u64| cx.now().abs_diff(*time) < TIDY_INTERVAL_SECONDS;
+    let mut last_tidied = LAST_TIDIED.lock().await;
+    if last_tidied.get(accessor).is_some_and(is_recent) {
+        return Ok(());
+    }
+    last_tidied.retain(|_, time| is_recent(time));
+    last_tidied.insert(accessor.to_owned(), cx.now());
+    drop(last_tidied);
+
     // A failure with one list must not hold up the other.
     let access_list_result = tidy_if_enabled::<AccessListEntry>(cx).await;
     access_list_result.and(tidy_if_enabled::<DeniedTag>(cx).await)
