@@ -7,7 +7,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_external::rotation::{WithRootRotation, with_root_status};
+use strongroom_external::rotation::{RootRotationUpdate, WithRootRotation, with_root_status};
 use strongroom_kit::{Cx, Data, Failure, Feature, NamePath, PartialUpdate, Response};
 use strongroom_responses::engines::DatabaseConnectionResponse;
 
@@ -72,7 +72,7 @@ pub(crate) async fn write_connection(
     cx: Cx<'_>,
     WithRootRotation {
         params: change,
-        mut rotation,
+        rotation,
     }: WithRootRotation<PartialUpdate<DatabaseConnection>>,
 ) -> Result<Response, Failure> {
     let root = credential(&change.name);
@@ -146,12 +146,8 @@ pub(crate) async fn write_connection(
     }
     cx.store.put(&change.name, &connection)?;
 
-    let url = connection.connection_url.as_deref().unwrap_or_default();
-    let has_password_in_url = find_password_range(url).is_some();
-    let can_rotate = connection.missing_root_field().is_none() && !has_password_in_url;
-    rotation.disable_automated_rotation = Some(connection.disable_automated_rotation);
-    rotation.store(cx, root, can_rotate).await?;
-    if has_password_in_url {
+    store_schedule(cx, &change.name, &connection, rotation).await?;
+    if has_password_in_url(&connection) {
         warnings.push(
             "connection_url contains a password. Write {{password}} in its place, so that \
              rotate-root works and readers of the connection cannot see it."
@@ -161,6 +157,25 @@ pub(crate) async fn write_connection(
     Ok(warnings
         .into_iter()
         .fold(Response::default(), Response::with_warning))
+}
+
+fn has_password_in_url(connection: &DatabaseConnection) -> bool {
+    connection
+        .connection_url
+        .as_deref()
+        .and_then(find_password_range)
+        .is_some()
+}
+
+pub(crate) async fn store_schedule(
+    cx: Cx<'_>,
+    name: &str,
+    connection: &DatabaseConnection,
+    mut rotation: RootRotationUpdate,
+) -> Result<(), Failure> {
+    let can_rotate = connection.missing_root_field().is_none() && !has_password_in_url(connection);
+    rotation.disable_automated_rotation = Some(connection.disable_automated_rotation);
+    rotation.store(cx, credential(name), can_rotate).await
 }
 
 pub(crate) async fn delete_connection(

@@ -4,6 +4,7 @@
 //! `spellings` keeps the JSON form in which a client wrote each setting, so that reads return that
 //! form.
 
+use strongroom_external::rotation::RootRotationUpdate;
 use strongroom_kit::{
     Cx, Failure, Params, PartialUpdate, RequestFields, Secret,
     fields::{self, RawField},
@@ -13,7 +14,7 @@ use strongroom_kit::{
 #[allow(deprecated)]
 pub use crate::compat::import::*;
 use crate::{
-    details, drivers,
+    connections, details, drivers,
     records::{
         connection::DatabaseConnection,
         static_role::{StaticAccountState, StaticRole},
@@ -86,6 +87,18 @@ pub fn connection(
         ignored,
         obstacle: problem,
     })
+}
+
+/// Stores the rotation fields of a [`connection`].
+pub async fn root_schedule(cx: Cx<'_>, name: &str, fields: &RequestFields) -> Result<(), Failure> {
+    let connection = drivers::load_connection(cx, name).await?;
+    connections::store_schedule(
+        cx,
+        name,
+        &connection,
+        RootRotationUpdate::from_fields(fields)?,
+    )
+    .await
 }
 
 /// The state of a static role's user. Times are milliseconds since the Unix epoch, and 0 if they

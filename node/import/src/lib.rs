@@ -34,12 +34,15 @@ mod error;
 mod expiries;
 mod identity;
 mod job;
+mod ldap_connection;
 mod methods;
 mod missing_files;
 #[cfg(test)]
 mod old_version_tests;
 mod report;
-mod shared_settings;
+mod root_rotation;
+#[cfg(test)]
+mod root_rotation_tests;
 pub mod snapshot;
 mod source;
 mod system;

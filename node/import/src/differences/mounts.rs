@@ -29,9 +29,7 @@ fn difference_of_type(mount: &SourceMount) -> Option<&'static str> {
             "wrong secret IDs lock a role only with a user_lockout stanza or tuned limits; \
              otherwise replace custom secret IDs that can be guessed"
         }
-        "auth/aws" => {
-            "logins with a presigned GET request, and config/rotate-root, are not supported"
-        }
+        "auth/aws" => "logins with a presigned GET request are not supported",
         "auth/cert" => {
             "a renewal also needs the same common name; a client certificate of version 1 or \
              with CA:TRUE is refused under name constraints; a load balancer's own certificate \

@@ -10,7 +10,7 @@ use super::{
     skip_records_to_block_logins,
 };
 use crate::{
-    ImportError, error::ConversionError, job::MountJob, shared_settings::drop_rotation_settings,
+    ImportError, error::ConversionError, job::MountJob, root_rotation::SourceRootRotation,
     source::json_record::JsonRecord,
 };
 
@@ -73,10 +73,10 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
 
 fn convert_client_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionError> {
     let mut client = JsonRecord::parse(json)?;
-    drop_rotation_settings(job, "config/client", &mut client);
-    // `role_arn` has no effect without `identity_token_audience`, and a configuration with that
+    let rotation = SourceRootRotation::take(&mut client)?;
+    // These have no effect without `identity_token_audience`, and a configuration with that
     // field is not imported.
-    client.ignore(&["role_arn"]);
+    client.ignore(&["identity_token_ttl", "role_arn"]);
     // The source's AWS SDK adds a missing scheme.
     for field in ["endpoint", "iam_endpoint"] {
         let url: String = client.take(field)?;
@@ -97,8 +97,8 @@ fn convert_client_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), Conv
         "sts_region",
         "use_sts_region_from_client",
     ]);
-    job.write_endpoint("config/client", &client.into_request()?)
-        .map(drop)
+    job.write_endpoint("config/client", &client.into_request()?)?;
+    rotation.write(job, "config/client")
 }
 
 fn convert_identity_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionError> {

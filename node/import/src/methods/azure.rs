@@ -7,7 +7,7 @@ use crate::{
     ImportError,
     error::ConversionError,
     job::MountJob,
-    shared_settings::drop_rotation_settings,
+    root_rotation::SourceRootRotation,
     source::json_record::{JsonRecord, is_zero},
 };
 
@@ -35,7 +35,9 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
 
 fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionError> {
     let mut config = JsonRecord::parse(json)?;
-    drop_rotation_settings(job, "config", &mut config);
+    SourceRootRotation::take(&mut config)?.leave_out(job, "config")?;
+    // It has no effect without `identity_token_audience`, which is not imported.
+    config.ignore(&["identity_token_ttl"]);
     if config
         .peek("new_client_secret")
         .is_some_and(|new_secret| !is_zero(new_secret))

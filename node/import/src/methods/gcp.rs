@@ -12,7 +12,7 @@ use super::{
     skip_records_to_block_logins,
 };
 use crate::{
-    ImportError, error::ConversionError, job::MountJob, shared_settings::drop_rotation_settings,
+    ImportError, error::ConversionError, job::MountJob, root_rotation::SourceRootRotation,
     source::json_record::JsonRecord,
 };
 
@@ -27,7 +27,9 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
 
 fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionError> {
     let mut config = JsonRecord::parse(json)?;
-    drop_rotation_settings(job, "config", &mut config);
+    SourceRootRotation::take(&mut config)?.leave_out(job, "config")?;
+    // It has no effect without `identity_token_audience`, which is not imported.
+    config.ignore(&["identity_token_ttl"]);
     // This field has no effect in the source either.
     config.ignore(&["google_certs_endpoint"]);
     config.copy_nonzero(&["gce_alias", "iam_alias"]);

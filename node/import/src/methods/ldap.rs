@@ -10,10 +10,8 @@ use super::{
     skip_records_to_block_logins,
 };
 use crate::{
-    FindingEffect, ImportError, SourceProduct,
-    error::ConversionError,
-    job::MountJob,
-    shared_settings::{copy_ldap_connection, drop_rotation_settings},
+    FindingEffect, ImportError, SourceProduct, error::ConversionError, job::MountJob,
+    ldap_connection::copy_ldap_connection, root_rotation::SourceRootRotation,
     source::json_record::JsonRecord,
 };
 
@@ -86,7 +84,7 @@ fn keep_dn_names(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
 
 fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionError> {
     let mut config = parse_with_token_settings(job, "config", json, &[])?;
-    drop_rotation_settings(job, "config", &mut config);
+    let rotation = SourceRootRotation::take(&mut config)?;
     copy_flag_or_default(&mut config, "CaseSensitiveNames=case_sensitive_names", true)?;
     copy_flag_or_default(&mut config, "use_pre111_group_cn_behavior", true)?;
     if config.peek("schema").and_then(Value::as_str) == Some("racf") {
@@ -98,6 +96,6 @@ fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionE
     }
 
     copy_ldap_connection(&mut config);
-    job.write_endpoint("config", &config.into_request()?)
-        .map(drop)
+    job.write_endpoint("config", &config.into_request()?)?;
+    rotation.write(job, "config")
 }

@@ -95,6 +95,10 @@ pub(super) fn ignored_fields(kind: &str, path: &str) -> &'static [&'static str] 
         ("pki", "cert/") => &["issuer_id", "revocation_time_rfc3339"],
         ("auth/token", "roles/") => &["bound_cidrs", "explicit_max_ttl", "period"],
         ("auth/jwt" | "auth/oidc", "config") => &["status"],
+        // An import starts the rotation period of a mount's own credential again.
+        (_, "config" | "config/" | "config/client" | "config/root") => {
+            &["last_vault_rotation", "next_vault_rotation"]
+        }
         _ => &[],
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     FindingEffect, ImportError,
     error::ConversionError,
     job::MountJob,
-    shared_settings::drop_rotation_settings,
+    root_rotation::SourceRootRotation,
     source::json_record::{JsonRecord, is_zero},
 };
 
@@ -50,7 +50,9 @@ fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionE
     if config.peek("access_key").is_none_or(is_zero) {
         job.report_difference("config/root", HOST_CREDENTIALS_REASON);
     }
-    drop_rotation_settings(job, "config/root", &mut config);
+    let rotation = SourceRootRotation::take(&mut config)?;
+    // It has no effect without `identity_token_audience`, which is not imported.
+    config.ignore(&["identity_token_ttl"]);
     config.copy(&["max_retries"]);
     config.copy_nonzero(&[
         "access_key",
@@ -64,8 +66,8 @@ fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionE
         "sts_region",
         "username_template",
     ]);
-    job.write_endpoint("config/root", &config.into_request()?)
-        .map(drop)
+    job.write_endpoint("config/root", &config.into_request()?)?;
+    rotation.write(job, "config/root")
 }
 
 fn store_placeholder_key(job: &MountJob<'_, '_>) -> Result<(), ImportError> {

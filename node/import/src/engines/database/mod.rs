@@ -16,6 +16,7 @@ use crate::{
     FindingEffect, ImportError,
     error::ConversionError,
     job::MountJob,
+    root_rotation::SourceRootRotation,
     source::json_record::{JsonRecord, is_zero},
 };
 
@@ -109,24 +110,17 @@ fn convert_connection(
     config.set("plugin_name", plugin);
     let allowed_roles: Vec<String> = config.take("allowed_roles")?;
     config.set("allowed_roles", allowed_roles);
+    if config.peek("disable_automated_rotation") == Some(&Value::Bool(true)) {
+        config.set("disable_automated_rotation", true);
+    }
+    let rotation = SourceRootRotation::take(&mut config)?;
     config.copy(&["verify_connection"]);
     config.copy_nonzero(&[
-        "disable_automated_rotation",
         "password_policy",
         "plugin_version",
         "root_credentials_rotate_statements=root_rotation_statements",
     ]);
 
-    let schedule_fields = [
-        "rotation_period",
-        "rotation_policy",
-        "rotation_schedule",
-        "rotation_window",
-    ];
-    let is_scheduled = schedule_fields
-        .iter()
-        .any(|field| config.peek(field).is_some_and(|value| !is_zero(value)));
-    config.ignore(&schedule_fields);
     if config.take::<bool>("skip_static_role_import_rotation")? {
         let reason = "skip_static_role_import_rotation is not supported: creating a static role \
                       rotates its password";
@@ -135,15 +129,18 @@ fn convert_connection(
 
     let fields = config.into_request()?;
     let pending_password = rotations.take_root_password(name);
-    let imported = job.run_in_engine_without_readback(async |cx| {
-        import::connection(cx, name, &fields, pending_password)
-    })?;
+    let imported =
+        job.run_in_engine(async |cx| import::connection(cx, name, &fields, pending_password))?;
 
-    if is_scheduled {
-        let reason = "automatic rotation of the root password is not supported; schedule calls to \
-                      rotate-root";
-        job.add_finding(FindingEffect::NotImported, &subject, reason);
-    }
+    rotation.store_with(job, &subject, |fields| {
+        if matches!(
+            imported.obstacle,
+            Some(ConnectionImportProblem::Unenforced(_))
+        ) {
+            return Err(ConversionError::skipped("the connection is disabled"));
+        }
+        job.run_in_engine(async |cx| import::root_schedule(cx, name, fields).await)
+    })?;
     if !imported.ignored.is_empty() {
         let names = imported.ignored.join(", ");
         job.report_difference(&subject, format!("these fields are ignored: {names}"));

@@ -13,10 +13,8 @@ use strongroom_kit::Secret;
 
 use super::rotations::InFlightRotations;
 use crate::{
-    FindingEffect, ImportError,
-    error::ConversionError,
-    job::MountJob,
-    shared_settings::{copy_ldap_connection, drop_rotation_settings},
+    FindingEffect, ImportError, error::ConversionError, job::MountJob,
+    ldap_connection::copy_ldap_connection, root_rotation::SourceRootRotation,
     source::json_record::JsonRecord,
 };
 
@@ -49,7 +47,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
 fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionError> {
     let mut config = JsonRecord::parse(json)?;
     config.flatten("LDAP")?;
-    drop_rotation_settings(job, "config", &mut config);
+    let rotation = SourceRootRotation::take(&mut config)?;
     copy_ldap_connection(&mut config);
     config.copy(&[
         "CaseSensitiveNames=case_sensitive_names",
@@ -65,7 +63,8 @@ fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionE
     let previous = previous.filter(|password| !password.reveal().is_empty());
     let rotated_ms = config.take_unix_ms("last_bind_password_rotation")?;
     let fields = config.into_request()?;
-    job.run_in_engine(async |cx| import::config(cx, &fields, previous, rotated_ms))
+    job.run_in_engine(async |cx| import::config(cx, &fields, previous, rotated_ms))?;
+    rotation.write(job, "config")
 }
 
 fn convert_dynamic_role(
