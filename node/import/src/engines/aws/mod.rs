@@ -51,14 +51,13 @@ fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionE
         job.report_difference("config/root", HOST_CREDENTIALS_REASON);
     }
     let rotation = SourceRootRotation::take(&mut config)?;
-    // It has no effect without `identity_token_audience`, which is not imported.
-    config.ignore(&["identity_token_ttl"]);
+    // These have no effect without `identity_token_audience`, which is not imported.
+    config.ignore(&["identity_token_ttl", "role_arn"]);
     config.copy(&["max_retries"]);
     config.copy_nonzero(&[
         "access_key",
         "iam_endpoint",
         "region",
-        "role_arn",
         "secret_key",
         "sts_endpoint",
         "sts_fallback_endpoints",

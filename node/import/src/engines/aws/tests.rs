@@ -62,3 +62,10 @@ fn roles_are_not_imported_without_their_lease_limits() {
         (FindingEffect::Disabled, "role/r")
     );
 }
+
+#[test]
+fn an_unused_role_arn_does_not_cost_the_key() {
+    let config = r#"{"access_key": "a", "secret_key": "s", "role_arn": "r"}"#;
+    let done = converted(&[("config/root", config)]);
+    assert_eq!(read(&done, "config/root")["access_key"], "a");
+}
