@@ -170,17 +170,8 @@ pub struct DatabaseConnectionResponse {
     pub root_credentials_rotate_statements: Vec<String>,
     /// Whether the connection is tested when it is configured.
     pub verify_connection: bool,
-    /// Stored for compatibility with Vault. Has no effect: root credentials are never rotated
-    /// automatically.
+    /// Whether automatic rotation is suspended.
     pub disable_automated_rotation: bool,
-    /// Always 0: root credentials are not rotated automatically.
-    pub rotation_period: Seconds,
-    /// Always empty: root credentials are not rotated automatically.
-    pub rotation_policy: String,
-    /// Always empty: root credentials are not rotated automatically.
-    pub rotation_schedule: String,
-    /// Always 0: root credentials are not rotated automatically.
-    pub rotation_window: Seconds,
     /// Always false: a static role's password is rotated when the role is created.
     pub skip_static_role_import_rotation: bool,
 }

@@ -19,7 +19,7 @@ def test_the_configuration_and_a_static_role(admin, server, aws):
     assert aws.keys("account") == [admin.fact("Access key ID")] != [config["access_key"]]
 
     aws.add_user("billing")
-    submit(admin.press("Static roles").press("Create").fill(name="billing", username="billing")).press("Get credentials")
+    submit(admin.press("Static roles").press("Create").fill(name="billing", username="billing")).press("Continue").press("Get credentials")
     key = admin.fact("Access key ID"), reveal(admin, "secret access key")
     assert aws.accepts(*key) and admin.fact("Next rotation")
     confirm(admin.press("Back to the role").press("Delete"))
