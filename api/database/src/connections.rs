@@ -13,7 +13,7 @@ use strongroom_responses::engines::DatabaseConnectionResponse;
 
 use crate::{
     details,
-    driver_api::with_database_timeout,
+    driver_api::{DatabaseDriver, with_database_timeout},
     drivers::{self, load_connection},
     records::connection::DatabaseConnection,
     root_rotation::{PendingRootRotation, credential},
@@ -120,18 +120,12 @@ pub(crate) async fn write_connection(
     let mut warnings = driver
         .validate_config(feature_level)
         .map_err(invalid_config)?;
-    if connection.verify_connection != Some(false) {
-        with_database_timeout(driver.verify_connection())
-            .await
-            .map_err(|error| {
-                let reason = error.to_string();
-                let reason = reason
-                    .trim_start_matches("1 error occurred:\n\t* ")
-                    .trim_end();
-                Failure::BadRequest(format!(
-                    "error creating database object: error verifying connection: {reason}"
-                ))
-            })?;
+    // A script that repeats its first write would destroy the only copy of the password.
+    let timing = root.timing(cx).await?;
+    let replaces_rotated =
+        change.has_field("password") && timing.schedule.is_set() && timing.rotated_ms > 0;
+    if connection.verify_connection != Some(false) || replaces_rotated {
+        verify(&*driver).await?;
     }
 
     if Feature::VaultSettings.require(feature_level).is_ok() {
@@ -176,6 +170,20 @@ pub(crate) async fn store_schedule(
     let can_rotate = connection.missing_root_field().is_none() && !has_password_in_url(connection);
     rotation.disable_automated_rotation = Some(connection.disable_automated_rotation);
     rotation.store(cx, credential(name), can_rotate).await
+}
+
+async fn verify(driver: &dyn DatabaseDriver) -> Result<(), Failure> {
+    with_database_timeout(driver.verify_connection())
+        .await
+        .map_err(|error| {
+            let reason = error.to_string();
+            let reason = reason
+                .trim_start_matches("1 error occurred:\n\t* ")
+                .trim_end();
+            Failure::BadRequest(format!(
+                "error creating database object: error verifying connection: {reason}"
+            ))
+        })
 }
 
 pub(crate) async fn delete_connection(

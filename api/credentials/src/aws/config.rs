@@ -113,11 +113,6 @@ impl AwsEngineConfig {
     }
 }
 
-/// Validates and stores the configuration, without calling AWS.
-pub(super) fn store(cx: Cx<'_>, config: AwsEngineConfig) -> Result<(), Failure> {
-    cx.store.put("", &validated(config)?)
-}
-
 fn validated(mut config: AwsEngineConfig) -> Result<AwsEngineConfig, Failure> {
     config.access_key = trimmed(&config.access_key).to_owned();
     config.secret_key = trimmed(config.secret_key.reveal()).to_owned().into();

@@ -65,6 +65,11 @@ async fn the_schedule_starts_at_level_3_and_can_be_suspended() {
     assert_eq!(config["rotation_period"], 3600);
     assert!(text(&config["next_vault_rotation"]) > text(&config["last_vault_rotation"]));
 
+    let first = merged(&redis(&database), json!({ "verify_connection": false }));
+    assert_fails(
+        mount.run(Write, "config/db", first).await,
+        "error verifying",
+    );
     let no_password = json!({ "plugin_name": "postgresql-database-plugin", "connection_url": "host=127.0.0.1", "verify_connection": false, "rotation_period": 60 });
     assert_fails(
         mount.run(Write, "config/other", no_password).await,

@@ -120,11 +120,7 @@ async fn reload_resets_the_connections_of_one_plugin() {
     }
     let open = async || {
         let open = async |cx: strongroom_kit::Cx<'_>| {
-            crate::drivers::cached_driver(
-                cx,
-                "a",
-                &crate::connections::load_connection(cx, "a").await?,
-            )
+            crate::drivers::cached_driver(cx, "a", &crate::drivers::load_connection(cx, "a").await?)
         };
         mount
             .with_transaction(&RequestFields::default(), open)
