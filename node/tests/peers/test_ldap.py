@@ -168,6 +168,8 @@ def test_the_bind_password_is_rotated(vault):
         log_in(vault)
     configure(vault, bindpass="the first")
     raises(Refused, log_in, vault).match("^500")
+    vault.write("auth/ldap/config/rotate-root")
+    log_in(vault)
 
 
 def test_all_names_of_a_user_share_policies_and_lockout(vault):

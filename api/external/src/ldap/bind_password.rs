@@ -72,9 +72,14 @@ async fn load_previous(cx: Cx<'_>, name: &str) -> Result<Option<Secret>, Failure
     Ok(previous.and_then(|previous| previous.into_fallback(name, cx.request.now_ms)))
 }
 
+/// The password that an incomplete rotation may have given the account `name`.
+pub async fn pending(cx: Cx<'_>, name: &str) -> Result<Option<Secret>, Failure> {
+    Ok(load_pending(cx, name).await?.map(|record| record.password))
+}
+
 /// The passwords that the account `name` may have instead of `bindpass`, the most likely one first.
 pub async fn fallbacks(cx: Cx<'_>, name: &str) -> Result<Vec<Secret>, Failure> {
-    let pending = load_pending(cx, name).await?.map(|record| record.password);
+    let pending = pending(cx, name).await?;
     let previous = load_previous(cx, name).await?;
     Ok(pending.into_iter().chain(previous).collect())
 }
@@ -100,8 +105,8 @@ pub async fn store_config<C: BindAccountConfig>(
         if let Some(kept) = previous.and_then(|previous| previous.overwritten(name, password)) {
             cx.store.put("", &kept)?;
             response = response.with_warning(
-                "this replaces a generated bindpass; until the next rotation, that one is still \
-                 tried for its account if the directory rejects the new one",
+                "this replaces a generated bindpass, which is kept until the next rotation: if the \
+                 directory rejects the new one, call rotate-root",
             );
         }
     }

@@ -250,7 +250,14 @@ async fn select_bind_password(cx: Cx<'_>, config: &mut LdapAuthConfig) -> Result
     let Some((dn, current)) = config.bind_credentials() else {
         return Ok(());
     };
-    let fallbacks = bind_password::fallbacks(cx, dn).await?;
+    // Without a schedule, operators know of each rotation, and the `bindpass` that they write counts.
+    let timing = bind_password::credential::<LdapAuthConfig>()
+        .timing(cx)
+        .await?;
+    let fallbacks = match timing.due {
+        Some(_) => bind_password::fallbacks(cx, dn).await?,
+        None => Vec::from_iter(bind_password::pending(cx, dn).await?),
+    };
     if fallbacks.is_empty() {
         return Ok(());
     }
