@@ -5,7 +5,7 @@ use std::time::Duration;
 use strongroom_kit::{
     Failure, ZeroizingVec,
     backoff::Backoff,
-    remote::{OutboundResponse, Retry},
+    remote::{OutboundError, OutboundResponse, Retry},
 };
 use url::form_urlencoded::Serializer;
 
@@ -145,8 +145,14 @@ impl AwsCallError {
         )
     }
 
-    /// False if the last attempt was rejected, and therefore changed nothing.
+    /// False if the last attempt was rejected or never sent, and therefore changed nothing.
     pub fn may_have_applied(&self) -> bool {
+        if let AwsCallCause::NoResponse(SigV4Error::Send(OutboundError::Broken(cause))) =
+            &self.cause
+        {
+            // The HTTP client's words for a failure of DNS, TCP or TLS.
+            return !cause.contains("client error (Connect)");
+        }
         !matches!(self.status(), Some(400..500))
     }
 }

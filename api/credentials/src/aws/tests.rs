@@ -332,3 +332,15 @@ async fn only_the_users_own_account_can_confirm_that_it_is_gone() {
         assert_eq!(revoke(&mount, &lease).await.is_ok(), is_confirmed);
     }
 }
+
+#[tokio::test]
+async fn a_refused_connection_leaves_no_lease() {
+    let (mount, _aws) = mount_with_roles().await;
+    // The port is reserved, and nothing listens on it.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let url = format!("http://{}", socket.local_addr().unwrap());
+    write(&mount, "config/root", json!({"iam_endpoint": url})).await;
+    issue(&mount, "creds/user").await.unwrap_err();
+    assert!(mount.data.take_provisional_leases().is_empty());
+}
