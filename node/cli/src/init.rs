@@ -58,6 +58,9 @@ pub struct OperatorInitCommand {
     /// highest supported].
     #[arg(long, value_name = "NUMBER")]
     feature_level: Option<u32>,
+    /// Run the "initialize" blocks of the server's configuration, and return no root token.
+    #[arg(long = "self", conflicts_with_all = ["root_token_pgp_key", "status"])]
+    is_self_initialization: bool,
     /// Has no effect, as in Vault.
     #[arg(long, value_name = "NUMBER", hide = true)]
     stored_shares: Option<i64>,
@@ -130,20 +133,38 @@ impl RunCommand for OperatorInitCommand {
             body.insert("feature_level".to_owned(), level.into());
         }
 
+        let path = if self.is_self_initialization {
+            "sys/init/self"
+        } else {
+            "sys/init"
+        };
         let response = api
-            .call(Method::PUT, "sys/init", Some(&body))
+            .call(Method::PUT, path, Some(&body))
             .map_err(|error| error.with_context("Error initializing"))?
             .unwrap_or_default();
         response::print_warnings(cx, &response);
 
+        let unseal_split = [shares, threshold];
+        let recovery_split = [recovery_shares, recovery_threshold];
         if cx.format == OutputFormat::Table {
             return cx.print(&render_init_response(
                 &response,
-                [shares, threshold],
-                [recovery_shares, recovery_threshold],
+                unseal_split,
+                recovery_split,
             ));
         }
+        let fields = self.structured_response(&response, unseal_split, recovery_split);
+        response::print_structured(cx, &fields)
+    }
+}
 
+impl OperatorInitCommand {
+    fn structured_response(
+        &self,
+        response: &Value,
+        [shares, threshold]: [u32; 2],
+        [recovery_shares, recovery_threshold]: [u32; 2],
+    ) -> OrderedObject {
         let list = |name: &str| response.get(name).cloned().unwrap_or_else(|| json!([]));
         let mut fields = OrderedObject::default();
         fields.push("unseal_keys_b64", list("keys_base64"));
@@ -161,8 +182,23 @@ impl RunCommand for OperatorInitCommand {
             "root_token",
             response.get("root_token").cloned().unwrap_or_default(),
         );
-        response::print_structured(cx, &fields)
+        fields
     }
+}
+
+fn self_initialization_summary([shares, threshold]: [u32; 2]) -> String {
+    let advice = if shares == 0 {
+        "No recovery shares were generated. Log in as an administrator, and generate them with\n\
+         \"strongroom operator rotate-keys -target=recovery -init\"."
+            .to_owned()
+    } else {
+        format!(
+            "The recovery key is split into {shares} shares, \
+             of which any {threshold} reconstruct it.\n\
+             They cannot be displayed again. Give each share to a different person."
+        )
+    };
+    format!("\nSuccess! Vault is initialized, and has no root token\n\n{advice}\n")
 }
 
 fn render_init_response(
@@ -189,6 +225,9 @@ fn render_init_response(
     let token = response
         .get("root_token")
         .map_or_else(String::new, display_value);
+    if token.is_empty() {
+        return text + &self_initialization_summary(recovery_split);
+    }
     text.push_str(&format!(
         "\nInitial Root Token: {token}\n\nSuccess! Vault is initialized\n\n"
     ));

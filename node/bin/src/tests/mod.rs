@@ -25,6 +25,7 @@ mod diagnose;
 mod flags;
 mod local;
 mod rekey;
+mod self_init;
 mod support;
 mod text_files;
 mod token_helper;
