@@ -5,15 +5,8 @@
 //! the start), then proceed according to the data directory (see [`lifecycle`]). Shutdown order:
 //! transfer leadership, drain clients, stop Raft, close the HSM.
 
-use std::{
-    io,
-    panic::AssertUnwindSafe,
-    process::ExitCode,
-    sync::{Arc, atomic::AtomicBool},
-    time::{Duration, Instant},
-};
+use std::{io, panic::AssertUnwindSafe, process::ExitCode, sync::Arc, time::Duration};
 
-use arc_swap::{ArcSwap, ArcSwapOption};
 use strongroom_base::errors::format_chain;
 use strongroom_config::ServerConfig;
 use strongroom_core::Service;
@@ -22,7 +15,7 @@ use strongroom_seal::hsm::{Hsm, HsmError};
 use tokio::{
     net::TcpListener,
     signal::unix::{SignalKind, signal},
-    sync::{mpsc, watch},
+    sync::mpsc,
     task::JoinSet,
 };
 use tokio_util::sync::CancellationToken;
@@ -30,10 +23,11 @@ use tracing::Instrument as _;
 
 use crate::{
     cluster::leave,
-    keys::{bundle::SealBundle, seals::build_seals, unseal_attempt::SharedUnsealAttempt},
+    keys::{bundle::SealBundle, seals::build_seals},
     lifecycle::{
         self,
         development::{self, DevServerOptions},
+        self_init,
         stage::FatalError,
     },
     net::{
@@ -45,7 +39,7 @@ use crate::{
     process::{
         harden::{self, HardenError, MemoryLocking},
         hostname, low_priority, memory,
-        options::{listener_settings, node_api_options, shared_limits},
+        options::{listener_settings, node_api_options},
         scheduling, systemd, task_span,
     },
     registration, reload,
@@ -157,6 +151,7 @@ async fn serve(
         // A listener exits only when `stop_listeners` is cancelled, below.
         Some(_) = listener_tasks.join_next() => Err(FatalError::Task("a listener")),
         error = development::prepare(&shared, development) => Err(error),
+        never = self_init::trigger::watch(&shared) => match never {},
     };
 
     stop.cancel();
@@ -210,25 +205,9 @@ fn build_shared_state(
     stop: &CancellationToken,
 ) -> Result<Arc<SharedNodeState>, HsmError> {
     let hsm = Hsm::with_seals(build_seals(&config.seals(), config), config.break_glass)?;
-    Ok(Arc::new(SharedNodeState {
-        config: Arc::clone(config),
-        seals: watch::Sender::new(config.seals()),
-        audit: watch::Sender::new(config.audit.clone()),
-        hsm,
-        seal_key_usage: Arc::default(),
-        phase: ArcSwap::from_pointee(initial_phase(config)),
-        lifecycle_requests,
-        restore_coordinator: Arc::default(),
-        unseal_attempt: SharedUnsealAttempt::default(),
-        init_attempt_id: ArcSwapOption::empty(),
-        init_warnings: ArcSwapOption::empty(),
-        has_joined: AtomicBool::new(false),
-        shutting_down: AtomicBool::new(false),
-        stop: stop.clone(),
-        started_at: Instant::now(),
-        core_changed: Arc::default(),
-        limits: shared_limits(config),
-    }))
+    let shared = SharedNodeState::new(config, hsm, lifecycle_requests, stop);
+    shared.set_phase(initial_phase(config));
+    Ok(Arc::new(shared))
 }
 
 /// Binds each TCP listener and spawns it into `tasks`. Returns their certificates, to be reloaded
@@ -312,8 +291,9 @@ fn initial_phase(config: &ServerConfig) -> NodePhase {
     let dir = &config.storage.path;
     // After an interrupted join, or after leaving, a node may have a `seal.json` without being a
     // member. The lifecycle task reports files that do not parse.
-    let is_member =
-        matches!(RaftIdentity::load(dir), Ok(Some(_))) && matches!(leave::has_left(dir), Ok(false));
+    let is_member = matches!(RaftIdentity::load(dir), Ok(Some(_)))
+        && matches!(leave::has_left(dir), Ok(false))
+        && matches!(self_init::markers::is_unfinished(dir), Ok(false));
     match SealBundle::load_file(dir) {
         Ok(Some(bundle)) if is_member => NodePhase::Sealed {
             config: bundle.config,

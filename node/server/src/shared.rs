@@ -35,6 +35,7 @@ use crate::{
         unseal_attempt::SharedUnsealAttempt,
         usage::{SealKeyEncryptions, SealKeyUsage},
     },
+    process::options::shared_limits,
     restore::{
         key_proof::KeyProver,
         retryable_error,
@@ -50,6 +51,10 @@ pub(crate) const REMOVED_MESSAGE: &str =
 /// Shown in `sys/seal-status` while a static seal is enabled.
 const NO_HSM_WARNING: &str =
     "no HSM protects the keys: the seal key is in the server's configuration (seal \"static\")";
+
+/// Shown in `sys/seal-status` after an initialization without recovery shares.
+const NO_RECOVERY_KEYS_WARNING: &str = "the cluster has no recovery keys, so lost administrator \
+    access cannot be regained: run `operator rotate-keys -target=recovery -init`";
 
 /// Shown in `sys/seal-status` when the configured seal differs from the cluster's.
 const MIGRATION_NEEDED_WARNING: &str = "the cluster's seal differs from the one in this node's \
@@ -109,6 +114,16 @@ pub(crate) enum PendingMigration {
     Authorized,
 }
 
+/// What has started a self-initialization.
+pub(crate) enum SelfInitTrigger {
+    /// The node has found that the cluster is new.
+    Automatic,
+    /// `operator init -self`.
+    Request(InitRequest),
+}
+
+pub(crate) type InitReply = oneshot::Sender<Result<InitResult, InitError>>;
+
 /// A client's request that the lifecycle task executes.
 pub(crate) enum LifecycleRequest {
     /// Creates a new cluster from a snapshot.
@@ -122,7 +137,11 @@ pub(crate) enum LifecycleRequest {
         request: InitRequest,
         /// The value for the root token, if the caller chooses one.
         root_token: Option<Zeroizing<String>>,
-        reply: oneshot::Sender<Result<InitResult, InitError>>,
+        reply: InitReply,
+    },
+    SelfInit {
+        trigger: SelfInitTrigger,
+        reply: InitReply,
     },
     Join {
         request: JoinRequest,
@@ -150,6 +169,8 @@ pub(crate) struct SharedNodeState {
     pub(crate) init_attempt_id: ArcSwapOption<String>,
     /// The fallbacks and weaknesses of the seal key with which this process initialized a cluster.
     pub(crate) init_warnings: ArcSwapOption<Vec<String>>,
+    /// Why the `initialize` blocks have not created a cluster, for `sys/seal-status`.
+    pub(crate) self_init_status: ArcSwapOption<String>,
     /// Whether this process has joined a cluster, as opposed to having started as a member.
     pub(crate) has_joined: AtomicBool,
     /// Set after a stop was requested, if the cluster has other voters: the node still serves, but
@@ -166,6 +187,34 @@ pub(crate) struct SharedNodeState {
 }
 
 impl SharedNodeState {
+    pub(crate) fn new(
+        config: &Arc<ServerConfig>,
+        hsm: Hsm,
+        lifecycle_requests: mpsc::Sender<LifecycleRequest>,
+        stop: &CancellationToken,
+    ) -> Self {
+        Self {
+            config: Arc::clone(config),
+            seals: watch::Sender::new(config.seals()),
+            audit: watch::Sender::new(config.audit.clone()),
+            hsm,
+            seal_key_usage: Arc::default(),
+            phase: ArcSwap::from_pointee(NodePhase::Starting),
+            lifecycle_requests,
+            restore_coordinator: Arc::default(),
+            unseal_attempt: SharedUnsealAttempt::default(),
+            init_attempt_id: ArcSwapOption::empty(),
+            init_warnings: ArcSwapOption::empty(),
+            self_init_status: ArcSwapOption::empty(),
+            has_joined: AtomicBool::new(false),
+            shutting_down: AtomicBool::new(false),
+            stop: stop.clone(),
+            started_at: Instant::now(),
+            core_changed: Arc::default(),
+            limits: shared_limits(config),
+        }
+    }
+
     pub(crate) fn set_phase(&self, phase: NodePhase) {
         self.phase.store(Arc::new(phase));
         self.core_changed.notify_waiters();
@@ -210,17 +259,33 @@ impl SharedNodeState {
         request: InitRequest,
         root_token: Option<Zeroizing<String>>,
     ) -> Result<InitResult, InitError> {
+        self.send_init_request(|reply| LifecycleRequest::Init {
+            request,
+            root_token,
+            reply,
+        })
+        .await
+    }
+
+    /// Like [`SharedNodeState::init`], with the `initialize` blocks and without a root token.
+    pub(crate) async fn self_init(
+        &self,
+        trigger: SelfInitTrigger,
+    ) -> Result<InitResult, InitError> {
+        self.send_init_request(|reply| LifecycleRequest::SelfInit { trigger, reply })
+            .await
+    }
+
+    async fn send_init_request(
+        &self,
+        build: impl FnOnce(InitReply) -> LifecycleRequest,
+    ) -> Result<InitResult, InitError> {
         if !self.may_be_uninitialized() {
             return Err(InitError::AlreadyInitialized);
         }
         let (reply, response) = oneshot::channel();
-        let lifecycle_request = LifecycleRequest::Init {
-            request,
-            root_token,
-            reply,
-        };
         self.lifecycle_requests
-            .try_send(lifecycle_request)
+            .try_send(build(reply))
             .map_err(|_| InitError::InProgress)?;
         response
             .await
@@ -338,6 +403,9 @@ impl SharedNodeState {
             NodePhase::Uninitialized { reason: None } | NodePhase::Unsealed(_) => {}
         }
 
+        if let NodePhase::Uninitialized { .. } = phase {
+            warnings.extend(self.self_init_status.load().as_deref().cloned());
+        }
         if let NodePhase::Unsealed(unsealed) = phase
             && let Some(reason) = unsealed.serving.unavailable_reason.load_full()
         {
@@ -350,6 +418,9 @@ impl SharedNodeState {
         }
         if let NodePhase::Unsealed(unsealed) = phase {
             let bundle = unsealed.key_store.bundle.load();
+            if bundle.config.recovery().shares == 0 {
+                warnings.push(NO_RECOVERY_KEYS_WARNING.to_owned());
+            }
             warnings.extend(self.seal_key_usage.warnings(&bundle.config));
             let unavailable_seals = self.hsm.unavailable_seals(&bundle.config).into_iter();
             warnings.extend(unavailable_seals.map(|name| {

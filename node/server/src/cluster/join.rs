@@ -313,7 +313,7 @@ pub(crate) async fn complete_join(
 /// Removes the remains of an interrupted init, none of which was ever acknowledged. The identity is
 /// removed first, so that a crash in between leaves an empty node, not one with an identity and no
 /// data.
-fn discard_incomplete_init(dir: &Path) -> std::io::Result<()> {
+pub(crate) fn discard_incomplete_init(dir: &Path) -> std::io::Result<()> {
     let was_removed = |removed: std::io::Result<()>| match removed {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),

@@ -191,14 +191,14 @@ async fn create_cluster<T, E>(
 /// Two nodes that list each other in `retry_join`, and can reach each other, never both proceed.
 /// Each shows its attempt before it queries the other, so if both query at about the same time, at
 /// least one sees the other. If both do, neither proceeds.
-struct ClusterCreationGuard<'a> {
+pub(super) struct ClusterCreationGuard<'a> {
     shared: &'a SharedNodeState,
     attempt_id: String,
     succeeded: bool,
 }
 
 impl<'a> ClusterCreationGuard<'a> {
-    fn begin(shared: &'a SharedNodeState) -> Result<Self, InitError> {
+    pub(super) fn begin(shared: &'a SharedNodeState) -> Result<Self, InitError> {
         let mut random = [0; 16];
         getrandom::fill(&mut random).map_err(|error| InitError::Failed(error.to_string()))?;
         let attempt_id = hex::encode(random);
@@ -214,7 +214,10 @@ impl<'a> ClusterCreationGuard<'a> {
 
     /// Fails if a node of `retry_join` belongs to a cluster, which this node is about to join, is
     /// creating one, or is still starting. An unreachable node is ignored.
-    async fn ensure_no_other_cluster(&self, retry_join: &[RetryJoin]) -> Result<(), InitError> {
+    pub(super) async fn ensure_no_other_cluster(
+        &self,
+        retry_join: &[RetryJoin],
+    ) -> Result<(), InitError> {
         let mut targets = Vec::new();
         for stanza in retry_join {
             targets.extend(join::resolve_targets(stanza).await.map_err(|reason| {
@@ -244,7 +247,7 @@ impl<'a> ClusterCreationGuard<'a> {
         }
     }
 
-    fn succeeded(mut self) {
+    pub(super) fn succeeded(mut self) {
         self.succeeded = true;
     }
 }
@@ -294,7 +297,7 @@ pub(crate) fn reply_when_ready<T: Send + 'static, E: std::error::Error + Send + 
 
 /// Waits until this node is the leader and serves, or until `deadline`. Does not wait if operators
 /// have to unseal the node first.
-async fn wait_until_serving(shared: &SharedNodeState, deadline: Instant) {
+pub(super) async fn wait_until_serving(shared: &SharedNodeState, deadline: Instant) {
     let is_serving = || {
         shared.unsealed().is_some_and(|unsealed| {
             unsealed.core().is_some() && unsealed.raft.watch().borrow().is_ready_leader

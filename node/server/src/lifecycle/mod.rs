@@ -27,6 +27,7 @@ mod critical;
 pub(crate) mod development;
 pub(crate) mod joining;
 mod recovery;
+pub(crate) mod self_init;
 pub(crate) mod stage;
 pub(crate) mod startup;
 
@@ -88,6 +89,8 @@ pub(crate) async fn run_lifecycle(
         if let LifecycleStage::Sealed(node) = &stage {
             let recorded = feature_level::record(dir, node.bundle.config.level()).await;
             recorded.map_err(|error| FatalError::data_directory(dir, error))?;
+            self_init::markers::remove_consent(dir)
+                .map_err(|error| FatalError::data_directory(dir, error))?;
         }
 
         stage = match stage {
@@ -121,6 +124,7 @@ async fn load_initial_stage(
     shared: &SharedNodeState,
 ) -> Result<LifecycleStage, DataDirectoryError> {
     let dir = &shared.config.storage.path;
+    self_init::markers::discard_unfinished(dir)?;
     if leave::has_left(dir)? {
         if shared.config.storage.leave_on_shutdown {
             leave::archive_old_data(dir)?;
@@ -206,6 +210,12 @@ async fn run_uninitialized(
                     let created =
                         initialize(shared, &retry_join, request, root_token, &reply).await;
                     match reply_when_ready(shared, created, reply, Some(INIT_RESPONSE_LOST)) {
+                        Some(stage) => return Ok(stage),
+                        None => continue,
+                    }
+                }
+                Some(LifecycleRequest::SelfInit { trigger, reply }) => {
+                    match Box::pin(self_init::run(shared, &retry_join, trigger, reply)).await? {
                         Some(stage) => return Ok(stage),
                         None => continue,
                     }
@@ -359,7 +369,7 @@ async fn reject_requests(requests: &mut mpsc::Receiver<LifecycleRequest>) {
     while let Some(lifecycle_request) = requests.recv().await {
         // The caller may have disconnected.
         let _ = match lifecycle_request {
-            LifecycleRequest::Init { reply, .. } => {
+            LifecycleRequest::Init { reply, .. } | LifecycleRequest::SelfInit { reply, .. } => {
                 reply.send(Err(InitError::AlreadyInitialized)).is_ok()
             }
             LifecycleRequest::Join { reply, .. } => reply.send(Ok(true)).is_ok(),

@@ -58,7 +58,9 @@ use crate::{
     rotation::{
         self, cluster_ca, feature_level, inventory, key_change, key_status, recovery, seal_key,
     },
-    shared::{self, LifecycleRequest, NodePhase, REMOVED_MESSAGE, SharedNodeState},
+    shared::{
+        self, LifecycleRequest, NodePhase, REMOVED_MESSAGE, SelfInitTrigger, SharedNodeState,
+    },
     stop,
     tasks::autopilot,
     unsealed_node::UnsealedNode,
@@ -578,6 +580,10 @@ impl NodeLifecycle for NodePort {
 
     async fn init(&self, request: InitRequest) -> Result<InitResult, InitError> {
         self.0.init(request, None).await
+    }
+
+    async fn self_initialize(&self, request: InitRequest) -> Result<InitResult, InitError> {
+        self.0.self_init(SelfInitTrigger::Request(request)).await
     }
 
     fn init_warnings(&self) -> Vec<String> {

@@ -1,0 +1,224 @@
+//! Self-initialization: creates a cluster, and sets it up with the `initialize` blocks.
+//!
+//! The cluster is built on a *private* node state, which no listener uses, and is then *published*:
+//! started like any other.
+//!
+//! Invariants
+//! - Until then, clients and peers see an uninitialized node, so nobody can join or store data.
+//! - A cluster is published only with its root token revoked, and with an administrator. Any other
+//!   is discarded, at the next start if the process dies.
+
+mod error;
+pub(crate) mod markers;
+mod requests;
+pub(crate) mod trigger;
+
+use std::{sync::Arc, time::Instant};
+
+use strongroom_base::errors::format_chain;
+use strongroom_config::{InitializePlan, RetryJoin};
+use strongroom_core::ports::{InitError, InitRequest, InitResult};
+use strongroom_raft::fail_point;
+use tokio::sync::mpsc;
+
+use self::{error::SelfInitError, trigger::NewClusterEvidence};
+use super::{
+    create::{self, ClusterCreationGuard},
+    stage::{FatalError, LifecycleStage, NodeStartError, SealedNode},
+    startup::start_unsealed_node,
+};
+use crate::{
+    cluster::init,
+    shared::{InitReply, NodePhase, SelfInitTrigger, SharedNodeState},
+    stop::shut_down_raft,
+};
+
+const RESPONSE_LOST: &str = "the client disconnected before it received the recovery keys, so they \
+    are lost; wipe the data directory and initialize again";
+
+/// Makes one attempt. Returns the next stage, or `None` if the node is still uninitialized.
+pub(super) async fn run(
+    shared: &Arc<SharedNodeState>,
+    retry_join: &[RetryJoin],
+    trigger: SelfInitTrigger,
+    reply: InitReply,
+) -> Result<Option<LifecycleStage>, FatalError> {
+    let attempt = match SelfInitAttempt::begin(shared, retry_join, trigger).await {
+        Ok(attempt) => attempt,
+        Err(error) => {
+            // The client may have disconnected.
+            drop(reply.send(Err(error)));
+            return Ok(None);
+        }
+    };
+
+    tracing::info!("self-initialization is creating a new cluster");
+    shared
+        .self_init_status
+        .store(Some(Arc::new("self-initialization is running".to_owned())));
+    let dir = &shared.config.storage.path;
+    match Box::pin(attempt.build_cluster(&reply)).await {
+        Ok((result, node)) => {
+            fail_point("self-init-verified");
+            markers::mark_finished(dir).map_err(|error| FatalError::data_directory(dir, error))?;
+            fail_point("self-init-published");
+            attempt.creation.succeeded();
+            let lost = (!result.recovery_keys.is_empty()).then_some(RESPONSE_LOST);
+            Ok(create::reply_when_ready(
+                shared,
+                Ok((result, node)),
+                reply,
+                lost,
+            ))
+        }
+        Err(error) => {
+            let message = format!("self-initialization failed: {}", format_chain(&error));
+            tracing::error!("{message}; the node stays uninitialized");
+            markers::discard_unfinished(dir)
+                .map_err(|error| FatalError::data_directory(dir, error))?;
+            shared
+                .self_init_status
+                .store(Some(Arc::new(message.clone())));
+            let error = if let SelfInitError::Init(error) = error {
+                error
+            } else {
+                InitError::BadRequest(message)
+            };
+            drop(reply.send(Err(error)));
+            Ok(None)
+        }
+    }
+}
+
+/// An attempt with which no peer competes.
+struct SelfInitAttempt<'a> {
+    shared: &'a SharedNodeState,
+    plan: &'a InitializePlan,
+    request: InitRequest,
+    evidence: NewClusterEvidence,
+    creation: ClusterCreationGuard<'a>,
+}
+
+impl<'a> SelfInitAttempt<'a> {
+    async fn begin(
+        shared: &'a SharedNodeState,
+        retry_join: &[RetryJoin],
+        trigger: SelfInitTrigger,
+    ) -> Result<Self, InitError> {
+        let plan = trigger::configured_plan(&shared.config)?;
+        let creation = ClusterCreationGuard::begin(shared)?;
+        let (request, evidence) = match trigger {
+            SelfInitTrigger::Request(request) => {
+                creation.ensure_no_other_cluster(retry_join).await?;
+                (request, NewClusterEvidence::Consent)
+            }
+            SelfInitTrigger::Automatic => {
+                // Checked again, now that peers see this attempt. The watcher reports any obstacle.
+                let evidence = trigger::check(shared, retry_join).await;
+                let request = InitRequest {
+                    recovery_shares: Some(0),
+                    ..InitRequest::default()
+                };
+                (request, evidence.map_err(|_| InitError::InProgress)?)
+            }
+        };
+        Ok(Self {
+            shared,
+            plan,
+            request,
+            evidence,
+            creation,
+        })
+    }
+
+    /// Leaves the cluster on disk, stopped and marked as unfinished.
+    async fn build_cluster(
+        &self,
+        reply: &InitReply,
+    ) -> Result<(InitResult, SealedNode), SelfInitError> {
+        let shared = self.shared;
+        let dir = &shared.config.storage.path;
+        // The mark allows deleting the directory's data, so first make sure that it has none.
+        let empty_node = init::bootstrap(&shared.config, dir).await?;
+        let cluster_id = empty_node.identity.cluster_id;
+        let bundle = empty_node.committed_bundle();
+        empty_node.close().await;
+        if bundle?.is_some() {
+            return Err(InitError::AlreadyInitialized.into());
+        }
+        markers::mark_unfinished(dir, cluster_id)?;
+
+        let private = Arc::new(SharedNodeState {
+            seals: shared.seals.clone(),
+            audit: shared.audit.clone(),
+            seal_key_usage: Arc::clone(&shared.seal_key_usage),
+            ..SharedNodeState::new(
+                &shared.config,
+                shared.hsm.clone(),
+                mpsc::channel(1).0,
+                &shared.stop,
+            )
+        });
+        let (mut result, node) =
+            create::initialize(&private, &[], self.request.clone(), None, reply).await?;
+        shared
+            .init_warnings
+            .store(private.init_warnings.load_full());
+        if self.evidence == NewClusterEvidence::NoSealKey {
+            if !node
+                .bundle
+                .config
+                .keys()
+                .iter()
+                .all(trigger::is_generated_in_hsm)
+            {
+                return Err(SelfInitError::ForeignSealKey);
+            }
+            // The key exists now, so a retry needs other evidence.
+            markers::give_consent(dir)?;
+        }
+
+        let root_token = std::mem::take(&mut result.root_token);
+        set_up(&private, &node, self.plan, &root_token).await?;
+        if reply.is_closed() {
+            return Err(SelfInitError::ClientDisconnected);
+        }
+        Ok((result, node))
+    }
+}
+
+/// Unseals `node` for as long as the requests take.
+async fn set_up(
+    private: &Arc<SharedNodeState>,
+    node: &SealedNode,
+    plan: &InitializePlan,
+    root_token: &str,
+) -> Result<(), SelfInitError> {
+    let keyring = node.bundle.open(&private.hsm).await?;
+    let scope = private.stop.child_token();
+    let started = start_unsealed_node(private, &node.identity, &node.bundle, keyring, None, &scope);
+    let (running, tasks) = started.await.map_err(|error| match error {
+        NodeStartError::Fatal(error) => SelfInitError::Node(error),
+        NodeStartError::Retry { error, .. } => SelfInitError::ClusterPort(error),
+        NodeStartError::Stopped => SelfInitError::Stopped,
+    })?;
+    private.set_phase(NodePhase::Unsealed(Arc::clone(&running)));
+
+    let work = async {
+        create::wait_until_serving(private, Instant::now() + requests::STEP_TIMEOUT).await;
+        let core = running.core().ok_or(SelfInitError::NotServing)?;
+        core.begin_self_initialization();
+        requests::run_and_revoke_token(private, plan, root_token).await?;
+        let found = strongroom_core::self_init::require_administrator(&core).await;
+        found.map_err(|error| SelfInitError::NoAdministrator(error.into()))
+    };
+    let outcome = tokio::select! {
+        outcome = Box::pin(work) => outcome,
+        () = scope.cancelled() => Err(SelfInitError::Stopped),
+        name = tasks.panicked() => Err(SelfInitError::Node(FatalError::Task(name))),
+    };
+    scope.cancel();
+    private.set_phase(NodePhase::Starting);
+    shut_down_raft(&running).await;
+    outcome
+}
