@@ -186,3 +186,18 @@ def test_a_rehearsal_waits_for_its_activation(engine):
         engine.assert_left_alone_by(target, "activate", issued)
         target.write("sys/import/activate")
         engine.assert_managed_by(target, issued)
+
+
+def test_a_half_disabled_mount_can_have_its_connection_repaired(engine, sites):
+    server, _ = sites
+    issued = engine.mount(server)
+    engine.proxy.fail_at(0)
+    with pytest.raises(Refused, match="cannot be removed yet"):
+        server.ask("DELETE", "sys/mounts/e")
+    with pytest.raises(Refused, match="404"):
+        engine.issue(server)
+    path, config = next(iter(engine.records.items()))
+    server.write(f"e/{path}", **config)
+    engine.proxy.heal()
+    eventually(lambda: server.ask("DELETE", "sys/mounts/e") or True)
+    eventually(lambda: not engine.accepts(issued["data"]))

@@ -115,6 +115,17 @@ pub(crate) fn endpoint_properties(
     }
 }
 
+/// Whether the request reads or writes an engine's connection to its external system. A mount that
+/// is being disabled still serves those, because its leases cannot be revoked with a broken one.
+fn repairs_connection(mount: &Mount, operation: Operation, relative_path: &str) -> bool {
+    let is_connection = match mount.kind.as_str() {
+        "database" => relative_path.starts_with("config/"),
+        "rabbitmq" => relative_path == "config/connection",
+        _ => mount.is_credential_engine() && matches!(relative_path, "config" | "config/root"),
+    };
+    is_connection && matches!(operation, Operation::Read | Operation::Write)
+}
+
 /// `path` without its trailing slash, if it has one and the mount's `trim_request_trailing_slashes`
 /// applies.
 fn trim_trailing_slash<'p>(mount: &Mount, operation: Operation, path: &'p str) -> Option<&'p str> {
@@ -283,7 +294,9 @@ impl ResolvedRequest {
             |(mount, _)| &mount.namespace,
         );
         // As in Vault, a mount is tainted while it is being disabled.
-        let route = route.filter(|(mount, _)| !mount.tainted);
+        let route = route.filter(|(mount, path)| {
+            !mount.tainted || repairs_connection(mount, request.operation, path)
+        });
         let target = route.and_then(|(mount, relative_path)| {
             let table = MountEndpoints::for_mount(mount)?;
             Some(RouteTarget {
