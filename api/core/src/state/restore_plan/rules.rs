@@ -103,6 +103,7 @@ const RULES: &[ImpactRule] = {
         (&["aws"],      "static-role",      Created,                         PasswordsLost,          Record),
         (&["aws"],      "static-role",      Changed(&["/secret_key"]),       PasswordsLost,          Record),
         (&["aws"],      "static-role",      Deleted,                         PasswordsRevived,       Record),
+        (&["aws"],      "client",           Changed(&["/secret_key"]),       PasswordsLost,          Mount),
         (&["azure"],    "client-secret",    Created,                         PasswordsLost,          Mount),
         (&["azure"],    "client-secret",    Changed(&["/current", "/next"]), PasswordsLost,          Mount),
         (&["approle"],  "secret-id",        UNEXPIRED,                       SecretIdsRevived,       Mount),

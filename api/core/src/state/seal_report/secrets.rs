@@ -9,14 +9,14 @@ use crate::state::mounts::Mount;
 #[rustfmt::skip]
 const SECRET_FOLDERS: &[(&[&str], &str, &[&str])] = &[
     (&["approle"],     "roles and secret IDs",            &["settings", "secret-id"]),
-    (&["aws"],         "credentials and role tag keys",   &["client", "imported-role-tag-key", "role-tag-key"]),
+    (&["aws"],         "credentials and role tag keys",   &["client", "imported-role-tag-key", "pending-root-key", "role-tag-key"]),
     (&["azure"],       "client secret",                   &["client-secret"]),
     (&["database"],    "database credentials",            &["config", "static-role"]),
     (&["gcp"],         "service account key",             &["credentials"]),
     (&["identity"],    "MFA and OIDC keys",               &["mfa-key", "oidc-client", "oidc-key"]),
     (&["jwt", "oidc"], "client secret and state key",     &["config", "state-key"]),
     (&["kubernetes"],  "reviewer token",                  &["config"]),
-    (&["ldap"],        "bind credentials",                &["config", "pending-bindpass"]),
+    (&["ldap"],        "bind credentials",                &["config", "pending-bindpass", "previous-bindpass"]),
     (&["pki"],         "CA and ACME keys",                &["secret"]),
     (&["rabbitmq"],    "broker credentials",              &["config/connection"]),
     (&["ssh"],         "CA keys",                         &["issuer-key"]),
@@ -117,8 +117,9 @@ mod tests {
         let listed = rows.flat_map(|(_, _, folders)| *folders);
         let mut listed: Vec<_> = listed.copied().collect();
         listed.sort_unstable();
-        // An engine and its auth method share the record type of a pending secret.
-        listed.dedup_by(|next, previous| next == previous && next.starts_with("pending-"));
+        // An engine and its auth method share the types of these records.
+        let shared = ["pending-bindpass", "pending-root-key", "previous-bindpass"];
+        listed.dedup_by(|next, previous| next == previous && shared.contains(next));
         assert_eq!(listed, wrapped);
     }
 }
