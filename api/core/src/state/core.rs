@@ -5,7 +5,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tokio::sync::{Mutex, MutexGuard, Notify};
+use strongroom_kit::weak_map::WeakMap;
+use tokio::sync::{Mutex, MutexGuard, Notify, OwnedMutexGuard};
 
 use super::{
     attempts::OperatorAttempts,
@@ -44,6 +45,8 @@ pub struct Core {
     conflict_lock: Mutex<()>,
     /// Held while a token use is committed in a command of its own.
     token_use_lock: Mutex<()>,
+    /// By queue path; held during an attempt at that pending revocation.
+    revocation_locks: WeakMap<String, Mutex<()>>,
     audit_budget: AuditBudget,
     attempts: OperatorAttempts,
     loaded_snapshot: LoadedSnapshotSlot,
@@ -70,6 +73,7 @@ impl Core {
             sweep_requested: Notify::new(),
             conflict_lock: Mutex::default(),
             token_use_lock: Mutex::default(),
+            revocation_locks: WeakMap::empty(),
             audit_budget: AuditBudget::default(),
             attempts: OperatorAttempts::default(),
             loaded_snapshot: LoadedSnapshotSlot::default(),
@@ -228,6 +232,13 @@ impl Core {
     /// concurrent ones do not waste log entries.
     pub(crate) async fn token_use_lock(&self) -> MutexGuard<'_, ()> {
         self.token_use_lock.lock().await
+    }
+
+    /// Keeps a request and the background task from revoking one secret at the same time. The
+    /// slower one could fail on the half-deleted credential, and overwrite the other's success.
+    pub(crate) async fn revocation_lock(&self, queue_path: &str) -> OwnedMutexGuard<()> {
+        let lock = self.revocation_locks.get_or_default(queue_path.to_owned());
+        lock.lock_owned().await
     }
 
     /// Bounds the audit records of requests without a valid token.

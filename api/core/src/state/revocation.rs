@@ -346,6 +346,7 @@ async fn revoke_concurrently(
     clock: RevocationClock,
 ) -> Result<Vec<(String, RevocationOutcome)>, ApiError> {
     let attempt = |queue_path: String| async move {
+        let _guard = core.revocation_lock(&queue_path).await;
         let result = attempt_revocation(core, &queue_path, clock.now_ms(), clock.deadline()).await;
         (queue_path, result)
     };

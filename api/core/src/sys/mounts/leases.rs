@@ -497,7 +497,8 @@ pub(super) async fn execute_pending_revocations(
         }
         Failure::BadRequest(format!(
             "the mount is disabled, but cannot be removed yet: failed to revoke its leases: \
-             {error}; try again, or discard the leases with sys/leases/revoke-force/{}",
+             {error}; repair its config or the other system and try again, or discard the leases \
+             with sys/leases/revoke-force/{}",
             mount.local_path().trim_end_matches('/')
         ))
     })
