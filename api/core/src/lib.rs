@@ -32,6 +32,7 @@ pub mod import;
 mod initial;
 mod jobs;
 mod message;
+pub mod self_init;
 mod state;
 pub mod storage;
 mod sys;

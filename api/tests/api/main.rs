@@ -47,6 +47,7 @@ mod restore_plan;
 mod revocation;
 mod rewrap;
 mod seal_report;
+mod self_init;
 mod snapshot;
 mod snapshot_buckets;
 mod stages;

@@ -43,6 +43,8 @@ fn only_what_vault_does_not_audit_is_exempt() {
             patterns.iter().any(|one| one == path),
             "{path} is no endpoint"
         );
+        // Vault lacks this variant of `sys/init`.
+        let path = path.trim_end_matches("/self");
         assert!(
             vault_says("unaudited").any(|one| one == path),
             "Vault audits {path}"

@@ -17,7 +17,7 @@ use super::{
     control_group::{self, UnmetFactors},
     import, loaded_snapshot, namespace_boundary, replay,
     route::{RouteTarget, RoutedRequest},
-    secondary, token_use,
+    secondary, self_init, token_use,
 };
 use crate::{
     message::error::ApiError,
@@ -110,6 +110,7 @@ pub(super) async fn authorize<'a>(
             })
             .or_else(|| control_group::wrapping_token_refusal(routed, caller?))
             .or_else(|| loaded_snapshot::refusal(routed))
+            .or_else(|| self_init::refusal(routed))
             .or_else(|| import::refusal_until_activated(routed)),
     };
     let refusal = import::refusal_while_incomplete(authenticated).or(refusal);

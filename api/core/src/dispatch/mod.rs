@@ -66,6 +66,7 @@ mod request;
 mod request_metrics;
 mod route;
 pub(crate) mod secondary;
+mod self_init;
 mod token_use;
 mod wrap;
 

@@ -100,7 +100,7 @@ impl HttpServer {
         }
         if head.endpoint_properties(None).placement == Placement::ThisNode {
             // That response has nothing to redact, and its keys must not be copied.
-            return Ok(head.path != "sys/init");
+            return Ok(!head.path.starts_with("sys/init"));
         }
         if !head.path.contains("sys/internal/") {
             return Ok(false);

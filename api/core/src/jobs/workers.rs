@@ -105,6 +105,10 @@ impl LeaderTasks {
             self.record_completion(joined);
         }
 
+        if core.self_initialization().is_some() {
+            return Ok(());
+        }
+
         let now = Instant::now();
         let clock = RevocationClock::new(now_ms, None);
         let table = core.mount_table().await?;

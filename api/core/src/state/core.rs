@@ -1,7 +1,7 @@
 //! [`Core`]: the state that works on decrypted data. It exists only while the node is unsealed.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
@@ -14,6 +14,7 @@ use super::{
     effective_policies::PolicyCache,
     loaded_snapshot::LoadedSnapshotSlot,
     mounts::{LeaseLimits, MountTable, MountTableCache, NodeLockoutConfig},
+    supplied_credentials::SuppliedCredentials,
     token::TokenCache,
 };
 use crate::{
@@ -50,6 +51,7 @@ pub struct Core {
     audit_budget: AuditBudget,
     attempts: OperatorAttempts,
     loaded_snapshot: LoadedSnapshotSlot,
+    self_initialization: OnceLock<SuppliedCredentials>,
     lockout: NodeLockoutConfig,
     irrevocable_lease_removal: Option<Duration>,
     kms: Option<Arc<dyn Kms>>,
@@ -77,6 +79,7 @@ impl Core {
             audit_budget: AuditBudget::default(),
             attempts: OperatorAttempts::default(),
             loaded_snapshot: LoadedSnapshotSlot::default(),
+            self_initialization: OnceLock::new(),
             lockout: NodeLockoutConfig::default(),
             irrevocable_lease_removal: None,
             kms: None,
@@ -160,6 +163,18 @@ impl Core {
     /// Fails if storage cannot be read.
     pub async fn is_unactivated(&self) -> Result<bool, StorageError> {
         Ok(self.mount_table().await?.import_state().is_unactivated())
+    }
+
+    /// Marks this core, for the rest of its life, as that of a self-initialization, whose data may
+    /// yet be discarded. It then changes no external system and issues no root token.
+    pub fn begin_self_initialization(&self) {
+        self.self_initialization
+            .get_or_init(SuppliedCredentials::default);
+    }
+
+    /// `Some` during a self-initialization.
+    pub(crate) fn self_initialization(&self) -> Option<&SuppliedCredentials> {
+        self.self_initialization.get()
     }
 
     /// The token cache.

@@ -3,8 +3,9 @@
 use std::{net::Ipv4Addr, time::Instant};
 
 use strongroom_kit::{
-    Capabilities, Cx, Failure, Lease, Operation, RenewalParams, Request, RequestFields,
-    Transaction, outage::CutOverOutage, with_external_timeout,
+    Capabilities, Cx, Failure, Lease, MountLookup, Operation, RenewalParams, Request,
+    RequestFields, Transaction, managed::NoManagedKeys, outage::CutOverOutage,
+    with_external_timeout,
 };
 
 use super::{
@@ -59,28 +60,17 @@ pub(crate) async fn run(
     let early_commit = EarlyCommit::new(core.storage(), deadline, None);
     let mount_storage = MountStorage::new(core.storage(), mount).with_early_commit(&early_commit);
     let store = Transaction::new(&mount_storage);
+    let namespace_mounts = mounts.in_namespace(&mount.namespace);
+    let managed_keys = MountManagedKeys {
+        core,
+        storage: core.storage(),
+        mounts,
+        mount,
+    };
     let request = Request {
-        operation: Operation::Write,
-        path: "",
-        fields,
-        body: &[],
-        authorization: "",
-        wants_help: false,
-        rights: Some(Capabilities::ROOT),
-        caller: None,
-        client: Ipv4Addr::UNSPECIFIED.into(),
-        certificates: &[],
-        now_ms,
         renewal,
-        mount: mount.to_engine_view(),
-        mounts: &mounts.in_namespace(&mount.namespace),
-        identities: &EmptyLookups,
-        managed_keys: &MountManagedKeys {
-            core,
-            storage: core.storage(),
-            mounts,
-            mount,
-        },
+        managed_keys: &managed_keys,
+        ..server_request(mount, &namespace_mounts, fields, now_ms)
     };
     let cx = Cx {
         engine: &(),
@@ -109,4 +99,31 @@ pub(crate) async fn run(
 
     hsm_outage::forbid_retry();
     Ok((lease, to_batch(&mount_storage, store.finish())))
+}
+
+/// A request of the server itself, with all capabilities and without a path.
+pub(crate) fn server_request<'a>(
+    mount: &'a Mount,
+    mounts: &'a dyn MountLookup,
+    fields: &'a RequestFields,
+    now_ms: u64,
+) -> Request<'a> {
+    Request {
+        operation: Operation::Write,
+        path: "",
+        fields,
+        body: &[],
+        authorization: "",
+        wants_help: false,
+        rights: Some(Capabilities::ROOT),
+        caller: None,
+        client: Ipv4Addr::UNSPECIFIED.into(),
+        certificates: &[],
+        now_ms,
+        renewal: RenewalParams::default(),
+        mount: mount.to_engine_view(),
+        mounts,
+        identities: &EmptyLookups,
+        managed_keys: &NoManagedKeys,
+    }
 }

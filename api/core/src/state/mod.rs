@@ -41,6 +41,7 @@ pub(crate) mod rewrap;
 pub mod rotation;
 pub mod seal_keys;
 pub(crate) mod seal_report;
+mod supplied_credentials;
 pub mod token;
 pub mod usage;
 pub(crate) mod web;

@@ -16,6 +16,12 @@ pub trait NodeLifecycle: Send + Sync {
     async fn is_initialized(&self) -> Option<bool>;
     /// Initializes a new cluster, for `sys/init`.
     async fn init(&self, request: InitRequest) -> Result<InitResult, InitError>;
+    /// Initializes a new cluster and runs the `initialize` blocks of the node's configuration, for
+    /// `sys/init/self`. The result's root token is empty.
+    async fn self_initialize(&self, _request: InitRequest) -> Result<InitResult, InitError> {
+        let reason = "this node does not support self-initialization";
+        Err(InitError::BadRequest(reason.to_owned()))
+    }
     /// The fallbacks and weaknesses of the seal key that [`NodeLifecycle::init`] has established.
     fn init_warnings(&self) -> Vec<String> {
         Vec::new()

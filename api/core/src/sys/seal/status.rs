@@ -34,6 +34,7 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
         read ("init",                       read_init_status,        "Returns whether the cluster is initialized").unauthenticated().runs_on(ThisNode),
         write("init",                       init,                    "Initializes a new cluster, and returns its key shares and initial root token").unauthenticated().runs_on(ThisNode),
+        write("init/self",                  init,                    "Initializes a new cluster with the `initialize` blocks of this node's configuration; returns no root token").unauthenticated().runs_on(ThisNode),
         read ("seal-status",                read_seal_status,        "Returns the seal status of this node").unauthenticated().runs_on(ThisNode),
         read ("seal-backend-status",        read_backend_status,     "Returns the health of each seal, and whether this node could auto-unseal after a restart").unauthenticated().runs_on(ThisNode),
         read ("health",                     read_health,             "Returns the health of this node, with an HTTP status code for load balancers").unauthenticated().runs_on(ThisNode).accepts_head(),
@@ -230,7 +231,7 @@ async fn unseal(
     Ok(PlainJson(with_api_version(node.seal_status())))
 }
 
-/// `sys/init`. The key shares are returned once, in the response, and are not stored.
+/// `sys/init` and `sys/init/self`. The key shares are returned once, and are not stored.
 async fn init(cx: SysContext<'_>, params: InitRequest) -> Result<PlainJson<InitResponse>, Failure> {
     let node = &cx.engine.node;
     let status = node.seal_status();
@@ -259,7 +260,18 @@ async fn init(cx: SysContext<'_>, params: InitRequest) -> Result<PlainJson<InitR
     let break_glass_pgp_keys = params.break_glass_pgp_keys.as_deref().unwrap_or_default();
     let break_glass_pgp_keys = PgpKey::from_texts(break_glass_pgp_keys, now_ms).await?;
 
-    let result = node.lifecycle().init(params).await?;
+    let result = match (
+        cx.request.path.starts_with("init/self"),
+        &root_token_pgp_key,
+    ) {
+        (false, _) => node.lifecycle().init(params).await?,
+        (true, None) => node.lifecycle().self_initialize(params).await?,
+        (true, Some(_)) => {
+            return Err(Failure::bad_request(
+                "root_token_pgp_key does not apply: self-initialization returns no root token",
+            ));
+        }
+    };
     let warnings = node.lifecycle().init_warnings();
     let root_token = match root_token_pgp_key {
         Some(key) => BASE64

@@ -407,6 +407,8 @@ impl TokenBuilder<'_> {
             "a token of a parent namespace cannot create root tokens here"
         } else if !self.parent.cached_token.entry.is_root() {
             "only a root token can create root tokens"
+        } else if self.cx.engine.core()?.self_initialization().is_some() {
+            "root tokens cannot be created during self-initialization"
         } else if entry.is_batch {
             "batch tokens cannot be root tokens"
         } else {
