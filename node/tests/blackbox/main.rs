@@ -65,6 +65,7 @@ mod seal_keys;
 mod seal_proof;
 mod seal_report;
 mod seals;
+mod self_init;
 mod service;
 mod shared_cluster;
 mod snapshot;

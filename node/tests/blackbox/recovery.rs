@@ -72,7 +72,12 @@ fn voters(cluster: &Cluster, node: usize) -> Vec<String> {
 }
 
 /// Starts `node`, lets `act`, and waits until the node has died at the fail point.
-fn crash_at(cluster: &mut Cluster, node: usize, point: &str, act: impl FnOnce(&mut Cluster)) {
+pub(crate) fn crash_at(
+    cluster: &mut Cluster,
+    node: usize,
+    point: &str,
+    act: impl FnOnce(&mut Cluster),
+) {
     let variable = ("STRONGROOM_FAIL_POINT".to_owned(), point.to_owned());
     cluster.configure(node, |config| config.environment = vec![variable]);
     cluster.spawn(node);

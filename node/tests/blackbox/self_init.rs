@@ -1,0 +1,150 @@
+//! Self-initialization creates one complete cluster, or none.
+
+use std::fs;
+
+use serde_json::json;
+use strongroom_jepsen_tests::{Client, Cluster, Options};
+
+use crate::{BINARY, recovery::crash_at};
+
+const BLOCKS: &str = r#"
+initialize "access" {
+  request "policy" {
+    operation = "update"
+    path = "sys/policies/acl/admin"
+    data = { policy = "path \"*\" { capabilities = [\"read\", \"list\", \"update\", \"sudo\"] }" }
+  }
+  request "method" {
+    operation = "update"
+    path = "sys/auth/userpass"
+    data = { type = "userpass" }
+  }
+  request "user" {
+    operation = "update"
+    path = "auth/userpass/users/ann"
+    data = { password = "the-first-password", policies = "admin" }
+  }
+}
+"#;
+const WAITING: &str = "self-initialization is waiting";
+
+fn prepare(nodes: usize, key_made_before: bool) -> Cluster {
+    let mut cluster = Cluster::prepare(&Options {
+        binary: BINARY.into(),
+        nodes,
+        key_made_before,
+    });
+    for node in 1..=nodes {
+        cluster.configure(node, |config| config.extra.push_str(BLOCKS));
+    }
+    cluster
+}
+
+fn consent(cluster: &Cluster, node: usize) {
+    fs::write(cluster.data_dir(node).join("self-init"), "").unwrap();
+}
+
+/// Logs in, and checks that the cluster has no other token.
+#[track_caller]
+fn only_administrator(cluster: &Cluster, node: usize) -> Client {
+    cluster.wait_unsealed(node);
+    let _ = cluster.leader();
+    let password = json!({ "password": "the-first-password" });
+    let login = cluster
+        .anonymous(node)
+        .put("auth/userpass/login/ann", &password);
+    let auth = login.expect(200).json()["auth"].take();
+    let client = cluster
+        .anonymous(node)
+        .with_token(auth["client_token"].as_str().unwrap());
+    assert_eq!(
+        json!(client.list("auth/token/accessors")),
+        json!([auth["accessor"]])
+    );
+    let log = cluster.log_text(node);
+    assert!(!log.contains("hvs.") && !log.contains("the-first-password"));
+    cluster.assert_no_panics();
+    client
+}
+
+#[test]
+fn three_equal_nodes_form_one_cluster_and_no_second_after_losing_their_disks() {
+    let mut cluster = prepare(3, true);
+    (1..=3).for_each(|node| consent(&cluster, node));
+    cluster.start_all();
+    let ids = [1, 2, 3].map(|node| {
+        cluster.wait_unsealed(node);
+        cluster.seal_status(node)["cluster_id"].take()
+    });
+    assert!(
+        ids.iter().all(|id| id.is_string() && *id == ids[0]),
+        "{ids:?}"
+    );
+    only_administrator(&cluster, 2);
+
+    for node in 1..=3 {
+        cluster.kill9(node);
+        cluster.wipe(node);
+    }
+    cluster.start_all();
+    for node in 1..=3 {
+        cluster.wait_warning(node, WAITING);
+        assert_eq!(cluster.health(node), 501);
+    }
+}
+
+#[test]
+fn a_new_hsm_key_allows_it_until_it_has_succeeded_once() {
+    let mut cluster = prepare(1, false);
+    for (correct, wrong, cause) in [
+        ("auth/userpass/users", "auth/typo/users", "access.user"),
+        ("acl/admin", "acl/amdin", "nobody could administer"),
+    ] {
+        cluster.configure(1, |config| {
+            config.extra = config.extra.replace(correct, wrong)
+        });
+        cluster.start_node(1);
+        cluster.wait_warning(1, cause);
+        assert_eq!(cluster.health(1), 501);
+        assert!(cluster.terminate(1).success());
+        cluster.configure(1, |config| {
+            config.extra = config.extra.replace(wrong, correct)
+        });
+    }
+    cluster.start_node(1);
+    let policies = only_administrator(&cluster, 1).list("sys/policies/acl");
+    assert!(!policies.contains(&"amdin".to_owned()));
+
+    assert!(cluster.terminate(1).success());
+    cluster.wipe(1);
+    cluster.start_node(1);
+    cluster.wait_warning(1, WAITING);
+    let shares = json!({ "recovery_shares": 1, "recovery_threshold": 1 });
+    let created = cluster
+        .anonymous(1)
+        .put("sys/init/self", &shares)
+        .expect(200)
+        .json();
+    assert_eq!(created["root_token"], "");
+    assert!(created["recovery_keys"][0].is_string());
+    only_administrator(&cluster, 1);
+    assert_eq!(
+        cluster.anonymous(1).put("sys/init/self", &shares).status,
+        400
+    );
+}
+
+#[test]
+fn a_crash_at_any_step_leaves_no_half_initialized_cluster() {
+    let mut cluster = prepare(1, true);
+    consent(&cluster, 1);
+    for point in [
+        "self-init-request",
+        "self-init-verified",
+        "self-init-published",
+    ] {
+        crash_at(&mut cluster, 1, point, |_| ());
+    }
+    cluster.start_node(1);
+    only_administrator(&cluster, 1);
+}
