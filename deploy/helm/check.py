@@ -48,18 +48,20 @@ SETS = {
     },
 }
 SETS |= {path.stem: yaml.safe_load(path.read_text()) for path in sorted(CHART.parent.glob("examples/*.yaml"))}
+SETS["self-init"] = SETS["hsm"] | {"selfInit": SETS["self-init"]["selfInit"] | {"newCluster": True}}
 # What is missing must be said, not rendered.
 REFUSED = {
+    "a new cluster without initialize blocks": SETS["hsm"] | {"selfInit": {"newCluster": True}},
     "without a certificate": {"seal": {"type": "static", "static": {"secretName": "key"}}},
     "without a seal": {"tls": {"secretName": "certificate"}},
     "with a seal that there is not": {"tls": {"secretName": "certificate"}, "seal": {"type": "shamir"}},
 }
 
 
-def render(values, path=CHART):
+def render(values, path=CHART, is_install=True):
     chart = helm_python.Chart.load(path)
     chart.validate_schema(values)
-    rendered = chart.render(values, name="strongroom", namespace="vault")
+    rendered = chart.render(values, name="strongroom", namespace="vault", is_install=is_install, is_upgrade=not is_install)
     manifests = [text for path, text in rendered.items() if path.endswith(".yaml")]
     return [manifest for text in manifests for manifest in yaml.safe_load_all(text) if manifest]
 
@@ -105,7 +107,19 @@ def check_scaling() -> None:
     print("scaling down: refused until the surplus nodes are removed")
 
 
+def check_self_init() -> None:
+    """Only an installation that asks for a new cluster gets the Job, and its absence restarts no server."""
+    values = SETS["self-init"]
+    installed = {manifest["kind"]: manifest for manifest in render(values)}
+    labels = installed["Job"]["spec"]["template"]["metadata"]["labels"]
+    assert not installed["Service"]["spec"]["selector"].items() <= labels.items(), labels
+    for manifests in [render(values, is_install=False), render(values | {"selfInit": values["selfInit"] | {"newCluster": False}})]:
+        assert all(manifest["kind"] != "Job" for manifest in manifests)
+        assert installed["StatefulSet"] in manifests
+
+
 def main(directory):
+    check_self_init()
     check_scaling()
     for name, values in SETS.items():
         manifests = render(values)
@@ -117,7 +131,7 @@ def main(directory):
                 continue
             for version in [OLDEST_FOR.get(name, OLDEST), NEWEST]:
                 kubernetes_validate.validate(manifest, version, strict=True)
-            if manifest["kind"] == "ConfigMap":
+            if "strongroom.hcl" in manifest.get("data", {}):
                 pathlib.Path(directory, f"{name}.hcl").write_text(manifest["data"]["strongroom.hcl"])
         pathlib.Path(directory, f"{name}.yaml").write_text(yaml.safe_dump_all(manifests))
         print(f"{name}: {', '.join(kinds)}")

@@ -42,6 +42,14 @@ seal:
     secretKey: key
     keyId: "1"
 
+selfInit:
+  # `initialize` blocks in HCL, which set up a new cluster without a root token. They are stored in a ConfigMap. See examples/self-init.yaml.
+  config: ""
+  # A secret whose keys become environment variables, for passwords in those blocks. It can be deleted afterwards.
+  secretName: ""
+  # Makes `helm install` run the blocks. Pass it with --set: kept in a file, it turns a reinstallation after lost volumes into a new, empty cluster.
+  newCluster: false
+
 # HCL to append to the server's configuration.
 extraConfig: ""
 

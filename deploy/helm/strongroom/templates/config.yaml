@@ -48,3 +48,7 @@ data:
 
     {{- . | nindent 4 }}
     {{- end }}
+    {{- with (.Values.selfInit).config }}
+
+    {{- . | nindent 4 }}
+    {{- end }}

@@ -34,26 +34,7 @@ spec:
       automountServiceAccountToken: true
       # Time to transfer leadership, finish requests in flight and flush.
       terminationGracePeriodSeconds: 60
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.priorityClassName }}
-      priorityClassName: {{ . }}
-      {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile:
-          type: RuntimeDefault
+      {{- include "strongroom.podSettings" . | trim | nindent 6 }}
       affinity:
         podAntiAffinity:
           {{- if eq .Values.spread "required" }}
@@ -80,7 +61,7 @@ spec:
       {{- end }}
       containers:
         - name: strongroom
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+          image: {{ include "strongroom.image" . | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: ["server", "-config=/etc/strongroom/strongroom.hcl"]
           env:
@@ -110,16 +91,18 @@ spec:
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+          {{- with (.Values.selfInit).secretName }}
+          envFrom:
+            - secretRef:
+                name: {{ . }}
+                optional: true
+          {{- end }}
           ports:
             - name: https
               containerPort: 8200
             - name: cluster
               containerPort: 8201
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
+          securityContext: {{- include "strongroom.containerSecurity" . | nindent 12 }}
           # Fails only if the process does not respond. A restart does not fix a seal, a lost quorum or an unavailable HSM.
           livenessProbe:
             httpGet:
