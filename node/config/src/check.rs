@@ -11,7 +11,7 @@ use strongroom_core::mounts::LeaseLimits;
 use super::{
     ListenerConfig, LogFormat, LogLevel, RaftStorageConfig, SealSettings, ServerConfig,
     addresses::{NodeUrl, default_route_ip, expand_and_parse, without_path},
-    audit, cluster_ciphers, entropy, ignored_settings, kms, listener, log,
+    audit, cluster_ciphers, entropy, ignored_settings, initialize, kms, listener, log,
     report::{ConfigReport, SettingOrigin},
     requests,
     seals::{self, SealStanzas},
@@ -104,9 +104,7 @@ pub(super) fn build_config(
     }
 
     let cluster_name = top.take_string(CLUSTER_NAME, report).map(|name| name.value);
-    let cpu_pool_threads = top
-        .take_number(CPU_POOL_THREADS, 1..=1024, report)
-        .and_then(|threads| usize::try_from(threads).ok());
+    let cpu_pool_threads = take_cpu_pool_threads(&mut top, report);
     let cache_size = take_cache_size(&mut top, report);
     let levels = "trace, debug, info, warn or error";
     let log_level = take_enum(&mut top, LOG_LEVEL, levels, LogLevel::parse, report);
@@ -133,6 +131,7 @@ pub(super) fn build_config(
         .map(|path| PathBuf::from(path.value));
     let remove_irrevocable_lease_after = take_lease_removal_delay(&mut top, report);
     let audit = audit::parse_stanzas(&mut top, report);
+    let initialize = initialize::parse_stanzas(&mut top, report);
     let user_lockout = user_lockout::parse_stanzas(&mut top, report);
     let requests = requests::take_request_handling(&mut top, report);
     let cluster_cipher_suites = cluster_ciphers::take_cipher_suites(&mut top, report);
@@ -169,11 +168,16 @@ pub(super) fn build_config(
         lease_limits,
         remove_irrevocable_lease_after,
         audit,
+        initialize,
         user_lockout,
         requests,
         cluster_cipher_suites,
         telemetry,
     })
+}
+
+fn take_cpu_pool_threads(top: &mut ConfigSection, report: &mut ConfigReport) -> Option<usize> {
+    usize::try_from(top.take_number(CPU_POOL_THREADS, 1..=1024, report)?).ok()
 }
 
 /// The URLs that are advertised to clients and to other nodes.

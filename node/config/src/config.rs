@@ -3,9 +3,9 @@
 use std::{net::SocketAddr, path::PathBuf};
 
 use crate::{
-    ListenerConfig, LogFormat, LogLevel, NamedSealSettings, RaftStorageConfig,
-    RequestHandlingConfig, SealHealthCheck, SealSettings, SealStanzas, TelemetryConfig,
-    UnixListenerConfig,
+    InitializePlan, InvalidPlanError, ListenerConfig, LogFormat, LogLevel, NamedSealSettings,
+    RaftStorageConfig, RequestHandlingConfig, SealHealthCheck, SealSettings, SealStanzas,
+    TelemetryConfig, UnixListenerConfig,
 };
 use strongroom_core::{
     audit::NodeAuditConfig,
@@ -77,6 +77,8 @@ pub struct ServerConfig {
     pub remove_irrevocable_lease_after: Option<std::time::Duration>,
     /// The audit settings at load time. A running node may have reloaded different ones since.
     pub audit: NodeAuditConfig,
+    /// The `initialize` blocks, if there are any.
+    pub initialize: Option<Result<InitializePlan, InvalidPlanError>>,
     pub user_lockout: NodeLockoutConfig,
     pub requests: RequestHandlingConfig,
     /// The suites that the cluster port may use. Empty means all.

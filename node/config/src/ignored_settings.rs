@@ -59,10 +59,6 @@ pub(super) const TOP_LEVEL: &[(&str, &str)] = &[
         "leases are not counted by role",
     ),
     (
-        "initialize",
-        "a node does not initialize itself; use `operator init`, then send the requests",
-    ),
-    (
         "introspection_endpoint",
         "sys/internal/inspect does not exist",
     ),

@@ -25,6 +25,7 @@ pub mod discovery;
 mod entropy;
 mod google_seal;
 mod ignored_settings;
+mod initialize;
 mod json_limits;
 mod kms;
 mod limited_file;
@@ -70,6 +71,7 @@ mod tests;
 pub use self::{
     addresses::without_path,
     config::ServerConfig,
+    initialize::{InitializePlan, InvalidPlanError, PlanEvaluationError, PlanRun, PlannedRequest},
     limited_file::FileError,
     load::{
         LoadedConfig, NodeFiles, find_node_files, load, load_development, load_seals_alone,

@@ -26,7 +26,14 @@ const DEV_SOURCE_NAME: &str = "-dev";
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// Stanzas that accumulate across files. For all other keys, the last file wins.
-const REPEATABLE_STANZAS: &[&str] = &["audit", "kms_library", "listener", "seal", "user_lockout"];
+const REPEATABLE_STANZAS: &[&str] = &[
+    "audit",
+    "initialize",
+    "kms_library",
+    "listener",
+    "seal",
+    "user_lockout",
+];
 
 /// A configuration that a node can start with.
 #[derive(Debug)]
