@@ -4,6 +4,7 @@ import random
 
 import pytest
 from importing import imported, raft_server
+from three_nodes import eventually
 
 PRODUCTS = ["openbao", pytest.param("vault", marks=pytest.mark.full_tier)]
 
@@ -17,6 +18,8 @@ def write_policy(server, name, rules):
 def test_only_policies_that_decide_differently_are_named(product):
     with raft_server(product) as source:
         source.write("sys/mounts/kv2", type="kv", options={"version": "2"})
+        # The source upgrades a new mount in the background.
+        eventually(lambda: source.write("kv2/data/a", data={"a": "b"}))
         write_policy(source, "admin", [("*", "create read update delete list sudo"), ("kv2/data/*", "read")])
         source.write("auth/token/create", policies=["admin", "default"])
         write_policy(source, "idle", [("kv/*", "list"), ("kv/denied/*", "deny"), ("kv/read/*", "read")])
