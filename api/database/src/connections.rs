@@ -120,11 +120,7 @@ pub(crate) async fn write_connection(
     let mut warnings = driver
         .validate_config(feature_level)
         .map_err(invalid_config)?;
-    // A script that repeats its first write would destroy the only copy of the password.
-    let timing = root.timing(cx).await?;
-    let replaces_rotated =
-        change.has_field("password") && timing.schedule.is_set() && timing.rotated_ms > 0;
-    if connection.verify_connection != Some(false) || replaces_rotated {
+    if needs_verification(cx, &change, &connection).await? {
         verify(&*driver).await?;
     }
 
@@ -170,6 +166,28 @@ pub(crate) async fn store_schedule(
     let can_rotate = connection.missing_root_field().is_none() && !has_password_in_url(connection);
     rotation.disable_automated_rotation = Some(connection.disable_automated_rotation);
     rotation.store(cx, credential(name), can_rotate).await
+}
+
+async fn needs_verification(
+    cx: Cx<'_>,
+    change: &PartialUpdate<DatabaseConnection>,
+    connection: &DatabaseConnection,
+) -> Result<bool, Failure> {
+    let timing = credential(&change.name).timing(cx).await?;
+    if timing.schedule.is_set() {
+        // A script that repeats its first write would destroy the only copy of the password.
+        if change.has_field("password") && timing.rotated_ms > 0 {
+            return Ok(true);
+        }
+        // A failing schedule can be suspended while the database is unavailable.
+        let is_schedule_field =
+            |name: &String| name.starts_with("rotation_") || name == "disable_automated_rotation";
+        let fields = cx.request.fields;
+        if !fields.is_empty() && fields.keys().all(is_schedule_field) {
+            return Ok(false);
+        }
+    }
+    Ok(connection.verify_connection != Some(false))
 }
 
 async fn verify(driver: &dyn DatabaseDriver) -> Result<(), Failure> {

@@ -22,7 +22,7 @@ async fn configure(mount: &Mount, fields: Value) {
 
 #[tokio::test]
 async fn the_schedule_starts_at_level_3_and_can_be_suspended() {
-    let database = Database::redis();
+    let mut database = Database::redis();
     let mut mount = mount("root-schedule");
     let hourly = json!({ "rotation_period": "1h" });
     mount.data.set_feature_level(2);
@@ -70,6 +70,16 @@ async fn the_schedule_starts_at_level_3_and_can_be_suspended() {
         mount.run(Write, "config/db", first).await,
         "error verifying",
     );
+    database.stop();
+    configure(&mount, json!({ "disable_automated_rotation": true })).await;
+    for period in ["500ms", "9999999999h"] {
+        assert_fails(
+            mount
+                .run(Write, "config/db", json!({ "rotation_period": period }))
+                .await,
+            "292 years",
+        );
+    }
     let no_password = json!({ "plugin_name": "postgresql-database-plugin", "connection_url": "host=127.0.0.1", "verify_connection": false, "rotation_period": 60 });
     assert_fails(
         mount.run(Write, "config/other", no_password).await,

@@ -98,7 +98,16 @@ impl RotatedCredential<'_> {
         let store = &cx.store.independent();
         let cx = Cx { store, ..cx };
         let unfinished = self.unfinished(cx).await?.unwrap_or_default();
-        self.schedule_retry(cx, unfinished, &failure.to_string())
+        // The system refuses the mount's own login, and quick retries could lock its account.
+        let risks_lockout = self.rotator.kind() == CredentialKind::Root
+            && matches!(failure, Failure::Refused(_))
+            && !unfinished.is_uncertain;
+        let min_delay = if risks_lockout {
+            MAX_RETRY_DELAY
+        } else {
+            RETRY_DELAY
+        };
+        self.schedule_retry(cx, unfinished, &failure.to_string(), min_delay)
             .await?;
         store.commit_now().await
     }
@@ -108,6 +117,7 @@ impl RotatedCredential<'_> {
         cx: Cx<'_>,
         mut unfinished: UnfinishedRotation,
         cause: &str,
+        min_delay: Duration,
     ) -> Result<(), Failure> {
         let mut timing = self.timing(cx).await?;
         // The credential does not exist, or its rotation was abandoned.
@@ -116,7 +126,7 @@ impl RotatedCredential<'_> {
         }
         unfinished.add_failure(cause, cx.request.now_ms);
         let doublings = unfinished.failures.saturating_sub(QUICK_RETRIES);
-        let delay = backoff_delay(RETRY_DELAY, MAX_RETRY_DELAY, doublings);
+        let delay = backoff_delay(min_delay, MAX_RETRY_DELAY, doublings);
         timing.due = Some(cx.now() + delay.as_secs());
         self.set_unfinished(cx, Some(&unfinished))?;
         self.set_timing(cx, &timing).await
@@ -198,11 +208,15 @@ impl<'a> SavedRotation<'a> {
             ChangeError::Uncertain(failure) => {
                 unfinished.is_uncertain = true;
                 let cause = self.change.public_cause(failure);
-                return credential.schedule_retry(cx, unfinished, &cause).await;
+                return credential
+                    .schedule_retry(cx, unfinished, &cause, RETRY_DELAY)
+                    .await;
             }
             ChangeError::Rejected(failure) if self.retry == RotationRetry::Automatic => {
                 let cause = self.change.public_cause(failure);
-                credential.schedule_retry(cx, unfinished, &cause).await?;
+                credential
+                    .schedule_retry(cx, unfinished, &cause, RETRY_DELAY)
+                    .await?;
             }
             ChangeError::Rejected(_) => self.restore_timing(cx).await?,
         }

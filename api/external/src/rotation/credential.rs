@@ -97,10 +97,13 @@ impl<'a> RotatedCredential<'a> {
         let mut timing = RotationTiming { schedule, ..old };
         if has_new_times {
             timing.due = timing.scheduled_due(cx.now())?;
-            if let Some(due) = old.due
-                && self.unfinished(cx).await?.is_some()
-            {
-                timing.advance_to(due);
+            match self.unfinished(cx).await?.zip(old.due) {
+                Some((unfinished, due))
+                    if unfinished.is_uncertain || timing.schedule.is_active() =>
+                {
+                    timing.advance_to(due)
+                }
+                Some(_) | None => self.set_unfinished(cx, None)?,
             }
         }
         self.set_timing(cx, &timing).await

@@ -8,12 +8,16 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use strongroom_kit::{
     Cx, Failure, Feature, Params, RequestFields, Response, Seconds, UnsupportedField,
+    duration::parse_rounding_up,
     fields::{RawField, to_object},
     response::to_json_bytes,
     time::{checked_rfc3339, rfc3339},
 };
 
 use super::{credential::RotatedCredential, records::can_store_records, schedule::ScheduleUpdate};
+
+/// Vault's longest duration.
+const MAX_PERIOD: Seconds = Seconds(292 * 365 * 24 * 3600);
 
 /// For the row of every endpoint that takes [`WithRootRotation`].
 pub const UNSUPPORTED_ROOT_FIELDS: &[UnsupportedField] = &[UnsupportedField::refused(
@@ -56,6 +60,19 @@ impl RootRotationUpdate {
         credential: RotatedCredential<'_>,
         has_own_secret: bool,
     ) -> Result<(), Failure> {
+        // A fraction of a second is decoded as 0, which would remove the schedule.
+        let text = cx
+            .request
+            .fields
+            .get("rotation_period")
+            .and_then(Value::as_str);
+        let is_fraction =
+            self.rotation_period == Some(Seconds(0)) && text.and_then(parse_rounding_up) == Some(1);
+        if is_fraction || self.rotation_period > Some(MAX_PERIOD) {
+            return Err(Failure::bad_request(
+                "rotation_period must be 0, or from 5 seconds to 292 years",
+            ));
+        }
         let old = credential.timing(cx).await?.schedule;
         let mut schedule = old.updated(ScheduleUpdate {
             period: self.rotation_period,

@@ -169,7 +169,7 @@ impl<'a> SystemRotationQueue<'a> {
         }
 
         let mut unfinished = credential.unfinished(cx).await?.unwrap_or_default();
-        // The schedule was removed or suspended after a failure.
+        // The schedule was removed or suspended during an attempt that then failed.
         if !unfinished.is_uncertain && !timing.schedule.is_active() {
             credential.abandon(cx).await?;
             return cx.store.commit_now().await;

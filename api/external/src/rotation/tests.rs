@@ -219,6 +219,22 @@ async fn rotations_go_on_after_the_clock_is_set_back() {
     assert_eq!(fixture.attempts_at(3 * HOUR).await, 2);
 }
 
+#[tokio::test]
+async fn a_refused_login_is_retried_slowly_and_forgotten_with_the_schedule() {
+    let mut fixture = Fixture::new("lockout", CredentialKind::Root);
+    fixture
+        .schedule("a", RotationSchedule::every(Seconds(5)))
+        .await;
+    let refusal = Failure::Refused("wrong password".to_owned());
+    fixture
+        .run(async |cx| fixture.credential().postpone(cx, &refusal).await)
+        .await
+        .unwrap();
+    assert_eq!(fixture.attempts_at(299).await, 0);
+    fixture.schedule("a", RotationSchedule::default()).await;
+    assert_eq!(fixture.mount.data.paths(), []);
+}
+
 /// Counts the values that are read, listed or written.
 struct CountingStorage<'a>(&'a dyn StorageView, AtomicUsize);
 

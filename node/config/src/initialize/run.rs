@@ -91,12 +91,16 @@ impl PlanRun<'_> {
     }
 
     fn evaluate(&mut self, request: &RequestBlock) -> Result<PlannedRequest, PlanProblem> {
-        let fields = self.evaluator.evaluate_fields(&request.settings)?;
+        let mut fields = self.evaluator.evaluate_fields(&request.settings)?;
         let planned = PlannedRequest {
             name: self.name(),
             allow_failure: flag(&fields, "allow_failure")?,
             http: http_request::build(&fields)?,
         };
+        // OpenBao documents `data`, and selects it as `map`.
+        if let Some(data) = fields.get("data").cloned() {
+            fields.insert("map".to_owned(), data);
+        }
         self.evaluator
             .record(REQUESTS, self.block_name, self.request_name, fields.into());
         Ok(planned)
