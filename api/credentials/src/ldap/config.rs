@@ -126,9 +126,6 @@ pub(super) struct LdapEngineConfig {
     userfilter: String,
     /// Stored for compatibility with Vault, and has no effect.
     username_as_alias: bool,
-    /// What the directory may have instead of `bindpass`: the pending and the previous password.
-    #[serde(skip)]
-    fallback_passwords: Vec<Secret>,
 }
 
 impl Default for LdapEngineConfig {
@@ -168,7 +165,6 @@ impl Default for LdapEngineConfig {
             use_token_groups: false,
             userfilter: DEFAULT_USER_FILTER.to_owned(),
             username_as_alias: false,
-            fallback_passwords: Vec::new(),
         }
     }
 }
@@ -194,20 +190,8 @@ pub(super) fn no_bind_account() -> Failure {
 }
 
 impl LdapEngineConfig {
-    /// Loads all that a connection needs.
     pub(super) async fn load(cx: Cx<'_>) -> Result<Self, Failure> {
-        let mut config = cx
-            .store
-            .get::<Self>("")
-            .await?
-            .ok_or_else(no_bind_account)?;
-        config.fallback_passwords = bind_password::fallbacks(cx, &config.bind_name()).await?;
-        Ok(config)
-    }
-
-    /// The passwords to bind with, the most likely one first.
-    pub(super) fn bind_passwords(&self) -> impl Iterator<Item = &Secret> {
-        self.bindpass.iter().chain(&self.fallback_passwords)
+        cx.store.get("").await?.ok_or_else(no_bind_account)
     }
 
     pub(super) async fn generate_password(&self, cx: Cx<'_>) -> Result<Secret, Failure> {
@@ -302,6 +286,8 @@ impl LdapEngineConfig {
 }
 
 impl BindAccountConfig for LdapEngineConfig {
+    const ALWAYS_TRIES_PREVIOUS: bool = true;
+
     fn bind_account(&self) -> Option<BindAccount> {
         if self.binddn.is_empty() {
             return None;

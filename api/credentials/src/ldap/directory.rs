@@ -1,14 +1,14 @@
-//! Finds and changes entries as the mount's bind account. Nothing here uses storage.
+//! Finds and changes entries as the mount's bind account.
 
 pub(super) use strongroom_external::ldap::LdapChangeError;
 use strongroom_external::ldap::{
     LdapChange, LdapConnection, PasswordSchema,
-    bind_password::{BindAccount, BindAccountConfig as _},
+    bind_password::{self, BindAccount, BindAccountConfig as _},
     dn, filter,
     message::{LdapEntry, LdapSearch},
     unavailable,
 };
-use strongroom_kit::{Failure, Secret};
+use strongroom_kit::{Cx, Failure, Secret};
 
 use super::config::{self, LdapEngineConfig};
 
@@ -43,26 +43,19 @@ pub(super) struct LdapDirectory {
 }
 
 impl LdapDirectory {
-    pub(super) async fn connect(config: &LdapEngineConfig) -> Result<Self, Failure> {
+    pub(super) async fn connect(cx: Cx<'_>, config: &LdapEngineConfig) -> Result<Self, Failure> {
         let bind_account = config.bind_account().ok_or_else(config::no_bind_account)?;
         let mut connection = LdapConnection::open(&bind_account.connection)
             .await
             .map_err(unavailable)?;
-        for password in config.bind_passwords() {
-            if bind_account.bind(&mut connection, password).await? {
-                return Ok(Self {
-                    connection,
-                    bind_account,
-                    userattr: config.username_attribute().to_owned(),
-                    upndomain: config.upndomain.clone(),
-                    account_filter: config.account_filter().map(str::to_owned),
-                });
-            }
-        }
-        // Like an outage, this fails every call, and each further bind counts towards a lockout.
-        Err(Failure::Away(
-            "the directory rejected binddn and bindpass".to_owned(),
-        ))
+        bind(cx, &bind_account, &mut connection).await?;
+        Ok(Self {
+            connection,
+            bind_account,
+            userattr: config.username_attribute().to_owned(),
+            upndomain: config.upndomain.clone(),
+            account_filter: config.account_filter().map(str::to_owned),
+        })
     }
 
     /// The DN of an account whose password the engine may manage.
@@ -168,4 +161,26 @@ impl LdapDirectory {
     pub(super) async fn exists(&mut self, dn: &str) -> Result<bool, Failure> {
         self.connection.exists(dn).await
     }
+}
+
+async fn bind(
+    cx: Cx<'_>,
+    account: &BindAccount,
+    connection: &mut LdapConnection,
+) -> Result<(), Failure> {
+    if account.bind(connection, &account.password).await? {
+        return Ok(());
+    }
+    let rejected = account.password.reveal();
+    for password in
+        bind_password::fallbacks::<LdapEngineConfig>(cx, &account.name, rejected).await?
+    {
+        if account.bind(connection, &password).await? {
+            return Ok(());
+        }
+    }
+    // Like an outage, this fails every call, and each further bind counts towards a lockout.
+    Err(Failure::Away(
+        "the directory rejected binddn and bindpass".to_owned(),
+    ))
 }

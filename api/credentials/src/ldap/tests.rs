@@ -4,10 +4,15 @@ use serde_json::{Value, json};
 use strongroom_kit::{
     Failure,
     Operation::{Delete, Read, Write},
+    RequestFields,
     testing::TestMount,
 };
 
-use super::testing::{BIND_DN, BIND_PASSWORD, DirectoryFault, FakeDirectory, mount};
+use super::{
+    config::LdapEngineConfig,
+    directory::LdapDirectory,
+    testing::{BIND_DN, BIND_PASSWORD, DirectoryFault, FakeDirectory, mount},
+};
 use crate::testing::{Crash, crash, data, run_periodic};
 
 async fn manage(
@@ -242,4 +247,19 @@ async fn the_bind_password_is_rotated_on_its_schedule_unless_that_is_disabled() 
         assert_recovers(mount, &directory).await;
         assert_eq!(directory.accepts(BIND_DN, BIND_PASSWORD), is_disabled);
     }
+}
+
+#[tokio::test]
+async fn a_request_binds_although_a_rotation_has_overtaken_it() {
+    let (mount, _) = mount().await;
+    let mut is_connected = false;
+    let fields = RequestFields::default();
+    let request = mount.with_transaction(&fields, async |cx| {
+        let config = LdapEngineConfig::load(cx).await?;
+        data(&mount, Write, "rotate-root", "{}").await?;
+        is_connected = LdapDirectory::connect(cx, &config).await.is_ok();
+        Ok(())
+    });
+    assert_eq!(request.await, Err(Failure::Overtaken));
+    assert!(is_connected);
 }

@@ -40,6 +40,9 @@ pub struct BindAccount {
 
 /// A mount's configuration record, which holds the password of its [`BindAccount`].
 pub trait BindAccountConfig: StoredRecord {
+    /// Whether requests fall back on a former password even if rotations have no schedule.
+    const ALWAYS_TRIES_PREVIOUS: bool;
+
     /// The account, unless `binddn` or `bindpass` is not set.
     fn bind_account(&self) -> Option<BindAccount>;
 
@@ -72,16 +75,29 @@ async fn load_previous(cx: Cx<'_>, name: &str) -> Result<Option<Secret>, Failure
     Ok(previous.and_then(|previous| previous.into_fallback(name, cx.request.now_ms)))
 }
 
-/// The password that an incomplete rotation may have given the account `name`.
-pub async fn pending(cx: Cx<'_>, name: &str) -> Result<Option<Secret>, Failure> {
-    Ok(load_pending(cx, name).await?.map(|record| record.password))
-}
-
-/// The passwords that the account `name` may have instead of `bindpass`, the most likely one first.
-pub async fn fallbacks(cx: Cx<'_>, name: &str) -> Result<Vec<Secret>, Failure> {
-    let pending = pending(cx, name).await?;
-    let previous = load_previous(cx, name).await?;
-    Ok(pending.into_iter().chain(previous).collect())
+/// The passwords that the account `name` may have instead of the `rejected` one, the most likely
+/// first. They are read anew, because a rotation may have overtaken the request.
+pub async fn fallbacks<C: BindAccountConfig>(
+    cx: Cx<'_>,
+    name: &str,
+    rejected: &str,
+) -> Result<Vec<Secret>, Failure> {
+    let store = &cx.store.independent();
+    let cx = Cx { store, ..cx };
+    // In the order in which a password moves through these records.
+    let pending = load_pending(cx, name).await?;
+    let mut passwords = Vec::from_iter(pending.map(|record| record.password));
+    if let Some(config) = store.get::<C>("").await?
+        && let Some(account) = config.bind_account()
+        && account.name == name
+    {
+        passwords.push(account.password);
+    }
+    if C::ALWAYS_TRIES_PREVIOUS || credential::<C>().timing(cx).await?.due.is_some() {
+        passwords.extend(load_previous(cx, name).await?);
+    }
+    passwords.retain(|password| password.reveal() != rejected);
+    Ok(passwords)
 }
 
 /// Stores an operator's configuration and schedule, without losing a generated password.

@@ -317,6 +317,9 @@ impl LdapAuthConfig {
 }
 
 impl BindAccountConfig for LdapAuthConfig {
+    // Without a schedule, operators know of each rotation, so the `bindpass` they write counts.
+    const ALWAYS_TRIES_PREVIOUS: bool = false;
+
     fn bind_account(&self) -> Option<BindAccount> {
         let (name, password) = self.bind_credentials()?;
         Some(BindAccount {

@@ -10,10 +10,10 @@ use std::{
 };
 
 use strongroom_external::ldap::{
-    LdapConnection, dn, filter,
+    LdapConnection, bind_password, dn, filter,
     message::{LdapEntry, LdapSearch},
 };
-use strongroom_kit::case::Case as _;
+use strongroom_kit::{Cx, case::Case as _};
 
 use super::{config::LdapAuthConfig, groups};
 
@@ -31,15 +31,21 @@ enum SearchScope {
 
 /// A connection to the directory for the lookup of one username.
 pub(super) struct LdapUserLookup<'a> {
+    cx: Cx<'a>,
     connection: LdapConnection,
     config: &'a LdapAuthConfig,
     username: &'a str,
 }
 
 impl<'a> LdapUserLookup<'a> {
-    pub(super) async fn open(config: &'a LdapAuthConfig, username: &'a str) -> Result<Self> {
+    pub(super) async fn open(
+        cx: Cx<'a>,
+        config: &'a LdapAuthConfig,
+        username: &'a str,
+    ) -> Result<Self> {
         let connection = LdapConnection::open(&config.connection_settings()).await?;
         Ok(Self {
+            cx,
             connection,
             config,
             username,
@@ -260,12 +266,19 @@ impl<'a> LdapUserLookup<'a> {
     }
 
     async fn bind_for_searching(&mut self) -> Result<()> {
-        match self.config.bind_credentials() {
-            Some((dn, password)) if !self.connection.bind(dn, password).await? => {
-                Err(Error::other("the directory rejected binddn and bindpass"))
-            }
-            _ => Ok(()),
+        let Some((dn, password)) = self.config.bind_credentials() else {
+            return Ok(());
+        };
+        if self.connection.bind(dn, password).await? {
+            return Ok(());
         }
+        let fallbacks = bind_password::fallbacks::<LdapAuthConfig>(self.cx, dn, password);
+        for password in Box::pin(fallbacks).await.map_err(Error::other)? {
+            if self.connection.bind(dn, password.reveal()).await? {
+                return Ok(());
+            }
+        }
+        Err(Error::other("the directory rejected binddn and bindpass"))
     }
 
     fn user_dn(&self) -> String {

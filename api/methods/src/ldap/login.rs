@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use strongroom_external::ldap::{LdapConnection, bind_password, message::LdapEntry};
+use strongroom_external::ldap::message::LdapEntry;
 use strongroom_kit::{
     Cx, Failure, LoginAlias, LoginGrant, Secret, StoredRecord, TokenRenewalDecision, addresses,
     case::Case as _,
@@ -69,7 +69,7 @@ pub(super) async fn login(
 
     // Directories differ in how they lowercase `İ` and a final `Σ`, so those are sent as typed.
     // Version 0.2.0 searched for `legacy_lowercased`, so that is the fallback.
-    let mut directory = LdapUserLookup::open(&config, &search_name)
+    let mut directory = LdapUserLookup::open(cx, &config, &search_name)
         .await
         .map_err(directory_unavailable)?;
     let discovered = directory
@@ -205,7 +205,7 @@ pub(super) async fn renew(
         "without binddn or discoverdn the user cannot be checked; log in again",
     )?;
 
-    let mut directory = LdapUserLookup::open(&config, &name)
+    let mut directory = LdapUserLookup::open(cx, &config, &name)
         .await
         .map_err(directory_unavailable)?;
     let user = directory
@@ -240,43 +240,7 @@ pub(super) async fn renew(
 
 async fn load_config(cx: Cx<'_>) -> Result<LdapAuthConfig, Failure> {
     let config = cx.store.get::<LdapAuthConfig>("").await?;
-    let mut config = config.ok_or_else(|| Failure::bad_request("ldap backend not configured"))?;
-    Box::pin(select_bind_password(cx, &mut config)).await?;
-    Ok(config)
-}
-
-/// Replaces `bindpass` in `config` if the directory has a pending or former password instead.
-async fn select_bind_password(cx: Cx<'_>, config: &mut LdapAuthConfig) -> Result<(), Failure> {
-    let Some((dn, current)) = config.bind_credentials() else {
-        return Ok(());
-    };
-    // Without a schedule, operators know of each rotation, and the `bindpass` that they write counts.
-    let timing = bind_password::credential::<LdapAuthConfig>()
-        .timing(cx)
-        .await?;
-    let fallbacks = match timing.due {
-        Some(_) => bind_password::fallbacks(cx, dn).await?,
-        None => Vec::from_iter(bind_password::pending(cx, dn).await?),
-    };
-    if fallbacks.is_empty() {
-        return Ok(());
-    }
-    let mut connection = LdapConnection::open(&config.connection_settings())
-        .await
-        .map_err(directory_unavailable)?;
-    let mut selected = Secret::from(current.to_owned());
-    for next in fallbacks {
-        if connection
-            .bind(dn, selected.reveal())
-            .await
-            .map_err(directory_unavailable)?
-        {
-            break;
-        }
-        selected = next;
-    }
-    config.bindpass = Some(selected);
-    Ok(())
+    config.ok_or_else(|| Failure::bad_request("ldap backend not configured"))
 }
 
 /// Reports an outage of the directory. Logins are unauthenticated, so the cause is only logged.
