@@ -113,7 +113,7 @@ async fn create_user(
 ) -> Result<(), Failure> {
     // Rendered first, so that no user is created who could not be deleted.
     let cleanup = cleanup_changes(user, cx.request.now_ms)?;
-    let mut directory = LdapDirectory::connect(config).await?;
+    let mut directory = LdapDirectory::connect(cx, config).await?;
     require_new_entries(&mut directory, changes).await?;
     let lease = lease::for_user(user.clone())?;
     cx.store.commit_provisional_lease(&lease).await?;

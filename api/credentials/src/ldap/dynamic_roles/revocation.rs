@@ -15,7 +15,7 @@ pub(in crate::ldap) async fn revoke(cx: Cx<'_>, user: LdapUserLease) -> Result<(
     let config = LdapEngineConfig::load(cx).await?;
     let changes = cleanup_changes(&user, cx.request.now_ms)?;
     let applied_count = with_external_timeout(Box::pin(async {
-        let mut directory = LdapDirectory::connect(&config).await?;
+        let mut directory = LdapDirectory::connect(cx, &config).await?;
         apply_cleanup(&mut directory, &changes).await
     }))
     .await?;

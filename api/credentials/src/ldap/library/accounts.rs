@@ -130,7 +130,7 @@ impl Rotator for LibraryRotator {
         Ok(Box::new(LibraryPasswordChange {
             username: account.username,
             password: config.generate_password(cx).await?,
-            directory: LdapDirectory::connect(&config).await?,
+            directory: LdapDirectory::connect(cx, &config).await?,
         }))
     }
 }

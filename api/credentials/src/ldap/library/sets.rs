@@ -133,7 +133,7 @@ pub(super) async fn write_set(
 
 async fn add_accounts(cx: Cx<'_>, set_name: &str, usernames: &[&str]) -> Result<(), Failure> {
     let config = LdapEngineConfig::load(cx).await?;
-    let mut directory = LdapDirectory::connect(&config).await?;
+    let mut directory = LdapDirectory::connect(cx, &config).await?;
     for &username in usernames {
         let dn = directory.find_dn(LdapAccount { username, dn: "" }).await?;
         let account = LibraryAccount {

@@ -37,7 +37,7 @@ impl Rotator for LdapStaticRotator {
     async fn prepare(&self, cx: Cx<'_>, name: &str) -> Result<Box<dyn CredentialChange>, Failure> {
         let mut role = LdapStaticRole::load(cx, name).await?;
         let config = LdapEngineConfig::load(cx).await?;
-        let mut directory = LdapDirectory::connect(&config).await?;
+        let mut directory = LdapDirectory::connect(cx, &config).await?;
         if role.password.reveal().is_empty() {
             // Another role or a library may know the same entry by another name.
             let dn = directory.find_dn(role.account()).await?;
@@ -73,7 +73,7 @@ impl StaleCredentialCheck for LdapStaticRotator {
         if role.password.reveal().is_empty() {
             return Ok(false);
         }
-        let mut directory = LdapDirectory::connect(&LdapEngineConfig::load(cx).await?).await?;
+        let mut directory = LdapDirectory::connect(cx, &LdapEngineConfig::load(cx).await?).await?;
         let dn = directory.find_dn(role.account()).await?;
         Ok(!directory.accepts(&dn, &role.password).await?)
     }
