@@ -40,8 +40,11 @@ pub(crate) async fn enforce_rate_limit(
         mounts = current_mounts(core).await?;
     }
     let quotas = mounts.quotas();
-    // An imported quota must not throttle its own import.
-    if quotas.rate_limits.is_empty() || mounts.import_state().is_incomplete() {
+    // A quota must not throttle the import or self-initialization that has created it.
+    if quotas.rate_limits.is_empty()
+        || mounts.import_state().is_incomplete()
+        || core.self_initialization().is_some()
+    {
         return Ok(());
     }
 
