@@ -78,6 +78,9 @@ pub(crate) async fn attempt_revocation(
     let mounts = core.mounts().current(storage).await?;
     mounts.import_state().require_external_changes_allowed()?;
 
+    // The lease data of a success that left nothing to write. A conflict, as with a rewrap, must
+    // not repeat it: an engine may take the missing credential for one that is not visible yet.
+    let mut revoked_data = None;
     for _ in 0..MAX_ATTEMPTS {
         let stored = match read(storage, queue_path).await {
             Err(error @ StorageError::Malformed(_)) => {
@@ -103,8 +106,15 @@ pub(crate) async fn attempt_revocation(
         let is_overdue = core
             .irrevocable_lease_removal()
             .is_some_and(|delay| revocation.pending_since + delay < UnixMillis(now_ms));
-        let (mut batch, result) = match revoke_in_engine(core, &revocation, now_ms, deadline).await
-        {
+        let attempt = if revoked_data.as_ref() == Some(&revocation.internal) {
+            Ok(Batch::default())
+        } else {
+            revoke_in_engine(core, &revocation, now_ms, deadline).await
+        };
+        if attempt.as_ref().is_ok_and(|batch| !batch.has_changes()) {
+            revoked_data = Some(revocation.internal.clone());
+        }
+        let (mut batch, result) = match attempt {
             Ok(batch) => (batch, RevocationOutcome::Revoked),
             // This cluster, not the external system, is unavailable, so no outcome can be recorded
             // now.
