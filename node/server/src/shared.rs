@@ -171,6 +171,8 @@ pub(crate) struct SharedNodeState {
     pub(crate) init_warnings: ArcSwapOption<Vec<String>>,
     /// Why the `initialize` blocks have not created a cluster, for `sys/seal-status`.
     pub(crate) self_init_status: ArcSwapOption<String>,
+    /// Whether this is the state of an unfinished self-initialization, which no listener uses.
+    pub(crate) is_private: bool,
     /// Whether this process has joined a cluster, as opposed to having started as a member.
     pub(crate) has_joined: AtomicBool,
     /// Set after a stop was requested, if the cluster has other voters: the node still serves, but
@@ -206,6 +208,7 @@ impl SharedNodeState {
             init_attempt_id: ArcSwapOption::empty(),
             init_warnings: ArcSwapOption::empty(),
             self_init_status: ArcSwapOption::empty(),
+            is_private: false,
             has_joined: AtomicBool::new(false),
             shutting_down: AtomicBool::new(false),
             stop: stop.clone(),

@@ -186,6 +186,13 @@ impl Pkcs11Module {
         .await
     }
 
+    pub(crate) async fn is_token_empty(&self) -> Result<bool, HsmError> {
+        match self.plan(SealKeySpec::on_empty_token(&self.config)).await {
+            Err(HsmError::KeyDuplicate { .. }) => Ok(false),
+            planned => planned.map(|_| true),
+        }
+    }
+
     async fn plan(&self, spec: SealKeySpec) -> Result<SealKey, HsmError> {
         match &self.host {
             ModuleHost::InProcess(local) => local.plan(spec).await,

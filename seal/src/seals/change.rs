@@ -62,6 +62,22 @@ impl Hsm {
         combine_parts(&enabled, parts)
     }
 
+    /// Whether no enabled seal's token has a secret or private key, whatever its label.
+    ///
+    /// # Errors
+    /// As [`Hsm::plan_key`].
+    pub async fn are_tokens_empty(&self) -> Result<bool, HsmError> {
+        let enabled = self.enabled_backends();
+        for backend in &enabled {
+            if let SealKeyLocation::Hsm(module) = &backend.location
+                && !module.is_token_empty().await?
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// Plans the successor of the active key of `config`, as an intent for [`Hsm::establish_key`].
     /// Changes nothing in the HSM.
     ///

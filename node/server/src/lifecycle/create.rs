@@ -214,10 +214,7 @@ impl<'a> ClusterCreationGuard<'a> {
 
     /// Fails if a node of `retry_join` belongs to a cluster, which this node is about to join, is
     /// creating one, or is still starting. An unreachable node is ignored.
-    pub(super) async fn ensure_no_other_cluster(
-        &self,
-        retry_join: &[RetryJoin],
-    ) -> Result<(), InitError> {
+    async fn ensure_no_other_cluster(&self, retry_join: &[RetryJoin]) -> Result<(), InitError> {
         let mut targets = Vec::new();
         for stanza in retry_join {
             targets.extend(join::resolve_targets(stanza).await.map_err(|reason| {

@@ -198,14 +198,17 @@ fn spawn_tasks(
         "expiration sweep",
         sweep::sweep(serving(), Arc::clone(&unsealed.replication)),
     );
-    tasks.spawn(
-        "scheduled snapshots",
-        scheduled::run(Arc::clone(&unsealed.snapshots)),
-    );
-    tasks.spawn(
-        "continuous backup",
-        continuous::run(Arc::clone(&unsealed.backup)),
-    );
+    // A cluster that may be discarded, and still has its root token, must leave no backup.
+    if !shared.is_private {
+        tasks.spawn(
+            "scheduled snapshots",
+            scheduled::run(Arc::clone(&unsealed.snapshots)),
+        );
+        tasks.spawn(
+            "continuous backup",
+            continuous::run(Arc::clone(&unsealed.backup)),
+        );
+    }
     tasks.spawn(
         "DR replication",
         replication::run(Arc::clone(&unsealed.replication)),

@@ -16,6 +16,7 @@
 use cryptoki::{
     error::{Error as Pkcs11Error, RvError},
     mechanism::MechanismType,
+    object::{Attribute, ObjectClass},
     session::Session,
 };
 use serde::{Deserialize, Serialize};
@@ -48,6 +49,9 @@ pub(crate) struct SealKeySpec {
     hmac_id: Vec<u8>,
     /// Whether planning fails with `KeyDuplicate` if the HSM has a key with either label.
     must_be_new: bool,
+    /// Whether planning fails with `KeyDuplicate` if the token has any secret or private key.
+    #[serde(default)]
+    needs_empty_token: bool,
 }
 
 impl SealKeySpec {
@@ -60,6 +64,7 @@ impl SealKeySpec {
             hmac_label: config.hmac_label(),
             hmac_id: config.hmac_key_id.clone().unwrap_or_default(),
             must_be_new: false,
+            needs_empty_token: false,
         }
     }
 
@@ -70,6 +75,14 @@ impl SealKeySpec {
         Self {
             must_be_new: true,
             ..Self::with_label(format!("{}-{version}", config.key_label), version)
+        }
+    }
+
+    /// Returns the configured key, as the only one of its token.
+    pub(crate) fn on_empty_token(config: &HsmConfig) -> Self {
+        Self {
+            needs_empty_token: true,
+            ..Self::from_config(config, FIRST_KEY_VERSION)
         }
     }
 
@@ -85,8 +98,20 @@ impl SealKeySpec {
             id: Vec::new(),
             hmac_id: Vec::new(),
             must_be_new: false,
+            needs_empty_token: false,
         }
     }
+}
+
+fn has_any_key(session: &Session) -> Result<bool, HsmFault> {
+    for class in [ObjectClass::SECRET_KEY, ObjectClass::PRIVATE_KEY] {
+        let template = [Attribute::Token(true), Attribute::Class(class)];
+        let first = session.iter_objects(&template)?.next().transpose()?;
+        if first.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Searches for the label and decides which key to use; see [`crate::hsm::Hsm::plan_key`].
@@ -100,6 +125,9 @@ pub(crate) fn plan(
     proof::check_connection(conn)?;
 
     let label = spec.label.as_str();
+    if spec.needs_empty_token && has_any_key(session)? {
+        return Err(duplicate_key(label, 1));
+    }
     let id = spec.id.as_slice();
     let aes = find_objects(session, KeyObjectKind::Aes, label, id)?;
     let rsa = find_objects(session, KeyObjectKind::RsaPrivate, label, id)?;

@@ -3,6 +3,7 @@
 use std::{error::Error, io};
 
 use http::{StatusCode, header::InvalidHeaderValue};
+use strongroom_base::errors::format_chain;
 use strongroom_config::PlanEvaluationError;
 use strongroom_core::ports::InitError;
 
@@ -44,6 +45,17 @@ pub(super) enum SelfInitError {
     ClusterPort(ClusterPortError),
     #[error(transparent)]
     Node(FatalError),
+}
+
+impl SelfInitError {
+    /// For clients without a token. An endpoint's error may quote a value of the request.
+    pub(super) fn public_message(&self) -> String {
+        if matches!(self, Self::Request { .. }) {
+            format!("{self}: the server's log has the cause")
+        } else {
+            format_chain(self)
+        }
+    }
 }
 
 #[derive(Debug, thiserror::Error)]

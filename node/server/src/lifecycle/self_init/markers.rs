@@ -46,6 +46,10 @@ pub(crate) fn discard_unfinished(dir: &Path) -> Result<(), DataDirectoryError> {
     let Some(marked_id) = files::read_if_exists(dir, UNFINISHED_FILE)? else {
         return Ok(());
     };
+    // Another process may still be building that cluster.
+    let lock = std::fs::File::create(dir.join("raft.lock"))?;
+    lock.try_lock()
+        .map_err(|error| io::Error::other(format!("locking raft.lock: {error}")))?;
     // An operator may have copied another cluster's files here since.
     let identity = RaftIdentity::load(dir)?;
     if identity.is_none_or(|identity| hex::encode(identity.cluster_id).as_bytes() == marked_id) {

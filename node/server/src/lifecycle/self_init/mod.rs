@@ -21,7 +21,10 @@ use strongroom_core::ports::{InitError, InitRequest, InitResult};
 use strongroom_raft::fail_point;
 use tokio::sync::mpsc;
 
-use self::{error::SelfInitError, trigger::NewClusterEvidence};
+use self::{
+    error::SelfInitError,
+    trigger::{NewClusterEvidence, SelfInitObstacle},
+};
 use super::{
     create::{self, ClusterCreationGuard},
     stage::{FatalError, LifecycleStage, NodeStartError, SealedNode},
@@ -72,8 +75,8 @@ pub(super) async fn run(
             ))
         }
         Err(error) => {
-            let message = format!("self-initialization failed: {}", format_chain(&error));
-            tracing::error!("{message}; the node stays uninitialized");
+            tracing::error!("self-initialization failed: {}", format_chain(&error));
+            let message = format!("self-initialization failed: {}", error.public_message());
             markers::discard_unfinished(dir)
                 .map_err(|error| FatalError::data_directory(dir, error))?;
             shared
@@ -109,7 +112,13 @@ impl<'a> SelfInitAttempt<'a> {
         let creation = ClusterCreationGuard::begin(shared)?;
         let (request, evidence) = match trigger {
             SelfInitTrigger::Request(request) => {
-                creation.ensure_no_other_cluster(retry_join).await?;
+                match trigger::check_peers(shared, retry_join).await {
+                    Ok(()) => {}
+                    Err(SelfInitObstacle::OtherCluster(_)) => {
+                        return Err(InitError::AlreadyInitialized);
+                    }
+                    Err(obstacle) => return Err(InitError::Failed(format_chain(&obstacle))),
+                }
                 (request, NewClusterEvidence::Consent)
             }
             SelfInitTrigger::Automatic => {
@@ -149,6 +158,7 @@ impl<'a> SelfInitAttempt<'a> {
         markers::mark_unfinished(dir, cluster_id)?;
 
         let private = Arc::new(SharedNodeState {
+            is_private: true,
             seals: shared.seals.clone(),
             audit: shared.audit.clone(),
             seal_key_usage: Arc::clone(&shared.seal_key_usage),

@@ -15,6 +15,7 @@ use crate::{port::NodePort, shared::SharedNodeState};
 
 /// How long the node may take to serve, and a streamed response to end.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+const REVOKE_SELF: &str = "/v1/auth/token/revoke-self";
 const MAX_RESPONSE_BYTES: usize = 32 << 20;
 
 pub(super) async fn run_and_revoke_token(
@@ -35,6 +36,10 @@ pub(super) async fn run_and_revoke_token(
         http,
     }) = run.next_request()?
     {
+        // The root token is revoked last in any case.
+        if http.uri().path() == REVOKE_SELF && !http.headers().contains_key("x-vault-token") {
+            continue;
+        }
         match send(&api, http, root_token).await {
             Ok(body) => {
                 let warnings = messages(&body, "warnings");
@@ -58,7 +63,7 @@ pub(super) async fn run_and_revoke_token(
 
     let mut revocation = Request::new(Bytes::new());
     *revocation.method_mut() = Method::POST;
-    *revocation.uri_mut() = Uri::from_static("/v1/auth/token/revoke-self");
+    *revocation.uri_mut() = Uri::from_static(REVOKE_SELF);
     let revoked = send(&api, revocation, root_token).await;
     revoked.map(drop).map_err(SelfInitError::Revocation)
 }

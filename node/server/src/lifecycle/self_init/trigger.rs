@@ -26,7 +26,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// What shows that a new cluster replaces no earlier one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum NewClusterEvidence {
-    /// An earlier cluster would have left its key in the HSM.
+    /// An earlier cluster would have left a key in the HSM, after a rotation under another label.
     NoSealKey,
     /// An operator's request, or the file in the data directory.
     Consent,
@@ -42,7 +42,9 @@ pub(super) enum SelfInitObstacle {
     NoEvidence,
     #[error("{0} does not respond, and may be in a cluster")]
     UnknownPeer(String),
-    #[error("{0} has a cluster to join, or is creating one")]
+    #[error("{0} is creating a cluster")]
+    OtherAttempt(String),
+    #[error("{0} has a cluster to join")]
     OtherCluster(String),
     #[error("auto_join found no nodes")]
     NoPeers,
@@ -91,12 +93,15 @@ async fn initialize_when_safe(shared: &SharedNodeState, retry_join: &[RetryJoin]
         if let Err(error) = configured_plan(&shared.config) {
             return report(error.to_string());
         }
-        // A seal key that disappears later is no evidence.
+        // A seal key or a cluster that disappears later is no evidence.
         if needs_consent && !matches!(markers::has_consent(&shared.config.storage.path), Ok(true)) {
             continue;
         }
         if let Err(obstacle) = check(shared, retry_join).await {
-            needs_consent |= matches!(obstacle, SelfInitObstacle::NoEvidence);
+            needs_consent |= matches!(
+                obstacle,
+                SelfInitObstacle::NoEvidence | SelfInitObstacle::OtherCluster(_)
+            );
             report(format!(
                 "self-initialization is waiting: {}",
                 format_chain(&obstacle)
@@ -134,34 +139,50 @@ pub(super) async fn check(
         .all(|stanza| matches!(stanza.target, RetryJoinTarget::LeaderApiAddr(_)));
     let evidence = if markers::has_consent(&shared.config.storage.path)? {
         NewClusterEvidence::Consent
-    } else if knows_all_peers && is_generated_in_hsm(&planned_key) {
+    } else if knows_all_peers
+        && is_generated_in_hsm(&planned_key)
+        && shared.hsm.are_tokens_empty().await?
+    {
         NewClusterEvidence::NoSealKey
     } else {
         return Err(SelfInitObstacle::NoEvidence);
     };
 
+    check_peers(shared, retry_join).await?;
+    Ok(evidence)
+}
+
+/// Succeeds if every peer responds that it is uninitialized.
+pub(super) async fn check_peers(
+    shared: &SharedNodeState,
+    retry_join: &[RetryJoin],
+) -> Result<(), SelfInitObstacle> {
     let mut targets = Vec::new();
     for stanza in retry_join {
         targets.extend(join::resolve_targets(stanza).await?);
     }
-    if targets.is_empty() && !knows_all_peers {
+    if targets.is_empty() && !retry_join.is_empty() {
         return Err(SelfInitObstacle::NoPeers);
     }
     let states = join_all(targets.iter().map(join::query_init_state)).await;
     let own_attempt = shared.init_attempt_id.load_full();
+    let mut outcome = Ok(());
     for (state, target) in states.into_iter().zip(targets) {
         match state {
             PeerInitState::Uninitialized => {}
             PeerInitState::Initializing(attempt) if own_attempt.as_deref() == Some(&attempt) => {}
-            PeerInitState::Initializing(_) | PeerInitState::Initialized => {
+            PeerInitState::Initializing(_) => {
+                outcome = Err(SelfInitObstacle::OtherAttempt(target.address));
+            }
+            PeerInitState::Initialized => {
                 return Err(SelfInitObstacle::OtherCluster(target.address));
             }
             PeerInitState::Unreachable | PeerInitState::Starting => {
-                return Err(SelfInitObstacle::UnknownPeer(target.address));
+                outcome = Err(SelfInitObstacle::UnknownPeer(target.address));
             }
         }
     }
-    Ok(evidence)
+    outcome
 }
 
 /// Whether no part of `key` existed before, and one is in an HSM. Other seals generate a key for
