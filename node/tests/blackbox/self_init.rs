@@ -148,3 +148,15 @@ fn a_crash_at_any_step_leaves_no_half_initialized_cluster() {
     cluster.start_node(1);
     only_administrator(&cluster, 1);
 }
+
+#[test]
+fn a_key_with_another_label_may_be_a_lost_clusters() {
+    let mut cluster = prepare(1, true);
+    cluster.configure(1, |config| {
+        config.key_label = "mistyped".to_owned();
+        config.generate_key = true;
+    });
+    cluster.start_node(1);
+    cluster.wait_warning(1, "may have lost its disks");
+    assert_eq!(cluster.health(1), 501);
+}
