@@ -18,6 +18,8 @@ unset VAULT_TOKEN
 at_terminal -method=userpass "$ADMIN_PASSWORD"
 enter 'audit list'; prints stdout/
 enter rotate-keys; prints 'Key 5'
+mapfile -t KEYS < <(value 'Key [0-9]')
+by_owners -nonce VERIFICATION_NONCE "${OUT##*-nonce=}"
 
 # The disk is lost, and the HSM keeps its key. SoftHSM's files do not always outlast a kill.
 kill "$SERVER"
