@@ -80,6 +80,14 @@ impl ExpirySweeper {
         }
     }
 
+    /// Tells the periodic tasks whether a DR secondary would miss their writes. Call it after
+    /// [`ExpirySweeper::set_timeline`].
+    pub fn set_secondary_stalled(&mut self, is_stalled: bool) {
+        let mut fields = serde_json::Map::clone(&self.periodic_fields);
+        fields.insert("is_secondary_stalled".to_owned(), is_stalled.into());
+        self.periodic_fields = Arc::new(fields.into());
+    }
+
     /// Runs one round. Only the leader can; it should do so about every second, and when
     /// [`Core::wait_for_sweep_request`] returns.
     ///

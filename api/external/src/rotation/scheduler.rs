@@ -9,6 +9,7 @@ use std::{
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use serde_json::Value;
 use strongroom_kit::{Cx, Failure};
 use tokio::sync::Semaphore;
 
@@ -30,6 +31,9 @@ const MAX_CONCURRENT_SYSTEMS: usize = 32;
 const ROTATIONS_PER_RUN: usize = 10_000;
 /// A run starts no rotation after this time, because the clock of its request stands still.
 const MAX_RUN_TIME: Duration = Duration::from_secs(45);
+
+const SECONDARY_STALLED: &str = "a DR secondary is not streaming, and would be locked out after a \
+    promotion; reconnect or revoke it, or rotate manually";
 
 struct DueCredential<'a> {
     rotator: &'a dyn Rotator,
@@ -190,6 +194,18 @@ impl<'a> SystemRotationQueue<'a> {
                 "a credential missed its rotation window; waiting for the next one"
             );
             return Ok(());
+        }
+
+        // Unlike a static role, a root credential cannot be repaired by a site that lacks it.
+        let is_stalled = cx.request.fields.get("is_secondary_stalled") == Some(&Value::Bool(true));
+        if is_stalled
+            && credential.rotator.kind() == CredentialKind::Root
+            && !unfinished.is_uncertain
+        {
+            let failure = Failure::bad_request(SECONDARY_STALLED);
+            credential.postpone(cx, &failure).await?;
+            rotation_counter(CredentialKind::Root, "failure").increment(1);
+            return Err(failure);
         }
 
         match self.outage.get() {

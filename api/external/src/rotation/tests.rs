@@ -11,6 +11,7 @@ use std::{
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use proptest::prelude::*;
+use serde_json::Value;
 use strongroom_kit::{
     Cx, Endpoints, Failure, Lease, Page, ReadWriteSet, RequestFields, Seconds, StorageView,
     StoredValue, Transaction, testing::TestMount,
@@ -233,6 +234,31 @@ async fn a_refused_login_is_retried_slowly_and_forgotten_with_the_schedule() {
     assert_eq!(fixture.attempts_at(299).await, 0);
     fixture.schedule("a", RotationSchedule::default()).await;
     assert_eq!(fixture.mount.data.paths(), []);
+}
+
+#[tokio::test]
+async fn only_a_root_rotation_that_has_not_begun_waits_for_a_stalled_secondary() {
+    let fields =
+        serde_json::Map::from_iter([("is_secondary_stalled".to_owned(), Value::Bool(true))]);
+    let fields = RequestFields::from(fields);
+    for (kind, has_begun, waits) in [
+        (CredentialKind::Root, false, true),
+        (CredentialKind::Root, true, false),
+        (CredentialKind::StaticRole, false, false),
+    ] {
+        let mut fixture = Fixture::new("stalled", kind);
+        fixture
+            .schedule("a", RotationSchedule::every(Seconds(HOUR)))
+            .await;
+        if has_begun {
+            fixture.fail_request(lost_response()).await;
+        }
+        fixture.mount.now_ms += HOUR * 1000;
+        let poll = async |cx: Cx<'_>| rotate_due(cx, &[&fixture.rotator]).await;
+        fixture.mount.with_transaction(&fields, poll).await.unwrap();
+        assert_eq!(fixture.warning().await.contains("DR secondary"), waits);
+        assert_eq!(fixture.attempts_at(HOUR + 10).await, usize::from(waits));
+    }
 }
 
 /// Counts the values that are read, listed or written.

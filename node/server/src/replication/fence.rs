@@ -54,6 +54,21 @@ pub(crate) fn allows_background_work(dr: &Replication) -> bool {
     current(dr) == Fence::Lifted
 }
 
+/// On the leader: whether an activated secondary does not receive changes as they are committed.
+pub(crate) fn has_stalled_secondary(dr: &Replication) -> bool {
+    let Some(active) = dr.serving.active_core() else {
+        return false;
+    };
+    let state = active.keys.replication();
+    let now = Instant::now();
+    let mut secondaries = state.activated();
+    secondaries.any(|(_, known)| {
+        dr.links.secondary(&known.certificate, |link| {
+            !link.is_connected() || !link.is_following(now) || link.confirmed < link.full_copy_index
+        })
+    })
+}
+
 /// Like [`cause`], but on a node that has just started, first waits for the fence to be lifted.
 pub(crate) async fn wait(dr: &Replication, deadline: Instant) -> Option<FenceCause> {
     if cause(dr) == Some(FenceCause::Starting) {

@@ -50,6 +50,7 @@ pub(crate) async fn sweep(serving: Arc<ServingHandle>, replication: Arc<Replicat
             }));
         let timeline = hex::encode(serving.raft.state().timeline());
         sweeper.set_timeline(&timeline, clock::now_ms());
+        sweeper.set_secondary_stalled(fence::has_stalled_secondary(&replication));
         if let Err(error) = sweeper.sweep(core, clock::now_ms()).await {
             // The next sweep continues the work, here or on the next leader.
             tracing::debug!(%error, "the expiration sweep was interrupted");
