@@ -18,7 +18,7 @@ mod vault_settings;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use strongroom_api::ExpirySweeper;
+use strongroom_api::{ExpirySweeper, ports::LocalNode as _};
 
 use crate::support::{Cluster, Fault, NOW_MS, TestNode, TestResponse, request};
 
@@ -218,6 +218,7 @@ async fn what_a_node_waits_for_is_shown() {
 #[tokio::test]
 async fn the_catalog_has_what_can_be_enabled() {
     let (_cluster, nodes, token) = Cluster::start(1).await;
+    nodes[0].core().unwrap().storage().raise_feature_level(3);
     let none = || Value::Null;
     let response = nodes[0]
         .call("GET", "sys/plugins/catalog", &token, "")
