@@ -57,6 +57,13 @@ fn find_password_range(url: &str) -> Option<(usize, usize)> {
     Some((password_start, password_start + password.len()))
 }
 
+/// Whether `url` has a password of its own, which a rotation would leave behind.
+fn has_literal_password(url: &str) -> bool {
+    let is_literal =
+        |rest: &str| rest.trim_start().starts_with('=') && !url.contains("{{password}}");
+    find_password_range(url).is_some() || url.split("password").skip(1).any(is_literal)
+}
+
 fn redact_url_password(url: &str) -> String {
     match find_password_range(url) {
         Some((start, end)) => {
@@ -153,8 +160,7 @@ fn has_password_in_url(connection: &DatabaseConnection) -> bool {
     connection
         .connection_url
         .as_deref()
-        .and_then(find_password_range)
-        .is_some()
+        .is_some_and(has_literal_password)
 }
 
 pub(crate) async fn store_schedule(
@@ -270,6 +276,21 @@ pub(crate) async fn reload_connections(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_literal_password_is_found_in_every_form() {
+        for url in [
+            "postgresql://u:P@h",
+            "host=h password = P",
+            "postgresql://h?password=P",
+        ] {
+            assert!(has_literal_password(url), "{url}");
+            assert!(
+                !has_literal_password(&url.replace('P', "{{password}}")),
+                "{url}"
+            );
+        }
+    }
 
     #[test]
     fn passwords_in_urls_are_not_shown() {
