@@ -84,15 +84,7 @@ pub(crate) async fn attempt_revocation(
     for _ in 0..MAX_ATTEMPTS {
         let stored = match read(storage, queue_path).await {
             Err(error @ StorageError::Malformed(_)) => {
-                tracing::warn!(%error, "failed to read a pending revocation; it will be retried");
-                let mut batch = Batch::default();
-                schedule_retry(
-                    queue_path,
-                    UnixMillis(now_ms) + UNREADABLE_RETRY_DELAY,
-                    &mut batch,
-                );
-                commit(storage, batch, deadline).await?;
-                return Ok(RevocationOutcome::Rejected(error.into()));
+                return postpone_unreadable(storage, queue_path, error, now_ms, deadline).await;
             }
             stored => stored?,
         };
@@ -169,6 +161,24 @@ pub(crate) async fn attempt_revocation(
         return Ok(result);
     }
     Err(ApiError::Overtaken)
+}
+
+async fn postpone_unreadable(
+    storage: &Storage,
+    queue_path: &str,
+    error: StorageError,
+    now_ms: u64,
+    deadline: Instant,
+) -> Result<RevocationOutcome, ApiError> {
+    tracing::warn!(%error, "failed to read a pending revocation; it will be retried");
+    let mut batch = Batch::default();
+    schedule_retry(
+        queue_path,
+        UnixMillis(now_ms) + UNREADABLE_RETRY_DELAY,
+        &mut batch,
+    );
+    commit(storage, batch, deadline).await?;
+    Ok(RevocationOutcome::Rejected(error.into()))
 }
 
 /// Audits the lease's ID, which the server log must not contain, as a forced revocation.
