@@ -61,7 +61,12 @@ fn find_password_range(url: &str) -> Option<(usize, usize)> {
 fn has_literal_password(url: &str) -> bool {
     let is_literal =
         |rest: &str| rest.trim_start().starts_with('=') && !url.contains("{{password}}");
-    find_password_range(url).is_some() || url.split("password").skip(1).any(is_literal)
+    find_password_range(url).is_some()
+        || url
+            .replace("sslpassword", "")
+            .split("password")
+            .skip(1)
+            .any(is_literal)
 }
 
 fn redact_url_password(url: &str) -> String {
@@ -279,6 +284,7 @@ mod tests {
 
     #[test]
     fn a_literal_password_is_found_in_every_form() {
+        assert!(!has_literal_password("host=h sslpassword=P"));
         for url in [
             "postgresql://u:P@h",
             "host=h password = P",
