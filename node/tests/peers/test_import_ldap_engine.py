@@ -40,7 +40,6 @@ def fill(source, directory, proxy):
     source.write("sys/mounts/cut", type="openldap")
     source.write("cut/config", **directory.config("other") | {"url": proxy.url})
     source.write("cut/static-role/cut", username="cut", rotation_period="1h")
-    interrupt_rotation(source, proxy)
     return {"borrower": borrower, "returned": returned, "lent": lent, "spare": spare, "user": source.ask("GET", "ldap/creds/team/short")}
 
 
@@ -48,8 +47,9 @@ def fill(source, directory, proxy):
 def moved():
     with openldap() as directory, ldap_proxy(directory) as proxy, raft_server("vault") as source:
         held = fill(source, directory, proxy)
-        assert not directory.binds("cut", source.read("cut/static-cred/cut")["password"])
-        with imported(source) as done:
+        # Last, because Vault's retry ten seconds later may replace the log entry.
+        with imported(source, before_snapshot=lambda: interrupt_rotation(source, proxy)) as done:
+            assert not directory.binds("cut", done.target.read("cut/static-cred/cut")["password"])
             done.assert_verified()
             app = source.read("ldap/static-cred/team/app")
             source.write("sys/seal")
