@@ -88,11 +88,10 @@ class Imported:
 
 
 @contextmanager
-def imported(source, *flags, before_snapshot=lambda: None):
-    """Imports the present state of `source` into a new server. It is not activated, unless `flags` has `-activate`."""
+def imported(source, *flags, snapshot=None):
+    """Imports `snapshot`, or the present state of `source`, into a new server. It is not activated, unless `flags` has `-activate`."""
     with TemporaryDirectory() as folder, empty_target() as target:
-        before_snapshot()
-        done = run_import(target, source.save_snapshot(Path(folder, "source.snap")), source.shares, "-format=json", *flags)
+        done = run_import(target, snapshot or source.save_snapshot(Path(folder, "source.snap")), source.shares, "-format=json", *flags)
         assert done.returncode in (0, 3), done.stdout + done.stderr
         if done.returncode == 3 and "-activate" in flags:
             target.write("sys/import/activate")

@@ -9,11 +9,11 @@ from importing import imported, raft_server
 from servers import Refused, Vault, wait_for
 
 
-def interrupt_rotation(source, proxy):
-    """The directory gets a password that Vault has only in its write-ahead log."""
+def save_in_mid_rotation(source, proxy, snapshot):
+    """While the proxy holds the response, the directory has a password that Vault has only in its write-ahead log."""
     before = len(proxy.calls)
     source.write("cut/rotate-role/cut")
-    proxy.fail_at(proxy.calls[before:].index("modify"), applied=True)
+    proxy.fail_at(proxy.calls[before:].index("modify"), applied=True, action=lambda: source.save_snapshot(snapshot))
     with pytest.raises(Refused):
         source.write("cut/rotate-role/cut")
 
@@ -44,11 +44,12 @@ def fill(source, directory, proxy):
 
 
 @pytest.fixture(scope="module")
-def moved():
+def moved(tmp_path_factory):
+    snapshot = tmp_path_factory.mktemp("ldap") / "source.snap"
     with openldap() as directory, ldap_proxy(directory) as proxy, raft_server("vault") as source:
         held = fill(source, directory, proxy)
-        # Last, because Vault's retry ten seconds later may replace the log entry.
-        with imported(source, before_snapshot=lambda: interrupt_rotation(source, proxy)) as done:
+        save_in_mid_rotation(source, proxy, snapshot)
+        with imported(source, snapshot=snapshot) as done:
             assert not directory.binds("cut", done.target.read("cut/static-cred/cut")["password"])
             done.assert_verified()
             app = source.read("ldap/static-cred/team/app")
