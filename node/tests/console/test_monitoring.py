@@ -12,7 +12,7 @@ ALERTS = (REPO / "deploy/monitoring/alerts.yml").read_text()
 PANELS = json.loads((REPO / "deploy/monitoring/grafana.json").read_text())["panels"]
 QUERIES = [target["expr"] for panel in PANELS for target in panel.get("targets", [])]
 # Given out only with several seals, or once it has happened.
-RARE = {"strongroom_seal_available", "strongroom_audit_missed_total", "strongroom_listener_handshake_failures_total"}
+RARE = {"strongroom_seal_available", "strongroom_audit_missed_total", "strongroom_listener_handshake_failures_total", "strongroom_rotations_total"}
 NOT_CHARTED = {
     "process_start_time_seconds",
     "strongroom_disk_size_bytes",

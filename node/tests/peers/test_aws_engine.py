@@ -92,7 +92,6 @@ def test_credentials_take_the_calls_that_vault_makes(server, real_vault, aws, ki
         yield from comparable(aws.calls)
         yield works(aws, lease["data"])
         aws.calls.clear()
-        # A synchronous revocation can overlap with the background's, which repeats its calls.
         each.write("sys/leases/revoke", lease_id=lease["lease_id"], sync=False)
         wait_for(lambda: not each.http("PUT", "/v1/sys/leases/lookup", json={"lease_id": lease["lease_id"]}, headers={"X-Vault-Token": each.token}).ok)
         wait_for(lambda: aws.users() == users)
