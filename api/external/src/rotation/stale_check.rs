@@ -94,6 +94,12 @@ impl StaleCheckProgress {
             }
             match check(cx, rotator, &name).await {
                 Err(Failure::Away(_)) => {
+                    tracing::warn!(
+                        mount = cx.request.mount.accessor,
+                        "stored credentials may be stale, and cannot be tested; check the mount's \
+                         connection and root credential"
+                    );
+                    rotation_counter(kind, "failure").increment(1);
                     self.retry_at = cx.now() + MAX_RETRY_DELAY.as_secs();
                     return Ok(());
                 }
