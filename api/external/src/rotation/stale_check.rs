@@ -65,8 +65,10 @@ pub async fn check_for_stale(
             ..StaleCheckProgress::default()
         },
     };
+    // A longer wait comes from a clock that has since been set back.
+    let wait = progress.retry_at.saturating_sub(cx.now());
     match progress.due {
-        Some(start) if progress.retry_at <= cx.now() => {
+        Some(start) if wait == 0 || wait > MAX_RETRY_DELAY.as_secs() => {
             progress.advance(cx, rotator, start).await?;
             cx.store.put("", &progress)
         }
