@@ -78,6 +78,17 @@ pub enum OutboundError {
     TooLarge,
 }
 
+/// An [`OutboundError`], with whether the last attempt may have had an effect.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum DeliveryError {
+    /// Nothing was sent: the settings are invalid, or DNS, TCP or TLS failed.
+    #[error(transparent)]
+    NotSent(OutboundError),
+    /// The server may have received the request.
+    #[error(transparent)]
+    Uncertain(OutboundError),
+}
+
 /// How the server's TLS certificate is verified.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerTrust {
@@ -251,11 +262,22 @@ impl<'a> OutboundRequest<'a> {
     /// # Errors
     /// See [`OutboundError`]. A response is never an error, whatever its status.
     pub async fn send(self) -> Result<OutboundResponse, OutboundError> {
-        let url: Url = self.url.parse().map_err(|_| OutboundError::Address)?;
-        if !matches!(url.scheme(), "http" | "https") {
-            return Err(OutboundError::Address);
-        }
-        let client = cached_client(self.trust, self.bypasses_proxy || is_loopback(&url))?;
+        self.deliver()
+            .await
+            .map_err(|(DeliveryError::NotSent(error) | DeliveryError::Uncertain(error))| error)
+    }
+
+    /// Like [`OutboundRequest::send`], but an error says whether the request was sent.
+    ///
+    /// # Errors
+    /// See [`DeliveryError`].
+    pub async fn deliver(self) -> Result<OutboundResponse, DeliveryError> {
+        let url = Url::parse(self.url)
+            .ok()
+            .filter(|url| matches!(url.scheme(), "http" | "https"))
+            .ok_or(DeliveryError::NotSent(OutboundError::Address))?;
+        let client = cached_client(self.trust, self.bypasses_proxy || is_loopback(&url))
+            .map_err(DeliveryError::NotSent)?;
 
         let deadline = Instant::now() + RETRY_WINDOW;
         let mut retries = 0;
@@ -264,7 +286,9 @@ impl<'a> OutboundRequest<'a> {
             let outcome = self.send_once(&client, url.clone()).await;
             let is_transient = match &outcome {
                 Ok(response) => (self.retry.is_transient)(response),
-                Err(error) => matches!(error, OutboundError::Broken(_) | OutboundError::Timeout),
+                Err(DeliveryError::NotSent(error) | DeliveryError::Uncertain(error)) => {
+                    matches!(error, OutboundError::Broken(_) | OutboundError::Timeout)
+                }
             };
             let delay = backoff.next_delay();
             let is_last = retries >= self.retry.max_retries || Instant::now() + delay > deadline;
@@ -280,7 +304,7 @@ impl<'a> OutboundRequest<'a> {
         &self,
         client: &Client,
         url: Url,
-    ) -> Result<OutboundResponse, OutboundError> {
+    ) -> Result<OutboundResponse, DeliveryError> {
         let mut request = client.request(self.method.clone(), url);
         for (name, value) in &self.headers {
             request = request.header(*name, value.as_str());
@@ -292,12 +316,12 @@ impl<'a> OutboundRequest<'a> {
             request = request.body(bytes::Bytes::from_owner(self.body.clone()));
         }
 
-        let mut response = request.send().await.map_err(to_outbound_error)?;
+        let mut response = request.send().await.map_err(to_delivery_error)?;
         let status = response.status().as_u16();
         let mut body = ZeroizingVec::default();
-        while let Some(chunk) = response.chunk().await.map_err(to_outbound_error)? {
+        while let Some(chunk) = response.chunk().await.map_err(to_delivery_error)? {
             if body.len() + chunk.len() > self.max_response_bytes {
-                return Err(OutboundError::TooLarge);
+                return Err(DeliveryError::Uncertain(OutboundError::TooLarge));
             }
             body.extend_from_slice(&chunk);
         }
@@ -309,6 +333,14 @@ impl<'a> OutboundRequest<'a> {
 /// together.
 fn with_jitter(backoff: Duration) -> Duration {
     backoff / 100 * (50 + getrandom::u32().unwrap_or_default() % 51)
+}
+
+fn to_delivery_error(error: reqwest::Error) -> DeliveryError {
+    if error.is_connect() {
+        DeliveryError::NotSent(to_outbound_error(error))
+    } else {
+        DeliveryError::Uncertain(to_outbound_error(error))
+    }
 }
 
 /// Converts an error, including its causes but not the URL, which may contain secrets.

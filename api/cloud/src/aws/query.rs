@@ -5,7 +5,7 @@ use std::time::Duration;
 use strongroom_kit::{
     Failure, ZeroizingVec,
     backoff::Backoff,
-    remote::{OutboundError, OutboundResponse, Retry},
+    remote::{DeliveryError, OutboundResponse, Retry},
 };
 use url::form_urlencoded::Serializer;
 
@@ -147,13 +147,13 @@ impl AwsCallError {
 
     /// False if the last attempt was rejected or never sent, and therefore changed nothing.
     pub fn may_have_applied(&self) -> bool {
-        if let AwsCallCause::NoResponse(SigV4Error::Send(OutboundError::Broken(cause))) =
-            &self.cause
-        {
-            // The HTTP client's words for a failure of DNS, TCP or TLS.
-            return !cause.contains("client error (Connect)");
+        match &self.cause {
+            AwsCallCause::NoResponse(error) => {
+                matches!(error, SigV4Error::Send(DeliveryError::Uncertain(_)))
+            }
+            AwsCallCause::Status { status, .. } => !matches!(status, 400..500),
+            AwsCallCause::Malformed => true,
         }
-        !matches!(self.status(), Some(400..500))
     }
 }
 

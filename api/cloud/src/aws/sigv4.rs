@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use strongroom_kit::{
     ZeroizingVec,
     crypto::Sha256,
-    remote::{OutboundError, OutboundRequest, OutboundResponse, Retry, ServerTrust},
+    remote::{DeliveryError, OutboundRequest, OutboundResponse, Retry, ServerTrust},
 };
 use url::Url;
 use zeroize::Zeroizing;
@@ -54,7 +54,7 @@ pub enum SigV4Error {
     Time(#[from] jiff::Error),
     /// The request failed.
     #[error(transparent)]
-    Send(#[from] OutboundError),
+    Send(#[from] DeliveryError),
 }
 
 /// Signs and sends requests to one service in one region, with one access key.
@@ -153,7 +153,7 @@ impl SigV4Signer<'_> {
         for (name, value) in headers {
             request = request.header(name, value);
         }
-        Ok(request.send().await?)
+        Ok(request.deliver().await?)
     }
 
     /// Computes the `Authorization` header of a POST request. `headers` must be sorted by name.

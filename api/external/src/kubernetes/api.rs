@@ -5,7 +5,7 @@ use serde_json::Value;
 use strongroom_kit::{
     external_json,
     fields::StringMap,
-    remote::{OutboundError, OutboundRequest, ServerTrust},
+    remote::{DeliveryError, OutboundRequest, ServerTrust},
 };
 use zeroize::Zeroizing;
 
@@ -56,7 +56,7 @@ pub enum KubernetesApiError {
     Status(u16, KubernetesStatus),
     /// There is no response.
     #[error(transparent)]
-    Call(#[from] OutboundError),
+    Call(#[from] DeliveryError),
 }
 
 impl KubernetesApiError {
@@ -79,9 +79,7 @@ impl KubernetesApiError {
     pub fn is_rejection(&self) -> bool {
         match self {
             Self::Status(code, _) => matches!(code, 400..=407 | 409..=429),
-            // The HTTP client's word for a failure of DNS, TCP or TLS, before anything is sent.
-            Self::Call(OutboundError::Broken(cause)) => cause.contains("client error (Connect)"),
-            Self::Call(error) => !matches!(error, OutboundError::Timeout | OutboundError::TooLarge),
+            Self::Call(error) => matches!(error, DeliveryError::NotSent(_)),
         }
     }
 }
@@ -144,7 +142,7 @@ impl KubernetesApi {
         &self,
         request: OutboundRequest<'_>,
     ) -> Result<T, KubernetesApiError> {
-        let response = request.bearer(&self.bearer_token).send().await?;
+        let response = request.bearer(&self.bearer_token).deliver().await?;
         if response.is_success()
             && let Ok(decoded) = external_json::decode(&response.body)
         {
