@@ -6,5 +6,6 @@ pub mod iam;
 pub mod partition;
 pub mod query;
 pub mod sigv4;
+#[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod xml;

@@ -9,7 +9,7 @@ pub mod message;
 mod password;
 pub mod previous_password;
 pub mod settings;
-#[doc(hidden)]
+#[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
 pub use self::{
