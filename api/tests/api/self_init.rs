@@ -117,3 +117,26 @@ async fn what_a_discard_cannot_undo_is_refused() {
         );
     }
 }
+
+#[tokio::test]
+#[rustfmt::skip]
+async fn a_misspelled_field_is_refused_at_any_depth() {
+    let lab = initializing("userpass").await;
+    for (path, body, name) in [
+        ("auth/m/users/a", json!({ "password": "p", "token_bound_cidr": "::1" }), "token_bound_cidr"),
+        ("sys/mounts/a", json!({ "type": "kv", "sealwrap": true }), "sealwrap"),
+        ("sys/mounts/a", json!({ "type": "kv", "config": { "max_ttl": 1 } }), "config.max_ttl"),
+        ("sys/mounts/a", json!({ "type": "kv", "options": { "verison": 2 } }), "options.verison"),
+        ("sys/auth/m/tune", json!({ "user_lockout_config": { "limit": 1 } }), "user_lockout_config.limit"),
+        ("sys/audit/a", json!({ "type": "file", "options": [{ "mod": "0600" }] }), "options.mod"),
+    ] {
+        let response = lab.call(0, &format!("POST {path}"), &lab.root, body).await;
+        assert_eq!(response.error(), format!("unknown fields: {name}"));
+    }
+    assert_eq!(lab.as_root(0, "GET auth/m/users/a").await.code(), 404);
+
+    lab.set("kv/free", json!({ "any": { "name": 1 } })).await;
+    lab.set("sys/mounts/a", json!({ "type": "kv", "options": { "version": 2 } })).await;
+    lab.set("a/data/free", json!({ "data": { "any": 1 }, "options": { "cas": 0 } })).await;
+    lab.set("identity/entity/name/e", json!({ "metadata": { "any": "1" } })).await;
+}

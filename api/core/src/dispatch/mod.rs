@@ -68,6 +68,7 @@ mod route;
 pub(crate) mod secondary;
 mod self_init;
 mod token_use;
+mod unknown_fields;
 mod wrap;
 
 use std::{sync::Arc, time::Instant};

@@ -1,7 +1,7 @@
 //! What the requests of a self-initialization must not do. A failed one is discarded, and nobody
 //! sees its responses.
 
-use super::{node_local::is_node_local, route::RoutedRequest};
+use super::{node_local::is_node_local, route::RoutedRequest, unknown_fields};
 use crate::message::error::ApiError;
 
 /// Prefixes of the writes that change keys, members or the whole data.
@@ -39,7 +39,10 @@ pub(super) fn refusal(routed: &RoutedRequest<'_>) -> Option<ApiError> {
     {
         "it operates on the cluster's keys, nodes or snapshots"
     } else {
-        return None;
+        // Nobody would see a warning, and a misspelled field may have been a restriction.
+        let unknown = unknown_fields::find(row, &request.fields);
+        return (!unknown.is_empty())
+            .then(|| ApiError::BadRequest(format!("unknown fields: {}", unknown.join(", "))));
     };
     Some(ApiError::BadRequest(format!(
         "this request is not allowed during self-initialization: {reason}"
