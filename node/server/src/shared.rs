@@ -421,7 +421,7 @@ impl SharedNodeState {
         }
         if let NodePhase::Unsealed(unsealed) = phase {
             let bundle = unsealed.key_store.bundle.load();
-            if bundle.config.recovery().shares == 0 {
+            if unsealed.key_store.share_config().shares == 0 {
                 warnings.push(NO_RECOVERY_KEYS_WARNING.to_owned());
             }
             warnings.extend(self.seal_key_usage.warnings(&bundle.config));

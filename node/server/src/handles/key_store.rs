@@ -4,10 +4,16 @@ use std::sync::{Arc, atomic::AtomicBool};
 
 use arc_swap::ArcSwap;
 use strongroom_raft::Raft;
-use strongroom_seal::hsm::{Hsm, SealHealth};
+use strongroom_seal::{
+    config::ShareConfig,
+    hsm::{Hsm, SealHealth},
+};
 use tokio::sync::Mutex;
 
-use crate::{keys::bundle::SealBundle, net::cluster_tls::NodeTlsIdentity};
+use crate::{
+    keys::{bundle::SealBundle, core_parameters::CoreParameters},
+    net::cluster_tls::NodeTlsIdentity,
+};
 
 /// The seal bundle in use, the Raft state in which a rotation stores a newer one, and the seal that
 /// decrypts them.
@@ -27,6 +33,18 @@ pub(crate) struct KeyStore {
 }
 
 impl KeyStore {
+    /// The number of shares and their threshold. `bundle` follows a rekey only once the HSM has
+    /// decrypted its successor, so if it has no shares, the state may already have the first ones.
+    /// Otherwise the state is not read: status requests must not wait for the disk.
+    pub(crate) fn share_config(&self) -> ShareConfig {
+        let in_use = self.bundle.load().config.recovery();
+        if in_use.shares > 0 {
+            return in_use;
+        }
+        let stored = CoreParameters::read(&self.raft).and_then(|stored| stored.config());
+        stored.map_or(in_use, |config| config.recovery())
+    }
+
     /// The health of the seal that decrypts `bundle`.
     pub(crate) fn seal_health(&self) -> SealHealth {
         self.hsm.health_for(Some(&self.bundle.load().config))

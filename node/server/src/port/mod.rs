@@ -135,9 +135,7 @@ impl LocalNode for NodePort {
                 .hsm
                 .awaits_break_glass(config)
                 .or(Some(config.recovery())),
-            NodePhase::Unsealed(unsealed) => {
-                Some(unsealed.key_store.bundle.load().config.recovery())
-            }
+            NodePhase::Unsealed(unsealed) => Some(unsealed.key_store.share_config()),
         };
 
         let unsealed = self.0.unsealed();

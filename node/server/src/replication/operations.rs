@@ -132,7 +132,7 @@ impl Operation {
     pub(crate) async fn enable_primary(&self, cluster_addr: &str) -> Result<(), ClusterError> {
         self.require_mode(Mode::Disabled)?;
         check_cluster_addr(cluster_addr)?;
-        if self.dr.key_store.bundle.load().config.recovery().shares == 0 {
+        if self.dr.key_store.share_config().shares == 0 {
             return Err(Refusal::NoRecoveryShares.into());
         }
         let context = EventContext {
