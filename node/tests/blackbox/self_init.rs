@@ -160,3 +160,42 @@ fn a_key_with_another_label_may_be_a_lost_clusters() {
     cluster.wait_warning(1, "may have lost its disks");
     assert_eq!(cluster.health(1), 501);
 }
+
+#[test]
+fn a_failed_request_quotes_no_value_of_a_source() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(file.path(), "Xyzzy\"Plugh, Frobozz").unwrap();
+    let path = file.path().display();
+    let source = format!(r#"{{ eval_source = "file" eval_type = "string" path = "{path}" }}"#);
+    let blocks = r#"initialize "bad" {
+      request "path" { operation = "update" path = SOURCE allow_failure = true }
+      request "warning" { operation = "update" path = "auth/token/create" data { policies = [SOURCE] } }
+      request "error" { operation = "update" path = "sys/auth/a" data { type = SOURCE } }
+    }"#;
+    let mut cluster = prepare(1, false);
+    cluster.configure(1, |config| {
+        config.extra.push_str(&blocks.replace("SOURCE", &source));
+    });
+    cluster.start_node(1);
+    cluster.wait_warning(1, "bad.error");
+    let status = cluster.seal_status(1);
+    assert!(cluster.terminate(1).success());
+    let text = format!("{status} {}", cluster.log_text(1)).to_ascii_lowercase();
+    assert!(text.contains("in the catalog: [redacted]"), "{text}");
+    for part in ["xyzzy", "plugh", "frobozz"] {
+        assert!(!text.contains(part), "{text}");
+    }
+}
+
+#[test]
+fn the_first_recovery_keys_count_at_once() {
+    let mut cluster = prepare(1, false);
+    cluster.start_node(1);
+    let client = only_administrator(&cluster, 1);
+    let enable = || client.put("sys/replication/dr/primary/enable", &json!({}));
+    assert_eq!(enable().status, 400);
+    let shares = json!({ "secret_shares": 1, "secret_threshold": 1 });
+    assert_eq!(client.put("sys/rotate/recovery/init", &shares).status, 200);
+    assert_eq!(cluster.seal_status(1)["n"], 1);
+    assert!(matches!(enable().status, 200 | 204));
+}

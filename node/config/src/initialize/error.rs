@@ -45,8 +45,8 @@ pub struct InvalidPlanError {
 
 /// A request cannot be built.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("request {name:?}: {problem}")]
+#[error("request {name:?}: {redacted_problem}")]
 pub struct PlanEvaluationError {
     pub(super) name: String,
-    pub(super) problem: PlanProblem,
+    pub(super) redacted_problem: String,
 }

@@ -10,6 +10,7 @@
 mod error;
 mod http_request;
 mod plan;
+mod redaction;
 mod run;
 mod sources;
 mod template;

@@ -49,8 +49,18 @@ impl PlanRun<'_> {
     pub fn next_request(&mut self) -> Result<Option<PlannedRequest>, PlanEvaluationError> {
         self.advance().map_err(|problem| PlanEvaluationError {
             name: self.name(),
-            problem,
+            redacted_problem: self.redact(&problem.to_string()),
         })
+    }
+
+    /// Hides whatever `message` may quote from an `eval_source` of this or an earlier request.
+    pub fn redact(&self, message: &str) -> String {
+        self.evaluator.redactor.redact(message)
+    }
+
+    /// Whether any `eval_source` has been evaluated.
+    pub fn has_evaluated_sources(&self) -> bool {
+        self.evaluator.redactor.has_results()
     }
 
     /// Records the JSON body with which the last request has succeeded.
@@ -82,7 +92,7 @@ impl PlanRun<'_> {
         }
     }
 
-    fn is_enabled(&self, settings: &PlanFields) -> Result<bool, PlanProblem> {
+    fn is_enabled(&mut self, settings: &PlanFields) -> Result<bool, PlanProblem> {
         let Some(when) = settings.get("when") else {
             return Ok(true);
         };

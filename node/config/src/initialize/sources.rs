@@ -8,6 +8,7 @@ use strongroom_kit::{RequestFields, fields::wipe};
 
 use super::{
     error::PlanProblem,
+    redaction::SourceRedactor,
     template,
     value_type::{
         PlanFields, check_keys, conversion, flag, map_or_empty, required_text, select, to_texts,
@@ -70,6 +71,7 @@ pub(super) struct SourceEvaluator<'a> {
     environment: &'a Environment,
     /// By [`REQUESTS`] or [`RESPONSES`], block, and request.
     history: PlanFields,
+    pub(super) redactor: SourceRedactor,
 }
 
 impl Drop for SourceEvaluator<'_> {
@@ -83,6 +85,7 @@ impl<'a> SourceEvaluator<'a> {
         Self {
             environment,
             history: PlanFields::new(),
+            redactor: SourceRedactor::default(),
         }
     }
 
@@ -100,7 +103,16 @@ impl<'a> SourceEvaluator<'a> {
         }
     }
 
-    pub(super) fn evaluate_fields(&self, fields: &PlanFields) -> Result<PlanFields, PlanProblem> {
+    pub(super) fn evaluate_fields(
+        &mut self,
+        fields: &PlanFields,
+    ) -> Result<PlanFields, PlanProblem> {
+        for (key, value) in fields {
+            self.redactor.add_public_name(key);
+            if let ("path" | "env_var", Some(name)) = (key.as_str(), value.as_str()) {
+                self.redactor.add_public_name(name);
+            }
+        }
         fields
             .iter()
             .map(|(key, value)| Ok((key.clone(), self.evaluate(value)?)))
@@ -108,7 +120,7 @@ impl<'a> SourceEvaluator<'a> {
     }
 
     /// Replaces every source in `value` by its result, which is not evaluated again.
-    pub(super) fn evaluate(&self, value: &Value) -> Result<Value, PlanProblem> {
+    pub(super) fn evaluate(&mut self, value: &Value) -> Result<Value, PlanProblem> {
         if let Some(items) = value.as_array() {
             return items.iter().map(|item| self.evaluate(item)).collect();
         }
@@ -132,6 +144,7 @@ impl<'a> SourceEvaluator<'a> {
             }
         };
         let converted = conversion(&required_text(&fields, "eval_type")?)?(&result);
+        self.redactor.add_result(&result);
         wipe(&mut result);
         converted.ok_or(PlanProblem::Expected(
             "the result of an eval_source",

@@ -136,3 +136,48 @@ fn a_failed_evaluation_names_the_request_and_no_value() {
         assert!(error.contains("\"b.r\"") && error.contains(cause) && !error.contains("hunter"), "{error}");
     }
 }
+
+#[test]
+fn no_form_of_a_result_stays_in_a_message() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), "Tr0ub4dor,Xy \"Zq\"\nÄÖ #!? my-password").unwrap();
+    let path = file.path().display();
+    let source =
+        format!(r#"pasword = {{ eval_source = "file" eval_type = "string" path = "{path}" }}"#);
+    let plan = parse(&[&with_value(&source)]).unwrap();
+    let mut run = plan.start();
+    assert_eq!(run.redact("invalid \"Xy\""), "invalid \"Xy\"");
+    run.next_request().unwrap();
+    for form in [
+        "Tr0ub4dor,Xy \"Zq\"\nÄÖ #!?",
+        r#""Tr0ub4dor,Xy \"Zq\"\n\u00c4""#,
+        "[tr0ub4dor xy]",
+        "TR0UB...",
+        "auth/xy/login",
+        "äö",
+        "%C3%84",
+        "'T'",
+        "\"decoded from it\"",
+    ] {
+        let message = run.redact(&format!("invalid value {form} for \"v.pasword\""));
+        assert_eq!(message, "invalid value [redacted] for \"v.pasword\"");
+    }
+}
+
+#[test]
+fn a_failed_source_does_not_quote_the_source_inside_it() {
+    for outer in [
+        r#""file" path"#,
+        r#""env" require_present = true env_var"#,
+        r#""response" initialize_name = "b" response_name = "r" field_selector"#,
+    ] {
+        let inner = r#"{ eval_source = "env" eval_type = "string" env_var = "PASSWORD" }"#;
+        let source = format!(r#"eval_type = "string" eval_source = {outer} = {inner}"#);
+        let plan = parse(&[&with_value(&source)]).unwrap();
+        let error = plan.start().next_request().err().unwrap().to_string();
+        assert!(
+            error.contains("[redacted]") && !error.contains("hunter"),
+            "{error}"
+        );
+    }
+}

@@ -7,8 +7,9 @@ use http::{HeaderValue, Method, Request, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Full, Limited};
 use serde_json::Value;
 use strongroom_base::errors::format_chain;
-use strongroom_config::{InitializePlan, PlannedRequest};
+use strongroom_config::{InitializePlan, PlanRun, PlannedRequest};
 use strongroom_core::{ApiConnection, HttpSettings, Service};
+use tracing::{instrument::WithSubscriber as _, subscriber::NoSubscriber};
 
 use super::error::{SelfInitError, SelfInitRequestError};
 use crate::{port::NodePort, shared::SharedNodeState};
@@ -40,9 +41,9 @@ pub(super) async fn run_and_revoke_token(
         if http.uri().path() == REVOKE_SELF && !http.headers().contains_key("x-vault-token") {
             continue;
         }
-        match send(&api, http, root_token).await {
+        match send(&api, &run, http, root_token).await {
             Ok(body) => {
-                let warnings = messages(&body, "warnings");
+                let warnings = run.redact(&messages(&body, "warnings"));
                 if !warnings.is_empty() {
                     tracing::warn!(request = name, "self-initialization: {warnings}");
                 }
@@ -64,13 +65,14 @@ pub(super) async fn run_and_revoke_token(
     let mut revocation = Request::new(Bytes::new());
     *revocation.method_mut() = Method::POST;
     *revocation.uri_mut() = Uri::from_static(REVOKE_SELF);
-    let revoked = send(&api, revocation, root_token).await;
+    let revoked = send(&api, &run, revocation, root_token).await;
     revoked.map(drop).map_err(SelfInitError::Revocation)
 }
 
 /// Returns the response's JSON, or null if it has none.
 async fn send(
     api: &Service,
+    run: &PlanRun<'_>,
     mut request: Request<Bytes>,
     root_token: &str,
 ) -> Result<Value, SelfInitRequestError> {
@@ -83,7 +85,13 @@ async fn send(
     let is_read = matches!(request.method().as_str(), "GET" | "LIST");
 
     let client = ApiConnection::new(Ipv4Addr::LOCALHOST.into(), None);
-    let response = Box::pin(api.handle(request.map(Full::new), &client)).await;
+    let response = Box::pin(api.handle(request.map(Full::new), &client));
+    let response = if run.has_evaluated_sources() {
+        // The API logs some errors itself, without redaction.
+        response.with_subscriber(NoSubscriber::new()).await
+    } else {
+        response.await
+    };
     let status = response.status();
     let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect();
     let body = tokio::time::timeout(STEP_TIMEOUT, body).await?;
@@ -91,7 +99,7 @@ async fn send(
     let mut body: Value = serde_json::from_slice(&body).unwrap_or_default();
     remove_token(&mut body, root_token);
 
-    let message = messages(&body, "errors");
+    let message = run.redact(&messages(&body, "errors"));
     if status.is_success() {
         Ok(body)
     } else if is_read && status == StatusCode::NOT_FOUND && message.is_empty() {
