@@ -227,18 +227,7 @@ impl LdapEngineConfig {
     }
 
     fn connection_settings(&self) -> LdapConnectionSettings {
-        LdapConnectionSettings {
-            url: self.url.clone(),
-            starttls: self.starttls,
-            insecure_tls: self.insecure_tls,
-            certificate: self.certificate.clone(),
-            client_tls_cert: self.client_tls_cert.clone(),
-            client_tls_key: self.client_tls_key.clone(),
-            tls_min_version: self.tls_min_version.clone(),
-            tls_max_version: self.tls_max_version.clone(),
-            connection_timeout: self.connection_timeout,
-            request_timeout: self.request_timeout,
-        }
+        strongroom_external::ldap_connection_settings!(self)
     }
 
     /// Applies `change`, and converts the result to the form that Vault returns.
@@ -334,10 +323,9 @@ pub(super) async fn write_config(
     let config = LdapEngineConfig::updated(cx.store.get("").await?, &request.params)?;
     config.validate()?;
     let mut response = bind_password::store_config(cx, &config, request.rotation).await?;
-    if config.insecure_tls {
-        response = response
-            .with_warning("insecure_tls is set: the directory's certificate is not verified");
-    }
+    response
+        .warnings
+        .extend(config.connection_settings().warning());
     Ok(response)
 }
 

@@ -48,7 +48,34 @@ pub struct LdapConnectionSettings {
     pub request_timeout: Seconds,
 }
 
+/// Copies the [`LdapConnectionSettings`] from a configuration that has fields of the same names.
+/// A configuration cannot embed them, because stored records must not use `serde(flatten)`.
+#[macro_export]
+macro_rules! ldap_connection_settings {
+    ($config:ident) => {
+        $crate::ldap::LdapConnectionSettings {
+            url: $config.url.clone(),
+            starttls: $config.starttls,
+            insecure_tls: $config.insecure_tls,
+            certificate: $config.certificate.clone(),
+            client_tls_cert: $config.client_tls_cert.clone(),
+            client_tls_key: $config.client_tls_key.clone(),
+            tls_min_version: $config.tls_min_version.clone(),
+            tls_max_version: $config.tls_max_version.clone(),
+            connection_timeout: $config.connection_timeout,
+            request_timeout: $config.request_timeout,
+        }
+    };
+}
+
 impl LdapConnectionSettings {
+    /// A warning for the operator who writes these settings.
+    #[must_use]
+    pub fn warning(&self) -> Option<String> {
+        self.insecure_tls
+            .then(|| "insecure_tls is set: the directory's certificate is not verified".to_owned())
+    }
+
     /// Validates the settings without connecting.
     pub fn validate(&self) -> Result<(), Failure> {
         let min = self.tls_min_version.as_str();

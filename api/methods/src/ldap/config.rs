@@ -218,18 +218,7 @@ impl LdapAuthConfig {
     }
 
     pub(super) fn connection_settings(&self) -> LdapConnectionSettings {
-        LdapConnectionSettings {
-            url: self.url.clone(),
-            starttls: self.starttls,
-            insecure_tls: self.insecure_tls,
-            certificate: self.certificate.clone(),
-            client_tls_cert: self.client_tls_cert.clone(),
-            client_tls_key: self.client_tls_key.clone(),
-            tls_min_version: self.tls_min_version.clone(),
-            tls_max_version: self.tls_max_version.clone(),
-            connection_timeout: self.connection_timeout,
-            request_timeout: self.request_timeout,
-        }
+        strongroom_external::ldap_connection_settings!(self)
     }
 
     fn rotation_connection_settings(&self) -> LdapConnectionSettings {
@@ -376,9 +365,8 @@ pub(super) async fn write_config(
     config.validate_filters(cx.store.feature_level())?;
     config.check_feature_level(cx.store.feature_level())?;
     let mut response = bind_password::store_config(cx, &config, request.rotation).await?;
-    if config.insecure_tls {
-        response = response
-            .with_warning("insecure_tls is set: the directory's certificate is not verified");
-    }
+    response
+        .warnings
+        .extend(config.connection_settings().warning());
     Ok(response)
 }
