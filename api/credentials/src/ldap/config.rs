@@ -329,15 +329,6 @@ pub(super) async fn write_config(
     Ok(response)
 }
 
-pub(super) async fn delete_config(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
-    cx.store.remove::<LdapEngineConfig>("");
-    cx.store.remove::<PreviousBindPassword>("");
-    bind_password::remove_pending(cx);
-    bind_password::credential::<LdapEngineConfig>()
-        .forget(cx)
-        .await
-}
-
 /// Stores another server's configuration. It is not validated, because it may hold the only copy of
 /// `bindpass`. `rotated_ms` is 0 if that was never rotated.
 pub(super) fn import(

@@ -3,7 +3,7 @@
 pub(super) use strongroom_external::ldap::LdapChangeError;
 use strongroom_external::ldap::{
     LdapChange, LdapConnection, PasswordSchema,
-    bind_password::{self, BindAccount, BindAccountConfig as _},
+    bind_password::{BindAccount, BindAccountConfig as _},
     dn, filter,
     message::{LdapEntry, LdapSearch},
     unavailable,
@@ -45,10 +45,7 @@ pub(super) struct LdapDirectory {
 impl LdapDirectory {
     pub(super) async fn connect(cx: Cx<'_>, config: &LdapEngineConfig) -> Result<Self, Failure> {
         let bind_account = config.bind_account().ok_or_else(config::no_bind_account)?;
-        let mut connection = LdapConnection::open(&bind_account.connection)
-            .await
-            .map_err(unavailable)?;
-        bind(cx, &bind_account, &mut connection).await?;
+        let connection = bind_account.connect::<LdapEngineConfig>(cx).await?;
         Ok(Self {
             connection,
             bind_account,
@@ -161,26 +158,4 @@ impl LdapDirectory {
     pub(super) async fn exists(&mut self, dn: &str) -> Result<bool, Failure> {
         self.connection.exists(dn).await
     }
-}
-
-async fn bind(
-    cx: Cx<'_>,
-    account: &BindAccount,
-    connection: &mut LdapConnection,
-) -> Result<(), Failure> {
-    if account.bind(connection, &account.password).await? {
-        return Ok(());
-    }
-    let rejected = account.password.reveal();
-    for password in
-        bind_password::fallbacks::<LdapEngineConfig>(cx, &account.name, rejected).await?
-    {
-        if account.bind(connection, &password).await? {
-            return Ok(());
-        }
-    }
-    // Like an outage, this fails every call, and each further bind counts towards a lockout.
-    Err(Failure::Away(
-        "the directory rejected binddn and bindpass".to_owned(),
-    ))
 }

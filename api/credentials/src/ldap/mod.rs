@@ -8,7 +8,7 @@
 //! - A username is only ever a value in a search filter.
 
 use strongroom_external::{
-    ldap::bind_password::{BindPasswordRotator, rotate_root},
+    ldap::bind_password::{BindPasswordRotator, delete_config, rotate_root},
     rotation,
 };
 use strongroom_kit::{Cx, Endpoints, Failure, Lease, Placement, delete, exists, read, write};
@@ -36,7 +36,7 @@ pub(crate) fn endpoints() -> Endpoints {
     let mut rows = vec![
         read  ("config",      config::read_config,             "Reads the engine's configuration").response_schema::<rotation::WithRootStatus<LdapEngineConfig>>(),
         write ("config",      config::write_config,            "Configures the connection to the directory").existence_check(exists::<LdapEngineConfig>).unsupported(config::UNSUPPORTED_FIELDS).unsupported(rotation::UNSUPPORTED_ROOT_FIELDS).stores_pem(),
-        delete("config",      config::delete_config,           "Deletes the configuration, including the only copy of a rotated `bindpass`"),
+        delete("config",      delete_config::<LdapEngineConfig>, "Deletes the configuration, including the only copy of a rotated `bindpass`"),
         write ("rotate-root", rotate_root::<LdapEngineConfig>, "Replaces the password of `binddn` with a generated one, which cannot be read").runs_on(Placement::Leader).not_idempotent().changes_external_system(),
     ];
     rows.extend(static_roles::endpoints());

@@ -8,7 +8,7 @@ use strongroom_external::ldap::{
     LdapAttribute, LdapChange, ModifyOperation, filter,
     testing::{MockLdapRequest, MockLdapResponse, MockLdapServer, entry},
 };
-use strongroom_kit::{Operation, random, testing::TestMount};
+use strongroom_kit::{Operation, RequestFields, random, testing::TestMount};
 
 pub(super) const BIND_DN: &str = "cn=manager,dc=example";
 pub(super) const BIND_PASSWORD: &str = "the first";
@@ -28,6 +28,16 @@ pub(super) async fn mount() -> (TestMount<'static>, FakeDirectory) {
         json!({"url": server.url, "binddn": BIND_DN, "bindpass": BIND_PASSWORD, "userdn": USER_DN});
     mount.run(Operation::Write, "config", config).await.unwrap();
     (mount, directory)
+}
+
+/// Runs the periodic task as a node that has just begun to lead on `timeline`.
+pub(super) async fn poll_on(mount: &TestMount<'_>, timeline: &str) {
+    let fields = RequestFields::from(serde_json::Map::from_iter([
+        ("timeline".to_owned(), timeline.into()),
+        ("leading_since_ms".to_owned(), (mount.now_ms + 1).into()),
+    ]));
+    let poll = mount.with_transaction(&fields, async |cx| mount.table.run_periodic_task(cx).await);
+    poll.await.unwrap();
 }
 
 /// How a change fails.
@@ -82,6 +92,14 @@ impl FakeDirectory {
         self.0.lock().change_count
     }
 
+    pub(super) fn rejected_bind_count(&self) -> usize {
+        self.0.lock().rejected_bind_count
+    }
+
+    pub(super) fn remove_entry(&self, dn: &str) {
+        self.0.lock().entries.remove(dn);
+    }
+
     pub(super) fn set_down(&self, is_down: bool) {
         self.0.lock().is_down = is_down;
     }
@@ -106,6 +124,7 @@ type AttributeValues = Vec<(String, String)>;
 struct FakeDirectoryState {
     entries: BTreeMap<String, AttributeValues>,
     change_count: usize,
+    rejected_bind_count: usize,
     faults: BTreeMap<usize, DirectoryFault>,
     is_down: bool,
     has_history: bool,
@@ -127,6 +146,7 @@ impl FakeDirectoryState {
         match request {
             MockLdapRequest::Bind { dn, password } => {
                 let is_right = self.values(&dn, PASSWORD) == [String::from_utf8(password).unwrap()];
+                self.rejected_bind_count += usize::from(!is_right);
                 MockLdapResponse::Code(if is_right { 0 } else { 49 })
             }
             MockLdapRequest::Search { base, filter, .. } => self.search(&base, &filter),

@@ -11,9 +11,9 @@ use strongroom_kit::{
 use super::{
     config::LdapEngineConfig,
     directory::LdapDirectory,
-    testing::{BIND_DN, BIND_PASSWORD, DirectoryFault, FakeDirectory, mount},
+    testing::{BIND_DN, BIND_PASSWORD, DirectoryFault, FakeDirectory, mount, poll_on},
 };
-use crate::testing::{Crash, crash, data, run_periodic};
+use crate::testing::{Crash, crash, data, revoke, run_periodic};
 
 async fn manage(
     mount: &TestMount<'_>,
@@ -262,4 +262,47 @@ async fn a_request_binds_although_a_rotation_has_overtaken_it() {
     });
     assert_eq!(request.await, Err(Failure::Overtaken));
     assert!(is_connected);
+}
+
+#[tokio::test]
+async fn a_rejected_bind_password_pauses_every_bind_of_the_mount() {
+    for root_period in [0, 3600] {
+        let (mut mount, directory) = mount().await;
+        for _ in 0..5 {
+            assert!(works(&mount, &directory).await);
+        }
+        directory.add_user("lent", "old");
+        let set = json!({"service_account_names": "lent"});
+        mount.run(Write, "library/team", set).await.unwrap();
+        let response = mount.run(Write, "library/team/check-out", "{}").await;
+        let lease = response.unwrap().lease.unwrap();
+        let config = json!({"rotation_period": root_period});
+        mount.run(Write, "config", config).await.unwrap();
+
+        directory.add_entry(BIND_DN, "manager", "reset");
+        for (seconds, binds) in [(86_400, 1), (10, 1), (50, 2), (900, 2), (900, 2), (300, 3)] {
+            mount.now_ms += seconds * 1000;
+            poll_on(&mount, "restored").await;
+            revoke(&mount, &lease).await.unwrap_err();
+            let error = data(&mount, Write, "rotate-root", "{}").await.unwrap_err();
+            assert!(error.to_string().contains("lockout"), "{error}");
+            assert_eq!(directory.rejected_bind_count(), binds);
+        }
+        let config = json!({"bindpass": "reset"});
+        mount.run(Write, "config", config).await.unwrap();
+        revoke(&mount, &lease).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_success_resets_the_pause_and_a_clock_step_does_not_prolong_it() {
+    let (mut mount, directory) = mount().await;
+    for step_ms in [60_000, 60_000, -86_400_000] {
+        directory.remove_entry(BIND_DN);
+        assert!(!works(&mount, &directory).await);
+        directory.add_entry(BIND_DN, "manager", BIND_PASSWORD);
+        assert!(!works(&mount, &directory).await);
+        mount.now_ms = mount.now_ms.saturating_add_signed(step_ms);
+        assert!(works(&mount, &directory).await);
+    }
 }

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Failure, Feature, Response, Secret, StoredRecord};
 
 use super::{
+    bind_backoff::{self, BindPermit},
     connection::{LdapConnection, unavailable},
     filter,
     message::LdapSearch,
@@ -21,6 +22,8 @@ use super::{
 use crate::rotation::{
     ChangeError, CredentialChange, CredentialKind, RootRotationUpdate, RotatedCredential, Rotator,
 };
+
+const REJECTED: &str = "the directory rejected binddn and bindpass";
 
 /// A mount's own account in the directory.
 pub struct BindAccount {
@@ -127,8 +130,18 @@ pub async fn store_config<C: BindAccountConfig>(
         }
     }
     rotation.store(cx, credential::<C>(), new.is_some()).await?;
+    bind_backoff::clear(cx);
     cx.store.put("", config)?;
     Ok(response)
+}
+
+/// Deletes the configuration, and all that is stored about its password.
+pub async fn delete_config<C: BindAccountConfig>(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
+    cx.store.remove::<C>("");
+    cx.store.remove::<PreviousBindPassword>("");
+    remove_pending(cx);
+    bind_backoff::clear(cx);
+    credential::<C>().forget(cx).await
 }
 
 /// Records that the directory may have `password` for `account`.
@@ -142,7 +155,7 @@ fn store_pending(cx: Cx<'_>, account: &BindAccount, password: Secret) -> Result<
 }
 
 /// Deletes the pending password, if there is one.
-pub fn remove_pending(cx: Cx<'_>) {
+fn remove_pending(cx: Cx<'_>) {
     cx.store.remove::<PendingBindPassword>("");
 }
 
@@ -179,27 +192,21 @@ impl<C: BindAccountConfig> Rotator for BindPasswordRotator<C> {
                     "there is no password to rotate, because binddn and bindpass are not set",
                 )
             })?;
-        let mut connection = LdapConnection::open(&account.connection)
-            .await
-            .map_err(unavailable)?;
-
         let pending = load_pending(cx, &account.name).await?;
         let may_discard = pending.is_none();
         // Try the pending password first, because Active Directory also accepts the previous one
         // for a while.
-        let is_applied = match &pending {
-            Some(pending) => account.bind(&mut connection, &pending.password).await?,
-            None => false,
+        let pending_password = pending.as_ref().map(|pending| &pending.password);
+        let mut passwords = Vec::from_iter(pending_password.cloned());
+        passwords.push(account.password.clone());
+        passwords.extend(load_previous(cx, &account.name).await?);
+        let Some((mut connection, accepted)) = account.try_passwords::<C>(cx, passwords).await?
+        else {
+            return Err(Failure::Refused(format!(
+                "failed to rotate bindpass: {REJECTED}"
+            )));
         };
-        let mut is_bound = is_applied || account.bind(&mut connection, &account.password).await?;
-        if !is_bound && let Some(password) = load_previous(cx, &account.name).await? {
-            is_bound = account.bind(&mut connection, &password).await?;
-        }
-        if !is_bound {
-            return Err(Failure::Refused(
-                "failed to rotate bindpass: the directory rejected binddn and bindpass".to_owned(),
-            ));
-        }
+        let is_applied = pending_password == Some(&accepted);
         let password = match pending {
             // Reuse the pending password, because another server of the directory may already have
             // it. If the schema has changed, generate a new one: under the wrong schema it was
@@ -224,8 +231,67 @@ impl<C: BindAccountConfig> Rotator for BindPasswordRotator<C> {
 }
 
 impl BindAccount {
+    /// Opens a connection that is bound as the account.
+    pub async fn connect<C: BindAccountConfig>(
+        &self,
+        cx: Cx<'_>,
+    ) -> Result<LdapConnection, Failure> {
+        let passwords = vec![self.password.clone()];
+        match Box::pin(self.try_passwords::<C>(cx, passwords)).await? {
+            Some((connection, _)) => Ok(connection),
+            // Like an outage, this fails every call.
+            None => Err(Failure::Away(REJECTED.to_owned())),
+        }
+    }
+
+    /// Binds with each of `passwords` and then of the [`fallbacks`], and returns the one that is
+    /// accepted. If none is, the mount's binds are paused.
+    async fn try_passwords<C: BindAccountConfig>(
+        &self,
+        cx: Cx<'_>,
+        mut passwords: Vec<Secret>,
+    ) -> Result<Option<(LdapConnection, Secret)>, Failure> {
+        let mut connection = LdapConnection::open(&self.connection)
+            .await
+            .map_err(unavailable)?;
+        let permit = BindPermit::acquire(cx).await?;
+        let mut rejected = Vec::new();
+        for uses_fallbacks in [false, true] {
+            if uses_fallbacks {
+                passwords = fallbacks::<C>(cx, &self.name, self.password.reveal()).await?;
+            }
+            for password in std::mem::take(&mut passwords) {
+                if rejected.contains(&password) {
+                    continue;
+                }
+                if self.bind(&mut connection, &password).await? {
+                    permit.record_success(cx).await?;
+                    return Ok(Some((connection, password)));
+                }
+                rejected.push(password);
+            }
+        }
+
+        // A configuration that was corrected meanwhile must not be paused.
+        let store = &cx.store.independent();
+        let current = store
+            .get::<C>("")
+            .await?
+            .and_then(|config| config.bind_account());
+        if current.is_some_and(|current| {
+            current.name == self.name
+                && current.connection.url == self.connection.url
+                && rejected.contains(&current.password)
+        }) {
+            permit
+                .record_rejections(Cx { store, ..cx }, rejected.len())
+                .await?;
+        }
+        Ok(None)
+    }
+
     /// Binds as the account, and returns whether the directory accepts `password`.
-    pub async fn bind(
+    async fn bind(
         &self,
         connection: &mut LdapConnection,
         password: &Secret,
