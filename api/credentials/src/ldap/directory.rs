@@ -141,7 +141,7 @@ impl LdapDirectory {
     }
 
     /// Binds as `dn` on another connection. A refusal counts towards the account's lockout.
-    pub(super) async fn accepts(&mut self, dn: &str, password: &Secret) -> Result<bool, Failure> {
+    async fn accepts(&mut self, dn: &str, password: &Secret) -> Result<bool, Failure> {
         let mut connection = LdapConnection::open(&self.bind_account.connection)
             .await
             .map_err(unavailable)?;
@@ -158,4 +158,18 @@ impl LdapDirectory {
     pub(super) async fn exists(&mut self, dn: &str) -> Result<bool, Failure> {
         self.connection.exists(dn).await
     }
+}
+
+/// Whether the directory refuses a stored password. An empty one has not been set yet.
+pub(super) async fn is_password_stale(
+    cx: Cx<'_>,
+    account: LdapAccount<'_>,
+    password: &Secret,
+) -> Result<bool, Failure> {
+    if password.reveal().is_empty() {
+        return Ok(false);
+    }
+    let mut directory = LdapDirectory::connect(cx, &LdapEngineConfig::load(cx).await?).await?;
+    let dn = directory.find_dn(account).await?;
+    Ok(!directory.accepts(&dn, password).await?)
 }

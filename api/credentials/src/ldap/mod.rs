@@ -78,5 +78,6 @@ async fn rotate_due(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
         ],
     )
     .await?;
+    rotation::repair_unscheduled(cx, &library::LibraryRotator).await?;
     rotation::check_for_stale(cx, &static_roles::LdapStaticRotator).await
 }

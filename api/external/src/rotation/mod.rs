@@ -53,5 +53,8 @@ pub use self::{
     rotator::{ChangeError, CredentialChange, Rotator},
     schedule::{RotationSchedule, ScheduleUpdate},
     scheduler::{POLL_INTERVAL, rotate_due},
-    stale_check::{StaleCredentialCheck, check_for_stale},
+    stale_check::{
+        StaleCredentialCheck, UnscheduledCredentialRepair, check_for_stale, has_led_since,
+        repair_unscheduled,
+    },
 };

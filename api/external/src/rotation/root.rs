@@ -14,7 +14,10 @@ use strongroom_kit::{
     time::{checked_rfc3339, rfc3339},
 };
 
-use super::{credential::RotatedCredential, records::can_store_records, schedule::ScheduleUpdate};
+use super::{
+    credential::RotatedCredential, records::can_store_records, schedule::ScheduleUpdate,
+    stale_check,
+};
 
 /// Vault's longest duration.
 const MAX_PERIOD: Seconds = Seconds(292 * 365 * 24 * 3600);
@@ -60,6 +63,7 @@ impl RootRotationUpdate {
         credential: RotatedCredential<'_>,
         has_own_secret: bool,
     ) -> Result<(), Failure> {
+        stale_check::resume(cx).await?;
         // A fraction of a second is decoded as 0, which would remove the schedule.
         let text = cx
             .request

@@ -2,14 +2,14 @@
 //!
 //! Each of these starts a new timeline, which the core names in the fields of the periodic task.
 //! Every scheduled credential is then tested once. A stale one is reported and retried like a
-//! failed rotation.
+//! failed rotation. Credentials without a schedule are listed and repaired by their engine.
 
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use strongroom_kit::{Cx, Failure, StoredRecord, lease::EXTERNAL_CALL_TIMEOUT};
+use strongroom_kit::{Cx, Failure, Page, StoredRecord, lease::EXTERNAL_CALL_TIMEOUT};
 use tokio::time::timeout;
 
 use super::{
@@ -22,6 +22,9 @@ use super::{
 
 const ENTRIES_PER_POLL: usize = 256;
 const MAX_TIME_PER_POLL: Duration = Duration::from_secs(5);
+/// The names of the two [`StaleCheckProgress`] records.
+const SCHEDULED: &str = "scheduled";
+const UNSCHEDULED: &str = "unscheduled";
 const STALE: &str =
     "the stored credential no longer works; it may predate a restore or a promotion";
 
@@ -30,6 +33,16 @@ const STALE: &str =
 pub trait StaleCredentialCheck: Rotator {
     /// Whether the other system refuses the stored credential. Changes nothing.
     async fn is_stale(&self, cx: Cx<'_>, name: &str) -> Result<bool, Failure>;
+}
+
+/// A rotator whose credentials have no schedule, and so are not in the due index.
+#[async_trait]
+pub trait UnscheduledCredentialRepair: Rotator {
+    /// A page of the names of their records.
+    async fn record_names(&self, cx: Cx<'_>, page: &Page) -> Result<Vec<String>, Failure>;
+
+    /// Makes the credential due if a lost write may have changed it, and commits that.
+    async fn repair(&self, cx: Cx<'_>, record_name: &str) -> Result<(), Failure>;
 }
 
 /// How far the mount's credentials have been tested on a timeline.
@@ -54,29 +67,115 @@ pub async fn check_for_stale(
     cx: Cx<'_>,
     rotator: &dyn StaleCredentialCheck,
 ) -> Result<(), Failure> {
-    let Some(timeline) = cx.request.fields.get("timeline").and_then(Value::as_str) else {
-        return Ok(());
-    };
-    let mut progress = match cx.store.get::<StaleCheckProgress>("").await? {
-        Some(progress) if progress.timeline == timeline => progress,
-        Some(_) | None => StaleCheckProgress {
-            timeline: timeline.to_owned(),
-            due: Some(0),
-            ..StaleCheckProgress::default()
-        },
-    };
-    // A longer wait comes from a clock that has since been set back.
-    let wait = progress.retry_at.saturating_sub(cx.now());
-    match progress.due {
-        Some(start) if wait == 0 || wait > MAX_RETRY_DELAY.as_secs() => {
-            progress.advance(cx, rotator, start).await?;
-            cx.store.put("", &progress)
-        }
-        Some(_) | None => Ok(()),
+    if let Some(mut progress) = StaleCheckProgress::load_unless_paused(cx, SCHEDULED).await?
+        && let Some(start) = progress.due
+    {
+        progress.advance(cx, rotator, start).await?;
+        cx.store.put(SCHEDULED, &progress)?;
     }
+    Ok(())
+}
+
+/// Like [`check_for_stale`], for credentials without a schedule.
+pub async fn repair_unscheduled(
+    cx: Cx<'_>,
+    rotator: &dyn UnscheduledCredentialRepair,
+) -> Result<(), Failure> {
+    if let Some(mut progress) = StaleCheckProgress::load_unless_paused(cx, UNSCHEDULED).await?
+        && progress.due.is_some()
+    {
+        progress.advance_unscheduled(cx, rotator).await?;
+        cx.store.put(UNSCHEDULED, &progress)?;
+    }
+    Ok(())
+}
+
+/// Ends the pause after an outage, because the mount's configuration was written.
+pub(super) async fn resume(cx: Cx<'_>) -> Result<(), Failure> {
+    for name in [SCHEDULED, UNSCHEDULED] {
+        if let Some(mut progress) = cx.store.get::<StaleCheckProgress>(name).await?
+            && progress.retry_at > 0
+        {
+            progress.retry_at = 0;
+            cx.store.put(name, &progress)?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether this node has led on the current timeline since `time_ms`. For a periodic task.
+#[must_use]
+pub fn has_led_since(cx: Cx<'_>, time_ms: u64) -> bool {
+    let since_ms = cx
+        .request
+        .fields
+        .get("leading_since_ms")
+        .and_then(Value::as_u64);
+    since_ms.is_some_and(|since_ms| time_ms >= since_ms)
 }
 
 impl StaleCheckProgress {
+    async fn load_unless_paused(cx: Cx<'_>, name: &str) -> Result<Option<Self>, Failure> {
+        let Some(timeline) = cx.request.fields.get("timeline").and_then(Value::as_str) else {
+            return Ok(None);
+        };
+        let progress = match cx.store.get::<Self>(name).await? {
+            Some(progress) if progress.timeline == timeline => progress,
+            Some(_) | None => Self {
+                timeline: timeline.to_owned(),
+                due: Some(0),
+                ..Self::default()
+            },
+        };
+        // A longer wait comes from a clock that has since been set back.
+        let wait = progress.retry_at.saturating_sub(cx.now());
+        Ok((wait == 0 || wait > MAX_RETRY_DELAY.as_secs()).then_some(progress))
+    }
+
+    fn pause(&mut self, cx: Cx<'_>, kind: CredentialKind) {
+        tracing::warn!(
+            mount = cx.request.mount.accessor,
+            "stored credentials may be stale, and cannot be tested; check the mount's connection \
+             and root credential"
+        );
+        rotation_counter(kind, "failure").increment(1);
+        self.retry_at = cx.now() + MAX_RETRY_DELAY.as_secs();
+    }
+
+    async fn advance_unscheduled(
+        &mut self,
+        cx: Cx<'_>,
+        rotator: &dyn UnscheduledCredentialRepair,
+    ) -> Result<(), Failure> {
+        let deadline = Instant::now() + MAX_TIME_PER_POLL;
+        let page = Page {
+            after: self.key.clone(),
+            limit: Some(ENTRIES_PER_POLL),
+        };
+        let names = rotator.record_names(cx, &page).await?;
+        let is_last_page = !page.is_full(names.len());
+        for name in names {
+            let store = &cx.store.independent();
+            match rotator.repair(Cx { store, ..cx }, &name).await {
+                Err(Failure::Away(_)) => {
+                    self.pause(cx, rotator.kind());
+                    return Ok(());
+                }
+                Err(failure) if concerns_credential(&failure) => {}
+                result => result?,
+            }
+            self.key = name;
+            if Instant::now() > deadline {
+                return Ok(());
+            }
+        }
+        if is_last_page {
+            self.due = None;
+            self.key.clear();
+        }
+        Ok(())
+    }
+
     async fn advance(
         &mut self,
         cx: Cx<'_>,
@@ -96,13 +195,7 @@ impl StaleCheckProgress {
             }
             match check(cx, rotator, &name).await {
                 Err(Failure::Away(_)) => {
-                    tracing::warn!(
-                        mount = cx.request.mount.accessor,
-                        "stored credentials may be stale, and cannot be tested; check the mount's \
-                         connection and root credential"
-                    );
-                    rotation_counter(kind, "failure").increment(1);
-                    self.retry_at = cx.now() + MAX_RETRY_DELAY.as_secs();
+                    self.pause(cx, kind);
                     return Ok(());
                 }
                 // Its next rotation reports what is wrong with it.
@@ -127,15 +220,8 @@ async fn check(cx: Cx<'_>, rotator: &dyn StaleCredentialCheck, name: &str) -> Re
     let credential = RotatedCredential::new(rotator, name);
     let _lock = credential.lock(cx).await?;
     // What this leader has rotated is current, and what it is retrying will be.
-    let leading_since_ms = cx
-        .request
-        .fields
-        .get("leading_since_ms")
-        .and_then(Value::as_u64);
     let rotated_ms = credential.timing(cx).await?.rotated_ms;
-    if leading_since_ms.is_some_and(|since_ms| rotated_ms >= since_ms)
-        || credential.unfinished(cx).await?.is_some()
-    {
+    if has_led_since(cx, rotated_ms) || credential.unfinished(cx).await?.is_some() {
         return Ok(());
     }
     let is_stale = timeout(EXTERNAL_CALL_TIMEOUT, rotator.is_stale(cx, name)).await;

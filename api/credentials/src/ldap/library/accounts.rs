@@ -19,6 +19,10 @@ pub(super) struct LibraryAccount {
     pub(super) username: String,
     /// Empty until the first rotation.
     pub(super) password: Secret,
+    /// When the password was set, or an imported one was tested, in milliseconds since the Unix
+    /// epoch. 0 until then.
+    #[serde(default)]
+    pub(super) confirmed_ms: u64,
     pub(super) check_out: Option<LibraryCheckOut>,
 }
 
@@ -159,6 +163,7 @@ impl CredentialChange for LibraryPasswordChange {
             return Ok(());
         };
         account.password = self.password.clone();
+        account.confirmed_ms = cx.request.now_ms;
         account.check_out.take_if(|check_out| check_out.is_ending);
         account.put(cx)
     }

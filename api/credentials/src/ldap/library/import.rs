@@ -68,6 +68,7 @@ pub async fn import_set(
         let account = LibraryAccount {
             username: account.name,
             password: account.password,
+            confirmed_ms: 0,
             check_out: account.check_out.map(|check_out| LibraryCheckOut {
                 id: check_out.id,
                 entity_id: check_out.entity_id,

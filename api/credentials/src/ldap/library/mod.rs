@@ -10,6 +10,7 @@
 mod accounts;
 mod check_outs;
 mod import;
+mod lost_check_outs;
 mod sets;
 
 use strongroom_kit::{

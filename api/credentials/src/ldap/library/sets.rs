@@ -139,6 +139,7 @@ async fn add_accounts(cx: Cx<'_>, set_name: &str, usernames: &[&str]) -> Result<
         let account = LibraryAccount {
             username: username.to_owned(),
             password: Secret::default(),
+            confirmed_ms: 0,
             check_out: None,
         };
         account.add_to_set(cx, set_name, &dn).await?;

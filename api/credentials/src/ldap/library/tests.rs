@@ -69,6 +69,11 @@ impl Library {
         status.unwrap()[name]["available"] == true
     }
 
+    async fn start_timeline(&mut self, timeline: &str) {
+        testing::poll_on(&self.mount, timeline).await;
+        self.run_background_work().await;
+    }
+
     async fn run_background_work(&mut self) {
         self.mount.now_ms += 60_000;
         run_periodic(&self.mount).await.unwrap();
@@ -280,4 +285,37 @@ async fn an_interrupted_check_in_changes_nothing_or_is_finished() {
         library.run_background_work().await;
         assert_ne!(library.is_available("ada").await, library.accepts(&loan));
     }
+}
+
+#[tokio::test]
+async fn a_new_timeline_locks_out_only_the_borrower_of_a_lost_check_out() {
+    let mut library = Library::with_set("ada,bob").await;
+    let loan = library.check_out().await.unwrap();
+    let bob = library.directory.add_user("bob", "lost");
+    let changes = library.directory.change_count();
+    for _ in 0..2 {
+        library.start_timeline("restored").await;
+        assert_eq!(library.directory.change_count(), changes + 1);
+    }
+    assert!(!library.directory.accepts(&bob, "lost"));
+    assert_eq!(library.directory.rejected_bind_count(), 0);
+    assert!(library.accepts(&loan));
+    renew(&library.mount, &loan.lease).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_revived_check_out_ends_even_after_an_outage() {
+    let mut library = Library::with_set("ada").await;
+    let revived = library.check_out().await.unwrap();
+    let ada = library.directory.add_user("ada", "lost");
+    for is_down in [true, false] {
+        library.directory.set_down(is_down);
+        library.start_timeline("restored").await;
+        assert_eq!(library.directory.accepts(&ada, "lost"), is_down);
+        library.mount.now_ms += 300_000;
+    }
+    assert!(renew(&library.mount, &revived.lease).await.is_err());
+    let next = library.check_out().await.unwrap();
+    revoke(&library.mount, &revived.lease).await.unwrap();
+    assert!(library.accepts(&next));
 }

@@ -10,7 +10,7 @@ use super::record::LdapStaticRole;
 use crate::ldap::{
     claims,
     config::LdapEngineConfig,
-    directory::{LdapChangeError, LdapDirectory, PasswordAttempt},
+    directory::{LdapChangeError, LdapDirectory, PasswordAttempt, is_password_stale},
 };
 
 pub(in crate::ldap) struct LdapStaticRotator;
@@ -70,12 +70,7 @@ impl Rotator for LdapStaticRotator {
 impl StaleCredentialCheck for LdapStaticRotator {
     async fn is_stale(&self, cx: Cx<'_>, name: &str) -> Result<bool, Failure> {
         let role = LdapStaticRole::load(cx, name).await?;
-        if role.password.reveal().is_empty() {
-            return Ok(false);
-        }
-        let mut directory = LdapDirectory::connect(cx, &LdapEngineConfig::load(cx).await?).await?;
-        let dn = directory.find_dn(role.account()).await?;
-        Ok(!directory.accepts(&dn, &role.password).await?)
+        is_password_stale(cx, role.account(), &role.password).await
     }
 }
 

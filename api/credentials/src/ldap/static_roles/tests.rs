@@ -1,7 +1,6 @@
 use serde_json::{Value, json};
 use strongroom_kit::{
     Operation::{Delete, List, Read, Write},
-    RequestFields,
     testing::TestMount,
 };
 
@@ -47,13 +46,21 @@ impl Fixture {
         run_periodic(&self.mount).await.unwrap();
     }
 
-    async fn poll_on(&self, timeline: &str) {
-        let fields = serde_json::Map::from_iter([("timeline".to_owned(), timeline.into())]);
-        let fields = RequestFields::from(fields);
-        let mount = &self.mount;
-        let poll =
-            mount.with_transaction(&fields, async |cx| mount.table.run_periodic_task(cx).await);
-        poll.await.unwrap();
+    /// Runs the periodic task, and returns whether the role then has a warning.
+    async fn warns_on(&self, timeline: &str) -> bool {
+        testing::poll_on(&self.mount, timeline).await;
+        let response = self.mount.run(Read, CREDENTIALS, "{}").await.unwrap();
+        !response.warnings.is_empty()
+    }
+
+    /// A stale role, whose check has met an outage that is now over.
+    async fn with_paused_check() -> Self {
+        let fixture = Self::with_role().await;
+        fixture.directory.add_user("app", "set by a lost rotation");
+        fixture.directory.set_down(true);
+        assert!(!fixture.warns_on("restored").await);
+        fixture.directory.set_down(false);
+        fixture
     }
 
     async fn read(&self, path: &str) -> Value {
@@ -107,18 +114,38 @@ async fn a_skipped_first_rotation_reads_as_in_vault() {
 async fn a_new_timeline_rotates_only_a_password_that_no_longer_works() {
     let mut fixture = Fixture::with_role().await;
     let first = fixture.working_password().await;
-    fixture.poll_on("first").await;
+    assert!(!fixture.warns_on("first").await);
     fixture.advance(10).await;
     assert_eq!(fixture.working_password().await, first);
 
     fixture.directory.add_user("app", "set by a lost rotation");
-    for (timeline, warnings) in [("first", 0), ("restored", 1)] {
-        fixture.poll_on(timeline).await;
-        let response = fixture.mount.run(Read, CREDENTIALS, "{}").await.unwrap();
-        assert_eq!(response.warnings.len(), warnings);
-    }
+    assert!(!fixture.warns_on("first").await);
+    assert!(fixture.warns_on("restored").await);
     fixture.advance(10).await;
     fixture.working_password().await;
+}
+
+#[tokio::test]
+async fn the_stale_check_continues_five_minutes_after_an_outage() {
+    let mut fixture = Fixture::with_paused_check().await;
+    fixture.mount.now_ms += 299_000;
+    assert!(!fixture.warns_on("restored").await);
+    fixture.mount.now_ms += 1000;
+    assert!(fixture.warns_on("restored").await);
+}
+
+#[tokio::test]
+async fn the_stale_check_continues_when_the_clock_is_set_back() {
+    let mut fixture = Fixture::with_paused_check().await;
+    fixture.mount.now_ms -= 86_400_000;
+    assert!(fixture.warns_on("restored").await);
+}
+
+#[tokio::test]
+async fn the_stale_check_continues_when_the_configuration_is_written() {
+    let fixture = Fixture::with_paused_check().await;
+    fixture.mount.run(Write, "config", "{}").await.unwrap();
+    assert!(fixture.warns_on("restored").await);
 }
 
 #[tokio::test]
