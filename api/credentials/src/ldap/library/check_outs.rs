@@ -105,6 +105,18 @@ pub(super) struct CheckInRequest {
     service_account_names: Vec<String>,
 }
 
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+pub(super) struct ManagedCheckInRequest {
+    /// Name of the set.
+    name: String,
+    /// The accounts to check in. Optional if only one is checked out.
+    service_account_names: Vec<String>,
+    /// Ends a check-out even if the password cannot be changed, as when the account was deleted in
+    /// the directory. If it still exists, the borrower keeps access until a retry succeeds.
+    force: bool,
+}
+
 #[derive(Serialize, JsonSchema)]
 pub(super) struct CheckInResponse {
     /// The accounts that this request has checked in.
@@ -113,7 +125,13 @@ pub(super) struct CheckInResponse {
 
 pub(super) async fn check_in(cx: Cx<'_>, request: CheckInRequest) -> Result<Response, Failure> {
     let set = LibrarySet::load(cx, &request.name).await?;
-    let check_ins = check_in_to_set(cx, &set, &request.service_account_names).await?;
+    let mut check_ins = Vec::new();
+    for (username, id) in select_check_outs(cx, &set, &request.service_account_names).await? {
+        end_check_out(cx, &username, &id)
+            .await
+            .map_err(suggest_force)?;
+        check_ins.push(username);
+    }
     let is_empty = check_ins.is_empty();
     let response = Response::from_data(&CheckInResponse { check_ins })?;
     if is_empty {
@@ -126,24 +144,54 @@ pub(super) async fn check_in(cx: Cx<'_>, request: CheckInRequest) -> Result<Resp
 
 pub(super) async fn force_check_in(
     cx: Cx<'_>,
-    request: CheckInRequest,
+    request: ManagedCheckInRequest,
 ) -> Result<Response, Failure> {
     let mut set = LibrarySet::load(cx, &request.name).await?;
     set.disable_check_in_enforcement = true;
     let named = &request.service_account_names;
-    let check_ins = check_in_to_set(cx, &set, named).await?;
+    let mut check_ins = Vec::new();
+    let mut warnings = Vec::new();
+    for (username, id) in select_check_outs(cx, &set, named).await? {
+        let store = &cx.store.independent();
+        match end_check_out(Cx { store, ..cx }, &username, &id).await {
+            Err(Failure::BadRequest(cause) | Failure::Refused(cause) | Failure::Away(cause))
+                if request.force =>
+            {
+                abandon_check_out(cx, &username, &id).await?;
+                warnings.push(format!(
+                    "the borrower's password for {username:?} may still work; its rotation is \
+                     retried until the account is removed from the set: {cause}"
+                ));
+            }
+            result => result.map_err(suggest_force)?,
+        }
+        check_ins.push(username);
+    }
     // A restore may have undone the check-out of an account that now looks available.
     for username in named.iter().filter(|name| !check_ins.contains(name)) {
         rotate_if(cx, username, LibraryAccount::is_available).await?;
     }
-    Response::from_data(&CheckInResponse { check_ins })
+    let mut response = Response::from_data(&CheckInResponse { check_ins })?;
+    response.warnings.extend(warnings);
+    Ok(response)
 }
 
-async fn check_in_to_set(
+/// An account that cannot be found may only be moved or hidden, so an operator has to decide.
+fn suggest_force(mut failure: Failure) -> Failure {
+    if let Failure::BadRequest(cause) = &mut failure {
+        cause.push_str(
+            "; if the account was deleted, write force=true to library/manage/SET/check-in",
+        );
+    }
+    failure
+}
+
+/// The IDs of the check-outs that a check-in ends, by username.
+async fn select_check_outs(
     cx: Cx<'_>,
     set: &LibrarySet,
     named: &[String],
-) -> Result<Vec<String>, Failure> {
+) -> Result<BTreeMap<String, String>, Failure> {
     if let Some(username) = set.non_members(named).first() {
         return Err(Failure::BadRequest(format!(
             "{username:?} is not in this set"
@@ -176,11 +224,26 @@ async fn check_in_to_set(
             "several accounts are checked out, so service_account_names is required",
         ));
     }
+    Ok(check_out_ids)
+}
 
-    for (username, id) in &check_out_ids {
-        end_check_out(cx, username, id).await?;
+/// Ends the check-out `id`, and leaves the rotation to the periodic task.
+async fn abandon_check_out(cx: Cx<'_>, username: &str, id: &str) -> Result<(), Failure> {
+    let Some(account) = LibraryAccount::get_untracked(cx, username).await? else {
+        return Ok(());
+    };
+    let _lock = account.credential().lock(cx).await?;
+    if let Some(mut current) = LibraryAccount::get(cx, username).await?
+        && current
+            .check_out
+            .take_if(|check_out| check_out.id == id)
+            .is_some()
+    {
+        current.put(cx)?;
+        account.credential().resume_soon(cx).await?;
+        cx.store.commit_now().await?;
     }
-    Ok(check_out_ids.into_keys().collect())
+    Ok(())
 }
 
 /// Rotates the password and makes the account available, unless the check-out `id` has ended.
@@ -201,7 +264,9 @@ async fn end_check_out(cx: Cx<'_>, username: &str, id: &str) -> Result<(), Failu
 }
 
 pub(in crate::ldap) async fn revoke(cx: Cx<'_>, data: LdapCheckOutLease) -> Result<(), Failure> {
-    end_check_out(cx, &data.service_account_name, &data.id).await
+    end_check_out(cx, &data.service_account_name, &data.id)
+        .await
+        .map_err(suggest_force)
 }
 
 pub(in crate::ldap) async fn renew(cx: Cx<'_>, data: LdapCheckOutLease) -> Result<Lease, Failure> {

@@ -3,7 +3,7 @@
 //! Invariants
 //! - A borrower's password was set for that check-out. So it works, and no one else has it, even
 //!   after a restore or a DR promotion has undone earlier check-outs.
-//! - A password is returned only with a lease, and the account is available again only after that
+//! - A password is returned only with a lease, and the account is lent again only after that
 //!   password was replaced.
 //! - No one depends on the password of an interrupted change, so a retry generates another.
 

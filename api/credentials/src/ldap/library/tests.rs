@@ -319,3 +319,35 @@ async fn a_revived_check_out_ends_even_after_an_outage() {
     revoke(&library.mount, &revived.lease).await.unwrap();
     assert!(library.accepts(&next));
 }
+
+#[tokio::test]
+async fn only_an_operator_ends_the_check_out_of_a_missing_account() {
+    for was_only_hidden in [false, true] {
+        let mut library = Library::with_set("ada").await;
+        let loan = library.check_out().await.unwrap();
+        library.directory.remove_entry(&dn("ada"));
+        let mount = &library.mount;
+        let force = json!({ "force": true });
+        revoke(mount, &loan.lease).await.unwrap_err();
+        data(mount, Write, "library/team/check-in", &force)
+            .await
+            .unwrap_err();
+        let error = library.write("manage/team/check-in", "").await.unwrap_err();
+        assert!(error.to_string().contains("force=true"), "{error}");
+
+        let response = mount
+            .run(Write, "library/manage/team/check-in", force)
+            .await;
+        assert_eq!(response.unwrap().warnings.len(), 1);
+        revoke(mount, &loan.lease).await.unwrap();
+        assert!(library.check_out().await.is_err());
+        if was_only_hidden {
+            library.directory.add_user("ada", &loan.password);
+        }
+        library.run_background_work().await;
+        assert!(!library.accepts(&loan));
+        data(&library.mount, Delete, "library/team", "{}")
+            .await
+            .unwrap();
+    }
+}
