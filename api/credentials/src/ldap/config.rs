@@ -18,6 +18,8 @@ use strongroom_kit::{
     fields::to_object, time,
 };
 
+use super::user_lease::ImportedLdapUrl;
+
 const INVALID_FILTER: &str = "userfilter must be one LDAP filter in parentheses";
 
 pub(super) const UNSUPPORTED_FIELDS: &[UnsupportedField] = &[
@@ -47,7 +49,7 @@ enum RacfCredentialType {
 #[serde(default)]
 pub(super) struct LdapEngineConfig {
     /// Comma-separated `ldaps://` or `ldap://` URLs, which are tried in order.
-    url: String,
+    pub(super) url: String,
     /// DN or `userPrincipalName` of the account that changes passwords and entries.
     binddn: String,
     /// Password of `binddn`. Never returned.
@@ -342,5 +344,6 @@ pub(super) fn import(
         let previous = PreviousBindPassword::new(previous_password, rotated_ms);
         cx.store.put("", &previous)?;
     }
-    cx.store.put("", &config)
+    cx.store.put("", &config)?;
+    cx.store.put("", &ImportedLdapUrl { url: config.url })
 }

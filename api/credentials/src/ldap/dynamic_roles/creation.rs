@@ -57,6 +57,7 @@ pub(super) async fn issue_credentials(
     )?;
     let mut user = LdapUserLease {
         role: name,
+        url: config.url.clone(),
         deletion_ldif: role.deletion_ldif,
         rollback_ldif: Some(role.rollback_ldif),
         template_data,

@@ -1,5 +1,5 @@
 //! Deletes dynamic users. A revocation may be repeated, or follow half a creation, so a change
-//! whose effect is already there counts as done.
+//! whose effect is already there counts as done, but only in the directory that had the user.
 
 use strongroom_external::ldap::{LdapAttribute, LdapChange, LdapResultCode, ModifyOperation};
 use strongroom_kit::{Cx, Failure, lease::PROVISIONAL_LEASE_TIMEOUT, with_external_timeout};
@@ -8,23 +8,46 @@ use super::template::render_changes;
 use crate::ldap::{
     config::LdapEngineConfig,
     directory::{LdapChangeError, LdapDirectory},
-    user_lease::LdapUserLease,
+    user_lease::{ImportedLdapUrl, LdapUserLease},
 };
 
 pub(in crate::ldap) async fn revoke(cx: Cx<'_>, user: LdapUserLease) -> Result<(), Failure> {
     let config = LdapEngineConfig::load(cx).await?;
     let changes = cleanup_changes(&user, cx.request.now_ms)?;
-    let applied_count = with_external_timeout(Box::pin(async {
+    let outcome = with_external_timeout(Box::pin(async {
         let mut directory = LdapDirectory::connect(cx, &config).await?;
         apply_cleanup(&mut directory, &changes).await
     }))
     .await?;
 
-    if applied_count == 0 && may_still_be_created(&user, cx.now()) {
+    if outcome.applied_count == 0 && may_still_be_created(&user, cx.now()) {
         let reason = "the user does not exist yet, but its creation may still be in flight";
         return Err(Failure::Refused(reason.to_owned()));
     }
+    if outcome.has_skipped_changes && !outcome.has_deleted_entry {
+        require_same_servers(cx, &config, user).await?;
+    }
     Ok(())
+}
+
+/// That a user is missing proves nothing on a server that may belong to another directory.
+async fn require_same_servers(
+    cx: Cx<'_>,
+    config: &LdapEngineConfig,
+    user: LdapUserLease,
+) -> Result<(), Failure> {
+    let original = match cx.store.get::<ImportedLdapUrl>("").await? {
+        Some(imported) if user.url.is_empty() => imported.url,
+        Some(_) | None => user.url,
+    };
+    let is_original = |url: &str| original.split(',').any(|known| known.trim() == url.trim());
+    if config.url.split(',').all(is_original) {
+        return Ok(());
+    }
+    Err(Failure::Refused(format!(
+        "the user was created at {original:?}, and was not found at the current url; set url \
+         back, or delete the user yourself and force the revocation"
+    )))
 }
 
 /// Whether a slow directory may yet apply a creation whose response never arrived.
@@ -49,17 +72,28 @@ pub(in crate::ldap) fn cleanup_changes(
     Ok(changes)
 }
 
-/// Attempts all changes, even after one is rejected. Returns how many the directory applied.
+#[derive(Default)]
+pub(super) struct LdapCleanupOutcome {
+    applied_count: usize,
+    has_deleted_entry: bool,
+    /// Whether the effect of some change was already there.
+    has_skipped_changes: bool,
+}
+
+/// Attempts all changes, even after one is rejected.
 pub(super) async fn apply_cleanup(
     directory: &mut LdapDirectory,
     changes: &[LdapChange],
-) -> Result<usize, Failure> {
-    let mut applied_count = 0;
+) -> Result<LdapCleanupOutcome, Failure> {
+    let mut outcome = LdapCleanupOutcome::default();
     let mut rejected = Vec::new();
     let mut remaining: Vec<_> = changes.iter().rev().cloned().collect();
     while let Some(change) = remaining.pop() {
         match directory.apply(&change).await {
-            Ok(()) => applied_count += 1,
+            Ok(()) => {
+                outcome.applied_count += 1;
+                outcome.has_deleted_entry |= matches!(change, LdapChange::Delete { .. });
+            }
             // A modification is atomic: one part that is already done blocks the others.
             Err(LdapChangeError::Rejected(code)) => match split_modification(&change) {
                 parts if parts.len() > 1 => remaining.extend(parts.into_iter().rev()),
@@ -69,6 +103,7 @@ pub(super) async fn apply_cleanup(
         }
     }
 
+    outcome.has_skipped_changes = !rejected.is_empty();
     for (change, code) in rejected {
         if !is_already_done(directory, &change, code).await? {
             return Err(Failure::Refused(format!(
@@ -77,7 +112,7 @@ pub(super) async fn apply_cleanup(
             )));
         }
     }
-    Ok(applied_count)
+    Ok(outcome)
 }
 
 /// Returns one change for each replaced attribute, and for each added or deleted value.

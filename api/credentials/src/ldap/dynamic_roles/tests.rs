@@ -322,3 +322,22 @@ async fn active_directory_may_refuse_to_remove_a_deleted_member() {
     directory.fail_change(0, DirectoryFault::Code(53));
     revoke(&mount, &lease).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_user_that_another_directory_lacks_is_not_revoked() {
+    let (mount, directory) = mount_with_role().await;
+    let (_, lease) = issue(&mount).await.unwrap();
+    let mut config = data(&mount, Read, "config", "{}").await.unwrap();
+    let url = config["url"].as_str().unwrap().to_owned();
+    let (other_mount, _) = mount_with_role().await;
+    let other = data(&other_mount, Read, "config", "{}").await.unwrap();
+    mount.run(Write, "config", other).await.unwrap();
+    let error = revoke(&mount, &lease).await.unwrap_err();
+    assert!(error.to_string().contains(&url), "{error}");
+
+    // Any address of the right directory will do.
+    config["url"] = format!("{url}/").into();
+    mount.run(Write, "config", config).await.unwrap();
+    revoke(&mount, &lease).await.unwrap();
+    assert_no_user(&directory);
+}
