@@ -9,6 +9,7 @@ use strongroom_api::{
     ports::LocalNode as _,
     restore_plan::{self, SnapshotSource, SnapshotToRestore, StoredRows},
 };
+use strongroom_cloud::aws::testing::{AwsFault, FakeAws};
 
 use crate::{
     leases::{add_engine, credentials_and_periodic_runs},
@@ -144,6 +145,61 @@ async fn lost_and_revived_keys_passwords_and_secrets_are_named() {
     call(&lab, "DELETE v2/metadata/a").await;
     let want = json!({ "secrets_revived": [2, ["v2/"]] });
     assert_eq!(compare(&lab, &saved).await, want);
+}
+
+#[tokio::test]
+async fn lost_and_revived_aws_keys_are_named() {
+    let lab = Lab::new(1).await;
+    let aws = FakeAws::start().await;
+    let config = |user: &str| {
+        aws.add_user(user);
+        let (id, secret) = aws.add_key(user);
+        json!({
+            "access_key": id, "secret_key": secret, "max_retries": 0,
+            "iam_endpoint": aws.url(), "sts_endpoint": aws.url(),
+        })
+    };
+    let add_role = async |name: &str| {
+        aws.add_user(name);
+        let role = json!({ "username": name, "rotation_period": "1h" });
+        lab.set(&format!("aws/static-roles/{name}"), role).await;
+    };
+    let lost = |name: &str| json!({ "passwords_lost": [1, [name]] });
+    mount(&lab, "aws").await;
+    let saved = save(&lab);
+    lab.set("aws/config/root", config("root")).await;
+    assert_eq!(compare(&lab, &saved).await, lost("aws/"));
+
+    for name in ["replaced", "deleted", "tuned"] {
+        add_role(name).await;
+    }
+    let saved = save(&lab);
+    lab.set("aws/config/root", json!({ "region": "eu-west-1" }))
+        .await;
+    lab.set("aws/static-roles/tuned", json!({ "rotation_period": "2h" }))
+        .await;
+    call(&lab, "DELETE aws/static-roles/deleted").await;
+    call(&lab, "DELETE aws/static-roles/replaced").await;
+    add_role("replaced").await;
+    add_role("new").await;
+    let want = json!({
+        "passwords_lost": [2, ["aws/new", "aws/replaced"]],
+        "passwords_revived": [1, ["aws/deleted"]],
+    });
+    assert_eq!(compare(&lab, &saved).await, want);
+
+    lab.set("sys/auth/aws", json!({ "type": "aws" })).await;
+    lab.set("auth/aws/config/client", config("auth")).await;
+    for mount in ["aws/", "auth/aws/"] {
+        let rotate = format!("POST {mount}config/rotate-root");
+        let saved = save(&lab);
+        // The new key is stored, but not in use yet.
+        aws.fail_call(3, AwsFault::Error(403, "AccessDenied"));
+        assert!(lab.as_root(0, &rotate).await.code() >= 400);
+        assert_eq!(compare(&lab, &saved).await, lost(mount));
+        call(&lab, &rotate).await;
+        assert_eq!(compare(&lab, &saved).await, lost(mount));
+    }
 }
 
 #[tokio::test]

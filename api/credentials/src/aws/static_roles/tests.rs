@@ -1,10 +1,12 @@
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use strongroom_cloud::aws::testing::{AwsFault, FakeAws};
 use strongroom_kit::{
     Operation::{Delete, Read, Write},
+    RequestFields, Transaction,
     testing::TestMount,
 };
 
+use super::record::AwsStaticRole;
 use crate::{
     aws::testing,
     testing::{Crash, crash, data, run_periodic},
@@ -106,4 +108,43 @@ async fn refused_requests_change_nothing() {
     aws.set_down(true);
     assert!(mount.run(Delete, ROLE, "{}").await.is_err());
     assert_eq!(mount.data.paths(), paths);
+}
+
+#[tokio::test]
+async fn a_new_timeline_replaces_only_a_key_that_no_longer_exists() {
+    for lost_rotations in 0..3 {
+        let (mut mount, aws) = with_user().await;
+        mount.run(Write, ROLE, role_for("app")).await.unwrap();
+        let saved_key = key_after(&mut mount, &aws, 0).await;
+        let saved: AwsStaticRole = Transaction::new(&mount.data)
+            .get_or_not_found("app@bank")
+            .await
+            .unwrap();
+        let mut newest = saved_key.clone();
+        for _ in 0..lost_rotations {
+            newest = key_after(&mut mount, &aws, 60).await;
+        }
+
+        let fields = RequestFields::from(Map::from_iter([("timeline".to_owned(), json!("new"))]));
+        let restore = mount.with_transaction(&fields, async |cx| cx.store.put("app@bank", &saved));
+        restore.await.unwrap();
+        let poll =
+            mount.with_transaction(&fields, async |cx| mount.table.run_periodic_task(cx).await);
+        poll.await.unwrap();
+
+        // A key outlives one rotation.
+        let is_stale = lost_rotations == 2;
+        let warnings = mount.run(Read, ROLE, "{}").await.unwrap().warnings;
+        assert_eq!(warnings.len(), usize::from(is_stale));
+        assert_eq!(key_after(&mut mount, &aws, 10).await != saved_key, is_stale);
+        assert!(aws.keys("app").contains(&newest));
+        assert!(
+            mount
+                .run(Read, ROLE, "{}")
+                .await
+                .unwrap()
+                .warnings
+                .is_empty()
+        );
+    }
 }
