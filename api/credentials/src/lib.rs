@@ -11,6 +11,7 @@
 )]
 
 pub mod aws;
+mod generated_name;
 pub mod kubernetes;
 pub mod ldap;
 #[cfg(test)]

@@ -219,3 +219,24 @@ def test_each_step_can_be_interrupted(aws, fault):
 
     with three_nodes() as cluster:
         interrupt_each_step(cluster, fault, partial(http_proxy, aws.url), [create_user, rotate_root, create_static_role, delete_static_role, revoke_user])
+
+
+def test_only_their_own_account_confirms_that_keys_are_gone(server, aws):
+    name = mount(server, aws)
+    lease = server.ask("GET", f"{name}/creds/{name}")
+    for role in ("kept", "forced"):
+        aws.add_user(f"{role}-{name}")
+        server.write(f"{name}/static-roles/{role}", username=f"{role}-{name}", rotation_period="1h")
+    static = server.read(f"{name}/static-creds/kept")
+    with moto() as other:
+        server.write(f"{name}/config/root", **other.config())
+        with pytest.raises(Refused, match="another account"):
+            server.write("sys/leases/revoke", lease_id=lease["lease_id"], sync=True)
+        with pytest.raises(Refused, match="another account"):
+            server.ask("DELETE", f"{name}/static-roles/kept")
+        server.ask("DELETE", f"{name}/static-roles/forced?force=true")
+    server.write(f"{name}/config/root", **aws.config(f"colleague-{name}"))
+    revoke_all(server, name)
+    server.ask("DELETE", f"{name}/static-roles/kept")
+    assert not works(aws, lease["data"])
+    assert not works(aws, static)

@@ -157,3 +157,19 @@ def test_each_step_can_be_interrupted(kube, fault):
 
     with three_nodes() as cluster:
         interrupt_each_step(cluster, fault, partial(http_proxy, kube.url, kube.ca), [create, create_named_for_cluster, revoke])
+
+
+def test_only_its_own_cluster_revokes_a_lease_at_any_address(server, kube, name):
+    before = kube.objects(name)
+    mount(server, kube, name, GENERATED)
+    live, gone = (server.write(f"{name}/creds/r") for _ in range(2))
+    for collection in (f"/api/v1/namespaces/{name}/serviceaccounts", f"{RBAC}/namespaces/{name}/rolebindings", f"{RBAC}/namespaces/{name}/roles"):
+        assert kube.call("DELETE", f"{collection}/{gone['data']['service_account_name']}").ok
+    with kube_apiserver() as other:
+        server.write(f"{name}/config", **other.config())
+        with pytest.raises(Refused, match="another cluster"):
+            server.write("sys/leases/revoke", lease_id=live["lease_id"], sync=True)
+    with http_proxy(kube.url, kube.ca) as proxy:
+        server.write(f"{name}/config", kubernetes_host=proxy.url)
+        revoke_all(server, name)
+    assert kube.objects(name) == before

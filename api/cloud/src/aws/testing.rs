@@ -37,6 +37,15 @@ impl FakeAws {
             now: 1_700_000_000,
             ..FakeAwsState::default()
         }));
+        Self::serve(state).await
+    }
+
+    /// Another endpoint of the same account.
+    pub async fn at_new_address(&self) -> Self {
+        Self::serve(Arc::clone(&self.state)).await
+    }
+
+    async fn serve(state: Arc<Mutex<FakeAwsState>>) -> Self {
         let shared = Arc::clone(&state);
         let server = MockHttpServer::start(move |request| shared.lock().respond(request));
         Self {

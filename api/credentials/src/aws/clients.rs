@@ -12,13 +12,16 @@ use strongroom_kit::{Cx, Failure};
 use super::config::{AwsEngineConfig, endpoint_url};
 
 pub(super) async fn iam(cx: Cx<'_>, config: &AwsEngineConfig) -> Result<IamClient, Failure> {
+    client(cx, config, iam_api(config)?).await.map(IamClient)
+}
+
+pub(super) fn iam_api(config: &AwsEngineConfig) -> Result<AwsQueryApi, Failure> {
     let region = default_region(config);
     let partition = Partition::from_region(&region);
-    let api = match config.iam_endpoint.as_str() {
+    Ok(match config.iam_endpoint.as_str() {
         "" => AwsQueryApi::iam(partition.home_region, partition.iam_url()),
         configured => AwsQueryApi::iam(&region, endpoint_url(configured)?),
-    };
-    client(cx, config, api).await.map(IamClient)
+    })
 }
 
 /// Returns a client for each STS endpoint, in the order in which to try them.

@@ -4,10 +4,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use strongroom_cloud::aws::partition;
-use strongroom_external::rotation::{WithRootRotation, aws_root, with_root_status};
+use strongroom_external::rotation::{aws_root, with_root_status};
 use strongroom_kit::{
-    Cx, Failure, PartialUpdate, Response, Secret, StoredRecord, UnsupportedField,
-    encoding::trimmed, fields::to_object, template::UsernameTemplate,
+    Cx, Failure, Response, Secret, StoredRecord, UnsupportedField, encoding::trimmed,
+    fields::to_object, template::UsernameTemplate,
 };
 use url::Url;
 
@@ -113,7 +113,7 @@ impl AwsEngineConfig {
     }
 }
 
-fn validated(mut config: AwsEngineConfig) -> Result<AwsEngineConfig, Failure> {
+pub(super) fn validated(mut config: AwsEngineConfig) -> Result<AwsEngineConfig, Failure> {
     config.access_key = trimmed(&config.access_key).to_owned();
     config.secret_key = trimmed(config.secret_key.reveal()).to_owned().into();
     config.parse_template()?;
@@ -154,18 +154,6 @@ pub(super) fn endpoint_url(endpoint: &str) -> Result<String, Failure> {
             "the IAM and STS endpoints must be http:// or https:// URLs",
         )),
     }
-}
-
-pub(super) async fn write_config(
-    cx: Cx<'_>,
-    WithRootRotation { params, rotation }: WithRootRotation<PartialUpdate<AwsEngineConfig>>,
-) -> Result<Response, Failure> {
-    let config = validated(params.apply_to(cx.store.get("").await?)?)?;
-    let mut response = Response::default();
-    response
-        .warnings
-        .extend(aws_root::store_config(cx, config, rotation).await?);
-    Ok(response)
 }
 
 pub(super) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {

@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use strongroom_cloud::aws::{
-    arn::IamArn,
     iam::{IamClient, IamListing},
     query::AwsCallError,
 };
@@ -19,10 +18,12 @@ use super::{
     clients,
     config::AwsEngineConfig,
     lease::{self, AwsLease},
+    origin::{self, AwsOrigin},
     parameters::AwsCallParameters,
     response::AwsCredentialsResponse,
     roles::AwsEngineRole,
 };
+use crate::generated_name;
 
 /// How long after its creation a user that IAM does not find may still exist.
 const PROPAGATION_SECONDS: u64 = 300;
@@ -97,10 +98,11 @@ pub(super) async fn issue(
         require_free_name(&iam, &username).await?;
     }
 
+    let origin = AwsOrigin::from_config(cx, config).await?;
     let mut user = AwsLease {
         username: username.clone(),
         created_at: cx.now(),
-        created_by: iam.0.credentials.access_key_id.clone(),
+        origin: Some(origin.clone()),
         ..AwsLease::default()
     };
     let lease = lease::for_user(cx, user.clone()).await?;
@@ -127,13 +129,14 @@ pub(super) async fn issue(
     let arn = iam
         .0
         .result_text("CreateUser", &created?, &["User", "Arn"])?;
-    user.account = IamArn::parse(&arn).map_or("", |arn| arn.account).to_owned();
+    user.origin = Some(origin.with_account_of(&arn));
 
     for (action, parameters) in grant_calls(&username, role_name, role) {
         let parameters = parameters.pairs();
         retry_while_not_found(|| iam.apply(action, &parameters)).await?;
     }
     let key = retry_while_not_found(|| iam.create_access_key(&username)).await?;
+    user.access_key.clone_from(&key.access_key_id);
     let lease = Lease::new(&user)?.with_ttl(lease.ttl, lease.max_ttl);
     Ok(Response::from_data(&AwsCredentialsResponse::from(key))?.with_lease(lease))
 }
@@ -209,39 +212,27 @@ pub(super) async fn revoke(cx: Cx<'_>, lease: AwsLease) -> Result<(), Failure> {
     let is_new = cx.now().abs_diff(lease.created_at) < PROPAGATION_SECONDS;
 
     with_external_timeout(Box::pin(async {
+        let confirm_origin = || origin::confirm(cx, &config, lease.origin.as_ref());
+        // Another account may have a user of this name, but not with this key.
+        if !generated_name::is_unique(&lease.username)
+            && let Err(failure) = confirm_origin().await
+            && !origin::lists_key(&iam, &lease.username, &lease.access_key).await
+        {
+            return Err(failure);
+        }
         match delete_user(&iam, &lease.username).await {
-            Err(error) if error.is_not_found() && is_new => Err(Failure::Refused(format!(
+            Err(error) if error.is_not_found() => confirm_origin().await?,
+            outcome => return Ok(outcome?),
+        }
+        if is_new {
+            return Err(Failure::Refused(format!(
                 "IAM does not find the user, but may lag behind; the revocation is retried until \
                  {PROPAGATION_SECONDS}s after its creation"
-            ))),
-            Err(error) if error.is_not_found() => require_same_account(cx, &config, &lease).await,
-            outcome => Ok(outcome?),
+            )));
         }
+        Ok(())
     }))
     .await
-}
-
-/// That IAM does not find a user says nothing if the mount now has another account's credentials.
-async fn require_same_account(
-    cx: Cx<'_>,
-    config: &AwsEngineConfig,
-    lease: &AwsLease,
-) -> Result<(), Failure> {
-    const ACTION: &str = "GetCallerIdentity";
-    if lease.account.is_empty() || lease.created_by == config.access_key {
-        return Ok(());
-    }
-    for sts in clients::sts(cx, config).await? {
-        if let Ok(body) = sts.call(ACTION, &[]).await
-            && sts.result_text(ACTION, &body, &["Account"])? == lease.account
-        {
-            return Ok(());
-        }
-    }
-    Err(Failure::Refused(format!(
-        "IAM does not find the user, and STS does not confirm that config/root is for account {}",
-        lease.account
-    )))
 }
 
 /// If a list is out of date, `DeleteUser` fails with `DeleteConflict` until a later attempt.

@@ -6,6 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Data, Failure, Lease, Seconds, StoredRecord, duration::format_go};
 
+use super::origin::AwsOrigin;
+
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct AwsLease {
@@ -14,10 +16,10 @@ pub(super) struct AwsLease {
     pub(super) username: String,
     /// When the user was requested, in Unix seconds. 0 for an imported lease.
     pub(super) created_at: u64,
-    /// The user's AWS account. Empty for a provisional or imported lease.
-    pub(super) account: String,
-    /// The ID of the access key that created the user.
-    pub(super) created_by: String,
+    /// `None` for a session or an imported lease.
+    pub(super) origin: Option<AwsOrigin>,
+    /// The ID of the user's access key. Empty for a provisional or imported lease.
+    pub(super) access_key: String,
 }
 
 /// TTLs of generated IAM users.

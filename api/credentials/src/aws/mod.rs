@@ -4,6 +4,7 @@
 //! Invariants
 //! - A provisional lease names an IAM user before it is created. A name that is taken is refused.
 //! - A call that creates a user or a key is never repeated while its outcome is unknown.
+//! - Only a user's own account can confirm that the user or its keys are gone.
 //! - A session is never issued with fewer restrictions than its role has.
 //! - The server's own AWS credentials are used only in the root namespace.
 
@@ -24,6 +25,9 @@ mod credentials;
 mod iam_user;
 pub mod import;
 mod lease;
+mod origin;
+#[cfg(test)]
+mod origin_tests;
 mod parameters;
 mod response;
 mod roles;
@@ -35,13 +39,14 @@ mod sts;
 mod testing;
 #[cfg(test)]
 mod tests;
+mod write_config;
 
 pub(crate) fn endpoints() -> Endpoints {
     let rotate_root = aws_root::rotate_root::<AwsEngineConfig>;
     #[rustfmt::skip]
     let mut rows = vec![
         read  ("config/root",        config::read_config,            "Reads the engine's configuration").response_schema::<rotation::WithRootStatus<AwsEngineConfig>>(),
-        write ("config/root",        config::write_config,           "Configures the credentials and endpoints for calls to AWS").existence_check(exists::<AwsEngineConfig>).unsupported(config::UNSUPPORTED_FIELDS).unsupported(rotation::UNSUPPORTED_ROOT_FIELDS),
+        write ("config/root",        write_config::write_config,     "Configures the credentials and endpoints for calls to AWS").existence_check(exists::<AwsEngineConfig>).unsupported(config::UNSUPPORTED_FIELDS).unsupported(rotation::UNSUPPORTED_ROOT_FIELDS),
         write ("config/rotate-root", rotate_root,                    "Replaces the configured access key with a new one, whose secret cannot be read").runs_on(Leader).not_idempotent().changes_external_system(),
         read  ("config/lease",       lease::read_config,             "Reads the TTLs of generated IAM users"),
         write ("config/lease",       write_record::<AwsLeaseConfig>, "Sets the TTLs of generated IAM users"),

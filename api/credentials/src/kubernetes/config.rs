@@ -7,6 +7,8 @@ use strongroom_kit::{
     Cx, Data, Failure, PartialUpdate, Response, Secret, StoredRecord, encoding, remote::ServerTrust,
 };
 
+use super::origin::{ImportedKubernetesOrigin, KubernetesOrigin, SYSTEM_NAMESPACE};
+
 /// Configuration of the Kubernetes secrets engine.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -113,11 +115,12 @@ pub(super) async fn write_config(
     let old_host = old.as_ref().and_then(|old| old.host(cx).ok());
     let config = change.apply_to(old)?;
     let host = config.host(cx)?;
+    pin_imported_origin(cx).await?;
     let mut response = Response::default();
     if old_host.is_some_and(|old_host| old_host != host) {
         response = response.with_warning(
-            "kubernetes_host has changed: if it is another cluster, revoking an existing lease \
-             leaves its objects and its token in the former one",
+            "kubernetes_host has changed: if it is another cluster, existing leases cannot be \
+             revoked until you change it back",
         );
     }
     if !config.kubernetes_ca_cert.is_empty()
@@ -128,6 +131,32 @@ pub(super) async fn write_config(
     }
     store(cx, config)?;
     Ok(response)
+}
+
+pub(super) async fn delete_config(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
+    pin_imported_origin(cx).await?;
+    cx.store.remove::<KubernetesEngineConfig>("");
+    Ok(())
+}
+
+/// Records the cluster of imported leases, before the imported configuration is replaced.
+async fn pin_imported_origin(cx: Cx<'_>) -> Result<(), Failure> {
+    let Some(ImportedKubernetesOrigin { origin: None }) = cx.store.get("").await? else {
+        return Ok(());
+    };
+    let old: KubernetesEngineConfig = cx.store.get("").await?.unwrap_or_default();
+    let identify =
+        async { KubernetesOrigin::identify(&load_api(cx).await?, &[SYSTEM_NAMESPACE]).await };
+    // The configuration may be replaced because it no longer works.
+    let origin = Box::pin(identify).await.unwrap_or_else(|_| {
+        KubernetesOrigin::new(&old.host(cx).unwrap_or_default(), &old.kubernetes_ca_cert)
+    });
+    cx.store.put(
+        "",
+        &ImportedKubernetesOrigin {
+            origin: Some(origin),
+        },
+    )
 }
 
 /// Stores the configuration without reading the server's environment.

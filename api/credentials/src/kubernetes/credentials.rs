@@ -11,6 +11,7 @@ use super::{
     lease::KubernetesLease,
     manifests,
     objects::{KubernetesKind, KubernetesObjectRef, api_failure, check_name},
+    origin::{KubernetesOrigin, SYSTEM_NAMESPACE},
     roles::KubernetesRole,
 };
 
@@ -186,6 +187,13 @@ impl KubernetesIssuance<'_> {
         audiences: &[String],
     ) -> Result<GrantedTokenRequest, Failure> {
         let objects = self.lease.objects()?;
+        if !objects.is_empty() {
+            let namespaces = [
+                SYSTEM_NAMESPACE,
+                self.lease.service_account_namespace.as_str(),
+            ];
+            self.lease.origin = Some(KubernetesOrigin::identify(&self.api, &namespaces).await?);
+        }
         if self.role.name_template.is_empty() {
             self.lease.unique_since = cx.now();
         } else {
@@ -259,7 +267,7 @@ impl KubernetesIssuance<'_> {
         if error.is_name_taken() {
             // The lease would delete the other object, so it ends even if ours have to remain.
             cx.store.discard_provisional_lease().await?;
-            return self.lease.delete(&self.api, created).await;
+            return self.lease.delete(&self.api, created).await.map(drop);
         }
         if self.lease.delete(&self.api, created).await.is_ok() {
             cx.store.discard_provisional_lease().await?;

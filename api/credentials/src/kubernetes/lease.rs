@@ -10,7 +10,9 @@ use strongroom_kit::{
 use super::{
     config,
     objects::{KubernetesKind, KubernetesObjectRef},
+    origin::{ImportedKubernetesOrigin, KubernetesOrigin},
 };
+use crate::generated_name;
 
 /// The name of an object that the lease does not own is empty.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
@@ -27,6 +29,8 @@ pub(super) struct KubernetesLease {
     /// When the creation of objects with a unique name began, in seconds since the Unix epoch. Else 0,
     /// because repeating a deletion by name could hit the objects of a later lease.
     pub(super) unique_since: u64,
+    /// `None` if the lease is imported, or has no objects.
+    pub(super) origin: Option<KubernetesOrigin>,
 }
 
 impl KubernetesLease {
@@ -69,21 +73,46 @@ impl KubernetesLease {
     }
 
     /// Deletes the service account first, which invalidates its token. If one deletion is refused,
-    /// the others still take the token's rights away.
+    /// the others still take the token's rights away. Returns whether any object existed.
     pub(super) async fn delete(
         &self,
         api: &KubernetesApi,
         objects: &[KubernetesObjectRef],
-    ) -> Result<(), Failure> {
-        let mut outcome = Ok(());
+    ) -> Result<bool, Failure> {
+        let mut outcome = Ok(false);
         for object in objects.iter().rev() {
             let deleted = api.delete(&object.path(), self.uid(object)).await;
             match deleted.map_err(|error| object.failure("delete", &error)) {
                 Err(outage @ Failure::Away(_)) => return Err(outage),
-                deleted => outcome = outcome.and(deleted),
+                deleted => outcome = outcome.and_then(|existed| Ok(deleted? || existed)),
             }
         }
         outcome
+    }
+
+    /// Like [`Self::delete`], if `api` may not be the cluster of the lease.
+    async fn delete_at_origin(
+        &self,
+        cx: Cx<'_>,
+        api: &KubernetesApi,
+        objects: &[KubernetesObjectRef],
+    ) -> Result<(), Failure> {
+        let imported: ImportedKubernetesOrigin = cx.store.get("").await?.unwrap_or_default();
+        let Some(origin) = self.origin.as_ref().or(imported.origin.as_ref()) else {
+            return self.delete(api, objects).await.map(drop);
+        };
+        let are_unique = objects
+            .iter()
+            .all(|object| self.uid(object).is_some() || generated_name::is_unique(&object.name));
+        if !are_unique {
+            origin.confirm(api).await?;
+            return self.delete(api, objects).await.map(drop);
+        }
+        // Finding one of them proves that it is their cluster.
+        if self.delete(api, objects).await? {
+            return Ok(());
+        }
+        origin.confirm(api).await
     }
 }
 
@@ -93,7 +122,7 @@ pub(super) async fn revoke(cx: Cx<'_>, lease: KubernetesLease) -> Result<(), Fai
         return Ok(());
     }
     let api = config::load_api(cx).await?;
-    with_external_timeout(lease.delete(&api, &objects)).await?;
+    with_external_timeout(Box::pin(lease.delete_at_origin(cx, &api, &objects))).await?;
     // A deletion can overtake a creation that has timed out, so it is repeated for a while.
     if lease.uids.is_empty()
         && cx.now().abs_diff(lease.unique_since) < PROVISIONAL_LEASE_TIMEOUT.as_secs()

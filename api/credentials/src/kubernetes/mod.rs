@@ -4,13 +4,12 @@
 //! Invariants
 //! - A provisional lease names every object before the first is created.
 //! - A name that is taken is refused, and an issued lease deletes objects only by their UIDs.
+//! - Only a lease's own cluster can confirm that its objects are gone.
 //! - Objects are built as JSON values, and only valid Kubernetes names become part of a URL.
 
-use strongroom_kit::{
-    Endpoints, Placement, delete, delete_record, list, list_records, read, write,
-};
+use strongroom_kit::{Endpoints, Placement, delete, list, list_records, read, write};
 
-use self::{config::KubernetesEngineConfig, roles::KubernetesRole};
+use self::roles::KubernetesRole;
 
 mod config;
 mod credentials;
@@ -20,6 +19,9 @@ pub mod import;
 mod lease;
 mod manifests;
 mod objects;
+mod origin;
+#[cfg(test)]
+mod origin_tests;
 mod roles;
 mod rules;
 #[cfg(test)]
@@ -33,7 +35,7 @@ pub(crate) fn endpoints() -> Endpoints {
         read  ("check",        config::check_environment,               "Checks that the server's environment has the address of the Kubernetes API").runs_on(Placement::Leader),
         read  ("config",       config::read_config,                     "Reads the engine's configuration"),
         write ("config",       config::write_config,                    "Configures the connection to the Kubernetes API").stores_pem(),
-        delete("config",       delete_record::<KubernetesEngineConfig>, "Deletes the configuration; no objects can be deleted until it is written again"),
+        delete("config",       config::delete_config,                   "Deletes the configuration; no objects can be deleted until it is written again"),
         list  ("roles",        list_records::<KubernetesRole>,          "Lists roles"),
         read  ("roles/{name}", roles::read_role,                        "Reads a role"),
         write ("roles/{name}", roles::write_role,                       "Creates or updates a role").existence_check(roles::exists),

@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use strongroom_kit::{
     Operation::Write,
+    random,
     testing::{MockHttpServer, MockRequest, MockResponse, TestMount},
 };
 
@@ -15,14 +16,9 @@ const RULES: &str = "rules:\n- apiGroups: ['']\n  resources: [pods]\n  verbs: [l
 
 /// A mount for a new cluster, with the roles `account`, `bound` and `generated`.
 pub(super) async fn mount() -> (TestMount<'static>, FakeCluster) {
-    let state = Arc::new(Mutex::new(FakeClusterState::default()));
-    let shared = Arc::clone(&state);
-    let server = MockHttpServer::start(move |request| shared.lock().respond(request))
-        .await
-        .unwrap();
+    let cluster = FakeCluster::start().await;
     let mount = TestMount::new(crate::table("kubernetes").unwrap());
-    let config = json!({"kubernetes_host": server.url, "service_account_jwt": "jwt", "disable_local_ca_jwt": true});
-    mount.run(Write, "config", config).await.unwrap();
+    mount.run(Write, "config", cluster.config()).await.unwrap();
     for (path, field, value) in [
         ("roles/account", "service_account_name", "app"),
         ("roles/bound", "kubernetes_role_name", "reader"),
@@ -31,7 +27,7 @@ pub(super) async fn mount() -> (TestMount<'static>, FakeCluster) {
         let role = json!({"allowed_kubernetes_namespaces": "default", field: value});
         mount.run(Write, path, role).await.unwrap();
     }
-    (mount, FakeCluster { state, server })
+    (mount, cluster)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +44,35 @@ pub(super) struct FakeCluster {
 }
 
 impl FakeCluster {
+    pub(super) async fn start() -> Self {
+        let state = FakeClusterState {
+            system_uid: random::uuid().ok(),
+            ..FakeClusterState::default()
+        };
+        Self::serve(Arc::new(Mutex::new(state))).await
+    }
+
+    pub(super) async fn at_new_address(&self) -> Self {
+        Self::serve(Arc::clone(&self.state)).await
+    }
+
+    async fn serve(state: Arc<Mutex<FakeClusterState>>) -> Self {
+        let shared = Arc::clone(&state);
+        let server = MockHttpServer::start(move |request| shared.lock().respond(request));
+        Self {
+            state,
+            server: server.await.unwrap(),
+        }
+    }
+
+    pub(super) fn config(&self) -> Value {
+        json!({"kubernetes_host": self.server.url, "service_account_jwt": "jwt", "disable_local_ca_jwt": true})
+    }
+
+    pub(super) fn set_system_uid(&self, uid: Option<&str>) {
+        self.state.lock().system_uid = uid.map(str::to_owned);
+    }
+
     pub(super) fn paths(&self) -> Vec<String> {
         self.state.lock().objects.keys().cloned().collect()
     }
@@ -88,7 +113,8 @@ impl FakeCluster {
 #[derive(Default)]
 struct FakeClusterState {
     objects: BTreeMap<String, Value>,
-    last_uid: usize,
+    /// The UID of `kube-system`, if it may be read. These reads are not counted.
+    system_uid: Option<String>,
     request_count: usize,
     faults: BTreeMap<usize, ClusterFault>,
     is_down: bool,
@@ -96,13 +122,18 @@ struct FakeClusterState {
 
 impl FakeClusterState {
     fn insert(&mut self, path: &str, mut object: Value) -> Value {
-        self.last_uid += 1;
-        object["metadata"]["uid"] = self.last_uid.to_string().into();
+        object["metadata"]["uid"] = random::uuid().unwrap().into();
         self.objects.insert(path.to_owned(), object.clone());
         object
     }
 
     fn respond(&mut self, request: &MockRequest) -> MockResponse {
+        if request.line == "GET /api/v1/namespaces/kube-system" {
+            return match &self.system_uid {
+                Some(uid) => MockResponse::new(200, json!({"metadata": {"uid": uid}})),
+                None => error(403, "Forbidden"),
+            };
+        }
         let fault = self.faults.remove(&self.request_count);
         self.request_count += 1;
         match fault {

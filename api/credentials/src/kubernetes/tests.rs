@@ -207,6 +207,8 @@ async fn a_refused_connection_leaves_no_lease() {
     let config = json!({"kubernetes_host": socket.local_addr().unwrap().to_string()});
     let response = mount.run(Write, "config", config).await.unwrap();
     assert!(response.warnings[0].contains("another cluster"));
-    data(&mount, Write, "creds/bound", "{}").await.unwrap_err();
+    data(&mount, Write, "creds/account", "{}")
+        .await
+        .unwrap_err();
     assert!(mount.data.take_provisional_leases().is_empty());
 }

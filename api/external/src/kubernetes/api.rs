@@ -117,8 +117,8 @@ impl KubernetesApi {
     }
 
     /// Deletes the object at `path`, if there is one. With a `uid`, another object that has taken
-    /// its name is kept.
-    pub async fn delete(&self, path: &str, uid: Option<&str>) -> Result<(), KubernetesApiError> {
+    /// its name is kept. Returns whether the object existed.
+    pub async fn delete(&self, path: &str, uid: Option<&str>) -> Result<bool, KubernetesApiError> {
         let mut url = self.url(path);
         if let Some(uid) = uid {
             url.push_str("?uid=");
@@ -132,9 +132,9 @@ impl KubernetesApi {
                 if status.reason == "NotFound"
                     || (uid.is_some() && status.reason == "Conflict") =>
             {
-                Ok(())
+                Ok(false)
             }
-            outcome => outcome.map(drop),
+            outcome => outcome.map(|_| true),
         }
     }
 

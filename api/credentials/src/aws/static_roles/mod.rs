@@ -21,9 +21,11 @@ use strongroom_kit::{
 
 pub use self::import::{ImportedStaticRole, import_static_role};
 pub(super) use self::rotation::AwsStaticRotator;
-use self::{
-    record::AwsStaticRole,
-    rotation::{credential, iam_client},
+use self::{record::AwsStaticRole, rotation::credential};
+use super::{
+    clients,
+    config::AwsEngineConfig,
+    origin::{self, AwsOrigin},
 };
 
 /// The shortest `rotation_period`, as in Vault.
@@ -60,6 +62,15 @@ struct WriteAwsStaticRoleRequest {
     username: String,
     /// Interval between rotations: at least one minute.
     rotation_period: Option<Seconds>,
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct DeleteAwsStaticRoleRequest {
+    /// Name of the role.
+    name: String,
+    /// Deletes the role even if its access keys cannot be deleted. They then remain valid.
+    force: bool,
 }
 
 #[derive(Default, Serialize, JsonSchema)]
@@ -172,10 +183,16 @@ async fn create_role(cx: Cx<'_>, name: &str, username: String) -> Result<AwsStat
     if username.is_empty() {
         return Err(Failure::bad_request("a static role needs a username"));
     }
-    let user_id = iam_client(cx).await?.get_user(Some(&username)).await?.id;
+    let config = AwsEngineConfig::load(cx).await?;
+    let user = clients::iam(cx, &config)
+        .await?
+        .get_user(Some(&username))
+        .await?;
+    let origin = AwsOrigin::from_config(cx, &config).await?;
     let role = AwsStaticRole {
         username,
-        user_id,
+        user_id: user.id,
+        origin: Some(origin.with_account_of(&user.arn)),
         ..AwsStaticRole::default()
     };
     if let Some(owner) = role.claimed_by(cx).await? {
@@ -187,19 +204,32 @@ async fn create_role(cx: Cx<'_>, name: &str, username: String) -> Result<AwsStat
     Ok(role)
 }
 
-async fn delete_role(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
+async fn delete_role(
+    cx: Cx<'_>,
+    DeleteAwsStaticRoleRequest { name, force }: DeleteAwsStaticRoleRequest,
+) -> Result<(), Failure> {
     let _lock = credential(&name).lock(cx).await?;
     let Some(role) = cx.store.get::<AwsStaticRole>(&name).await? else {
         return Ok(());
     };
     // The keys go first, so that a failure leaves the role to be deleted again.
-    with_external_timeout(delete_keys(cx, &role)).await?;
+    let deleted = with_external_timeout(Box::pin(delete_keys(cx, &role))).await;
+    if !force {
+        deleted?;
+    }
     credential(&name).forget(cx).await?;
     role.remove(cx, &name).await
 }
 
 async fn delete_keys(cx: Cx<'_>, role: &AwsStaticRole) -> Result<(), Failure> {
-    let iam = iam_client(cx).await?;
+    let config = AwsEngineConfig::load(cx).await?;
+    let iam = clients::iam(cx, &config).await?;
+    if let Err(failure) = origin::confirm(cx, &config, role.origin.as_ref()).await {
+        let user = iam.get_user(Some(&role.username)).await;
+        if !user.is_ok_and(|user| user.id == role.user_id) {
+            return Err(failure);
+        }
+    }
     let mut ids = Vec::new();
     if role.plan.is_some() {
         let keys = match iam.list_access_keys(&role.username).await {

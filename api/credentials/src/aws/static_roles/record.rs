@@ -4,12 +4,16 @@ use serde::{Deserialize, Serialize};
 use strongroom_external::rotation::aws_key::AccessKeyPlan;
 use strongroom_kit::{Cx, Failure, Secret, StoredRecord};
 
+use crate::aws::origin::AwsOrigin;
+
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct AwsStaticRole {
     pub(super) username: String,
     /// IAM's unique ID, which a new user of the same name does not have.
     pub(super) user_id: String,
+    /// `None` for an imported role.
+    pub(super) origin: Option<AwsOrigin>,
     /// Empty until the first rotation has finished.
     pub(super) access_key: String,
     pub(super) secret_key: Secret,

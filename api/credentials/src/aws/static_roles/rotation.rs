@@ -19,7 +19,7 @@ pub(super) fn credential(name: &str) -> RotatedCredential<'_> {
     RotatedCredential::new(&AwsStaticRotator, name)
 }
 
-pub(super) async fn iam_client(cx: Cx<'_>) -> Result<IamClient, Failure> {
+async fn iam_client(cx: Cx<'_>) -> Result<IamClient, Failure> {
     clients::iam(cx, &AwsEngineConfig::load(cx).await?).await
 }
 

@@ -30,8 +30,13 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             "config/root",
             HOST_CREDENTIALS_REASON,
         );
-    } else if config.is_none() {
+    }
+    if job.source.contains("config/root") && config.is_none() {
         store_placeholder_key(job)?;
+    } else {
+        job.convert_atomically("config/root", || {
+            job.run_in_engine(async |cx| import::origin(cx))
+        })?;
     }
     convert_roles(job)?;
     job.convert_each("static-roles/", |name, json| {
