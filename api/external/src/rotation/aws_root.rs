@@ -67,7 +67,7 @@ impl StoredRecord for RetiredRootKey {
 }
 
 /// The ID of the configured key from which the key `id` descends.
-async fn supplied_key_id(cx: Cx<'_>, id: &str) -> Result<String, Failure> {
+pub async fn supplied_key_id(cx: Cx<'_>, id: &str) -> Result<String, Failure> {
     Ok(match cx.store.get::<RetiredRootKey>("").await? {
         Some(retired) if retired.generated_id == id => retired.supplied_id,
         Some(_) | None => id.to_owned(),
