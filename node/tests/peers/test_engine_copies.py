@@ -177,6 +177,33 @@ def test_a_drill_waits_for_its_activation(engine, sites, tmp_path):
     engine.assert_managed_by(drill, issued)
 
 
+def test_a_restore_locks_out_the_borrowers_that_it_forgets(sites, tmp_path):
+    server, _ = sites
+    names = ["kept", "revived", "lost"]
+
+    def check_out():
+        return server.write("ldap/library/l/check-out")["data"]["password"]
+
+    with openldap() as directory:
+        for name in names:
+            directory.add_user(name)
+        server.write("sys/mounts/ldap", type="ldap")
+        server.write("ldap/config", **directory.config())
+        server.write("ldap/library/l", service_account_names=names)
+        kept = check_out()
+        check_out()
+        file = str(tmp_path / "snapshot")
+        server.cli("operator", "raft", "snapshot", "save", file).check_returncode()
+        server.write("ldap/library/l/check-in", service_account_names=["revived"])
+        forgotten = {name: check_out() for name in names[1:]}
+        assert all(directory.binds(*login) for login in forgotten.items())
+
+        server.cli("operator", "raft", "snapshot", "restore", "-force", file).check_returncode()
+        eventually(lambda: not any(directory.binds(*login) for login in forgotten.items()))
+        eventually(lambda: server.read("ldap/library/l/status")["revived"]["available"])
+        assert directory.binds("kept", kept)
+
+
 def test_a_rehearsal_waits_for_its_activation(engine):
     with ExitStack() as stack:
         with raft_server("vault") as source:

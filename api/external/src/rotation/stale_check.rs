@@ -133,12 +133,7 @@ impl StaleCheckProgress {
     }
 
     fn pause(&mut self, cx: Cx<'_>, kind: CredentialKind) {
-        tracing::warn!(
-            mount = cx.request.mount.accessor,
-            "stored credentials may be stale, and cannot be tested; check the mount's connection \
-             and root credential"
-        );
-        rotation_counter(kind, "failure").increment(1);
+        report_untested(cx, kind);
         self.retry_at = cx.now() + MAX_RETRY_DELAY.as_secs();
     }
 
@@ -161,7 +156,10 @@ impl StaleCheckProgress {
                     self.pause(cx, rotator.kind());
                     return Ok(());
                 }
-                Err(failure) if concerns_credential(&failure) => {}
+                Err(Failure::NotFound) => {}
+                Err(failure) if concerns_credential(&failure) => {
+                    report_untested(cx, rotator.kind())
+                }
                 result => result?,
             }
             self.key = name;
@@ -212,6 +210,15 @@ impl StaleCheckProgress {
         self.key.clear();
         Ok(())
     }
+}
+
+fn report_untested(cx: Cx<'_>, kind: CredentialKind) {
+    tracing::warn!(
+        mount = cx.request.mount.accessor,
+        "stored credentials may be stale, and cannot be tested; check the mount's connection and \
+         root credential"
+    );
+    rotation_counter(kind, "failure").increment(1);
 }
 
 async fn check(cx: Cx<'_>, rotator: &dyn StaleCredentialCheck, name: &str) -> Result<(), Failure> {
