@@ -10,7 +10,7 @@ use strongroom_kit::{
 };
 
 use super::{import, testing};
-use crate::testing::{data, revoke};
+use crate::testing::revoke;
 
 async fn configure(mount: &TestMount<'_>, change: Value) {
     mount.run(Write, "config/root", change).await.unwrap();
@@ -101,8 +101,11 @@ async fn a_static_role_is_deleted_only_with_its_keys_or_by_force() {
         let role = json!({"username": "app", "rotation_period": 60});
         mount.run(Write, ROLE, role).await.unwrap();
         let _other = move_away(&mount).await;
-        let deleted = data(&mount, Delete, ROLE, json!({"force": force})).await;
-        assert_eq!(deleted.is_ok(), force);
+        let deleted = mount.run(Delete, ROLE, json!({"force": force})).await;
+        assert_eq!(
+            deleted.ok().map(|response| response.warnings.len()),
+            force.then_some(1)
+        );
 
         let moved = aws.at_new_address().await;
         use_new_user(&mount, &moved, "colleague").await;

@@ -37,7 +37,7 @@ async fn a_lease_is_revoked_at_any_address_of_its_cluster_and_nowhere_else() {
             cluster.insert("/api/v1/namespaces/default", json!({}));
         }
         let before = cluster.paths();
-        let name = json!({"name_template": "fixed"});
+        let name = json!({"name_template": "v-a-1700000000-prod"});
         mount.run(Write, "roles/generated", name).await.unwrap();
         let lease = issue(&mount).await;
         let provisional = mount.data.take_provisional_leases().remove(0);
@@ -71,7 +71,10 @@ async fn another_cluster_at_the_same_address_confirms_nothing() {
 
 #[tokio::test]
 async fn an_imported_lease_belongs_to_the_imported_cluster() {
-    for (name, uid) in [("fixed", Some("first")), ("v-a-1700000000-x7k2m9", None)] {
+    for (name, uid) in [
+        ("fixed", Some("first")),
+        ("v-a-1700000000-gao8nlchg445qgpzh92y6jvs", None),
+    ] {
         let (mount, cluster) = testing::mount().await;
         cluster.set_system_uid(uid);
         let fields = RequestFields::from(cluster.config().as_object().unwrap().clone());

@@ -46,7 +46,7 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         list  ("static-roles",         list_records::<AwsStaticRole>, "Lists static roles"),
         read  ("static-roles/{+name}", read_role,        "Reads a static role").response_schema::<AwsStaticRoleResponse>(),
         write ("static-roles/{+name}", write_role,       "Creates or updates a static role; creating it gives the IAM user a new access key").response_schema::<AwsStaticRoleResponse>().runs_on(Leader).unsupported(UNSUPPORTED_ROLE_FIELDS).changes_external_system(),
-        delete("static-roles/{+name}", delete_role,      "Deletes a static role and the access keys that it has created").runs_on(Leader).changes_external_system(),
+        delete("static-roles/{+name}", delete_role,      "Deletes a static role and the access keys that it has created").response_schema::<()>().runs_on(Leader).changes_external_system(),
         read  ("static-creds/{+name}", read_credentials, "Reads the current access key of a static role").response_schema::<AwsStaticCredentialsResponse>(),
         failures_endpoint("static-roles"),
     ]
@@ -207,18 +207,23 @@ async fn create_role(cx: Cx<'_>, name: &str, username: String) -> Result<AwsStat
 async fn delete_role(
     cx: Cx<'_>,
     DeleteAwsStaticRoleRequest { name, force }: DeleteAwsStaticRoleRequest,
-) -> Result<(), Failure> {
+) -> Result<Response, Failure> {
     let _lock = credential(&name).lock(cx).await?;
+    let mut response = Response::default();
     let Some(role) = cx.store.get::<AwsStaticRole>(&name).await? else {
-        return Ok(());
+        return Ok(response);
     };
     // The keys go first, so that a failure leaves the role to be deleted again.
-    let deleted = with_external_timeout(Box::pin(delete_keys(cx, &role))).await;
-    if !force {
-        deleted?;
+    match with_external_timeout(Box::pin(delete_keys(cx, &role))).await {
+        Err(failure) if force => response.warnings.push(format!(
+            "The access keys of the IAM user {:?} may still be valid: {failure}",
+            role.username
+        )),
+        deleted => deleted?,
     }
     credential(&name).forget(cx).await?;
-    role.remove(cx, &name).await
+    role.remove(cx, &name).await?;
+    Ok(response)
 }
 
 async fn delete_keys(cx: Cx<'_>, role: &AwsStaticRole) -> Result<(), Failure> {
