@@ -150,6 +150,7 @@ async fn lost_and_revived_keys_passwords_and_secrets_are_named() {
 #[tokio::test]
 async fn lost_and_revived_aws_keys_are_named() {
     let lab = Lab::new(1).await;
+    lab.raise_level(3);
     let aws = FakeAws::start().await;
     let config = |user: &str| {
         aws.add_user(user);
