@@ -57,7 +57,7 @@ run_console() {
 
 prepare_docs() {
   require_namespaces
-  ensure_packages "${RUN_PACKAGES[@]}" ansible-core curl gnupg iproute2 jq ldap-utils libnss3-tools mariadb-server oathtool openssh-client postgresql \
+  ensure_packages "${RUN_PACKAGES[@]}" ansible-core binutils curl gnupg iproute2 jq ldap-utils libnss3-tools mariadb-server oathtool openssh-client postgresql \
     rabbitmq-server redis-server slapd systemd xxd
   need_pytest
   ensure_certbot
@@ -67,7 +67,9 @@ prepare_docs() {
 run_docs() {
   local pages
   read -ra pages <<<"${PAGES:-}"
-  summarized as_root "$STRONGROOM_VENV/bin/python" -B node/tests/docs/run.py "$STRONGROOM_BIN" "$STRONGROOM_CACHE" "${pages[@]}"
+  strip -o "$WORK/stripped" "$STRONGROOM_BIN"
+  deploy/release --binary "$WORK/stripped" --out "$WORK" --deb-only
+  summarized as_root node/tests/docs/installed.sh "$WORK"/*.deb "$STRONGROOM_VENV/bin/python" -B node/tests/docs/run.py "$STRONGROOM_CACHE" "${pages[@]}"
 }
 
 prepare_hvac() {

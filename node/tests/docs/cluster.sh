@@ -10,7 +10,7 @@ cat >/run/bin/run-node <<SH
 #!/usr/bin/env -S unshare --mount bash -e
 for folder in ${HOST_FOLDERS[*]}; do mount --bind "/run/host-\$1\$folder" "\$folder"; done
 exec setpriv --reuid strongroom --regid strongroom --init-groups env -i VAULT_DISABLE_MLOCK=true \
-  $(sed -n 's/^ExecStart=//p' deploy/systemd/strongroom.service)
+  $(sed -n 's/^ExecStart=//p' "$DEPLOY/systemd/strongroom.service")
 SH
 chmod +x /run/bin/run-node
 
@@ -55,7 +55,7 @@ install_hosts() {
   local node
   certificates
   cp /run/tls/ca.pem .
-  useradd --system --user-group --groups softhsm strongroom
+  usermod --append --groups softhsm strongroom
   hsm_pin /run/credentials/strongroom.service
   on 1
   launcher "$1" >/usr/local/bin/strongroom
@@ -67,7 +67,7 @@ install_hosts() {
   for node in {2..6}; do cp -a /run/host-1 "/run/host-$node"; done
   for node in {1..6}; do
     sed "s/0.0.0.0/127.0.0.$node/; /leader_api_addr/!s/strongroom-3/strongroom-$node/" \
-      "deploy/config/three-nodes/strongroom-$((node < 3 ? node : 3)).hcl" >"/run/host-$node/etc/strongroom/strongroom.hcl"
+      "$DEPLOY/config/three-nodes/strongroom-$((node < 3 ? node : 3)).hcl" >"/run/host-$node/etc/strongroom/strongroom.hcl"
   done
 }
 
@@ -88,4 +88,4 @@ form_cluster() {
   on 1
 }
 
-cluster() { install_hosts /run/bin/strongroom; form_cluster "$1"; }
+cluster() { install_hosts /usr/bin/strongroom; form_cluster "$1"; }

@@ -2,26 +2,24 @@
 #
 # Invariants
 # - Its network is a loopback, where all names of the examples lead. What it writes to system folders stays in memory.
+# - The package is installed, and the working directory is no clone of the repository.
 # - Whatever it starts ends with it.
 set -Eeuo pipefail
 [ $$ = 1 ] || { echo 'only run.py may start this'; exit 1; }
 
 mount -t tmpfs -o mode=755 none /run
 # They may be on other file systems below /var or /usr, which an overlay hides.
-exec {repo}<"$REPO" {cache}<"$CACHE" {binary}<"$BINARY"
+exec {repo}<"$REPO" {cache}<"$CACHE"
 for folder in etc usr var; do
   mkdir -p /run/overlay/$folder/{upper,work}
-  mount -t overlay -o lowerdir=/$folder,upperdir=/run/overlay/$folder/upper,workdir=/run/overlay/$folder/work none /$folder
+  mount -t overlay -o "lowerdir=$INSTALLED/$folder:/$folder,upperdir=/run/overlay/$folder/upper,workdir=/run/overlay/$folder/work" none /$folder
 done
-mkdir -p /run/{home,bin,logs,tls} "$REPO" "$CACHE"
+mkdir -p /run/{home,bin,logs,printed,tls} "$REPO" "$CACHE"
 mkdir -m 1777 /run/tmp
-touch /run/bin/strongroom
 mount -c --rbind "/proc/self/fd/$repo" "$REPO"
 mount -c --rbind "/proc/self/fd/$cache" "$CACHE"
-mount -c --bind "/proc/self/fd/$binary" /run/bin/strongroom
 ln -s "$CACHE/venv/bin/bao" /run/bin/vault
 ln -s "$CACHE/certbot/bin/certbot" /run/bin/
-ln -s "$REPO/deploy" /run/home/
 export HOME=/run/home TMPDIR=/run/tmp PATH=/run/bin:$PATH
 cd
 ip link set lo up
@@ -34,11 +32,13 @@ for node in {2..6}; do
   echo "127.0.0.$node strongroom-$node.example.com" >>/etc/hosts
 done
 
+DEPLOY=/usr/share/doc/strongroom/deploy
 . "$HERE/reader.sh"
 . "$HERE/peers.sh"
 COMMANDS=("$@")
 trap 'echo "failed at ${BASH_SOURCE[0]}:$LINENO: $BASH_COMMAND" >&2' ERR
 trap '[ $? = 0 ] || tail -v -n 15 /run/logs/*' EXIT
-if [ -e "$SCRIPT" ]; then . "$SCRIPT"; else dev_server; fi
+if [ -e "$SCRIPT" ]; then . "$SCRIPT"; else demo; fi
 rest
+python3 -B "$HERE/shown_output.py" "$SHOWN" /run/printed
 echo "typed all $NEXT commands"

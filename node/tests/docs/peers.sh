@@ -5,11 +5,21 @@ background() { "${@:2}" >"/run/logs/$1" 2>&1 </dev/null & }
 listens() { (: <"/dev/tcp/${2:-127.0.0.1}/$1"); }
 started() { wait_for grep -q 'Root Token:' "/run/logs/$1"; }
 
-dev_server() {
-  background server strongroom server -dev -dev-root-token-id=root -dev-no-store-token
-  SERVER=$!
-  started server
-  export VAULT_ADDR=http://127.0.0.1:8200 VAULT_TOKEN=root
+# The quick start's cluster, with its root token in $ROOT.
+DEMO=$HOME/.local/share/strongroom-demo
+demo() {
+  local node
+  for node in 1 2 3; do ln -sf "$DEMO/node-$node/log" "/run/logs/node-$node"; done
+  "$DEPLOY/try-it" >/run/logs/try-it 2>&1
+  . "$DEMO/env"
+  ROOT=$VAULT_TOKEN
+  if [ -n "${SSL_CERT_FILE:-}" ]; then cat "$SSL_CERT_FILE" >>"$CURL_CA_BUNDLE"; fi
+}
+
+# For a page whose reader works in a clone of the repository. Nothing is compiled.
+in_clone() {
+  ln -s "$REPO/deploy" .
+  export STRONGROOM_DEMO_BINARY=/usr/bin/strongroom CARGO_TARGET_DIR=/run/unbuilt
 }
 
 # fresh_server <STANZAS: an uninitialised node, in the place of the one before.
@@ -109,5 +119,12 @@ signed() { curl -fsS -d "$1" http://localhost/sign; }
 softhsm() { mount -t tmpfs -o "mode=2770,gid=$(stat -c %g /var/lib/softhsm)" none /var/lib/softhsm/tokens; }
 hsm_pin() { mkdir -p "$1"; printf 12345678 >"$1/hsm-pin"; }
 
-# There is no network: the packages must be there under these names.
-apt-get() { [ "$1" = install ] && dpkg -s "${@:2}" >/dev/null; }
+# There is no network: Debian's packages must be there under these names.
+apt-get() {
+  case $* in
+    'install '*.deb) dpkg --install "${@: -1}" ;;
+    'install '*) dpkg -s "${@:2}" >/dev/null ;;
+    'purge strongroom') dpkg --purge strongroom ;;
+    *) return 1 ;;
+  esac
+}

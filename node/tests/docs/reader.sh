@@ -25,7 +25,7 @@ enter() { take "$@"; again; }
 again() { succeeds "$COMMAND"; }
 
 # at_terminal TEXT ANSWER…: for a command that asks only people. Each answer is typed when a prompt has appeared.
-at_terminal() { take "$1"; shift; succeeds "python3 ${HERE@Q}/terminal.py ${COMMAND@Q} ${*@Q}"; }
+at_terminal() { take "$1"; shift; local COMMAND="python3 ${HERE@Q}/terminal.py ${COMMAND@Q} ${*@Q}"; again; }
 
 # by_owners TEXT [PLACEHOLDER VALUE]…: three owners of $KEYS type that command.
 by_owners() { take "$@"; for key in "${KEYS[@]:0:3}"; do again <<<"$key"; done; }
@@ -43,6 +43,8 @@ attempt() {
   eval "$1" >/run/output 2>&1 || code=$?
   OUT=$(</run/output)
   echo "${OUT:0:1500}"
+  # Not the output of a script's own commands.
+  if ((NEXT > 0)) && [[ $1 == "${COMMANDS[NEXT - 1]}" || $1 == "${COMMAND:-}" ]]; then echo "$OUT" >>"/run/printed/$((NEXT - 1))"; fi
   return $code
 }
 
