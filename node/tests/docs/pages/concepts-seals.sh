@@ -11,7 +11,6 @@ seal "pkcs11" {
 HCL
 initialise
 strongroom secrets enable kv
-enter 'read sys/mounts/kv'
-[ "$(value 'seal_wrap ')" = true ]
 rest
+succeeds 'strongroom read -field=seal_wrap sys/mounts/kv'; prints true
 succeeds 'strongroom read -field=seal_wrap_mode sys/mounts/card-keys'; prints direct-uncached

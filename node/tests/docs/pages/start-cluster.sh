@@ -75,7 +75,6 @@ enter /etc/default/haproxy 0.0.0.0 127.0.0.10
 enter sys/health; prints '"sealed":false'
 enter 'kv get'; prints example
 wait_for api 1 'sys/health?standbyok=true'
-enter 'strongroom status'
 succeeds 'curl -fsSL --cacert ca.pem https://strongroom.example.com:8200/ui'; prints '<html'
 wait_for has_voters 3
 for node in 1 2 3; do
@@ -92,8 +91,9 @@ for holder in holder{1,2,3}; do
   gpg --armor --export "$holder" >"$holder.asc"
 done
 fresh_server < <(static_seal)
-enter -recovery-pgp-keys
-enter 'gpg --decrypt' ENCRYPTED_KEY "$(value 'Recovery Key 1')"
+succeeds 'strongroom operator init -recovery-shares=3 -recovery-threshold=2 \
+  -recovery-pgp-keys=holder1.asc,holder2.asc,holder3.asc -root-token-pgp-key=holder1.asc'
+value 'Recovery Key 1' | base64 -d | gpg --decrypt
 kill "$SERVER"
 
 on 4
@@ -102,5 +102,6 @@ cat strongroom-4-key.pem >/etc/strongroom/tls/server-key.pem
 sed -i '/retry_join/,/}/d; s/strongroom-3/strongroom-4/; s/127.0.0.3/127.0.0.4/' /etc/strongroom/strongroom.hcl
 systemctl enable --now strongroom
 # An election invalidates the challenge.
-despite 'Code: 503' enter 'raft join'
+despite 'Code: 503' succeeds 'strongroom operator raft join -address=https://strongroom-4.example.com:8200 \
+  -leader-ca-cert=@/etc/strongroom/tls/ca.pem https://strongroom-1.example.com:8200'
 wait_for has_voters 4

@@ -1,23 +1,13 @@
-take 'server -dev'
-background server bash -c "$COMMAND"
-SERVER=$!
-started server
-enter -version=1; prints first
-enter 'APP_TOKEN strongroom kv get'; prints second
+export STRONGROOM_DEMO_BINARY=/run/bin/strongroom CARGO_TARGET_DIR=/run/unbuilt
 refused password=mine 'permission denied'
-enter unwrap
-fails "$COMMAND" 'not valid'
-enter tail; prints hmac-sha256:
+before 'try-it dr'
 
 # OpenBao's CLI can log in too.
 strongroom auth enable -path=people userpass
 strongroom write auth/people/users/ada password=lovelace
 succeeds 'vault login -no-store -method=userpass -path=people username=ada password=lovelace'; prints token_meta_username
 
-# The demo, and the commands that it prints.
-kill "$SERVER"
-wait "$SERVER" || true
-export STRONGROOM_DEMO_BINARY=/run/bin/strongroom CARGO_TARGET_DIR=/run/unbuilt
+# The second site, and the commands that the demo prints.
 # The status that a start prints lacks a state during an election, or while a full copy replaces the data.
 shows() { deploy/try-it status | grep -F "$1"; }
 enter 'try-it dr'; prints 'Site B'
