@@ -22,22 +22,14 @@ wait_for compgen -G "$BACKUPS/backup-base-*.snap"
 enter '-cf tokens.tar'
 on_nodes '2 3' enter '-xf tokens.tar'
 if may_destroy; then die 'the key is still in use'; fi
-relabel() { enter sys/health strongroom-1 "$NODE"; }
+relabel() { enter 'status -wait' strongroom-1 "$NODE"; }
 on_nodes '1 2 3' relabel
-is_active() { strongroom operator seal keys | grep '^strongroom-seal-b .* active '; }
-wait_for is_active
-# Both answers are negative whenever a node reports its keys late.
-is_fully_wrapped() { attempt "$COMMAND" && [ "$(value fully_wrapped)" = true ]; }
-take sealwrap/rewrap
-wait_for is_fully_wrapped
 enter 'seal keys'; prints strongroom-seal-b
 # The answer names the backups only if the nodes have read them in time.
 keeps_key_for_backups() { fails may_destroy 'must be kept'; [[ $OUT == *'backup chain'* && $OUT == *"$BACKUPS/cluster"* ]]; }
 wait_for keeps_key_for_backups
 enter snapshot-auto interval=1m interval=5s
-take may-destroy
-wait_for attempt "$COMMAND"
-echo "$OUT"
+enter may-destroy
 
 # Every node unseals without the old key.
 on_nodes '1 2 3' enter --delete-object

@@ -25,7 +25,9 @@ HOLDER=$(strongroom token create -orphan -policy=holder -field=token)
 VAULT_TOKEN=$HOLDER
 ceremony generate_root
 ACCESSOR=$(strongroom token lookup -format=json "$LOST" | jq -r .data.accessor)
-strongroom token revoke -accessor "$ACCESSOR"
+enter accessors; prints "$ACCESSOR"
+enter 'token lookup' ACCESSOR "$ACCESSOR"
+enter 'token revoke' ACCESSOR "$ACCESSOR"
 VAULT_TOKEN=$LOST fails 'strongroom token lookup' 'permission denied'
 
 VAULT_TOKEN=$HOLDER

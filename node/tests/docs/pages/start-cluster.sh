@@ -69,8 +69,7 @@ enter 'operator init'
 [ "$(value 'Recovery Key [0-9]' | wc -l)" = 5 ]
 ROOT=$(value 'Initial Root Token')
 at_terminal 'strongroom login' "$ROOT"
-wait_for has_voters 3
-enter list-peers; prints strongroom-3
+enter 'autopilot state'; prints strongroom-3
 enter /etc/default/haproxy 0.0.0.0 127.0.0.10
 enter sys/health; prints '"sealed":false'
 enter 'kv get'; prints example
