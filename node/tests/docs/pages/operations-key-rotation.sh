@@ -28,7 +28,7 @@ enter 'seal keys'; prints strongroom-seal-b
 # The answer names the backups only if the nodes have read them in time.
 keeps_key_for_backups() { fails may_destroy 'must be kept'; [[ $OUT == *'backup chain'* && $OUT == *"$BACKUPS/cluster"* ]]; }
 wait_for keeps_key_for_backups
-enter snapshot-auto interval=1m interval=5s
+enter 'rm ' TIMESTAMP '*'
 enter may-destroy
 
 # Every node unseals without the old key.
