@@ -12,10 +12,13 @@ from servers import Refused, Server, Vault, dev_server, free_port, stand_in, wai
 
 BINARY = os.environ["STRONGROOM_BIN"]
 REPO = Path(__file__).resolve().parents[3]
-PAGE = (REPO / "docs/reference/metrics.md").read_text()
+PAGE_PATH = REPO / "docs/reference/metrics.md"
+PAGE = PAGE_PATH.read_text()
 ROWS = re.findall(r"^\| `(\w+)` \| (counter|gauge|summary|histogram) \|(.*?)\|", PAGE, re.M)
 DOCUMENTED = {name: (kind, set(re.findall(r"\w+", labels))) for name, kind, labels in ROWS}
 ROUTE = "vault_route_OPERATION_MOUNT_"
+NAME_LITERAL = r'"(?P<name>(?:strongroom|vault|process)\.[\w.-]+)"'
+HELP_LITERAL = r'"(?P<help>[A-Z1][^"]*)"'
 
 
 def documented_name(name):
@@ -32,7 +35,8 @@ class Metrics:
         lines = re.findall(r"^(\w+)(?:\{(.*)\})? (\S+)$", response.text, re.M)
         assert len({line[:2] for line in lines}) == len(lines), "a series appears twice"
         self.series = [(name, dict(re.findall(r'(\w+)="(.*?)"', labels)), float(value)) for name, labels, value in lines]
-        assert re.findall(r"^# HELP (\w+) \1$", response.text, re.M) == [], "no description"
+        self.help = dict(re.findall(r"^# HELP (\w+) (.*)$", response.text, re.M))
+        assert [name for name, text in self.help.items() if text == name] == [], "no description"
         for name, labels, _ in self.series:
             if name not in self.kinds:
                 name = re.sub("_(bucket|sum|count)$", "", name)
@@ -398,13 +402,45 @@ def test_a_cluster(tmp_path):
         assert metrics.sum("vault_raft_leader_lastContact_count") >= 1
 
 
+def sources():
+    """The Rust files that define metrics, without their tests."""
+    for folder in ["api/core/src", "api/external/src", "api/kit/src/cpu_pool", "node/server/src", "node/telemetry/src", "raft/src", "seal/src"]:
+        for file in sorted((REPO / folder).rglob("*.rs")):
+            yield file.read_text().split("\nmod tests {")[0]
+
+
+def help_texts(code):
+    """Yields each metric's name with the help text that follows it in the same call, or is bound to `help` beside it."""
+    code = re.sub(r"\\\n\s*", "", code)
+    for constant, literal, _ in re.findall(rf"const (\w+): &str =\s*({NAME_LITERAL});", code):
+        code = re.sub(rf"\b{constant}\b", literal, code)
+    other_arguments = r'(?:[^";]|"[a-z_]+")*'
+    for pattern in [
+        rf"{NAME_LITERAL},{other_arguments}{HELP_LITERAL}",
+        rf"{NAME_LITERAL};\s*let help = {HELP_LITERAL}",
+        rf'let help = {HELP_LITERAL};[^";]*{NAME_LITERAL}',
+    ]:
+        for found in re.finditer(pattern, code):
+            yield re.sub("[.-]", "_", found["name"]), found["help"]
+
+
+def test_the_descriptions_are_the_help_texts(server):
+    """With STRONGROOM_WRITE_DOCS=1, this rewrites them. A scrape supplies the texts of composed names."""
+    server.read("sys/mounts")
+    texts = {documented_name(name): text for name, text in Metrics(server).help.items()}
+    for code in sources():
+        texts.update(help_texts(code))
+    tables, heading, rest = PAGE.partition("\n## Aliases\n")
+    tables = re.sub(r"^(\| `(\w+)` \| \w+ \|.*?\|).*", lambda row: f"{row[1]} {texts[row[2]].removesuffix('.')} |", tables, flags=re.M)
+    page = tables + heading + rest
+    if os.environ.get("STRONGROOM_WRITE_DOCS"):
+        PAGE_PATH.write_text(page)
+    assert PAGE_PATH.read_text().splitlines() == page.splitlines(), "run this test with STRONGROOM_WRITE_DOCS=1"
+
+
 def test_the_page_lists_exactly_the_metrics_that_exist(server):
     """Metrics that need an HSM or a rare event are found in the source; those whose names are composed, in a scrape."""
-    in_source = set()
-    for folder in ["api/core/src", "api/external/src", "api/kit/src/cpu_pool", "node/server/src", "node/telemetry/src", "raft/src", "seal/src"]:
-        for file in (REPO / folder).rglob("*.rs"):
-            code = file.read_text().split("\nmod tests {")[0]
-            in_source |= {re.sub("[.-]", "_", name) for name in re.findall(r'"((?:strongroom|vault|process)\.[\w.-]+)"', code)}
+    in_source = {re.sub("[.-]", "_", name) for code in sources() for name in re.findall(NAME_LITERAL, code)}
     # A file name, and a prefix.
     in_source -= {"vault_log", "vault_route_"}
     server.read("sys/mounts")
