@@ -8,11 +8,11 @@ enter sys/locked-users; prints alice
 enter unlock
 succeeds "$LOGIN password=example-password"
 VAULT_TOKEN='' strongroom token lookup
-enter 'auth move'
+strongroom auth move auth/staff auth/people
 fails "VAULT_TOKEN='' strongroom token lookup" 'permission denied'
 LOGIN=${LOGIN/staff/people}
 succeeds "${LOGIN/ -no-store/} password=example-password"
 VAULT_TOKEN='' strongroom token lookup
-rest
+strongroom auth disable people
 fails "VAULT_TOKEN='' strongroom token lookup" 'permission denied'
 fails "$LOGIN password=example-password" 'permission denied'

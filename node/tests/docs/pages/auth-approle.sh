@@ -4,10 +4,9 @@ initialise
 enter unwrap
 fails "(${COMMAND})" 'not valid'
 enter -field=password; prints example-password
-refused payroll/db 'permission denied'
+fails "VAULT_TOKEN=$APP_TOKEN strongroom kv get -mount=kv payroll/db" 'permission denied'
 fails "VAULT_TOKEN=$APP_TOKEN strongroom kv put -mount=kv shop/db password=mine" 'permission denied'
-enter v1/kv/data; prints example-password
-enter renew-self; prints 1200
+succeeds "VAULT_TOKEN=$APP_TOKEN strongroom token renew"; prints 20m
 rest
 fails "strongroom write auth/approle/login role_id=$ROLE_ID secret_id=$SECRET_ID" 'invalid role or secret ID'
 succeeds "VAULT_TOKEN=$APP_TOKEN strongroom token lookup"

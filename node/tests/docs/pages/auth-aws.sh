@@ -19,9 +19,9 @@ before auth_type=ec2
 strongroom write auth/aws/config/client access_key=a secret_key=s endpoint=http://127.0.0.1:8300
 refused auth/aws/login 'failed to verify the signature'
 login=$COMMAND
-enter config/certificate
+strongroom write auth/aws/config/certificate/zurich type=pkcs7 aws_public_cert=@zurich.pem
 succeeds "$login"
 prints logs
 fails "${login/@nonce/other}" 'client nonce mismatch'
-enter identity-accesslist
+strongroom delete auth/aws/identity-accesslist/i-0123456789abcdef0
 succeeds "${login/@nonce/other}"

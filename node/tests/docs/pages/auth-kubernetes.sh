@@ -9,3 +9,5 @@ tee ca.crt </run/tls/ca.pem >/run/secrets/kubernetes.io/serviceaccount/ca.crt
 signed '{"aud": ["strongroom"], "sub": "system:serviceaccount:shop-eu:shop",
   "kubernetes.io": {"namespace": "shop-eu", "serviceaccount": {"name": "shop", "uid": "1"}}}' >/run/secrets/tokens/strongroom
 enter kubernetes/login; prints shop-eu
+rest
+again; prints shop-eu

@@ -1,2 +1,3 @@
 dev_server
-enter curl; prints authorization_endpoint
+rest
+succeeds "curl -fsS $VAULT_ADDR/v1/identity/oidc/provider/staff/.well-known/openid-configuration"; prints authorization_endpoint

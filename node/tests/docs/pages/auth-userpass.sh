@@ -1,6 +1,8 @@
 dev_server
 at_terminal 'strongroom login' change-me; prints shop
-enter another-password
+enter alice/policies
+TOKEN=$(strongroom login -token-only -method=userpass username=alice password=change-me)
+VAULT_TOKEN=$TOKEN strongroom write auth/userpass/users/alice/password password=another-password
 strongroom write auth/userpass/users/bob password=his
 fails "VAULT_TOKEN=$TOKEN strongroom write auth/userpass/users/bob/password password=mine" 'permission denied'
 fails "VAULT_TOKEN='' strongroom token renew" 'policies have changed'

@@ -13,7 +13,7 @@ block hcl >payments.hcl
 enter 'kv get'; prints 'held by a control group'
 ACCESSOR=$(value wrapping_accessor:)
 WRAPPING_TOKEN=$(value wrapping_token:)
-enter control-group/requests; prints "$ACCESSOR"
+succeeds "VAULT_TOKEN=$BOB_TOKEN strongroom list sys/control-group/requests"; prints "$ACCESSOR"
 enter 'control-group/request '; prints secret/data/payments/signing
 enter control-group/authorize; prints false
 fails "strongroom unwrap $WRAPPING_TOKEN" 'request needs further approval'

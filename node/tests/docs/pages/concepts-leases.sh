@@ -12,7 +12,8 @@ no_users() { [ "$(redis-cli ACL USERS | wc -l)" = 2 ]; }
 enter 'lease renew'; prints 2h
 enter 'lease revoke'
 no_users
-enter 'revoke -sync -prefix'
+strongroom read database/creds/readonly
+enter 'revoke -wait -prefix'
 no_users
 
 before type=irrevocable

@@ -14,7 +14,8 @@ done
 fails "$ADMIN read new/app" 'permission denied'
 fails "$ADMIN read sys/import" 'requires a root token'
 
-enter generate
+rest
+succeeds 'strongroom read sys/policies/password/alphanumeric/generate'
 [[ $(value password) =~ ^[a-z0-9]{24}$ ]] || die 'the password does not follow the policy'
 
 # The example of parameter constraints.

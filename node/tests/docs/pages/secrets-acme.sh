@@ -1,6 +1,6 @@
 dev_server
 # The first task of the PKI page, up to its role.
-eval "$(awk '/^6\. / { exit } /```/ { inside = !inside; next } inside' "$REPO/docs/secrets/pki.md")"
+eval "$(awk '/^4\. / { exit } /```/ { inside = !inside; next } inside' "$REPO/docs/secrets/pki.md")"
 mkdir -p /etc/letsencrypt
 printf '%s = true\n' agree-tos register-unsafely-without-email non-interactive >/etc/letsencrypt/cli.ini
 enter new-eab

@@ -1,6 +1,9 @@
 dev_server
+ROOT_TOKEN=$VAULT_TOKEN
+VAULT_TOKEN=$(strongroom token create -policy=default -field=token)
 enter 'strongroom read'; prints example-value
-enter 'strongroom list'; prints session
-refused 'strongroom read' 'No value found'
+succeeds 'strongroom list cubbyhole'; prints session
+VAULT_TOKEN=$ROOT_TOKEN
+fails "$COMMAND" 'No value found'
 fails 'strongroom secrets disable cubbyhole' cubbyhole
 fails 'strongroom secrets enable -path=other cubbyhole' cubbyhole

@@ -28,7 +28,7 @@ psql -c 'SET ROLE strongroom' -c 'CREATE ROLE reports LOGIN'
 enter static-creds
 QUERY=$(postgresql 'SELECT 1')
 succeeds "$QUERY"
-rest
+strongroom write -force database/rotate-role/reports
 fails "$QUERY" 'authentication failed'
 fails 'strongroom write database/static-roles/unlisted db_name=app-db username=reports rotation_period=24h' 'not an allowed role'
 strongroom write database/config/shop allowed_roles="s*o*p"

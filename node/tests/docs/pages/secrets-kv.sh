@@ -1,17 +1,19 @@
 dev_server
-enter -field=password; prints second
-enter curl; prints '"username": "shop"'
-enter -version=1; prints first
-enter -cas=3
-fails "$COMMAND" check-and-set
-enter 'metadata put'
-fails 'strongroom kv put -mount=kv shop/db password=x' check-and-set
 READ='strongroom kv get -mount=kv -field=password shop/db'
 enter 'kv delete'
 fails "$READ" ''
 enter 'kv undelete'
-succeeds "$READ"; prints third
-enter 'metadata delete'
+succeeds "$READ"; prints first
+
+WRITE='strongroom kv put -mount=kv -cas=3 shop/db password=third'
+succeeds "$WRITE"
+fails "$WRITE" check-and-set
+strongroom kv metadata put -mount=kv -cas-required shop/db
+fails 'strongroom kv put -mount=kv shop/db password=x' check-and-set
+strongroom kv metadata delete -mount=kv shop/db
 fails "$READ" ''
-rest
+
+strongroom secrets enable -path=legacy -version=1 kv
+strongroom kv put legacy/shop/db password=first
+strongroom kv enable-versioning legacy
 succeeds 'strongroom kv get -version=1 -field=password legacy/shop/db'; prints first

@@ -1,10 +1,12 @@
 dev_server
 enter 'openssl verify'
 succeeds 'openssl x509 -in www.pem -noout -ext subjectAltName'; prints DNS:shop.example.com
-enter pki/sign/web
+openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -subj /CN=api.example.com -keyout api-key.pem -out api.csr
+strongroom write -field=certificate pki/sign/web csr=@api.csr ttl=24h >api.pem
 openssl verify -CAfile root.pem -untrusted intermediate.pem api.pem
-enter 'openssl crl'; prints 'Serial Number'
-enter 'openssl ocsp'; prints 'www.pem: revoked'
+enter pki/revoke
+succeeds "curl -fsS $VAULT_ADDR/v1/pki/crl/pem | openssl crl -noout -text"; prints 'Serial Number'
+succeeds "openssl ocsp -issuer intermediate.pem -cert www.pem -url $VAULT_ADDR/v1/pki/ocsp -CAfile root.pem -no_nonce"; prints 'www.pem: revoked'
 rest
 [ "$(curl -fsS "$VAULT_ADDR/v1/root/ca/pem")" = "$(<root-2.pem)" ] || die 'the new root is not the default issuer'
 

@@ -15,8 +15,8 @@ enter creds/orders; prints 1h
 LEASE=$(value lease_id) NAME=$(value username)
 succeeds "broker users/$NAME/permissions"; prints '"read":"^orders"'
 succeeds "broker users/$NAME/topic-permissions"; prints '"write":"^shop"'
-enter renew LEASE_ID "$LEASE"; prints 1h
-enter revoke LEASE_ID "$LEASE"
+succeeds "strongroom lease renew $LEASE"; prints 1h
+strongroom lease revoke "$LEASE"
 wait_for has_users 1
 
 strongroom write rabbitmq/roles/ui tags=management
