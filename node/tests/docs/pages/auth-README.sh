@@ -1,4 +1,4 @@
-dev_server
+demo
 at_terminal 'strongroom login' example-password; prints shop
 enter -user-lockout-threshold
 LOGIN='strongroom login -no-store -method=userpass -path=staff username=alice'

@@ -1,6 +1,4 @@
-# A server as in production, without the development server's `secret/`.
-fresh_server <<<"$(static_seal)"
-initialise
+demo
 enter unwrap
 fails "(${COMMAND})" 'not valid'
 enter -field=password; prints example-password

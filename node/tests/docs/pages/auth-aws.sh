@@ -1,4 +1,4 @@
-dev_server
+demo
 openssl req -x509 -newkey rsa:2048 -nodes -subj /O=Test -keyout zurich.key -out zurich.pem
 echo '{"accountId": "123456789012", "imageId": "ami-1", "instanceId": "i-0123456789abcdef0", "pendingTime": "2026-01-01T00:00:00Z", "region": "eu-central-2"}' |
   openssl smime -sign -stream -nodetach -binary -outform DER -signer zurich.pem -inkey zurich.key | base64 >pkcs7
@@ -13,10 +13,10 @@ class Ec2(BaseHTTPRequestHandler):
         self.wfile.write(b"""<DescribeInstancesResponse><reservationSet><item><ownerId>123456789012</ownerId><instancesSet><item>
             <instanceId>i-0123456789abcdef0</instanceId><instanceState><name>running</name></instanceState><vpcId>vpc-0a1b2c3d</vpcId>
             </item></instancesSet></item></reservationSet></DescribeInstancesResponse>""")
-HTTPServer(("127.0.0.1", 8300), Ec2).serve_forever()'
-wait_for listens 8300
+HTTPServer(("127.0.0.1", 5000), Ec2).serve_forever()'
+wait_for listens 5000
 before auth_type=ec2
-strongroom write auth/aws/config/client access_key=a secret_key=s endpoint=http://127.0.0.1:8300
+strongroom write auth/aws/config/client access_key=a secret_key=s endpoint=http://127.0.0.1:5000
 refused auth/aws/login 'failed to verify the signature'
 login=$COMMAND
 strongroom write auth/aws/config/certificate/zurich type=pkcs7 aws_public_cert=@zurich.pem

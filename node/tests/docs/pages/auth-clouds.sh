@@ -1,7 +1,7 @@
 certificates
 trust_them
 stand_ins
-dev_server
+demo
 signed '{"iss": "https://accounts.google.com", "aud": "http://vault/shop", "sub": "1", "email": "app@shop.iam.gserviceaccount.com", "email_verified": true,
   "google": {"compute_engine": {"project_id": "shop", "zone": "europe-west1-b", "instance_id": "7", "instance_name": "web"}}}' >token
 enter -method=gcp

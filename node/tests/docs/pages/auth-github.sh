@@ -1,5 +1,5 @@
 certificates
 trust_them
 stand_ins
-dev_server
+demo
 at_terminal -method=github a-token; prints pager

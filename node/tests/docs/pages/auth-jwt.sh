@@ -1,7 +1,7 @@
 certificates
 trust_them
 stand_ins
-dev_server
+demo
 printf '#!/bin/sh\nexec curl -fsSL "$@"\n' | install /dev/stdin /run/bin/xdg-open
 enter -method=oidc; prints staff; prints dba-secrets
 enter dba/postgres; prints example-password
@@ -12,7 +12,7 @@ fails 'strongroom kv list -mount=teams payroll' 'permission denied'
 fails 'strongroom kv put -mount=teams dba/postgres password=mine' 'permission denied'
 succeeds "strongroom write auth/oidc/oidc/auth_url redirect_uri=$VAULT_ADDR/ui/vault/auth/oidc/oidc/callback"; prints keycloak.example.com
 
-export VAULT_TOKEN=root
+export VAULT_TOKEN=$ROOT
 strongroom write auth/oidc/role/staff - <<<'{"bound_claims": {"groups": ["payroll"]}}'
 fails 'strongroom login -method=oidc' 'claim "groups" does not match'
 

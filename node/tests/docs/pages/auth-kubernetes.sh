@@ -1,7 +1,7 @@
 certificates
 trust_them
 stand_ins
-dev_server
+demo
 mkdir -p /run/secrets/{tokens,kubernetes.io/serviceaccount}
 kubectl() { signed '{"sub": "system:serviceaccount:default:strongroom"}'; }
 kubectl >/run/secrets/kubernetes.io/serviceaccount/token

@@ -1,4 +1,4 @@
-dev_server
+demo
 printf reader >password
 openldap ou=people, organizationalUnit ou=groups, organizationalUnit \
   cn=strongroom, 'person\nsn: strongroom\nuserPassword: reader' uid=alice,ou=people, 'inetOrgPerson\nuid: alice\ncn: Alice\nsn: Alice\nuserPassword: hers' \

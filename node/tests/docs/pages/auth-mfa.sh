@@ -1,4 +1,4 @@
-dev_server
+demo
 # The test cannot scan a QR code, so it replaces the key and reads the URL.
 before 'strongroom login'
 grep -q PNG alice.png

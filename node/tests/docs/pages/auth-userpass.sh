@@ -1,4 +1,4 @@
-dev_server
+demo
 at_terminal 'strongroom login' change-me; prints shop
 enter alice/policies
 TOKEN=$(strongroom login -token-only -method=userpass username=alice password=change-me)

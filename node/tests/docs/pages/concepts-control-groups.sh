@@ -1,4 +1,4 @@
-dev_server
+demo
 strongroom kv put secret/payments/signing key=example-key
 strongroom auth enable userpass
 strongroom write auth/userpass/users/alice password=p token_policies=payments

@@ -1,4 +1,4 @@
-dev_server
+demo
 enter login/alice
 TOKEN=$(value 'token ')
 succeeds "strongroom token lookup $TOKEN"

@@ -2,7 +2,7 @@
 start_redis() { background redis redis-server --save '' --user strongroom on '>first' '~*' +@all; }
 start_redis
 REDIS=$!
-dev_server
+demo
 wait_for listens 6379
 strongroom secrets enable database
 strongroom write database/config/cache plugin_name=redis-database-plugin allowed_roles=readonly host=127.0.0.1 port=6379 username=strongroom password=first

@@ -1,4 +1,4 @@
-dev_server
+demo
 before sys/quotas
 strongroom namespace create -namespace=retail shop
 strongroom secrets enable -namespace=retail/shop -path=kv kv-v2

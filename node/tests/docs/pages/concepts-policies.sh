@@ -1,4 +1,4 @@
-dev_server
+demo
 enter 'token capabilities'; prints read
 enter explain; prints deny
 enter -output-policy; prints 'path "secret/data/shop/db"'

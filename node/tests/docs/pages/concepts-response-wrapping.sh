@@ -1,4 +1,4 @@
-dev_server
+demo
 enter wrapping/lookup; prints secret/data/shop/db
 enter 'strongroom unwrap'; prints example-password
 fails "$COMMAND" 'wrapping token is not valid or does not exist'

@@ -1,4 +1,4 @@
-dev_server
+demo
 enter 'token renew'; prints 2h
 enter 'token revoke'
 fails "VAULT_TOKEN=$TOKEN strongroom token lookup" 'permission denied'

@@ -1,4 +1,4 @@
-dev_server
+demo
 # The first task of the PKI page, up to its role.
 eval "$(awk '/^4\. / { exit } /```/ { inside = !inside; next } inside' "$REPO/docs/secrets/pki.md")"
 mkdir -p /etc/letsencrypt

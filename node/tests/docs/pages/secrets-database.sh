@@ -12,7 +12,7 @@ mariadb-install-db "${MARIADB[@]}" --skip-test-db >/run/logs/mariadb-install
 background mariadb mariadbd "${MARIADB[@]}" --ssl-cert=/run/tls/server.pem --ssl-key=/run/tls/server-key.pem
 background redis redis-server --port 0 --tls-port 6379 --tls-cert-file /run/tls/server.pem --tls-key-file /run/tls/server-key.pem \
   --tls-auth-clients no --user strongroom on '>first' '~*' +@all
-dev_server
+demo
 wait_for psql -c 'CREATE DATABASE app'
 psql app -c 'CREATE TABLE orders AS SELECT 4711'
 wait_for mariadb -e "CREATE DATABASE shop; CREATE TABLE shop.orders AS SELECT 4711; GRANT ALL ON *.* TO strongroom IDENTIFIED BY 'first' WITH GRANT OPTION"

@@ -1,4 +1,4 @@
-dev_server
+demo
 READ='strongroom kv get -mount=kv -field=password shop/db'
 enter 'kv delete'
 fails "$READ" ''

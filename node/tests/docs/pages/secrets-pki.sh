@@ -1,4 +1,4 @@
-dev_server
+demo
 enter 'openssl verify'
 succeeds 'openssl x509 -in www.pem -noout -ext subjectAltName'; prints DNS:shop.example.com
 openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -subj /CN=api.example.com -keyout api-key.pem -out api.csr

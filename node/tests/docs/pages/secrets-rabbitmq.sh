@@ -5,7 +5,7 @@ printf '%s\n' 'default_user = strongroom' 'default_pass = first' 'management.ssl
 echo '[rabbitmq_management].' >/etc/rabbitmq/enabled_plugins
 export RABBITMQ_MNESIA_BASE=$HOME/mnesia RABBITMQ_NODENAME=rabbit@localhost RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS='+S 1'
 background rabbitmq prlimit --nofile=1024 /usr/lib/rabbitmq/bin/rabbitmq-server
-dev_server
+demo
 broker() { curl -fsS --cacert ca.pem -u "${2:-strongroom:first}" "https://mq.example.com:15671/api/$1"; }
 has_users() { [ "$(broker users | jq length)" = "$1" ]; }
 connect() { strongroom write rabbitmq/config/connection tls_ca=@ca.pem username=strongroom "connection_uri=https://mq.example.com:$1" "${@:2}"; }

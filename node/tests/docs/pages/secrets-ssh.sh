@@ -1,4 +1,4 @@
-dev_server
+demo
 cp -r "$CACHE"/tools/sshd/usr/{sbin,lib} /usr/
 for user in sshd ubuntu; do id $user || useradd -l -p '*' -d / $user; done
 mkdir /run/sshd

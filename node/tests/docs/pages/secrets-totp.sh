@@ -1,4 +1,4 @@
-dev_server
+demo
 before code/alice
 grep -q PNG alice.png
 enter code/alice 123456 "$(strongroom read -field=code totp/code/alice)"; prints true

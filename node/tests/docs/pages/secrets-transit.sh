@@ -1,4 +1,4 @@
-dev_server
+demo
 enter decrypt/orders; prints 'card 4711'
 enter rewrap; prints vault:v2:
 enter min_decryption_version
