@@ -1,10 +1,10 @@
 . "$HERE/cluster.sh"
 may_destroy() { strongroom operator seal may-destroy strongroom-seal; }
-install_hosts /run/bin/strongroom
+install_hosts /usr/bin/strongroom
 
 # A server that generates the key, on a host of its own.
 on 6
-fresh_server < <(sed -n '/^seal/,/^}/p' deploy/config/one-node.hcl)
+fresh_server < <(sed -n '/^seal/,/^}/p' "$DEPLOY/config/one-node.hcl")
 initialise
 enter 'seal rotate'
 wait_for may_destroy

@@ -7,12 +7,11 @@ declare -A SERVICE
 # In place of systemd: the unit's command, user, directories and credential.
 systemctl() {
   case $* in
-    daemon-reload) ;;
     'enable --now strongroom')
       chown strongroom: /var/lib/strongroom /var/log/strongroom
       install -D -m 400 -o strongroom /etc/strongroom/hsm-pin /run/credentials/strongroom.service/hsm-pin
       background "$NODE" unshare --mount setpriv --reuid strongroom --regid strongroom --init-groups \
-        env -i VAULT_DISABLE_MLOCK=true sh -c "exec $(sed -n 's/^ExecStart=//p' /etc/systemd/system/strongroom.service)"
+        env -i VAULT_DISABLE_MLOCK=true sh -c "exec $(sed -n 's/^ExecStart=//p' /usr/lib/systemd/system/strongroom.service)"
       SERVICE[$HOST]=$!
       wait_for api "$HOST" sys/init ;;
     'restart strongroom')
@@ -27,10 +26,11 @@ systemctl() {
 api() { curl -fsS --cacert ca.pem -H "X-Vault-Token: ${ROOT:-}" "https://strongroom-$1.example.com:8200/v1/$2"; }
 has_voters() { api 1 sys/storage/raft/autopilot/state | jq -e ".data | ., (.healthy and (.voters | length) == $1)"; }
 
-# The installation page has been followed on every node.
-ln -s /run/bin/strongroom deploy/systemd/strongroom.service deploy/haproxy/haproxy.cfg .
+# Every node has the package.
+ln -s "$DEPLOY/haproxy/haproxy.cfg" .
+mkdir -p /run/host-1/etc
+cp -a /etc/strongroom /run/host-1/etc/
 on 1
-eval "$(sed -n '/^useradd/,/^systemctl/p' "${PAGE%/*}/install.md")"
 chown root:softhsm /var/lib/softhsm/tokens
 chmod 2770 /var/lib/softhsm/tokens
 for node in 2 3; do cp -a /run/host-1 /run/host-$node; done

@@ -1,4 +1,4 @@
-export STRONGROOM_DEMO_BINARY=/run/bin/strongroom CARGO_TARGET_DIR=/run/unbuilt
+in_clone
 refused password=mine 'permission denied'
 before 'try-it dr'
 
@@ -16,7 +16,6 @@ mapfile -t PRINTED < <(sed -n '/^    source /,$s/^    //p' <<<"$OUT")
 
 # The manual's examples work in the demo's terminal, even if an earlier `env` has left variables that override VAULT_*.
 (
-  DEMO=$HOME/.local/share/strongroom-demo
   STRONGROOM_TOKEN=$(jq -r .root_token "$DEMO/init.json")
   export STRONGROOM_TOKEN STRONGROOM_ADDR=https://127.0.0.1:8200 STRONGROOM_CACERT=$DEMO/tls/ca.pem
   succeeds "${PRINTED[0]}"
