@@ -103,6 +103,20 @@ impl NodeAuditConfig {
         Ok(())
     }
 
+    /// Whether a node with these settings and `stored` has devices, but only with filters. A
+    /// fallback device never has one.
+    pub(crate) fn has_only_filtered_devices(&self, stored: &AuditTable) -> bool {
+        let stored = stored.devices.iter().filter(|it| !self.replaces(*it));
+        let mut devices = stored.chain(self.devices()).peekable();
+        devices.peek().is_some() && devices.all(|(_, device)| device.options.contains_key("filter"))
+    }
+
+    /// Whether a declared device has taken over the output of `stored`.
+    fn replaces(&self, stored: (&String, &AuditDeviceRecord)) -> bool {
+        let mut declared = self.devices().iter();
+        declared.any(|declared| is_same_output(stored, declared))
+    }
+
     /// Checks that a request may enable `device`.
     pub(crate) fn check_api_creation(
         &self,
@@ -162,10 +176,8 @@ impl AuditDeviceSources {
 
     /// The stored devices whose output no declared device has taken over.
     pub(super) fn stored_devices(&self) -> impl Iterator<Item = (&String, &AuditDeviceRecord)> {
-        self.stored.devices.iter().filter(|stored| {
-            let mut declared = self.config.devices().iter();
-            !declared.any(|declared| is_same_output(*stored, declared))
-        })
+        let devices = self.stored.devices.iter();
+        devices.filter(|stored| !self.config.replaces(*stored))
     }
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Endpoint, Failure, TopLevelData, delete, random, read, write};
+use strongroom_kit::{Cx, Endpoint, Failure, Response, TopLevelData, delete, random, read, write};
 use strongroom_responses::audit::AuditDeviceResponse;
 
 use crate::{
@@ -105,7 +105,7 @@ struct EnableAuditDeviceRequest {
 async fn enable_device(
     cx: Cx<'_, impl AuditContext>,
     params: EnableAuditDeviceRequest,
-) -> Result<(), Failure> {
+) -> Result<Response, Failure> {
     let path = params.path.trim_matches('/');
     let existing = load_with_declared(cx).await?;
     existing
@@ -145,13 +145,14 @@ async fn enable_device(
         .map_err(|error| Failure::BadRequest(error.to_string()))?;
     let mut table = load_audit_table(cx).await?;
     table.devices.insert(path.to_owned(), device);
-    cx.store.put("", &table)
+    cx.store.put("", &table)?;
+    Ok(warn_if_all_filtered(cx.engine.audit()?, &table))
 }
 
 async fn disable_device(
     cx: Cx<'_, impl AuditContext>,
     AuditDevicePath { path }: AuditDevicePath,
-) -> Result<(), Failure> {
+) -> Result<Response, Failure> {
     let mut table = load_audit_table(cx).await?;
     let path = path.trim_matches('/');
     if table.devices.remove(path).is_some() {
@@ -162,7 +163,17 @@ async fn disable_device(
              send SIGHUP",
         ));
     }
-    Ok(())
+    Ok(warn_if_all_filtered(cx.engine.audit()?, &table))
+}
+
+fn warn_if_all_filtered(audit: &AuditBroker, stored: &AuditTable) -> Response {
+    if !audit.config().has_only_filtered_devices(stored) {
+        return Response::default();
+    }
+    Response::default().with_warning(
+        "every audit device has a filter, so a request that matches none is executed without a \
+         record; enable a device without a filter, or with fallback=true",
+    )
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -433,6 +444,27 @@ mod tests {
         for name in ["logs/../logs/log", "symbolic/log", "hard"] {
             let error = sys.run(Write, "audit/b", &file(name)).await.unwrap_err();
             assert!(error.to_string().contains("already in use"), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_change_that_leaves_only_filtered_devices_gets_a_warning() {
+        let table = Endpoints::new("system", "The part about auditing", endpoints());
+        let sys = TestMount::new(&table);
+        let with = |name: &str, value: &str| {
+            let options = json!({ "file_path": "discard", name: value });
+            json!({ "type": "file", "options": options })
+        };
+        for (operation, path, body, warnings) in [
+            (Write, "audit/a", with("filter", "path == a"), 1),
+            (Write, "audit/b", with("fallback", "true"), 0),
+            (Write, "audit/c", with("fallback", "false"), 0),
+            (Delete, "audit/b", json!({}), 0),
+            (Delete, "audit/c", json!({}), 1),
+            (Delete, "audit/a", json!({}), 0),
+        ] {
+            let response = sys.run(operation, path, &body).await.unwrap();
+            assert_eq!(response.warnings.len(), warnings, "{operation:?} {path}");
         }
     }
 
