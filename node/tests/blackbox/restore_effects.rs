@@ -169,6 +169,7 @@ fn a_restore_reports_what_it_undoes_and_crl_numbers_increase() {
     lose_the_node(&mut cluster);
     let restored = snapshot(&cluster, &["restore", &file]).ok();
     assert_prints(&restored, &["the new cluster is not paused"]);
+    assert_prints(&restored, &["the new cluster is not audited"]);
     cluster.wait_unsealed(1);
     assert!(crl_number(&cluster) > published);
 

@@ -52,6 +52,9 @@ const UNKNOWN_EXTENSION_WARNING: &str = "the snapshot's import state could not b
     it may revive expired tokens and leases";
 const REMOTE_AUDIT_WARNING: &str = "the snapshot's audit devices stay enabled, and may send this \
     cluster's records to the original's collectors";
+pub(crate) const UNAUDITED_WARNING: &str = "the new cluster is not audited: the snapshot has no \
+    audit device, and this node has no audit stanza; copy any stanzas of the original and send \
+    SIGHUP, or run `strongroom audit enable`";
 const CRL_NUMBERS_WARNING: &str = "a part of the snapshot could not be read, so CRL numbers may \
     decrease, and clients may ignore new CRLs";
 
@@ -84,6 +87,8 @@ pub(crate) struct RestorePlan {
     pub(crate) warnings: Vec<String>,
     /// Whether a paused cluster saved the snapshot, so that every restore of it is paused.
     pub(crate) is_snapshot_paused: bool,
+    /// Whether the snapshot is known to have no stored audit device.
+    pub(crate) lacks_audit_devices: bool,
 }
 
 /// Sets the amendments of `candidate`, and compares it with `cluster`. `hsm` uses the snapshot's
@@ -111,6 +116,7 @@ pub(crate) async fn prepare(
         impact: cluster.map_or_else(RestoreImpact::default, |_| RestoreImpact::unknown()),
         warnings: Vec::new(),
         is_snapshot_paused: false,
+        lacks_audit_devices: false,
     };
     let snapshot = match SnapshotToRestore::open(source).await {
         Ok(snapshot) => snapshot,
@@ -166,6 +172,7 @@ pub(crate) async fn prepare(
         candidate.amendments.extend(cancellation);
     }
 
+    plan.lacks_audit_devices = snapshot.lacks_audit_devices();
     plan.is_snapshot_paused = snapshot.is_paused();
     if request.paused || plan.is_snapshot_paused {
         plan.warnings.push(PAUSED_WARNING.to_owned());

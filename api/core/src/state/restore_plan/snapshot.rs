@@ -164,6 +164,13 @@ impl<'a> SnapshotToRestore<'a> {
         import.is_ok_and(|import| import.is_unactivated())
     }
 
+    /// Whether the snapshot is known to have no stored audit device.
+    #[must_use]
+    pub fn lacks_audit_devices(&self) -> bool {
+        let audit = self.setting::<AuditTable>();
+        audit.is_ok_and(|audit| audit.devices.is_empty())
+    }
+
     /// Whether an audit device may send its records to another host.
     #[must_use]
     pub fn may_audit_remotely(&self) -> bool {
