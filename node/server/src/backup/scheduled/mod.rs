@@ -60,6 +60,11 @@ pub(crate) async fn run(snapshots: Arc<Snapshots>) {
         "strongroom.snapshot_schedules_failing",
         "Snapshot schedules whose last attempt failed"
     );
+    metrics::describe_gauge!(
+        "strongroom.snapshot_schedules",
+        "Snapshot schedules that this node runs"
+    );
+    let configured = metrics::gauge!("strongroom.snapshot_schedules");
     let failing = metrics::gauge!("strongroom.snapshot_schedules_failing");
     let checkpoint_lock = Arc::new(Mutex::new(()));
     let mut tasks = JoinSet::new();
@@ -89,6 +94,8 @@ pub(crate) async fn run(snapshots: Arc<Snapshots>) {
             .filter(|(_, _, outcome)| outcome.consecutive_errors > 0);
         let failed = u32::try_from(failed.count() + unreadable).unwrap_or(u32::MAX);
         failing.set(f64::from(failed));
+        let count = u32::try_from(schedules.len() + unreadable).unwrap_or(u32::MAX);
+        configured.set(f64::from(count));
 
         jobs.retain(|name, job| {
             let is_current = schedules
