@@ -7,5 +7,6 @@ mod names;
 pub(crate) mod retained;
 pub(crate) mod save;
 pub(crate) mod scheduled;
+pub(crate) mod shared_directory;
 mod spool;
 pub(crate) mod state;

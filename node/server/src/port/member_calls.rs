@@ -9,6 +9,7 @@ use futures_util::FutureExt as _;
 
 use super::seal_evidence;
 use crate::{
+    backup::shared_directory,
     net::member_call::{self, MemberCallError, MemberCallHandler},
     replication::{fence, status, takeover},
     restore::key_proof,
@@ -57,6 +58,9 @@ async fn route(
                 seal_evidence::respond(&shared.hsm, &unsealed.cluster, timeout_ms)
             })
             .await
+        }
+        shared_directory::CALL_NAME => {
+            member_call::handle_json(body, shared_directory::respond).await
         }
         status::CALL => {
             member_call::handle_json(body, |()| status::local(&unsealed.replication)).await

@@ -50,7 +50,7 @@ use tracing::{Instrument as _, Level};
 use zeroize::Zeroizing;
 
 use crate::{
-    backup::save::Snapshot,
+    backup::{save::Snapshot, shared_directory},
     cluster::join,
     keys::{core_parameters::CoreParameters, trial},
     process::{BUILD_DATE, hostname, options::cluster_uuid, task_span},
@@ -656,6 +656,13 @@ impl NodeSnapshots for NodePort {
             .load()
             .as_deref()
             .cloned()
+    }
+
+    async fn members_without_directory(&self, directory: &str) -> Vec<String> {
+        let Some(unsealed) = self.0.unsealed() else {
+            return Vec::new();
+        };
+        shared_directory::members_without(&unsealed.cluster, directory.into()).await
     }
 
     fn timeline(&self) -> Option<String> {

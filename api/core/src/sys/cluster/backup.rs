@@ -17,13 +17,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Data, Endpoint, Failure, Feature, KeyList, NamePath, Placement, delete, duration, list, read,
-    write,
+    Data, Endpoint, Failure, Feature, KeyList, NamePath, Placement, Response, delete, duration,
+    list, read, write,
 };
 use strongroom_responses::recovery::{BackupStatus, RestorableRangeResponse};
 
 use super::{
-    destination::{Destination, WithDestination},
+    destination::{Destination, StorageType, WithDestination},
     locations::{BucketLocation, LocationStore},
     snapshot_auto::{check_name, is_first_timeline, mutually_conflicting_batch, parse_number},
 };
@@ -291,7 +291,7 @@ fn seconds(value: &Value, default: u64) -> Option<u64> {
 async fn write_config(
     cx: SysContext<'_>,
     request: WithDestination<BackupParameters>,
-) -> Result<(), Failure> {
+) -> Result<Response, Failure> {
     let core = cx.engine.core()?;
     Feature::ContinuousBackup.require(core.storage().feature_level())?;
 
@@ -309,6 +309,7 @@ async fn write_config(
         .and_then(|retain| u32::try_from(retain).ok())
         .filter(|retain| (1..=1000).contains(retain))
         .ok_or_else(|| Failure::bad_request("retain must be a number from 1 to 1000"))?;
+    let response = warn_if_not_shared(cx.engine, &destination).await?;
 
     let (mut batch, _) = mutually_conflicting_batch(core).await?;
     let location = location_of(&destination);
@@ -339,7 +340,29 @@ async fn write_config(
     batch.put(CONFIG, encode(&config)?, Layer::SealWrapped);
     batch.put(REVISION, config.revision.into_bytes(), Layer::Barrier);
     cx.engine.commit_with_response(batch);
-    Ok(())
+    Ok(response)
+}
+
+/// Not an error, because the operator may mount the directory afterwards.
+async fn warn_if_not_shared(sys: &Sys, destination: &Destination) -> Result<Response, Failure> {
+    let level = sys.core()?.storage().feature_level();
+    if destination.storage_type != StorageType::Local || level < Feature::BackupRetention.level() {
+        return Ok(Response::default());
+    }
+    let directory = &destination.path_prefix;
+    let members = sys
+        .node
+        .snapshots()
+        .members_without_directory(directory)
+        .await;
+    if members.is_empty() {
+        return Ok(Response::default());
+    }
+    Ok(Response::default().with_warning(format!(
+        "these nodes do not see the leader's files in {directory}: {}. A change of leader would \
+         split the backup; mount one shared file system there on all nodes, or use a bucket",
+        members.join(", ")
+    )))
 }
 
 async fn read_config(cx: SysContext<'_>, (): ()) -> Result<Data<Map<String, Value>>, Failure> {

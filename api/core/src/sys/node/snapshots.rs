@@ -60,6 +60,11 @@ pub trait NodeSnapshots: Send + Sync {
     fn backup_inventory(&self) -> Option<BackupInventory> {
         None
     }
+    /// The names of the members that report that they do not see a file that this node creates in
+    /// the directory.
+    async fn members_without_directory(&self, _directory: &str) -> Vec<String> {
+        Vec::new()
+    }
     /// The ID of the timeline that this node's data belongs to, in hexadecimal, as continuous
     /// backup records it. Cheap.
     fn timeline(&self) -> Option<String> {
