@@ -24,24 +24,32 @@ const CONFIGURATION: EngineConfigurationPage = EngineConfigurationPage {
     rotate_root_path: Some("rotate-root"),
 };
 
+pub(super) const URL_FIELD: TaskField = TaskField::new("url", "URL", InputKind::Text)
+    .hint("Such as `ldaps://ldap.example.com`. Separate several servers with commas.")
+    .required();
+pub(super) const BIND_PASSWORD_FIELD: TaskField =
+    TaskField::new("bindpass", "Bind password", InputKind::Password)
+        .hint("It is never shown again. When editing, leave it empty to keep the stored password.");
+pub(super) const CERTIFICATE_FIELD: TaskField =
+    TaskField::new("certificate", "CA certificate", InputKind::Multiline)
+        .hint("The CA of the directory’s TLS certificate, in PEM format.")
+        .when_empty("the system’s CAs");
+pub(super) const STARTTLS_FIELD: TaskField =
+    TaskField::new("starttls", "Use StartTLS", InputKind::Checkbox).advanced();
+
 const CONFIGURATION_FIELDS: &[TaskField] = &[
     TaskField::new("schema", "Directory type", InputKind::Select(SCHEMAS)).required(),
-    TaskField::new("url", "URL", InputKind::Text)
-        .hint("Such as `ldaps://ldap.example.com`. Separate several servers with commas.")
-        .required(),
+    URL_FIELD,
     TaskField::new("binddn", "Bind DN", InputKind::Text)
         .hint("An account that only Strongroom uses, and that can reset passwords.")
         .required(),
-    TaskField::new("bindpass", "Bind password", InputKind::Password)
-        .hint("It is never shown again. When editing, leave it empty to keep the stored password."),
+    BIND_PASSWORD_FIELD,
     TaskField::new("userdn", "Base DN of users", InputKind::Text)
         .hint("Where accounts are searched by name, such as `ou=services,dc=example,dc=com`."),
     TaskField::new("userattr", "Username attribute", InputKind::Text)
         .when_empty("cn, or userPrincipalName in Active Directory"),
-    TaskField::new("certificate", "CA certificate", InputKind::Multiline)
-        .hint("The CA of the directory’s TLS certificate, in PEM format.")
-        .when_empty("the system’s CAs"),
-    TaskField::new("starttls", "Use StartTLS", InputKind::Checkbox).advanced(),
+    CERTIFICATE_FIELD,
+    STARTTLS_FIELD,
     credentials::ROOT_ROTATION_PERIOD_FIELD,
     credentials::ROTATION_SCHEDULE_FIELD,
     credentials::PAUSE_ROOT_ROTATION_FIELD,
