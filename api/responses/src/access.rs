@@ -333,6 +333,25 @@ pub struct IdentityListResponse<T> {
     pub key_info: BTreeMap<String, T>,
 }
 
+/// A namespace.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+pub struct NamespaceResponse {
+    /// User-defined key-value metadata.
+    pub custom_metadata: StringMap,
+    /// The ID of the namespace.
+    pub id: String,
+    /// Whether an API lock is set on the namespace itself.
+    pub locked: bool,
+    /// The full path of the namespace, starting at the root namespace.
+    pub path: String,
+    /// Whether the namespace is being deleted.
+    pub tainted: bool,
+    /// The UUID of the namespace.
+    pub uuid: String,
+}
+
 /// An entity in a list.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

@@ -24,6 +24,10 @@ pub struct RewrapStatusResponse {
     pub entries: RewrapEntryCounts,
     /// Whether a rewrap is running or about to start.
     pub is_running: bool,
+    /// Whether the leader may generate keys in every enabled HSM, which `sys/rotate/seal` requires.
+    /// Omitted without an HSM.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hsm_generate_key: Option<bool>,
     /// Whether all values are protected by the active keys, and every node has confirmed that it is
     /// configured for those keys.
     pub fully_wrapped: bool,

@@ -57,6 +57,9 @@ pub struct NodeReport {
     pub storage_damage: Option<String>,
 }
 
+/// The error of a node that says that it is sealed.
+pub const NODE_IS_SEALED: &str = "the node is sealed";
+
 /// The entry of a node that did not report.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[schemars(description = "")]

@@ -30,6 +30,12 @@ impl ServerConfig {
             "node_id": self.storage.node_id,
         });
 
+        let seals = self.seals();
+        let enabled_seals = seals.iter_named().filter(|named| !named.disabled);
+        let hsm_generate_key = enabled_seals
+            .filter_map(|named| Some(named.seal.hsm()?.generate_key))
+            .reduce(|left, right| left && right);
+
         Map::from_iter([
             ("api_addr".to_owned(), self.api_addr.clone().into()),
             ("cluster_addr".to_owned(), self.cluster_addr.clone().into()),
@@ -46,6 +52,7 @@ impl ServerConfig {
                 self.requests.disable_standby_reads.into(),
             ),
             ("disable_mlock".to_owned(), self.disable_mlock.into()),
+            ("hsm_generate_key".to_owned(), hsm_generate_key.into()),
             ("ui".to_owned(), self.ui.into()),
             ("listeners".to_owned(), listeners.chain(sockets).collect()),
             ("log_format".to_owned(), log_format.into()),

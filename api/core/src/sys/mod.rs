@@ -75,6 +75,7 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         cluster::import::endpoints(),
         cluster::verify::endpoints(),
         cluster::nodes::endpoints(),
+        cluster::seal_member::endpoints(),
         replication::endpoints(),
         seal::shares::generate_root::endpoints(),
         seal::shares::rekey::endpoints(),

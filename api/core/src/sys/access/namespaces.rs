@@ -18,6 +18,7 @@ use strongroom_kit::{
     UnsupportedField, crypto::Sha256, delete, encoding, fields::StringMap, list, patch, random,
     read, store::warning, write,
 };
+use strongroom_responses::access::NamespaceResponse;
 
 use crate::{
     state::{
@@ -75,33 +76,14 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     ]
 }
 
-/// A namespace.
-#[derive(Serialize, JsonSchema)]
-struct NamespaceResponse {
-    /// User-defined key-value metadata.
-    custom_metadata: StringMap,
-    /// The ID of the namespace.
-    id: String,
-    /// Whether an API lock is set on the namespace itself.
-    locked: bool,
-    /// The full path of the namespace, starting at the root namespace.
-    path: String,
-    /// Whether the namespace is being deleted.
-    tainted: bool,
-    /// The UUID of the namespace.
-    uuid: String,
-}
-
-impl NamespaceResponse {
-    fn from_system_mount(system_mount: &Mount) -> Self {
-        Self {
-            custom_metadata: system_mount.state.custom_metadata.clone(),
-            id: system_mount.namespace.id().to_owned(),
-            locked: system_mount.state.lock.is_some(),
-            path: system_mount.namespace.path().to_owned(),
-            tainted: system_mount.state.tainted,
-            uuid: system_mount.uuid.clone(),
-        }
+fn namespace_response(system_mount: &Mount) -> NamespaceResponse {
+    NamespaceResponse {
+        custom_metadata: system_mount.state.custom_metadata.clone(),
+        id: system_mount.namespace.id().to_owned(),
+        locked: system_mount.state.lock.is_some(),
+        path: system_mount.namespace.path().to_owned(),
+        tainted: system_mount.state.tainted,
+        uuid: system_mount.uuid.clone(),
     }
 }
 
@@ -122,7 +104,7 @@ async fn list_namespaces(
     let to_entry = |system_mount: &Arc<Mount>| {
         (
             parent.local_path(system_mount.namespace.path()).to_owned(),
-            NamespaceResponse::from_system_mount(system_mount),
+            namespace_response(system_mount),
         )
     };
     let key_info: BTreeMap<_, _> = table.child_namespaces(parent).map(to_entry).collect();
@@ -174,7 +156,7 @@ async fn read_namespace(
     NamespacePath { path }: NamespacePath,
 ) -> Result<Data<NamespaceResponse>, Failure> {
     let system_mount = child_system_mount(cx, &*cx.engine.mounts().await?, &path)?;
-    Ok(Data(NamespaceResponse::from_system_mount(
+    Ok(Data(namespace_response(
         &system_mount.ok_or(Failure::NotFound)?,
     )))
 }
@@ -205,7 +187,7 @@ fn save_namespace(
     let mut batch = Batch::default();
     table.write_changes(&written, &[], &mut batch)?;
     cx.engine.commit_with_response(batch);
-    Ok(Data(NamespaceResponse::from_system_mount(system_mount)))
+    Ok(Data(namespace_response(system_mount)))
 }
 
 #[derive(Default, Deserialize, JsonSchema)]

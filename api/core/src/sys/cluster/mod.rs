@@ -7,6 +7,7 @@ pub(super) mod import;
 mod locations;
 pub(super) mod members;
 pub(super) mod nodes;
+pub(super) mod seal_member;
 pub(crate) mod snapshot;
 pub mod snapshot_auto;
 pub(crate) mod snapshot_load;

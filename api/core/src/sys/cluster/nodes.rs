@@ -13,13 +13,13 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
-use http::{Request, StatusCode};
+use http::{Method, Request, Response, StatusCode};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use strongroom_kit::{Data, Endpoint, Failure, read};
 use strongroom_responses::nodes::{
-    NodeHealthResponse, NodeReport, NodesHealthResponse, UnreachableNode,
+    NODE_IS_SEALED, NodeHealthResponse, NodeReport, NodesHealthResponse, UnreachableNode,
 };
 
 use crate::{
@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// A node that has not responded within this time is listed without a report.
-const HEALTH_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const HEALTH_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for an unseal trial, which is longer because the node calls its seal first.
 const UNSEAL_TRIAL_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -49,9 +49,9 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
 }
 
 #[derive(Deserialize, JsonSchema)]
-struct NodeNamePath {
+pub(super) struct NodeNamePath {
     /// The `node_id` of the node.
-    name: String,
+    pub(super) name: String,
 }
 
 fn local_report(cx: SysContext<'_>, vitals: NodeVitals) -> NodeHealthResponse {
@@ -214,6 +214,8 @@ pub(super) enum NodeQueryError {
     Unreachable(#[from] ForwardError),
     #[error(transparent)]
     MalformedResponse(#[from] serde_json::Error),
+    #[error("{}", NODE_IS_SEALED)]
+    Sealed,
     #[error("the node is sealed or still starting")]
     NotServing,
     #[error("the node is shutting down")]
@@ -224,6 +226,12 @@ pub(super) enum NodeQueryError {
     Status(u16),
 }
 
+/// The path of a node's health report, relative to `sys/`.
+pub(super) fn report_path(name: &str) -> String {
+    let encoded = percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC);
+    format!("nodes/{encoded}")
+}
+
 /// Reads `sys/nodes/{name}{path_suffix}` from the node `name` itself.
 async fn fetch_node_report(
     cx: SysContext<'_>,
@@ -231,8 +239,7 @@ async fn fetch_node_report(
     path_suffix: &str,
     timeout: Duration,
 ) -> Result<Value, NodeQueryError> {
-    let encoded = percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC);
-    let path = format!("nodes/{encoded}{path_suffix}");
+    let path = report_path(name) + path_suffix;
     // A stale read, because a node's health matters most when there is no leader.
     read_from_node(cx, name, &path, "stale", timeout).await
 }
@@ -246,26 +253,56 @@ pub(super) async fn read_from_node(
     consistency: &'static str,
     timeout: Duration,
 ) -> Result<Value, NodeQueryError> {
-    let token = cx.engine.token.as_ref().map_or("", |token| token.as_str());
-    let request = Request::get(format!("/v1/sys/{path}"))
-        .header("x-vault-token", token)
-        .header(&CLIENT_ADDR_HEADER, cx.request.client.to_string())
-        .header(&CONSISTENCY, consistency)
-        .body(Bytes::new())?;
-
-    let deadline = cx.engine.deadline.min(Instant::now() + timeout);
-    let response = cx
-        .engine
-        .node
-        .cluster()
-        .ask_member(name, request, deadline)
-        .await?;
-
+    let request = request_as_caller(cx, Method::GET, path).header(&CONSISTENCY, consistency);
+    let response = send_to_node(cx, name, request, timeout).await?;
     match response.status() {
         StatusCode::OK => {}
+        StatusCode::SERVICE_UNAVAILABLE if reports_sealed(cx, name).await => {
+            return Err(NodeQueryError::Sealed);
+        }
         StatusCode::SERVICE_UNAVAILABLE => return Err(NodeQueryError::NotServing),
         status => return Err(NodeQueryError::Status(status.as_u16())),
     }
     let body: Value = serde_json::from_slice(response.body())?;
     Ok(body.get("data").cloned().unwrap_or_default())
+}
+
+/// Whether the node `name` itself says that it is sealed.
+pub(super) async fn reports_sealed(cx: SysContext<'_>, name: &str) -> bool {
+    let request = request_as_caller(cx, Method::GET, "seal-status");
+    let Ok(response) = send_to_node(cx, name, request, HEALTH_REPORT_TIMEOUT).await else {
+        return false;
+    };
+    let status: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+    status.get("sealed") == Some(&Value::Bool(true))
+}
+
+/// A request for `path`, which is relative to `sys/`, with the caller's token and address.
+pub(super) fn request_as_caller(
+    cx: SysContext<'_>,
+    method: Method,
+    path: &str,
+) -> http::request::Builder {
+    let token = cx.engine.token.as_ref().map_or("", |token| token.as_str());
+    Request::builder()
+        .method(method)
+        .uri(format!("/v1/sys/{path}"))
+        .header("x-vault-token", token)
+        .header(&CLIENT_ADDR_HEADER, cx.request.client.to_string())
+}
+
+pub(super) async fn send_to_node(
+    cx: SysContext<'_>,
+    name: &str,
+    request: http::request::Builder,
+    timeout: Duration,
+) -> Result<Response<Bytes>, NodeQueryError> {
+    let request = request.body(Bytes::new())?;
+    let deadline = cx.engine.deadline.min(Instant::now() + timeout);
+    Ok(cx
+        .engine
+        .node
+        .cluster()
+        .ask_member(name, request, deadline)
+        .await?)
 }

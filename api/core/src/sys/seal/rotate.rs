@@ -187,6 +187,7 @@ async fn read_rewrap_status(
     let unreadable = unreadable_values(cx.engine, &progress).await?;
 
     let active = keys.barrier.last().map(|(term, _)| *term);
+    let configuration = cx.engine.node.diagnostics().configuration();
     let response = RewrapStatusResponse {
         entries: RewrapEntryCounts {
             failed: progress.failed,
@@ -194,6 +195,9 @@ async fn read_rewrap_status(
             succeeded: progress.succeeded,
         },
         is_running: status.is_running,
+        hsm_generate_key: configuration
+            .get("hsm_generate_key")
+            .and_then(serde_json::Value::as_bool),
         fully_wrapped: is_complete && keys.behind.is_empty() && keys.waits_for.is_none(),
         started: format_timestamp(progress.began_ms),
         ended: format_timestamp(progress.ended_ms),
