@@ -89,7 +89,7 @@ pub fn router() -> Router {
             get(access::show_capabilities_form).post(access::check_capabilities),
         )
         .route("/ui/access/methods", get(access::list_auth_methods))
-        .route("/ui/access/people", get(access::list_entities_and_groups))
+        .route("/ui/access/people", get(access::redirect_to_entities))
         .route("/ui/access/policies", get(access::policies::list_policies))
         .route(
             "/ui/access/policies/{*name}",

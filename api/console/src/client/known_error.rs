@@ -18,6 +18,10 @@ pub(crate) enum KnownApiError {
     ApprovalRequired,
     /// The wrapping token belongs to a request that is not approved yet.
     ApprovalPending,
+    /// No endpoint matches the path.
+    UnsupportedPath,
+    /// An SSH mount has no CA yet, which it reports with 400.
+    SshCaMissing,
 }
 
 impl KnownApiError {
@@ -34,6 +38,10 @@ impl KnownApiError {
             Some(Self::ApprovalRequired)
         } else if message.contains("needs further approval") {
             Some(Self::ApprovalPending)
+        } else if message == "unsupported path" {
+            Some(Self::UnsupportedPath)
+        } else if message.contains("keys haven't been configured") {
+            Some(Self::SshCaMissing)
         } else {
             None
         }

@@ -1,5 +1,4 @@
-//! The tabs of the access area. They are not in `access`, because the API explorer's page of
-//! namespaces shows them too.
+//! The tabs of the access area. They are not in `access`, because task pages show them too.
 
 use maud::Markup;
 
@@ -22,14 +21,26 @@ pub(super) fn visible_tabs(
             user.preloaded_capabilities.allows("read", "sys/auth"),
         ),
         (
-            "Entities and groups",
-            "/ui/access/people",
+            "Entities",
+            "/ui/tasks/identity/entities",
             user.preloaded_capabilities
                 .allows("list", "identity/entity/id/"),
         ),
         (
+            "Groups",
+            "/ui/tasks/identity/groups",
+            user.preloaded_capabilities
+                .allows("list", "identity/group/id/"),
+        ),
+        (
+            "MFA",
+            "/ui/tasks/identity/mfa",
+            user.preloaded_capabilities
+                .allows("list", "identity/mfa/method/totp/"),
+        ),
+        (
             "Namespaces",
-            "/ui/at/sys/namespaces/",
+            "/ui/tasks/sys/namespaces",
             user.preloaded_capabilities
                 .allows("list", "sys/namespaces/"),
         ),

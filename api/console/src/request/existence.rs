@@ -9,6 +9,10 @@ use strongroom_kit::case::Case as _;
 use super::user::ConsoleUser;
 use crate::client::api::ApiResponse;
 
+/// For a name that the endpoint's path pattern does not match.
+pub(crate) const INVALID_NAME_MESSAGE: &str = "This name is not allowed. Use the letters A to Z, \
+    digits and “_”, with “-” and “.” only between them.";
+
 /// The result of the check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Existence {

@@ -19,12 +19,22 @@ use crate::{
 /// The inbox of control groups, and the target of its forms.
 pub(crate) const APPROVALS_URL: &str = "/ui/approvals";
 
-const AREAS: [(NavigationArea, &str, &str); 4] = [
+/// An area, with its name and URL.
+type NavigationEntry = (NavigationArea, &'static str, &'static str);
+
+const AREAS: [NavigationEntry; 4] = [
     (NavigationArea::Secrets, "Secrets", "/ui/secrets/"),
     (NavigationArea::Access, "Access", "/ui/access/"),
     (NavigationArea::Cluster, "Cluster", "/ui/cluster"),
     (NavigationArea::Approvals, "Approvals", APPROVALS_URL),
 ];
+
+fn navigation_entry(user: &ConsoleUser, entry: NavigationEntry) -> NavigationEntry {
+    if entry.0 == NavigationArea::Cluster && !user.api.is_in_root_namespace() {
+        return (NavigationArea::Cluster, "Leases", "/ui/cluster/leases");
+    }
+    entry
+}
 
 /// Renders a page with the navigation and the user's menu.
 pub(crate) fn render(
@@ -36,7 +46,7 @@ pub(crate) fn render(
     let top_bar = html! {
         a.brand href="/ui/" { (logo()) "Strongroom" }
         nav.main-nav aria-label="Main" {
-            @for (nav_area, name, url) in AREAS {
+            @for (nav_area, name, url) in AREAS.map(|entry| navigation_entry(user, entry)) {
                 @if user.can_see_area(nav_area) {
                     a href=(url) aria-current=[(nav_area == area).then_some("true")] { (name) }
                 }
@@ -86,6 +96,7 @@ fn render_user_menu(user: &ConsoleUser) -> Markup {
                 @if !user.policies.is_empty() {
                     p.muted { "Policies: " (user.policies.join(", ")) }
                 }
+                p.gap-above { a href="/ui/tasks/identity/account" { "Your account" } }
                 button.button { "Log out" }
             }
         }

@@ -35,10 +35,12 @@ use crate::{
 };
 
 /// The access area is shown to a user with a capability at one of these paths.
-const ACCESS_AREA_PATHS: [&str; 5] = [
+const ACCESS_AREA_PATHS: [&str; 7] = [
     "sys/policies/acl/",
     "sys/auth",
     "identity/entity/id/",
+    "identity/group/id/",
+    "identity/mfa/method/totp/",
     "sys/namespaces/",
     "sys/capabilities/explain",
 ];
@@ -97,6 +99,7 @@ pub(crate) struct VisibleMount {
     /// `kv`, `transit`, `userpass` and so on.
     pub(crate) mount_type: String,
     pub(crate) description: String,
+    pub(crate) accessor: String,
     /// Whether it is a KV version 2 mount.
     pub(crate) is_versioned: bool,
     /// Whether the mount writes its data with seal wrap.
@@ -116,6 +119,8 @@ pub(crate) struct ConsoleUser {
     pub(crate) uri: Uri,
     /// The token's display name; empty if the token may not look itself up.
     pub(crate) display_name: String,
+    /// Empty if the token has no entity, or may not look itself up.
+    pub(crate) entity_id: String,
     pub(crate) policies: Vec<String>,
     /// When the session or its token expires, in milliseconds since the Unix epoch.
     pub(crate) expires_at_ms: u64,
@@ -275,6 +280,7 @@ impl ConsoleUser {
         let seal_status: SealStatus = seal_status.parse_body()?;
         Ok(Self {
             display_name: token.display_name,
+            entity_id: token.entity_id,
             policies: [token.policies, token.identity_policies].concat(),
             expires_at_ms: token
                 .expire_time
@@ -311,6 +317,7 @@ fn visible_mounts(mounts: BTreeMap<String, MountResponse>) -> Vec<VisibleMount> 
         is_converting_seal_wrap: mount.seal_wrap_state.as_deref() == Some("converting"),
         mount_type: mount.r#type,
         description: mount.description,
+        accessor: mount.accessor,
     });
     mounts.collect()
 }
@@ -339,8 +346,17 @@ impl ConsoleUser {
         path: &str,
         query: &[(&str, &str)],
     ) -> Option<ApiResponse> {
+        self.get_without_offer(path, query).await.ok()
+    }
+
+    /// Like [`ConsoleUser::get_optional`], but returns an error response too.
+    pub(crate) async fn get_without_offer(
+        &self,
+        path: &str,
+        query: &[(&str, &str)],
+    ) -> ApiResponse {
         let request = calls::new_request(self.token(), ApiMethod::Get, path, None);
-        self.api.ask(ApiCall { query, ..request }).await.ok()
+        self.api.ask(ApiCall { query, ..request }).await
     }
 
     pub(crate) async fn get(&self, path: &str) -> ApiResponse {
@@ -440,12 +456,15 @@ impl ConsoleUser {
         match area {
             NavigationArea::Secrets | NavigationArea::Approvals => true,
             NavigationArea::Access => self.preloaded_capabilities.allows_any(&ACCESS_AREA_PATHS),
+            // Leases are the area's only page in a namespace.
+            NavigationArea::Cluster if !self.api.is_in_root_namespace() => self
+                .preloaded_capabilities
+                .allows("list", "sys/leases/lookup/"),
             NavigationArea::Cluster => {
-                self.api.is_in_root_namespace()
-                    && (self.preloaded_capabilities.allows_any(&CLUSTER_AREA_PATHS)
-                        || self
-                            .preloaded_capabilities
-                            .allows_any(&DISASTER_RECOVERY_PATHS))
+                self.preloaded_capabilities.allows_any(&CLUSTER_AREA_PATHS)
+                    || self
+                        .preloaded_capabilities
+                        .allows_any(&DISASTER_RECOVERY_PATHS)
             }
         }
     }

@@ -1,7 +1,6 @@
-//! The access area: policies, auth methods, entities and groups.
+//! The access area: policies and auth methods. Its other tabs are task pages.
 
 mod explain;
-mod identity;
 mod methods;
 pub(crate) mod policies;
 
@@ -9,11 +8,22 @@ use axum::response::{IntoResponse as _, Redirect};
 
 pub(crate) use self::{
     explain::{check_capabilities, show_capabilities_form},
-    identity::list_entities_and_groups,
     methods::{enable_mount, list_auth_methods, show_enable_form},
 };
 use super::access_tabs::{render_access_tabs, visible_tabs};
-use crate::request::{page_result::PageResult, user::ConsoleUser};
+use crate::{
+    layout::text::with_query,
+    request::{page_result::PageResult, params::QueryParams, user::ConsoleUser},
+};
+
+/// `/ui/access/people`, the list of entities in earlier releases.
+pub(crate) async fn redirect_to_entities(QueryParams(query): QueryParams) -> Redirect {
+    const URL: &str = "/ui/tasks/identity/entities";
+    match query.get_non_empty("name") {
+        Some(name) => Redirect::to(&with_query(URL, &[("open", name)])),
+        None => Redirect::to(URL),
+    }
+}
 
 /// `/ui/access/`: redirects to the first visible tab. If there is none, falls back to the
 /// capability check, `/ui/access/ask`.

@@ -1,11 +1,11 @@
-//! The page and the form of an engine that has one configuration.
+//! The page and the form of a mount that has one configuration.
 
 use maud::html;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{
     credentials,
-    field::TaskField,
+    field::{FieldError, TaskField},
     form::TaskForm,
     output,
     resource::{self, ActionButton},
@@ -17,7 +17,10 @@ use crate::{
     request::{baseline, page_result::PageResult},
 };
 
-/// An engine's connection to the system for which it issues credentials.
+/// Builds the request of an edit from the stored data and the changes.
+type CompleteEdit = fn(&Value, Value) -> Result<Value, FieldError>;
+
+/// A mount's connection to another system.
 pub(super) struct EngineConfigurationPage {
     /// The API path below the mount. A POST changes the fields that it has.
     pub(super) path: &'static str,
@@ -27,15 +30,32 @@ pub(super) struct EngineConfigurationPage {
     pub(super) rotate_root_path: Option<&'static str>,
 }
 
+fn mount_noun(task: &TaskRequest) -> &'static str {
+    if task.mount.starts_with("auth/") {
+        "auth method"
+    } else {
+        "engine"
+    }
+}
+
 impl EngineConfigurationPage {
     pub(super) async fn serve(&self, task: &TaskRequest) -> PageResult {
+        self.serve_with(task, |_, changes| Ok(changes)).await
+    }
+
+    /// Like [`Self::serve`], for an endpoint that resets omitted fields.
+    pub(super) async fn serve_with(
+        &self,
+        task: &TaskRequest,
+        complete_edit: CompleteEdit,
+    ) -> PageResult {
         match (
             task.item_name.as_str(),
             task.action(),
             self.rotate_root_path,
         ) {
             ("", "", _) => self.show(task).await,
-            ("", "create" | "edit", _) => self.edit(task).await,
+            ("", "create" | "edit", _) => self.edit(task, complete_edit).await,
             ("", "rotate", Some(path)) => {
                 credentials::confirm_root_rotation(task, path.to_owned()).await
             }
@@ -52,7 +72,7 @@ impl EngineConfigurationPage {
         let settings = match response.status {
             404 => {
                 actions.push(link("Configure", "create"));
-                html! { p { "This engine is not configured yet." } }
+                html! { p { "This " (mount_noun(task)) " is not configured yet." } }
             }
             403 => html! { p { "Your policies do not allow reading the configuration." } },
             200 => {
@@ -78,16 +98,21 @@ impl EngineConfigurationPage {
         )
     }
 
-    async fn edit(&self, task: &TaskRequest) -> PageResult {
+    async fn edit(&self, task: &TaskRequest, complete_edit: CompleteEdit) -> PageResult {
         let stored = task.get(self.path).await;
         let form = TaskForm {
             values: stored.raw_data().clone(),
             is_edit: task.action() == "edit",
-            ..TaskForm::new(task, "Configure the engine", "Save", self.fields)
+            ..TaskForm::new(
+                task,
+                &format!("Configure the {}", mount_noun(task)),
+                "Save",
+                self.fields,
+            )
         };
         let obstacle = match stored.status {
             200 if !form.is_edit => {
-                Some("The engine is already configured. Cancel, and choose Edit.")
+                Some("This mount is already configured. Cancel, and choose Edit.")
             }
             404 if form.is_edit => Some(baseline::DELETED_MESSAGE),
             200 | 404 => None,
@@ -97,10 +122,16 @@ impl EngineConfigurationPage {
             return Err(form.to_early_response(obstacle).await);
         }
 
-        let body = form.submitted_body().await?;
+        let mut body = form.submitted_body().await?;
         let url = task.current_url();
         if form.is_edit && body == json!({}) {
             return task.redirect_with_notice(&ApiResponse::default(), &url, "unchanged");
+        }
+        if form.is_edit {
+            body = match complete_edit(&form.values, body) {
+                Ok(body) => body,
+                Err(error) => return Err(form.to_early_response(Some(&error.to_string())).await),
+            };
         }
         task.redirect_with_notice(&form.post(self.path, &body).await?, &url, "saved")
     }

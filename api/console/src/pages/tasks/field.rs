@@ -8,7 +8,10 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
-use super::duration;
+use super::{
+    duration, key_values,
+    names::{MAX_OPTIONS, ReferenceKind},
+};
 use crate::{
     client::api::{json_field, json_str, json_strings},
     layout::text,
@@ -19,6 +22,17 @@ use crate::{
 pub(super) const ORIGINAL_VALUE_PREFIX: &str = "original.";
 /// Prefix of the hidden fields that mark a list which was shown as checkboxes.
 pub(super) const CHECKBOX_LIST_PREFIX: &str = "picked.";
+/// Prefixes of the inputs beside a picker, in which the user types names.
+pub(super) const ADD_PREFIX: &str = "add.";
+pub(super) const REMOVE_PREFIX: &str = "remove.";
+
+/// Why the value of a field is rejected.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{label}: {reason}.")]
+pub(super) struct FieldError {
+    label: &'static str,
+    reason: String,
+}
 
 /// Value and label of each option of a select.
 pub(super) type SelectOptions = &'static [(&'static str, &'static str)];
@@ -41,6 +55,15 @@ pub(super) enum InputKind {
     Duration,
     /// One item per line, or separated by commas.
     List,
+    /// A list whose items can contain commas.
+    Lines,
+    /// A list that the API takes and returns as one string.
+    CommaSeparated,
+    /// A list of PEM blocks.
+    PemList,
+    /// A map of strings, with one `key=value` per line.
+    KeyValues,
+    JsonObject,
     Multiline,
     /// Several lines that are masked, and never sent back to the browser.
     SecretMultiline,
@@ -58,6 +81,10 @@ pub(super) enum InputKind {
     ServerChoice(ChoiceSource),
     /// Names of ACL policies, shown as checkboxes if the user may list them.
     Policies,
+    /// An ID, which the user picks or enters by name.
+    Reference(ReferenceKind),
+    /// A list of such IDs. Canonical text: the first [`MAX_OPTIONS`] of them.
+    References(ReferenceKind),
     Hidden,
 }
 
@@ -156,6 +183,32 @@ impl TaskField {
         )
     }
 
+    pub(super) fn is_reference(&self) -> bool {
+        matches!(
+            self.kind,
+            InputKind::Reference(_) | InputKind::References(_)
+        )
+    }
+
+    pub(super) fn is_text_list(&self) -> bool {
+        matches!(
+            self.kind,
+            InputKind::List | InputKind::Lines | InputKind::CommaSeparated
+        )
+    }
+
+    /// What the user typed into the input with this prefix.
+    pub(super) fn typed_names<'f>(&self, prefix: &str, form: &'f FormParams) -> &'f str {
+        form.get(&format!("{prefix}{}", self.name))
+    }
+
+    pub(super) fn check_required(&self, is_empty: bool) -> Result<(), FieldError> {
+        if self.required && is_empty {
+            return Err(self.error("a value is required"));
+        }
+        Ok(())
+    }
+
     /// The canonical text of this field in the API's `data`.
     pub(super) fn stored_text(&self, data: &Value) -> String {
         let value = json_field(data, self.name);
@@ -178,7 +231,17 @@ impl TaskField {
             }
             (InputKind::Duration | InputKind::Number, _) if *value == 0 => String::new(),
             (InputKind::Policies, _) => join_sorted(lines().iter().map(String::as_str).collect()),
-            (InputKind::List, Value::Array(_)) => lines().join("\n").trim().to_owned(),
+            (InputKind::References(_), _) => {
+                join_sorted(json_strings(value).into_iter().take(MAX_OPTIONS).collect())
+            }
+            (InputKind::KeyValues, Value::Object(map)) => key_values::format(map),
+            (InputKind::JsonObject, Value::Object(map)) if map.is_empty() => String::new(),
+            (InputKind::CommaSeparated, Value::String(items)) => {
+                text::to_single_line(items).replace(',', "\n")
+            }
+            (InputKind::List | InputKind::Lines, Value::Array(_)) => {
+                lines().join("\n").trim().to_owned()
+            }
             (InputKind::Statements, Value::Array(statements)) if statements.len() > 1 => {
                 format!("{value:#}")
             }
@@ -199,24 +262,34 @@ impl TaskField {
         let stored: BTreeSet<&str> = self.original_text(form).lines().collect();
         let mut items = Vec::new();
         for line in form.get_all(self.name).flat_map(str::lines).map(str::trim) {
-            if uses_checkboxes || stored.contains(line) || is_url_with_commas(line) {
+            if uses_checkboxes
+                || self.kind == InputKind::Lines
+                || stored.contains(line)
+                || is_url_with_commas(line)
+            {
                 items.push(line);
             } else {
                 items.extend(line.split(',').map(str::trim));
             }
         }
+        items.extend(
+            self.typed_names(ADD_PREFIX, form)
+                .split([',', '\n'])
+                .map(str::trim),
+        );
         items.retain(|item| !item.is_empty());
         items
     }
 
     /// The canonical text of this field in a submitted form, or why it is invalid.
-    pub(super) fn submitted_text(&self, form: &FormParams) -> Result<String, String> {
+    pub(super) fn submitted_text(&self, form: &FormParams) -> Result<String, FieldError> {
         let raw = form.get(self.name);
         Ok(match (self.kind, raw.trim()) {
             (InputKind::Password | InputKind::ExactText | InputKind::SecretExactText, _) => {
                 raw.to_owned()
             }
-            (InputKind::List, _) => self.submitted_items(form).join("\n"),
+            (InputKind::References(_), _) => join_sorted(form.get_all(self.name).collect()),
+            (_, _) if self.is_text_list() => self.submitted_items(form).join("\n"),
             (InputKind::Policies, _) => join_sorted(self.submitted_items(form)),
             (InputKind::Duration, number) if !number.is_empty() => {
                 match duration::parse_seconds(
@@ -226,7 +299,7 @@ impl TaskField {
                     Some(0) => String::new(),
                     Some(seconds) => seconds.to_string(),
                     None => {
-                        return Err(self.error_message("enter a whole number and choose a unit"));
+                        return Err(self.error("enter a whole number and choose a unit"));
                     }
                 }
             }
@@ -239,7 +312,7 @@ impl TaskField {
         &self,
         text: &str,
         body: &mut Map<String, Value>,
-    ) -> Result<(), String> {
+    ) -> Result<(), FieldError> {
         let or_zero = if text.is_empty() { "0" } else { text };
 
         let value = match self.kind {
@@ -247,9 +320,24 @@ impl TaskField {
             InputKind::Duration => json!(format!("{or_zero}s")),
             InputKind::Number => {
                 let number = or_zero.parse::<u64>();
-                json!(number.map_err(|_| self.error_message("enter a whole number"))?)
+                json!(number.map_err(|_| self.error("enter a whole number"))?)
             }
-            InputKind::List | InputKind::Policies | InputKind::SubjectAttribute => {
+            InputKind::CommaSeparated => json!(text.replace('\n', ",")),
+            InputKind::PemList => json!(split_pem_blocks(text)),
+            InputKind::KeyValues => Value::Object(
+                key_values::parse(text)
+                    .ok_or_else(|| self.error("enter one key=value per line, and each key once"))?,
+            ),
+            InputKind::JsonObject if text.is_empty() => json!({}),
+            InputKind::JsonObject => Value::Object(
+                serde_json::from_str(text)
+                    .map_err(|error| self.error(&format!("enter a JSON object ({error})")))?,
+            ),
+            InputKind::Lines
+            | InputKind::References(_)
+            | InputKind::List
+            | InputKind::Policies
+            | InputKind::SubjectAttribute => {
                 json!(text.lines().collect::<Vec<_>>())
             }
             InputKind::KeyTypeAndBits(_) => {
@@ -262,10 +350,10 @@ impl TaskField {
             InputKind::Name | InputKind::ServerChoice(ChoiceSource::FolderInMount(_))
                 if text.contains('/') =>
             {
-                return Err(self.error_message("a name cannot contain a slash"));
+                return Err(self.error("a name cannot contain a slash"));
             }
             InputKind::ConnectionUrl if text.contains(":xxxxx@") => {
-                return Err(self.error_message(
+                return Err(self.error(
                     "replace the redacted password xxxxx with {{password}}, and enter it under \
                      Password",
                 ));
@@ -281,6 +369,7 @@ impl TaskField {
             | InputKind::Statements
             | InputKind::Select(_)
             | InputKind::ServerChoice(_)
+            | InputKind::Reference(_)
             | InputKind::Hidden => json!(text),
         };
 
@@ -288,9 +377,11 @@ impl TaskField {
         Ok(())
     }
 
-    /// An error message about this field.
-    pub(super) fn error_message(&self, reason: &str) -> String {
-        format!("{}: {reason}.", self.label)
+    pub(super) fn error(&self, reason: &str) -> FieldError {
+        FieldError {
+            label: self.label,
+            reason: reason.trim_end_matches('.').to_owned(),
+        }
     }
 }
 
@@ -301,7 +392,9 @@ pub(super) fn chosen_type(name: &'static str, options: SelectOptions, data: &Val
         .iter()
         .find(|(value, _)| *value == json_str(data, name));
     let options = chosen.map_or(options, std::slice::from_ref);
-    TaskField::new(name, "Type", InputKind::Select(options)).only_in(FieldScope::Create)
+    TaskField::new(name, "Type", InputKind::Select(options))
+        .required()
+        .only_in(FieldScope::Create)
 }
 
 /// Whether the commas of a line belong to one URL, as in `ldap://host/CN=a,DC=b`.
@@ -309,6 +402,17 @@ fn is_url_with_commas(line: &str) -> bool {
     let mut parts = line.split(',').filter(|part| !part.trim().is_empty());
     parts.next().is_some_and(|first| first.contains("://"))
         && parts.any(|part| !part.contains("://"))
+}
+
+/// Text after the last block is kept as an item, for the API to reject.
+fn split_pem_blocks(text: &str) -> Vec<String> {
+    let lines: Vec<_> = text
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty())
+        .collect();
+    let blocks = lines.split_inclusive(|line| line.starts_with("-----END"));
+    blocks.map(|block| block.join("\n")).collect()
 }
 
 fn join_sorted(mut names: Vec<&str>) -> String {
@@ -384,6 +488,13 @@ mod tests {
                 Some(json!(["Bank, Inc."])),
             ),
             (InputKind::Number, "x", None),
+            (InputKind::CommaSeparated, "a\nb", Some(json!("a,b"))),
+            (
+                InputKind::PemList,
+                "a\n-----END\n\nb",
+                Some(json!(["a\n-----END", "b"])),
+            ),
+            (InputKind::JsonObject, "[]", None),
             (InputKind::Name, "ann/password", None),
         ] {
             let mut body = Map::new();

@@ -5,8 +5,8 @@ use maud::{Markup, html};
 use serde_json::{Map, Value};
 
 use super::{
-    field::{InputKind, ORIGINAL_VALUE_PREFIX, TaskField},
-    inputs,
+    field::{ADD_PREFIX, FieldError, InputKind, ORIGINAL_VALUE_PREFIX, REMOVE_PREFIX, TaskField},
+    inputs, references,
     task::TaskRequest,
 };
 use crate::{
@@ -33,6 +33,7 @@ pub(super) struct TaskForm<'a> {
     /// Whether `values` are the stored ones. Only the changed fields are then sent, and the form is
     /// rejected if someone else has changed one of them too.
     pub(super) is_edit: bool,
+    pub(super) is_destructive: bool,
     pub(super) cancel_url: String,
     /// The URL that the form is posted to.
     pub(super) action_url: String,
@@ -53,8 +54,17 @@ impl<'a> TaskForm<'a> {
             intro: html! {},
             values: Value::Null,
             is_edit: false,
+            is_destructive: false,
             cancel_url: task.current_url(),
             action_url: task.form_action_url(),
+        }
+    }
+
+    /// Shows the submit button as dangerous.
+    pub(super) fn destructive(self) -> Self {
+        Self {
+            is_destructive: true,
+            ..self
         }
     }
 
@@ -70,16 +80,18 @@ impl<'a> TaskForm<'a> {
         let Some(form) = &self.task.form else {
             return Err(self.to_early_response(None).await);
         };
-        let body = match parse_submission(self.fields, form, self.is_edit) {
+        let body = match self.parse(form).await {
             Ok(body) => body,
-            Err(reason) => return Err(self.to_early_response(Some(&reason)).await),
+            Err(error) => return Err(self.to_early_response(Some(&error.to_string())).await),
         };
 
         if self.is_edit {
             let sent_fields = self
                 .fields
                 .iter()
-                .filter(|field| body.contains_key(field.name));
+                .filter(|field| body.contains_key(field.name))
+                // Concurrent changes of these lists are merged.
+                .filter(|field| !matches!(field.kind, InputKind::References(_)));
             let edits = sent_fields.map(|field| FieldEdit {
                 name: field.name.to_owned(),
                 label: field.label.to_owned(),
@@ -99,6 +111,37 @@ impl<'a> TaskForm<'a> {
             }
         }
         Ok(Value::Object(body))
+    }
+
+    async fn parse(&self, form: &FormParams) -> Result<Map<String, Value>, FieldError> {
+        let mut body = parse_submission(self.fields, form, self.is_edit)?;
+        let stored = if self.is_edit {
+            &self.values
+        } else {
+            &Value::Null
+        };
+        for field in self.fields {
+            let value = Box::pin(references::submitted_value(
+                &self.task.user,
+                field,
+                form,
+                stored,
+            ))
+            .await?;
+            body.extend(value.map(|value| (field.name.to_owned(), value)));
+        }
+        Ok(body)
+    }
+
+    /// The fields as they are shown: required ones first. An edit can keep a stored secret.
+    fn displayed_fields(&self) -> Vec<TaskField> {
+        let mut fields = self.fields.to_vec();
+        fields.sort_by_key(|field| !field.required);
+        for field in &mut fields {
+            field.advanced &= !field.required;
+            field.required &= !(self.is_edit && field.is_secret());
+        }
+        fields
     }
 
     /// Returns `response` if it is a success. Otherwise the error is the form's page, with the
@@ -136,7 +179,7 @@ impl<'a> TaskForm<'a> {
         let mut main_controls = Vec::new();
         let mut advanced_controls = Vec::new();
         let mut is_expanded = false;
-        for field in self.fields {
+        for field in &self.displayed_fields() {
             let original = match submitted {
                 Some(form) if self.is_edit => field.original_text(form).to_owned(),
                 _ if self.is_edit || !json_field(&self.values, field.name).is_null() => {
@@ -149,8 +192,11 @@ impl<'a> TaskForm<'a> {
                 Some(form) => field.submitted_text(form).unwrap_or_default(),
                 None => original.clone(),
             };
-            is_expanded |= field.advanced && text != original;
-            let control = inputs::render(self.task, field, &text).await;
+            let has_typed =
+                |prefix| submitted.is_some_and(|form| !field.typed_names(prefix, form).is_empty());
+            is_expanded |= field.advanced
+                && (text != original || has_typed(ADD_PREFIX) || has_typed(REMOVE_PREFIX));
+            let control = Box::pin(inputs::render(self.task, field, &text)).await;
             let group = if field.advanced {
                 &mut advanced_controls
             } else {
@@ -192,7 +238,9 @@ impl<'a> TaskForm<'a> {
                     }
                 }
                 div.actions {
-                    button.button.primary { (self.button_label) }
+                    button.button.primary[!self.is_destructive].danger[self.is_destructive] {
+                        (self.button_label)
+                    }
                     a.button href=(self.cancel_url) { "Cancel" }
                 }
             }
@@ -224,18 +272,16 @@ fn parse_submission(
     fields: &[TaskField],
     form: &FormParams,
     is_edit: bool,
-) -> Result<Map<String, Value>, String> {
+) -> Result<Map<String, Value>, FieldError> {
     let mut body = Map::new();
-    for field in fields {
+    for field in fields.iter().filter(|field| !field.is_reference()) {
         let text = field.submitted_text(form)?;
-        if field.required && text.is_empty() {
-            return Err(field.error_message("a value is required"));
-        }
+        field.check_required(text.is_empty() && !(is_edit && field.is_secret()))?;
         let is_sent = if is_edit {
             let original = field.original_text(form);
             // Submitting can alter a value that the user did not touch: a list loses empty items,
             // and a one-line input loses line breaks.
-            let is_untouched = (field.kind == InputKind::List && form.get(field.name) == original)
+            let is_untouched = (field.is_text_list() && form.get(field.name) == original)
                 || (field.kind == InputKind::Text && text == original.replace('\n', ""));
             text != original && !is_untouched
         } else {

@@ -10,17 +10,17 @@ use strongroom_responses::pki::{PkiIssuerListEntry, PkiListResponse};
 
 use super::{
     duration,
-    field::{CHECKBOX_LIST_PREFIX, ChoiceSource, InputKind, SelectOptions, TaskField},
+    field::{
+        ADD_PREFIX, CHECKBOX_LIST_PREFIX, ChoiceSource, InputKind, REMOVE_PREFIX, SelectOptions,
+        TaskField,
+    },
+    names::{MAX_OPTIONS, NameIndex, ReferenceKind},
     task::TaskRequest,
 };
 use crate::{
     client::api::ApiResponse,
     layout::{page, text::has_password_parameter},
 };
-
-/// The maximum number of options of a picker. With more, or without permission to list them, the
-/// user types the name.
-const MAX_OPTIONS: usize = 200;
 
 /// Value and label of each option.
 type PickerChoices = Vec<(String, String)>;
@@ -32,7 +32,16 @@ pub(super) async fn render(task: &TaskRequest, field: &TaskField, text: &str) ->
             Some(static_choices(options))
         }
         InputKind::ServerChoice(source) => load_choices(task, source).await,
-        InputKind::Policies => choices_from_listing(&task.user.list("sys/policies/acl/").await),
+        InputKind::Policies => {
+            let limit = (MAX_OPTIONS + 1).to_string();
+            let query = [("list", "true"), ("limit", limit.as_str())];
+            choices_from_listing(
+                &task
+                    .user
+                    .get_without_offer("sys/policies/acl/", &query)
+                    .await,
+            )
+        }
         InputKind::Hidden => return html! { input type="hidden" name=(field.name) value=(text); },
         InputKind::Text
         | InputKind::Name
@@ -47,6 +56,13 @@ pub(super) async fn render(task: &TaskRequest, field: &TaskField, text: &str) ->
         | InputKind::SecretMultiline
         | InputKind::ExactText
         | InputKind::SecretExactText
+        | InputKind::Lines
+        | InputKind::CommaSeparated
+        | InputKind::PemList
+        | InputKind::KeyValues
+        | InputKind::JsonObject
+        | InputKind::Reference(_)
+        | InputKind::References(_)
         | InputKind::Statements => None,
     };
     let choices = choices.filter(|choices| choices.len() <= MAX_OPTIONS);
@@ -62,6 +78,9 @@ pub(super) async fn render(task: &TaskRequest, field: &TaskField, text: &str) ->
                 span { (field.label) }
             }
         },
+        (InputKind::Reference(kind) | InputKind::References(kind), _) => {
+            render_reference_picker(task, field, kind, text, hint_id).await
+        }
         (InputKind::Policies, Some(existing_policies)) => {
             render_policy_checkboxes(field, text, &existing_policies, hint_id)
         }
@@ -88,10 +107,93 @@ pub(super) async fn render(task: &TaskRequest, field: &TaskField, text: &str) ->
 }
 
 fn render_label(field: &TaskField) -> Markup {
+    html! { label for=(field.name) { (render_label_text(field)) } }
+}
+
+fn render_label_text(field: &TaskField) -> Markup {
+    html! { (field.label) @if field.required { " " span.muted.small { "required" } } }
+}
+
+/// Offers everything of `kind` by name. If that is too much or cannot be listed, it shows what is
+/// selected, and inputs for other names.
+async fn render_reference_picker(
+    task: &TaskRequest,
+    field: &TaskField,
+    kind: ReferenceKind,
+    text: &str,
+    hint_id: Option<&str>,
+) -> Markup {
+    let form = task.form.as_ref();
+    let selected: BTreeSet<&str> = text.lines().collect();
+    let mut ids: Vec<&str> = text.lines().collect();
+    ids.extend(form.map_or("", |form| field.original_text(form)).lines());
+    let index = NameIndex::load(&task.user, kind, &ids).await;
+    let all_ids = index.all_ids();
+    let is_complete = all_ids.is_some();
+    ids.extend(all_ids.unwrap_or_default());
+    ids.sort_by_key(|id| {
+        (
+            !selected.contains(id),
+            index.name(id).to_ascii_lowercase(),
+            *id,
+        )
+    });
+    ids.dedup();
+
+    let is_list = matches!(field.kind, InputKind::References(_));
+    if is_complete && !is_list {
+        let choices = ids
+            .iter()
+            .map(|id| ((*id).to_owned(), index.name(id).to_owned()));
+        let choices: PickerChoices = choices.collect();
+        return html! { (render_label(field)) (render_select(field, text, &choices, hint_id)) };
+    }
+
+    let name_input = |prefix: &str, label: &str| {
+        let typed = form.map_or("", |form| field.typed_names(prefix, form));
+        render_name_input(field, prefix, label, typed)
+    };
     html! {
-        label for=(field.name) {
-            (field.label)
-            @if field.required { " " span.muted.small { "required" } }
+        fieldset aria-describedby=[hint_id] {
+            legend.label { (render_label_text(field)) }
+            @if !ids.is_empty() {
+                div.picker {
+                    @for id in &ids {
+                        label.checkbox {
+                            input type="checkbox" name=(field.name) value=(id)
+                                checked[selected.contains(id)];
+                            span.mono { (index.name(id)) }
+                        }
+                    }
+                }
+            } @else if is_complete {
+                p.muted { "None exists yet." }
+            }
+            @if !is_list {
+                (name_input(ADD_PREFIX, if ids.is_empty() { "Name or ID" } else { "Replace with" }))
+            } @else if !is_complete {
+                (name_input(ADD_PREFIX, "Add by name or ID, one per line"))
+                @if ids.len() >= MAX_OPTIONS {
+                    p.hint { "At most " (MAX_OPTIONS) " are shown. Any others are kept." }
+                    (name_input(REMOVE_PREFIX, "Remove by name or ID, one per line"))
+                }
+            }
+        }
+    }
+}
+
+/// An input for names that a picker does not offer.
+fn render_name_input(field: &TaskField, prefix: &str, label: &str, typed: &str) -> Markup {
+    let name = format!("{prefix}{}", field.name);
+    html! {
+        label.typed-names for=(name) { (label) }
+        @if matches!(field.kind, InputKind::References(_)) {
+            textarea id=(name) name=(name) rows="2" autocapitalize="none" spellcheck="false" {
+                (typed)
+            }
+        } @else {
+            input id=(name) name=(name) value=(typed) autocomplete="off" autocapitalize="none"
+                spellcheck="false";
         }
     }
 }
@@ -156,7 +258,7 @@ fn render_select(
                 option value="" { (capitalized(field.when_empty)) }
             } @else if text.is_empty() && choices.is_empty() {
                 option value="" { "None exists yet" }
-            } @else if text.is_empty() && choices.len() > 1 {
+            } @else if text.is_empty() && (choices.len() > 1 || field.is_reference()) {
                 option value="" { "Choose…" }
             }
             @if !is_listed && !text.is_empty() { option value=(text) selected { (text) } }
@@ -189,9 +291,9 @@ fn render_policy_checkboxes(
 
     html! {
         fieldset aria-describedby=[hint_id] {
-            legend.label { (field.label) }
+            legend.label { (render_label_text(field)) }
             input type="hidden" name={ (CHECKBOX_LIST_PREFIX) (field.name) };
-            div.policies {
+            div.picker {
                 @for name in offered.chain(missing) {
                     label.checkbox {
                         input type="checkbox" name=(field.name) value=(name)
@@ -205,6 +307,7 @@ fn render_policy_checkboxes(
                     }
                 }
             }
+            (render_name_input(field, ADD_PREFIX, "Other policies, separated by commas", ""))
         }
     }
 }
@@ -240,11 +343,18 @@ fn render_text_control(field: &TaskField, text: &str, hint_id: Option<&str>) -> 
             single_line("password", "new-password")
         }
         InputKind::Number => single_line("number", "off"),
-        InputKind::List | InputKind::Policies => multiline(2),
+        InputKind::Lines
+        | InputKind::CommaSeparated
+        | InputKind::KeyValues
+        | InputKind::References(_)
+        | InputKind::List
+        | InputKind::Policies => multiline(2),
         InputKind::Multiline
         | InputKind::SecretMultiline
         | InputKind::ExactText
         | InputKind::SecretExactText
+        | InputKind::PemList
+        | InputKind::JsonObject
         | InputKind::Statements => multiline(5),
         InputKind::Text
         | InputKind::Name
@@ -254,6 +364,7 @@ fn render_text_control(field: &TaskField, text: &str, hint_id: Option<&str>) -> 
         | InputKind::Select(_)
         | InputKind::KeyTypeAndBits(_)
         | InputKind::ServerChoice(_)
+        | InputKind::Reference(_)
         | InputKind::Hidden => single_line("text", "off"),
     }
 }

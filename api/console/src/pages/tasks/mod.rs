@@ -21,11 +21,15 @@ mod duration;
 mod field;
 mod form;
 mod inputs;
+mod key_values;
 mod kubernetes;
 mod ldap;
 mod listing;
+mod names;
+mod namespaces;
 mod output;
 mod pki;
+mod references;
 mod resource;
 mod task;
 mod token_settings;
@@ -81,5 +85,12 @@ async fn serve(task: &TaskRequest) -> PageResult {
         TaskEngine::Aws => Box::pin(aws::serve(task)).await,
         TaskEngine::Userpass => Box::pin(userpass::serve(task)).await,
         TaskEngine::AppRole => Box::pin(approle::serve(task)).await,
+        TaskEngine::System => Box::pin(namespaces::serve(task)).await,
+        TaskEngine::KubernetesAuth => Err(task.not_found()),
+        TaskEngine::Jwt => Err(task.not_found()),
+        TaskEngine::LdapAuth => Err(task.not_found()),
+        TaskEngine::Ssh => Err(task.not_found()),
+        TaskEngine::Token => Err(task.not_found()),
+        TaskEngine::Identity => Err(task.not_found()),
     }
 }

@@ -42,20 +42,20 @@ pub(super) fn render_setting(field: &TaskField, data: &Value) -> Markup {
             let option = options.iter().find(|(value, _)| *value == text);
             html! { (option.map_or(text.as_str(), |(_, label)| *label)) }
         }
-        (InputKind::List | InputKind::Policies, _) => {
+        (InputKind::List | InputKind::CommaSeparated | InputKind::Policies, _) => {
             html! { span.mono { (text.replace('\n', ", ")) } }
         }
         (_, _) => html! { span.mono.multiline { (text) } },
     }
 }
 
-/// The stored values of `fields`, without secrets and without advanced ones that are empty by
+/// The stored values of `fields`, without secrets, references, and advanced ones that are empty by
 /// default and not set.
 pub(super) fn render_settings(fields: &[TaskField], data: &Value) -> Markup {
     let is_shown = |field: &&TaskField| {
         let is_unused =
             field.advanced && field.initial.is_empty() && field.stored_text(data).is_empty();
-        !(field.is_secret() || is_unused)
+        !(field.is_secret() || field.is_reference() || is_unused)
     };
     html! {
         dl.properties {
@@ -88,12 +88,16 @@ pub(super) fn render_download_button(
 /// Responds to the form of [`render_download_button`].
 pub(super) fn serve_download(task: &TaskRequest) -> PageResult {
     let form = task.form.as_ref().ok_or_else(|| task.not_found())?;
-    let disposition = format!(
-        "attachment; filename=\"{}.pem\"",
-        sanitize_file_name(form.get("file"))
-    );
+    let name = sanitize_file_name(form.get("file"));
+    let (extension, content_type) =
+        if name.ends_with(".pub") && !form.get("text").contains("-----BEGIN") {
+            ("", "application/octet-stream")
+        } else {
+            (".pem", "application/x-pem-file")
+        };
+    let disposition = format!("attachment; filename=\"{name}{extension}\"");
     let headers = [
-        (CONTENT_TYPE, "application/x-pem-file".to_owned()),
+        (CONTENT_TYPE, content_type.to_owned()),
         (CONTENT_DISPOSITION, disposition),
     ];
     Ok((headers, format!("{}\n", form.get("text").trim_end())).into_response())

@@ -21,16 +21,19 @@ use super::{
     task::TaskRequest,
 };
 use crate::{
-    client::api::{ApiResponse, warnings_in},
+    client::{
+        api::{ApiResponse, warnings_in},
+        known_error::KnownApiError,
+    },
     layout::{page, text::with_query},
     request::{
-        baseline,
+        baseline, existence,
         page_result::{EarlyResponse, PageResult},
     },
 };
 
 /// How the API changes an existing item.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub(super) enum ResourceUpdateMethod {
     /// A POST changes the fields that it has.
     PartialPost,
@@ -38,6 +41,8 @@ pub(super) enum ResourceUpdateMethod {
     PartialPostToConfig,
     /// A PATCH changes the fields that it has. A POST resets all others.
     Patch,
+    /// A POST resets omitted fields. The function builds it from the stored data and the changes.
+    Rewrite(fn(&Value, Value) -> Value),
 }
 
 /// A type of named item.
@@ -81,6 +86,14 @@ impl ActionButton {
             url,
             posts_immediately: false,
             is_primary: true,
+        }
+    }
+
+    /// Leads to the confirmation of deleting `path`.
+    pub(super) fn delete(url: String, path: String) -> Self {
+        Self {
+            capability: "delete",
+            ..Self::link("Delete", url, path)
         }
     }
 
@@ -185,17 +198,16 @@ impl TaskResource {
         let path = self.item_path(task);
         if data.is_some() {
             let (capability, path) = match self.update_method {
-                ResourceUpdateMethod::PartialPost => ("update", path.clone()),
+                ResourceUpdateMethod::PartialPost | ResourceUpdateMethod::Rewrite(_) => {
+                    ("update", path.clone())
+                }
                 ResourceUpdateMethod::PartialPostToConfig => ("update", format!("{path}/config")),
                 ResourceUpdateMethod::Patch => ("patch", path.clone()),
             };
             let edit = ActionButton::link("Edit", task.action_url("edit"), path);
             actions.push(ActionButton { capability, ..edit });
         }
-        actions.push(ActionButton {
-            capability: "delete",
-            ..ActionButton::link("Delete", task.action_url("delete"), path)
-        });
+        actions.push(ActionButton::delete(task.action_url("delete"), path));
 
         let content = html! {
             @match data {
@@ -319,6 +331,9 @@ impl TaskResource {
         let noun = self.noun;
         let response = task.get(&format!("{}/{name}", self.folder)).await;
         let exists = match response.status {
+            404 if response.known_error() == Some(KnownApiError::UnsupportedPath) => {
+                return Err(existence::INVALID_NAME_MESSAGE.to_owned());
+            }
             404 => false,
             403 => {
                 let Some(listing) = task.list(self.folder, &[]).await.ok() else {
@@ -385,6 +400,9 @@ impl TaskResource {
             ResourceUpdateMethod::PartialPostToConfig => {
                 task.post(&format!("{path}/config"), &changes).await
             }
+            ResourceUpdateMethod::Rewrite(build_body) => {
+                task.post(&path, &build_body(&form.values, changes)).await
+            }
             ResourceUpdateMethod::Patch => {
                 patch_or_rewrite(task, &path, &form.values, &changes).await
             }
@@ -442,9 +460,18 @@ async fn patch_or_rewrite(
             return response;
         }
     }
-    let mut merged = stored.as_object().cloned().unwrap_or_default();
-    merged.extend(changes.as_object().cloned().unwrap_or_default());
-    task.user.post(&path, &Value::Object(merged)).await
+    task.user
+        .post(&path, &merged(stored, changes.clone()))
+        .await
+}
+
+/// The `stored` fields, with `changes` in place of theirs.
+pub(super) fn merged(stored: &Value, changes: Value) -> Value {
+    let mut fields = stored.as_object().cloned().unwrap_or_default();
+    if let Value::Object(changes) = changes {
+        fields.extend(changes);
+    }
+    Value::Object(fields)
 }
 
 fn render_type_selector(task: &TaskRequest, title: &str, options: SelectOptions) -> PageResult {

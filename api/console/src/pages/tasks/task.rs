@@ -12,7 +12,7 @@ use crate::{
         page::{self, NavigationArea, Severity},
         text::{percent_encode_path, with_query},
     },
-    pages::endpoints,
+    pages::{access_tabs, endpoints},
     request::{
         page_result::{EarlyResponse, PageResult},
         params::FormParams,
@@ -25,7 +25,7 @@ pub(super) const MAX_CONCURRENT_REQUESTS: usize = 8;
 
 /// The values of the parameter `done`, and their messages. A URL cannot supply a message of its
 /// own.
-const NOTICES: [(&str, &str); 9] = [
+const NOTICES: [(&str, &str); 15] = [
     ("created", "Created."),
     ("saved", "Saved."),
     ("unchanged", "Nothing was changed."),
@@ -35,6 +35,12 @@ const NOTICES: [(&str, &str); 9] = [
     ("destroyed", "Destroyed."),
     ("checked-in", "Checked in."),
     ("imported", "Imported."),
+    ("added", "Added."),
+    ("removed", "Removed."),
+    ("merged", "Merged."),
+    ("password-changed", "Password changed."),
+    ("unlocked", "Unlocked."),
+    ("deleting", "Deletion has started."),
 ];
 
 /// The mount types that have task pages.
@@ -48,6 +54,15 @@ pub(super) enum TaskEngine {
     Aws,
     Userpass,
     AppRole,
+    KubernetesAuth,
+    Jwt,
+    LdapAuth,
+    Ssh,
+    Token,
+    /// `identity/`, whose pages are tabs of the access area.
+    Identity,
+    /// `sys/`, for the tab of namespaces.
+    System,
 }
 
 impl TaskEngine {
@@ -56,7 +71,12 @@ impl TaskEngine {
         match mount_type {
             "userpass" => Some(Self::Userpass),
             "approle" => Some(Self::AppRole),
+            "token" => Some(Self::Token),
+            "jwt" | "oidc" => Some(Self::Jwt),
+            "kubernetes" if path.starts_with("auth/") => Some(Self::KubernetesAuth),
+            "ldap" if path.starts_with("auth/") => Some(Self::LdapAuth),
             _ if path.starts_with("auth/") => None,
+            "ssh" => Some(Self::Ssh),
             "pki" => Some(Self::Pki),
             "transit" => Some(Self::Transit),
             "database" => Some(Self::Database),
@@ -77,6 +97,13 @@ impl TaskEngine {
             Self::Aws => "AWS secrets engine",
             Self::Userpass => "Userpass auth method",
             Self::AppRole => "AppRole auth method",
+            Self::KubernetesAuth => "Kubernetes auth method",
+            Self::Jwt => "JWT/OIDC auth method",
+            Self::LdapAuth => "LDAP auth method",
+            Self::Ssh => "SSH secrets engine",
+            Self::Token => "Token auth method",
+            Self::Identity => "Identity",
+            Self::System => "System",
         }
     }
 
@@ -102,20 +129,34 @@ impl TaskEngine {
                 ("library", "Library"),
                 ("roles", "Dynamic roles"),
             ],
-            Self::Kubernetes => &[("config", "Configuration"), ("roles", "Roles")],
+            Self::Kubernetes | Self::KubernetesAuth | Self::Jwt => {
+                &[("config", "Configuration"), ("roles", "Roles")]
+            }
             Self::Aws => &[
                 ("config", "Configuration"),
                 ("roles", "Roles"),
                 ("static-roles", "Static roles"),
             ],
             Self::Userpass => &[("users", "Users")],
-            Self::AppRole => &[("roles", "Roles")],
+            Self::AppRole | Self::Token => &[("roles", "Roles")],
+            Self::LdapAuth => &[
+                ("config", "Configuration"),
+                ("groups", "Groups"),
+                ("users", "Users"),
+            ],
+            Self::Ssh => &[("ca", "CA"), ("roles", "Roles")],
+            Self::Identity => &[
+                ("entities", "Entities"),
+                ("groups", "Groups"),
+                ("mfa", "MFA"),
+            ],
+            Self::System => &[("namespaces", "Namespaces")],
         }
     }
 
     /// Whether the names of items can contain slashes.
     pub(super) fn has_folders(self) -> bool {
-        self == Self::Ldap
+        matches!(self, Self::Ldap | Self::LdapAuth | Self::Ssh)
     }
 
     fn first_section(self) -> &'static str {
@@ -129,8 +170,16 @@ impl TaskEngine {
             | Self::Database
             | Self::Ldap
             | Self::Kubernetes
+            | Self::Ssh
             | Self::Aws => NavigationArea::Secrets,
-            Self::Userpass | Self::AppRole => NavigationArea::Access,
+            Self::Userpass
+            | Self::AppRole
+            | Self::KubernetesAuth
+            | Self::Jwt
+            | Self::LdapAuth
+            | Self::Token
+            | Self::Identity
+            | Self::System => NavigationArea::Access,
         }
     }
 }
@@ -175,7 +224,14 @@ impl TaskRequest {
                 rest,
             ))
         });
-        let Some((engine, mount, rest)) = resolved else {
+        // Every namespace has these two, even if the user cannot see them.
+        let built_in = [
+            (TaskEngine::Identity, "identity/"),
+            (TaskEngine::System, "sys/"),
+        ]
+        .into_iter()
+        .find_map(|(engine, mount)| Some((engine, mount.to_owned(), path.strip_prefix(mount)?)));
+        let Some((engine, mount, rest)) = built_in.or(resolved) else {
             let reason = "No mount with task pages exists at this path, or your policies do not \
                           grant access to it.";
             return Err(user.error_page(&ApiResponse::error(404, reason)));
@@ -191,7 +247,7 @@ impl TaskRequest {
             query,
             form,
         };
-        if task.item_name.contains('/') && !engine.has_folders() {
+        if task.item_name.contains('/') && !engine.has_folders() && engine != TaskEngine::Identity {
             return Err(task.not_found());
         }
         Ok(task)
@@ -326,11 +382,31 @@ impl TaskRequest {
         actions: &Markup,
         content: &Markup,
     ) -> PageResult {
+        let content = html! {
+            (self.render_navigation())
+            div.page-header.task { h1 { (title) } div.actions { (actions) } }
+            @if let Some(message) = notice_message(self.query.get("done")) {
+                (page::alert(Severity::Success, &html! { (message) }))
+            }
+            (content)
+        };
+        let title = format!("{title} – {}", self.mount);
+        self.user.render_page(&title, self.engine.area(), &content)
+    }
+
+    fn render_navigation(&self) -> Markup {
+        if matches!(self.engine, TaskEngine::Identity | TaskEngine::System) {
+            let mut tabs = self.engine.tabs().iter();
+            let current = tabs.find(|(section, _)| self.section.starts_with(section));
+            return current
+                .map(|(_, label)| access_tabs::render_access_tabs(&self.user, label))
+                .unwrap_or_default();
+        }
         let is_landing = self.section == self.engine.first_section()
             && self.item_name.is_empty()
             && self.action().is_empty();
 
-        let content = html! {
+        html! {
             div.mount {
                 p {
                     a.mono href=(task_url(&self.mount)) { (self.mount) } " "
@@ -348,15 +424,7 @@ impl TaskRequest {
                 }
                 a.explorer href=(endpoints::explorer_url(&self.mount)) { "API explorer" }
             }
-            div.page-header.task { h1 { (title) } div.actions { (actions) } }
-            @if let Some(message) = notice_message(self.query.get("done")) {
-                (page::alert(Severity::Success, &html! { (message) }))
-            }
-            (content)
-        };
-
-        let title = format!("{title} – {}", self.mount);
-        self.user.render_page(&title, self.engine.area(), &content)
+        }
     }
 }
 
