@@ -6,12 +6,13 @@
 //! Invariant: a member is reported only on its own word, never for being unreachable or too old.
 
 use std::{
-    io,
+    fs, io,
     path::PathBuf,
     time::{Duration, Instant},
 };
 
 use futures_util::future::join_all;
+use strongroom_kit::random;
 use strongroom_raft::RaftId;
 use tokio::{task::spawn_blocking, time::timeout};
 
@@ -20,6 +21,15 @@ use crate::{handles::NodeClusterHandle, net::member_call};
 pub(crate) const CALL_NAME: &str = "sees-backup-probe";
 /// The limit for each step, because a network file system can hang.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Deletes the file when dropped, also if the request is canceled.
+struct ProbeFile(PathBuf);
+
+impl Drop for ProbeFile {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.0);
+    }
+}
 
 /// The names of those members. Empty if this node cannot write there, which the backup's status
 /// reports.
@@ -30,14 +40,15 @@ pub(crate) async fn members_without(cluster: &NodeClusterHandle, dir: PathBuf) -
         return Vec::new();
     }
     let create = spawn_blocking(move || {
-        let file = tempfile::Builder::new().prefix(".probe-").tempfile_in(dir);
-        file.map(tempfile::NamedTempFile::into_temp_path)
+        let path = dir.join(format!(".probe-{}", random::base62(16).ok()?.as_str()));
+        fs::File::create_new(&path).ok()?;
+        Some(ProbeFile(path))
     });
-    let Ok(Ok(Ok(probe))) = timeout(STEP_TIMEOUT, create).await else {
+    let Ok(Ok(Some(probe))) = timeout(STEP_TIMEOUT, create).await else {
         return Vec::new();
     };
 
-    let path = &probe.to_path_buf();
+    let path = &probe.0;
     let deadline = Instant::now() + STEP_TIMEOUT;
     let calls = others.into_iter().map(|member| async move {
         let id = RaftId(member.raft_id);
