@@ -434,6 +434,7 @@ impl SharedNodeState {
             }));
             let failures = self.hsm.encryption_failures(&bundle.config).into_iter();
             warnings.extend(failures.map(|(name, error)| format!("seal `{name}`: {error}")));
+            warnings.extend(unsealed.key_store.key_mismatch_warning().map(str::to_owned));
             warnings.extend(self.hsm.ignored_settings(&bundle.config));
         }
 

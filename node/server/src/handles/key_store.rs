@@ -45,6 +45,19 @@ impl KeyStore {
         stored.map_or(in_use, |config| config.recovery())
     }
 
+    /// A warning if this node's seals name other keys than the active ones. It unseals regardless,
+    /// so a misspelled label would otherwise go unnoticed.
+    pub(crate) fn key_mismatch_warning(&self) -> Option<&'static str> {
+        let config = &self.bundle.load().config;
+        let is_expected = config.is_as_configured(&self.hsm.configured_keys())
+            || self.hsm.has_other_seals(config)
+            || self.hsm.is_migration(config);
+        (!is_expected).then_some(
+            "this node is configured for a seal key that is not the active one; unless you are \
+             changing the key, compare its key_label or key ID with `strongroom operator seal keys`",
+        )
+    }
+
     /// The health of the seal that decrypts `bundle`.
     pub(crate) fn seal_health(&self) -> SealHealth {
         self.hsm.health_for(Some(&self.bundle.load().config))

@@ -91,7 +91,13 @@ pub(crate) async fn run(rotation: Arc<SealKeyRotation>) {
     let mut last_key_search = Instant::now();
     let mut prepared_key_may_be_inherited = true;
     let mut checked_parts = Vec::new();
+    let mut last_mismatch = None;
     loop {
+        let mismatch = rotation.key_store.key_mismatch_warning();
+        if let (Some(warning), None) = (mismatch, last_mismatch) {
+            tracing::warn!("{warning}");
+        }
+        last_mismatch = mismatch;
         tokio::select! {
             () = rotation.wakeup.notified() => {}
             () = tokio::time::sleep(jittered(POLL_INTERVAL)) => {}
