@@ -191,6 +191,9 @@ impl RunCommand for ServerCommand {
         }
 
         let config = Arc::new(config);
+        if let Ok(seconds) = env!("STRONGROOM_BUILD_TIME").parse() {
+            strongroom_server::set_build_time(seconds);
+        }
         let code = match dev {
             None => strongroom_server::run(config, None),
             Some(dev) => run_development(dev, config, cx),

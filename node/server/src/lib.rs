@@ -42,6 +42,7 @@ pub use self::{
         hostname, hsm_helper,
         options::cluster_uuid,
         scratch::ScratchDir,
+        set_build_time,
     },
     run::run,
 };

@@ -153,7 +153,7 @@ impl LocalNode for NodePort {
             progress,
             nonce,
             version: VERSION.to_owned(),
-            build_date: BUILD_DATE.to_owned(),
+            build_date: BUILD_DATE.get().cloned().unwrap_or_default(),
             migration: self.0.migration_state().is_some(),
             cluster_name: serving_node.map(|node| node.cluster.name.clone()),
             cluster_id: serving_node.map(|node| cluster_uuid(&node.cluster.id)),

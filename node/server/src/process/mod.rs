@@ -10,10 +10,15 @@ pub(crate) mod scheduling;
 pub(crate) mod scratch;
 pub(crate) mod systemd;
 
-use std::time::Duration;
+use std::{sync::OnceLock, time::Duration};
 
-/// Vault's clients expect a build date. A reproducible build has none, so this is the release date.
-pub(crate) const BUILD_DATE: &str = "2026-11-23T00:00:00Z";
+pub(crate) static BUILD_DATE: OnceLock<String> = OnceLock::new();
+
+/// Sets the build date that the status reports. Only the binary's crate knows it, so that a new
+/// commit recompiles no library.
+pub fn set_build_time(unix_seconds: u64) {
+    BUILD_DATE.get_or_init(|| strongroom_kit::time::rfc3339(unix_seconds.saturating_mul(1000)));
+}
 
 /// Returns `delay` ± 25%, so that nodes that started together do not act in lockstep.
 pub(crate) fn jittered(delay: Duration) -> Duration {
