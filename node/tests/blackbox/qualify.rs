@@ -74,6 +74,7 @@ fn the_recommended_stanza_initializes_a_node_and_a_wrong_pin_is_remembered() {
     for was_tried in [true, false] {
         let message = qualify(&stanza, "not-the-pin", &[]).expect(1).all();
         assert!(message.contains("with -reset-pin-guard"), "{message}");
+        assert!(!message.contains("restart the node"), "{message}");
         assert_eq!(message.contains("PinIncorrect"), was_tried, "{message}");
     }
 }
