@@ -54,12 +54,19 @@ enum TopLevelCommand {
     /// Read data and retrieve secrets.
     ///
     /// Reads the secret, configuration or status at PATH.
+    ///
+    /// -wait works with sys/sealwrap/rewrap, sys/mounts/MOUNT, sys/nodes/NODE/restart-check,
+    /// sys/storage/raft/backup/status, sys/storage/raft/snapshot-auto/status/NAME and
+    /// PKI/tidy-status.
     #[command(after_help = "Example:\n  $ strongroom read kv/app")]
     Read(WithServer<WithField<logical::LogicalReadCommand>>),
     /// Write data, configuration and secrets.
     ///
     /// Pass data as KEY=VALUE pairs. KEY=@FILE reads the value from a file, and KEY=- from standard
     /// input. "@FILE" or "-" without a key reads a JSON object.
+    ///
+    /// -wait works with sys/sealwrap/rewrap, sys/rotate, sys/rotate/seal, sys/mounts/MOUNT/tune,
+    /// sys/storage/raft/backup/config and new-chain, sys/replication/merkle-check and PKI/tidy.
     #[command(after_help = "Example:\n  $ strongroom write kv/app password=x")]
     Write(WithServer<WithField<logical::LogicalWriteCommand>>),
     /// Delete secrets and configuration.
@@ -89,7 +96,8 @@ enum TopLevelCommand {
     Server(serve::ServerCommand),
     /// Print seal and HA status.
     ///
-    /// The exit code is 0 if the node is unsealed, 2 if it is sealed, and 1 for an error.
+    /// The exit code is 0 if the node is unsealed, 2 if it is sealed, and 1 for an error. -wait
+    /// returns when the node is unsealed and passes its health check.
     Status(WithServer<WithField<StatusCommand>>),
     /// Unwrap a wrapped response.
     ///

@@ -95,6 +95,8 @@ pub enum CliRequestError {
     /// The request was not sent because of `-output-curl-string` or `-output-policy`. Holds the
     /// text to print instead.
     Preview(String),
+    /// The job that `-wait` has followed failed, or did not end in time.
+    Unfinished(String),
 }
 
 impl std::fmt::Display for CliRequestError {
@@ -144,7 +146,7 @@ impl std::fmt::Display for CliRequestError {
                 f.write_str("the request is held by a control group, and has not been executed")
             }
             Self::NotJson { url } => write!(f, "the response from {url} is not JSON"),
-            Self::Preview(preview) => f.write_str(preview),
+            Self::Preview(text) | Self::Unfinished(text) => f.write_str(text),
         }
     }
 }
@@ -162,17 +164,35 @@ impl CliRequestError {
                 let instructions = held_request::instructions(response);
                 CliError::Remote(format!("{context}{separator}{self}\n\n{instructions}"))
             }
-            Self::Client { .. } | Self::Status { .. } | Self::NotJson { .. } => {
-                CliError::Remote(format!("{context}{separator}{self}"))
-            }
+            Self::Client { .. }
+            | Self::Status { .. }
+            | Self::NotJson { .. }
+            | Self::Unfinished(_) => CliError::Remote(format!("{context}{separator}{self}")),
         }
+    }
+
+    /// The server's messages alone, if it has sent any.
+    pub(crate) fn summary(&self) -> String {
+        if let Self::Status {
+            errors: Some(errors),
+            ..
+        } = self
+            && !errors.is_empty()
+        {
+            return errors.join("; ");
+        }
+        self.to_string()
     }
 
     /// The HTTP status of an error response.
     pub fn status(&self) -> Option<StatusCode> {
         match self {
             Self::Status { status, .. } => Some(*status),
-            Self::Client { .. } | Self::NotJson { .. } | Self::Held(_) | Self::Preview(_) => None,
+            Self::Client { .. }
+            | Self::NotJson { .. }
+            | Self::Held(_)
+            | Self::Preview(_)
+            | Self::Unfinished(_) => None,
         }
     }
 
@@ -268,6 +288,14 @@ impl CliClient {
     /// Sends this header with later requests.
     pub(crate) fn set_header(&mut self, name: &'static str, value: HeaderValue) {
         self.headers.insert(name, value);
+    }
+
+    pub(crate) fn timeout(&self) -> Duration {
+        self.client.timeout()
+    }
+
+    pub(crate) fn set_timeout(&mut self, timeout: Duration) {
+        self.client.set_timeout(timeout);
     }
 
     pub(crate) fn disable_retries(&mut self) {

@@ -63,9 +63,11 @@ pub struct AuditDisableCommand {
 impl RunCommand for AuditDisableCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let path = sanitize_path(&self.path);
-        cx.api()?
+        let outcome = cx
+            .api()?
             .call(Method::DELETE, &format!("sys/audit/{path}"), None)
             .map_err(|error| error.with_context("Error disabling audit device"))?;
+        response::print_warnings(cx, &outcome.unwrap_or_default());
         cx.print(&format!(
             "Success! Disabled audit device (if it was enabled) at: {path}/\n"
         ))
@@ -102,9 +104,11 @@ impl RunCommand for AuditEnableCommand {
             "options": parse_pairs(cx, &self.data)?,
             "local": self.local,
         });
-        cx.api()?
+        let outcome = cx
+            .api()?
             .call(Method::PUT, &format!("sys/audit/{path}"), Some(&body))
             .map_err(|error| error.with_context("Error enabling audit device"))?;
+        response::print_warnings(cx, &outcome.unwrap_or_default());
         cx.print(&format!(
             "Success! Enabled the {kind} audit device at: {path}/\n"
         ))

@@ -11,6 +11,7 @@ use super::{
     options::{DrTokenArgs, RunCommand, WithFormat, WithServer, flags_to_body},
     output::{OrderedObject, OutputFormat, display_value, render_key_values},
     response,
+    wait::{WaitArgs, autopilot_settled},
 };
 
 const CONFIGURATION_PATH: &str = "sys/storage/raft/autopilot/configuration";
@@ -31,7 +32,8 @@ pub enum AutopilotCommand {
     SetConfig(WithServer<WithFormat<AutopilotSetConfigCommand>>),
     /// Print the health of each node and the cluster's failure tolerance.
     ///
-    /// The state comes from the leader, whichever node receives the request.
+    /// The state comes from the leader, whichever node receives the request. -wait returns when all
+    /// nodes are healthy, and those that have joined are promoted.
     State(WithServer<WithFormat<AutopilotStateCommand>>),
 }
 
@@ -179,14 +181,20 @@ const SERVER_FIELDS: &[ServerField] = &[
 pub struct AutopilotStateCommand {
     #[command(flatten)]
     dr_token: DrTokenArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
+    /// With -wait, the number of voters to wait for.
+    #[arg(long, value_name = "NUMBER", requires = "wait")]
+    voters: Option<usize>,
 }
 
 impl RunCommand for AutopilotStateCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let mut api = self.dr_token.api(cx)?;
+        let check = |state: &Value| autopilot_settled(state, self.voters.unwrap_or(1));
         let response = self
-            .dr_token
-            .api(cx)?
-            .get("sys/storage/raft/autopilot/state")
+            .wait
+            .get(cx, &mut api, "sys/storage/raft/autopilot/state", check)
             .map_err(|error| error.with_context("Error checking autopilot state"))?
             .unwrap_or_default();
         let state = response_data(&response);

@@ -195,7 +195,7 @@ fn start_generation(
 
     if otp.is_empty() && pgp_key.is_empty() && cx.format == OutputFormat::Table {
         cx.print_stderr(
-            "Keep the one-time password in the OTP field: the new root token cannot be\n\
+            "Keep the one-time password in the OTP field: the new token cannot be\n\
              decoded without it.",
         );
     }

@@ -9,6 +9,7 @@ use super::{
     logical::sanitize_path,
     options::{RunCommand, WithFormat, WithServer, flags_to_body},
     response,
+    wait::WaitArgs,
 };
 use crate::flag_values::validate_duration;
 
@@ -96,6 +97,8 @@ pub struct LeaseRevokeCommand {
     sync: bool,
     /// Lease ID, or its prefix with -prefix.
     id: String,
+    #[command(flatten)]
+    wait: WaitArgs,
 }
 
 impl RunCommand for LeaseRevokeCommand {
@@ -116,6 +119,7 @@ impl RunCommand for LeaseRevokeCommand {
         };
 
         let mut api = cx.api()?;
+        let is_sync = self.sync || self.wait.is_set();
         let body = if self.force {
             cx.print_stderr(
                 "Warning! Force-removing leases can cause the server to become out of sync with\n\
@@ -123,16 +127,19 @@ impl RunCommand for LeaseRevokeCommand {
             );
             None
         } else {
-            Some(json!({ "sync": self.sync }))
+            Some(json!({ "sync": is_sync }))
         };
-        api.call(
-            Method::PUT,
-            &format!("sys/leases/{endpoint}/{id}"),
-            body.as_ref(),
-        )
-        .map_err(|error| error.with_context(&format!("Error revoking {subject} {id}")))?;
+        self.wait
+            .call(
+                cx,
+                &mut api,
+                &Method::PUT,
+                &format!("sys/leases/{endpoint}/{id}"),
+                body.as_ref(),
+            )
+            .map_err(|error| error.with_context(&format!("Error revoking {subject} {id}")))?;
 
-        if self.sync || self.force {
+        if is_sync || self.force {
             cx.print(&format!("Success! {success_message} {id}\n"))
         } else {
             cx.print("All revocation operations queued successfully!\n")

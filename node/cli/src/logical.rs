@@ -14,7 +14,8 @@ use super::{
     key_value_args, loaded_snapshot,
     options::RunCommand,
     output::{OutputFormat, display_value, render_table},
-    response,
+    readable, response,
+    wait::{BackgroundJob, WaitArgs},
 };
 
 /// Trims surrounding white space and slashes from a path.
@@ -109,6 +110,8 @@ pub struct LogicalReadCommand {
     data: Vec<String>,
     #[command(flatten)]
     snapshot: ReadSnapshotArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
 }
 
 impl RunCommand for LogicalReadCommand {
@@ -118,6 +121,17 @@ impl RunCommand for LogicalReadCommand {
         let path = sanitize_path(&self.path);
         let mut query = parse_query(cx, &self.data)?;
         query.extend(self.snapshot.into_query());
+        if self.wait.is_set() {
+            if cx.is_raw || !query.is_empty() {
+                let reason = "-wait cannot be used with K=V, -snapshot-id or -format=raw";
+                return Err(CliError::Local(reason.to_owned()));
+            }
+            let mut api = cx.api()?;
+            let status = BackgroundJob::reported_at(&path)?
+                .follow(cx, &mut api, self.wait, &Value::Null)
+                .map_err(|error| error.with_context(&format!("Error waiting for {path}")))?;
+            return readable::print(cx, &path, &status.unwrap_or_default());
+        }
         if cx.is_raw {
             let body = match cx.api()?.get_raw(&path, &query) {
                 Err(CliRequestError::Held(response)) => Ok(response.to_string().into()),
@@ -131,7 +145,7 @@ impl RunCommand for LogicalReadCommand {
         let response = ignore_not_found(accept_held(response))
             .map_err(|error| error.with_context(&format!("Error reading {path}")))?;
         match response {
-            Some(response) => response::print(cx, &response::with_envelope(response)),
+            Some(response) => readable::print(cx, &path, &response::with_envelope(response)),
             None => Err(not_found_error(&path)),
         }
     }
@@ -148,6 +162,8 @@ pub struct LogicalWriteCommand {
     /// Send the request without data.
     #[arg(long, visible_alias = "f")]
     force: bool,
+    #[command(flatten)]
+    wait: WaitArgs,
 }
 
 impl RunCommand for LogicalWriteCommand {
@@ -158,6 +174,12 @@ impl RunCommand for LogicalWriteCommand {
         }
         let data = parse_pairs(cx, &self.data)?;
         let mut api = cx.api()?;
+        if self.wait.is_set() {
+            let response = BackgroundJob::started_by(&path)?
+                .run(cx, &mut api, self.wait, &path, Some(&Value::Object(data)))
+                .map_err(|error| error.with_context(&format!("Error completing {path}")))?;
+            return print_write_result(cx, &path, Ok(response));
+        }
         write_and_print(cx, &mut api, &path, &Value::Object(data))
     }
 }
@@ -214,7 +236,7 @@ pub(crate) fn print_write_result(
 ) -> Result<(), CliError> {
     let response = accept_held(response);
     match response.map_err(|error| error.with_context(&format!("Error writing data to {path}")))? {
-        Some(response) => response::print(cx, &response::with_envelope(response)),
+        Some(response) => readable::print(cx, path, &response::with_envelope(response)),
         None if cx.format == OutputFormat::Table => {
             cx.print(&format!("Success! Data written to: {path}\n"))
         }
@@ -399,7 +421,13 @@ fn list_keys(
         };
     }
 
+    let is_own = detailed_response.is_some_and(|it| readable::is_own_endpoint(path, it));
     let rows = key_rows(
+        if is_own {
+            readable::cell
+        } else {
+            display_value
+        },
         keys,
         detailed_response.and_then(|detailed_response| detailed_response.pointer("/data/key_info")),
     );
@@ -410,7 +438,11 @@ fn list_keys(
 }
 
 /// Builds the header and one row per key, with a column for each field of `key_info`.
-fn key_rows(keys: &Value, key_info: Option<&Value>) -> Vec<Vec<String>> {
+fn key_rows(
+    display: fn(&Value) -> String,
+    keys: &Value,
+    key_info: Option<&Value>,
+) -> Vec<Vec<String>> {
     let details = key_info.and_then(Value::as_object).into_iter();
     let details = details.flat_map(Map::values).filter_map(Value::as_object);
     let columns: BTreeSet<&String> = details.flat_map(Map::keys).collect();
@@ -419,7 +451,7 @@ fn key_rows(keys: &Value, key_info: Option<&Value>) -> Vec<Vec<String>> {
     let mut rows = vec![heading];
     for key in keys.as_array().into_iter().flatten() {
         let key = key.as_str().unwrap_or_default();
-        let cell = |name: &&String| Some(display_value(key_info?.get(key)?.get(name.as_str())?));
+        let cell = |name: &&String| Some(display(key_info?.get(key)?.get(name.as_str())?));
         let mut row = vec![key.to_owned()];
         row.extend(columns.iter().map(|name| cell(name).unwrap_or_default()));
         rows.push(row);

@@ -1,7 +1,7 @@
 //! The code that the `secrets` and `auth` commands share: enabling, tuning, moving, disabling and
 //! listing mounts.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use clap::Args;
 use http::Method;
@@ -9,17 +9,14 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::{
-    CliError, CommandContext,
-    api::CliClient,
+    CliError, CommandContext, json_fields,
     logical::sanitize_path,
     options::flags_to_body,
     output::{OrderedObject, OutputFormat, display_value, render_table},
     response,
+    wait::{JobState, WaitArgs},
 };
 use crate::flag_values::{parse_key_value, validate_duration};
-
-/// How often the status of a remount is polled.
-const REMOUNT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Whether a command acts on secrets engines or on auth methods.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -276,6 +273,8 @@ pub(crate) fn send_tune(
 pub(crate) struct DisableMountArgs {
     /// Mount path.
     path: String,
+    #[command(flatten)]
+    wait: WaitArgs,
 }
 
 /// Disables a mount.
@@ -289,8 +288,15 @@ pub(crate) fn disable(
 ) -> Result<(), CliError> {
     let path = sanitize_path(&args.path);
     let name = kind.display_name();
-    cx.api()?
-        .call(Method::DELETE, &format!("{}/{path}", kind.endpoint()), None)
+    let mut api = cx.api()?;
+    args.wait
+        .call(
+            cx,
+            &mut api,
+            &Method::DELETE,
+            &format!("{}/{path}", kind.endpoint()),
+            None,
+        )
         .map_err(|error| error.with_context(&format!("Error disabling {name} at {path}/")))?;
     cx.print(&format!(
         "Success! Disabled the {name} (if it existed) at: {path}/\n"
@@ -304,6 +310,8 @@ pub(crate) struct MoveMountArgs {
     source: String,
     /// New mount path.
     destination: String,
+    #[command(flatten)]
+    wait: WaitArgs,
 }
 
 /// Moves a mount, and waits for the move to finish.
@@ -333,32 +341,23 @@ pub(crate) fn remount(
         return cx.print(&format!("Success! Finished {operation}\n"));
     };
     cx.print(&format!("Started {operation}, with migration ID {id}\n"))?;
-    match wait_for_remount(&mut api, &id, &operation)?.as_str() {
+    let check = |data: &Value| match json_fields::text(data, "/migration_info/status") {
+        "in-progress" => JobState::Pending(operation.clone()),
+        _ => JobState::Done,
+    };
+    let status = args
+        .wait
+        .or_unlimited()
+        .get(cx, &mut api, &format!("sys/remount/status/{id}"), check)
+        .map_err(|error| error.with_context(&format!("Error checking the status of {operation}")))?
+        .unwrap_or_default();
+    match json_fields::text(&status, "/data/migration_info/status") {
         "success" => cx.print(&format!(
             "Success! Finished {operation}, with migration ID {id}\n"
         )),
         _ => Err(CliError::Remote(format!(
             "Failure! Error encountered {operation}, with migration ID {id}"
         ))),
-    }
-}
-
-/// Polls until the remount has finished, and returns its status. Each request has a timeout, but
-/// the total wait is unlimited: the user decides when to give up.
-fn wait_for_remount(api: &mut CliClient, id: &str, operation: &str) -> Result<String, CliError> {
-    loop {
-        let response = api
-            .get(&format!("sys/remount/status/{id}"))
-            .map_err(|error| {
-                error.with_context(&format!("Error checking the status of {operation}"))
-            })?
-            .unwrap_or_default();
-        let status = response.pointer("/data/migration_info/status");
-        let status = status.map_or_else(String::new, display_value);
-        if status != "in-progress" {
-            return Ok(status);
-        }
-        std::thread::sleep(REMOUNT_POLL_INTERVAL);
     }
 }
 

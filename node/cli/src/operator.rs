@@ -2,7 +2,7 @@
 //! node; its subcommands manage the seal key and seal nothing.
 
 use clap::{Args, Subcommand};
-use http::Method;
+use http::{Method, StatusCode};
 use serde_json::Value;
 
 use super::{
@@ -10,6 +10,7 @@ use super::{
     options::{RunCommand, WithFormat, WithServer},
     output::{OrderedObject, OutputFormat, display_value, render_columns, render_table},
     response, seal_keys, seal_report,
+    wait::{BackgroundJob, WaitArgs},
 };
 
 /// `operator seal`.
@@ -65,9 +66,15 @@ impl RunCommand for OperatorSealCommand {
             Some(SealKeyCommand::Report(command)) => return command.run(cx),
             None => {}
         }
-        cx.api()?
-            .call(Method::PUT, "sys/seal", None)
-            .map_err(|error| error.with_context("Error sealing"))?;
+        let mut api = cx.api()?;
+        let mut outcome = api.call(Method::PUT, "sys/seal", None);
+        if matches!(&outcome, Err(error) if error.status() == Some(StatusCode::SERVICE_UNAVAILABLE))
+        {
+            // The last node of a cluster has no quorum, and can check the token only by itself.
+            api.allow_stale_reads();
+            outcome = api.call(Method::PUT, "sys/seal", None);
+        }
+        outcome.map_err(|error| error.with_context("Error sealing"))?;
         cx.print("Success! Vault is sealed.\n")
     }
 }
@@ -160,26 +167,44 @@ impl RunCommand for OperatorKeyStatusCommand {
 
 /// `operator rotate`.
 #[derive(Args)]
-pub struct OperatorRotateCommand {}
+pub struct OperatorRotateCommand {
+    #[command(flatten)]
+    wait: WaitArgs,
+}
 
 impl RunCommand for OperatorRotateCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        cx.api()?
-            .call(Method::PUT, "sys/rotate", None)
-            .map_err(|error| error.with_context("Error rotating key"))?;
+        const PATH: &str = "sys/rotate";
+        let mut api = cx.api()?;
+        let outcome = if self.wait.is_set() {
+            BackgroundJob::started_by(PATH)?.run(cx, &mut api, self.wait, PATH, None)
+        } else {
+            api.call(Method::PUT, PATH, None)
+        };
+        outcome.map_err(|error| error.with_context("Error rotating key"))?;
         print_key_status(cx, "Success! Rotated key\n\n")
     }
 }
 
 /// `operator seal rotate`.
 #[derive(Args)]
-pub(crate) struct SealRotateCommand {}
+pub(crate) struct SealRotateCommand {
+    #[command(flatten)]
+    wait: WaitArgs,
+}
 
 impl RunCommand for SealRotateCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        let response = cx
-            .api()?
-            .call(Method::PUT, "sys/rotate/seal", None)
+        const PATH: &str = "sys/rotate/seal";
+        let mut api = cx.api()?;
+        if self.wait.is_set() {
+            BackgroundJob::started_by(PATH)?
+                .run(cx, &mut api, self.wait, PATH, None)
+                .map_err(|error| error.with_context("Error rotating the seal key"))?;
+            return cx.print("Success! The new seal key is active, and all data is rewrapped.\n");
+        }
+        let response = api
+            .call(Method::PUT, PATH, None)
             .map_err(|error| error.with_context("Error rotating the seal key"))?
             .unwrap_or_default();
         response::print_warnings(cx, &response);

@@ -13,6 +13,7 @@ use super::{
     snapshot::SnapshotCommand,
     text_input::{MAX_KEY_FILE_BYTES, read_text_file},
     verify::RaftVerifyCommand,
+    wait::WaitArgs,
 };
 
 /// `operator raft …`.
@@ -30,7 +31,7 @@ pub enum OperatorRaftCommand {
     /// Join a node to a cluster.
     ///
     /// The node at -address joins the cluster of the node at LEADER-API-ADDR. Pass certificates and
-    /// keys as PEM text or as "@FILE".
+    /// keys as PEM text or as "@FILE". -wait returns when the node is unsealed and healthy.
     #[command(after_help = "Example:\n  $ strongroom operator raft join https://10.0.0.1:8200")]
     Join(WithServer<WithFormat<RaftJoinCommand>>),
     /// List the Raft peers with their state and voter status.
@@ -52,7 +53,7 @@ pub enum OperatorRaftCommand {
     ///
     /// Each node verifies all its checksums, and the digests of their states are compared at one
     /// log index. A damaged node then repairs itself from a healthy one. The exit code is 0 if
-    /// every node is healthy, and 2 otherwise.
+    /// every node is healthy, and 2 otherwise. -wait repeats the check until they are.
     #[command(after_help = "Example:\n  $ strongroom operator raft verify")]
     Verify(WithServer<WithFormat<RaftVerifyCommand>>),
 }
@@ -244,6 +245,8 @@ pub struct RaftJoinCommand {
     /// API address of a node of the cluster.
     #[arg(value_name = "LEADER-API-ADDR")]
     leader: Option<String>,
+    #[command(flatten)]
+    wait: WaitArgs,
 }
 
 impl RunCommand for RaftJoinCommand {
@@ -268,11 +271,17 @@ impl RunCommand for RaftJoinCommand {
             "non_voter": self.non_voter,
         });
 
-        let response = cx
-            .api()?
+        let mut api = cx.api()?;
+        let mut response = api
             .call(Method::POST, "sys/storage/raft/join", Some(&body))
             .map_err(|error| error.with_context("Error joining the node to the Raft cluster"))?
             .unwrap_or_default();
+        if self.wait.is_set() {
+            self.wait
+                .until_healthy(cx, &mut api)
+                .map_err(|error| error.with_context("Error waiting for the node"))?;
+            response = json!({ "joined": true });
+        }
         if cx.format != OutputFormat::Table {
             return response::print_structured(cx, &response);
         }

@@ -16,7 +16,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     process::Command,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use clap::Args;
@@ -28,6 +28,7 @@ use super::{
     CliError, CommandContext,
     api::{CliClient, CliRequestError},
     options::RunCommand,
+    wait::{WaitProgress, poll},
 };
 use crate::flag_values::parse_key_value;
 
@@ -89,7 +90,7 @@ impl RunCommand for OperatorReplaceCommand {
                 cx.print(&format!("Starting {new}\n"))?;
                 run_shell_command(&self.start, new)?;
             }
-            self.wait_until(|| check_restart(api, new))?;
+            self.wait_until(cx, || check_restart(api, new))?;
         }
 
         for (old, new) in self
@@ -97,7 +98,7 @@ impl RunCommand for OperatorReplaceCommand {
             .iter()
             .filter(|(old, _)| initial_members.contains_key(old))
         {
-            self.wait_until(|| {
+            self.wait_until(cx, || {
                 self.check_can_retire(&read_members(api)?, old, new)
                     .and_then(|()| check_restart(api, new))
             })?;
@@ -105,7 +106,7 @@ impl RunCommand for OperatorReplaceCommand {
                 "Retiring {old}: {new} has taken over and can unseal\n"
             ))?;
             run_shell_command(&self.stop, old)?;
-            self.wait_until(|| remove_peer(api, old))?;
+            self.wait_until(cx, || remove_peer(api, old))?;
         }
         cx.print("Success! All nodes are replaced.\n")
     }
@@ -160,15 +161,15 @@ impl OperatorReplaceCommand {
     }
 
     /// Retries `step` until it succeeds or `-wait` has elapsed.
-    fn wait_until(&self, mut step: impl FnMut() -> Result<(), StepError>) -> Result<(), CliError> {
-        let started_at = Instant::now();
-        while let Err(error) = step() {
-            if started_at.elapsed() >= self.wait {
-                return Err(CliError::Remote(stopped_message(&error.to_string())));
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
-        Ok(())
+    fn wait_until(
+        &self,
+        cx: &mut CommandContext<'_>,
+        mut step: impl FnMut() -> Result<(), StepError>,
+    ) -> Result<(), CliError> {
+        let mut progress = WaitProgress::default();
+        let attempt = || step().inspect_err(|error| progress.report(cx.err, &error.to_string()));
+        poll(self.wait, POLL_INTERVAL, |_| false, attempt)
+            .map_err(|error| CliError::Remote(stopped_message(&error.to_string())))
     }
 }
 

@@ -6,9 +6,12 @@ use serde_json::Value;
 
 use super::{
     CliError, CommandContext,
+    api::CliRequestError,
+    json_fields::items,
     options::RunCommand,
     output::{OutputFormat, display_value, render_table},
     response,
+    wait::{JobState, WaitArgs},
 };
 
 const SEAL_KEYS_PATH: &str = "sys/sealwrap/keys";
@@ -21,7 +24,9 @@ pub(crate) struct SealKeysListCommand {}
 
 impl RunCommand for SealKeysListCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        let data = read_seal_keys(cx)?;
+        let mut api = cx.api()?;
+        api.disable_wrapping();
+        let data = seal_keys_data(api.get(SEAL_KEYS_PATH))?;
         if cx.format != OutputFormat::Table {
             return response::print_structured(cx, &data);
         }
@@ -37,7 +42,7 @@ impl RunCommand for SealKeysListCommand {
         ];
         let mut rows = vec![columns.map(|(heading, _)| heading.to_owned()).to_vec()];
         let mut explanations = String::new();
-        for key in array_field(&data, "keys") {
+        for key in items(&data, "/keys") {
             rows.push(columns.map(|(_, name)| display_field(key, name)).to_vec());
             if display_field(key, "state") != "active" {
                 explanations.push_str(&render_may_destroy_verdict(key));
@@ -59,11 +64,40 @@ pub(crate) struct SealMayDestroyCommand {
     /// "operator seal keys" lists it.
     #[arg(value_name = "LABEL")]
     label: String,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+impl SealMayDestroyCommand {
+    fn select_keys<'v>(&self, data: &'v Value) -> Vec<&'v Value> {
+        let has_id = |key: &Value| {
+            let id = self.id.as_ref();
+            id.is_none_or(|id| display_field(key, "id").eq_ignore_ascii_case(id))
+        };
+        let is_selected = |key: &&Value| display_field(key, "label") == self.label && has_id(key);
+        items(data, "/keys").filter(is_selected).collect()
+    }
+
+    fn read_keys(&self, cx: &mut CommandContext<'_>) -> Result<Value, CliError> {
+        let mut api = cx.api()?;
+        api.disable_wrapping();
+        let response = self.wait.get(cx, &mut api, SEAL_KEYS_PATH, |data| {
+            let keys = self.select_keys(data).into_iter();
+            let reasons = keys.flat_map(|key| items(key, "/reasons"));
+            let messages: Vec<_> = reasons.map(|it| display_field(it, "message")).collect();
+            JobState::blocked_by(&messages)
+        });
+        if let Err(CliRequestError::Unfinished(reason)) = &response {
+            cx.print_stderr(&format!("The key must be kept: {reason}"));
+            return Err(CliError::ExitCode(EXIT_MUST_KEEP));
+        }
+        seal_keys_data(response)
+    }
 }
 
 impl RunCommand for SealMayDestroyCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        let data = match read_seal_keys(cx) {
+        let data = match self.read_keys(cx) {
             Ok(data) => data,
             // Exit code 0 means "may be destroyed" and 2 "must be kept", so every other outcome
             // must exit with 1.
@@ -73,12 +107,7 @@ impl RunCommand for SealMayDestroyCommand {
             Err(failure) => return Err(failure),
         };
 
-        let has_id = |key: &Value| {
-            let id = self.id.as_ref();
-            id.is_none_or(|id| display_field(key, "id").eq_ignore_ascii_case(id))
-        };
-        let is_selected = |key: &&Value| display_field(key, "label") == self.label && has_id(key);
-        let keys: Vec<_> = array_field(&data, "keys").filter(is_selected).collect();
+        let keys = self.select_keys(&data);
         if keys.is_empty() {
             let id = self.id.map(|id| format!(" and the ID \"{id}\""));
             return Err(CliError::Local(format!(
@@ -116,13 +145,9 @@ impl RunCommand for SealCancelCommand {
     }
 }
 
-fn read_seal_keys(cx: &mut CommandContext<'_>) -> Result<Value, CliError> {
+fn seal_keys_data(response: Result<Option<Value>, CliRequestError>) -> Result<Value, CliError> {
     const ERROR_CONTEXT: &str = "Error listing the seal keys";
-    let mut api = cx.api()?;
-    api.disable_wrapping();
-    let response = api
-        .get(SEAL_KEYS_PATH)
-        .map_err(|error| error.with_context(ERROR_CONTEXT))?;
+    let response = response.map_err(|error| error.with_context(ERROR_CONTEXT))?;
     let data = response.and_then(|mut response| response.get_mut("data").map(Value::take));
     data.filter(|data| data.get("keys").is_some())
         .ok_or_else(|| {
@@ -131,14 +156,6 @@ fn read_seal_keys(cx: &mut CommandContext<'_>) -> Result<Value, CliError> {
              Either it runs version 0.1.0, or the request was sent to a namespace"
             ))
         })
-}
-
-fn array_field<'v>(object: &'v Value, name: &str) -> impl Iterator<Item = &'v Value> + use<'v> {
-    object
-        .get(name)
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten()
 }
 
 fn display_field(object: &Value, name: &str) -> String {
@@ -175,8 +192,7 @@ fn render_may_destroy_verdict(key: &Value) -> String {
         "The key \"{label}\" (seal {seal}{id_suffix}) {verdict}"
     )];
     lines.extend(
-        array_field(key, "reasons")
-            .map(|reason| format!("  - {}", display_field(reason, "message"))),
+        items(key, "/reasons").map(|reason| format!("  - {}", display_field(reason, "message"))),
     );
     lines.join("\n") + "\n"
 }

@@ -10,6 +10,7 @@ use super::{
     options::RunCommand,
     output::{OrderedObject, OutputFormat, display_value, render_key_values},
     response,
+    wait::WaitArgs,
 };
 
 /// The fields of the seal status in structured output, in Vault's order.
@@ -50,13 +51,19 @@ const LEADER_FIELDS: &[&str] = &[
 
 /// `status`.
 #[derive(Args)]
-pub struct StatusCommand {}
+pub struct StatusCommand {
+    #[command(flatten)]
+    wait: WaitArgs,
+}
 
 impl RunCommand for StatusCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let mut api = cx.api()?;
         // Report the node's state as it is now: a retry could hide a transient failure.
         api.disable_retries();
+        self.wait
+            .until_healthy(cx, &mut api)
+            .map_err(|error| error.with_context("Error waiting for the node"))?;
         let seal_status = api
             .get("sys/seal-status")
             .map_err(|error| into_local_error(error.with_context("Error checking seal status")))?

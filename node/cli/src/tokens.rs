@@ -7,10 +7,12 @@ use serde_json::{Value, json};
 
 use super::{
     CliError, CommandContext,
+    api::KnownServerError,
     logical::sanitize_path,
     options::{RunCommand, WithField, WithFormat, WithServer, flags_to_body},
     output::{OutputFormat, display_value},
     response,
+    wait::WaitArgs,
 };
 use crate::flag_values::{parse_duration, parse_key_value, validate_duration};
 
@@ -295,6 +297,8 @@ pub struct TokenRevokeCommand {
         required_unless_present = "revoke_self"
     )]
     token: Option<String>,
+    #[command(flatten)]
+    wait: WaitArgs,
 }
 
 impl RunCommand for TokenRevokeCommand {
@@ -319,9 +323,17 @@ impl RunCommand for TokenRevokeCommand {
             }
         };
 
-        cx.api()?
-            .call(Method::PUT, &path, body.as_ref())
-            .map_err(|error| error.with_context("Error revoking token"))?;
+        let mut api = cx.api()?;
+        if let Err(error) = self
+            .wait
+            .call(cx, &mut api, &Method::PUT, &path, body.as_ref())
+        {
+            // An earlier attempt may have finished after its request timed out.
+            let is_revoked = error.known_error() == Some(KnownServerError::NothingToOrphan);
+            if !(is_revoked && self.wait.is_set()) {
+                return Err(error.with_context("Error revoking token"));
+            }
+        }
         cx.print("Success! Revoked token (if it existed)\n")
     }
 }

@@ -12,6 +12,7 @@ use super::{
     options::{RunCommand, WithFormat, WithServer},
     output::{OutputFormat, display_value, render_key_values, render_table},
     response,
+    wait::{WaitArgs, nodes_upgraded},
 };
 
 const FEATURE_LEVEL_PATH: &str = "sys/storage/raft/feature-level";
@@ -20,6 +21,8 @@ const FEATURE_LEVEL_PATH: &str = "sys/storage/raft/feature-level";
 #[derive(Subcommand)]
 pub enum OperatorUpgradeCommand {
     /// Print the cluster's feature level and the levels that each node supports.
+    ///
+    /// -wait returns when all nodes are reachable and run the same version.
     #[command(after_help = "Example:\n  $ strongroom operator upgrade status")]
     Status(WithServer<WithFormat<UpgradeStatusCommand>>),
     /// Raise the feature level after every node has been upgraded.
@@ -41,11 +44,17 @@ impl RunCommand for OperatorUpgradeCommand {
 
 /// `operator upgrade status`.
 #[derive(Args)]
-pub struct UpgradeStatusCommand {}
+pub struct UpgradeStatusCommand {
+    #[command(flatten)]
+    wait: WaitArgs,
+}
 
 impl RunCommand for UpgradeStatusCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        let response = cx.api()?.get(FEATURE_LEVEL_PATH);
+        let mut api = cx.api()?;
+        let response = self
+            .wait
+            .get(cx, &mut api, FEATURE_LEVEL_PATH, nodes_upgraded);
         print_upgrade_status(cx, response, "Error reading the upgrade status")
     }
 }

@@ -9,6 +9,7 @@ use super::{
     options::RunCommand,
     output::{OutputFormat, display_value, render_table},
     response,
+    wait::{WaitArgs, storage_verified},
 };
 
 #[derive(Args)]
@@ -16,6 +17,8 @@ pub struct RaftVerifyCommand {
     /// Limit each node to its `scrub_rate`, instead of reading as fast as possible.
     #[arg(long)]
     throttle: bool,
+    #[command(flatten)]
+    wait: WaitArgs,
 }
 
 impl RunCommand for RaftVerifyCommand {
@@ -27,9 +30,13 @@ impl RunCommand for RaftVerifyCommand {
             .saturating_mul(9)
             / 10;
         let body = json!({ "throttle": self.throttle, "timeout": timeout });
-        let response = cx
-            .api()?
-            .call(Method::POST, "sys/storage/raft/verify", Some(&body))
+        let mut client = cx.api()?;
+        let send = |client: &mut api::CliClient| {
+            client.call(Method::POST, "sys/storage/raft/verify", Some(&body))
+        };
+        let response = self
+            .wait
+            .repeat(cx, &mut client, send, storage_verified)
             .map_err(|error| {
                 let context = if error.status() == Some(http::StatusCode::NOT_FOUND) {
                     "Error verifying the storage (version 0.1.0 does not support this, \

@@ -89,6 +89,16 @@ impl HttpClient {
         self.max_retries = max_retries;
     }
 
+    /// The timeout for a request, including all its retries and redirects.
+    pub fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// Changes [`Self::timeout`] for later requests.
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.timeout = timeout;
+    }
+
     /// Sets the proxies for later requests.
     pub fn set_proxies(&mut self, proxies: OutboundProxies) {
         self.transport.proxies = proxies;

@@ -16,6 +16,7 @@ mod at_rest;
 mod audit_health;
 mod autopilot;
 mod bad_input;
+mod cli_wait;
 mod cloud_seals;
 mod configuration;
 mod connections;

@@ -337,6 +337,7 @@ fn is_transient(error: &CliRequestError) -> bool {
         }
         CliRequestError::Held(_)
         | CliRequestError::NotJson { .. }
+        | CliRequestError::Unfinished(_)
         | CliRequestError::Preview(_) => false,
     }
 }

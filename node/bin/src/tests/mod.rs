@@ -24,6 +24,7 @@ mod data;
 mod diagnose;
 mod flags;
 mod local;
+mod readable;
 mod rekey;
 mod self_init;
 mod support;
@@ -31,6 +32,7 @@ mod text_files;
 mod token_helper;
 mod tokens;
 mod vault_help;
+mod wait;
 
 /// What the server is to be asked, and what it answers.
 struct Exchange {

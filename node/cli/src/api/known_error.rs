@@ -43,6 +43,8 @@ pub(crate) enum KnownServerError {
     AuthorizationPending,
     /// In a node's entry in `sys/nodes`: the token may not read that node's report.
     NodeReportDenied,
+    /// `revoke-orphan` does not find its token.
+    NothingToOrphan,
 }
 
 impl KnownServerError {
@@ -68,6 +70,8 @@ impl KnownServerError {
             Some(Self::AuthorizationPending)
         } else if message.ends_with("status 403") {
             Some(Self::NodeReportDenied)
+        } else if message.contains("token to revoke not found") {
+            Some(Self::NothingToOrphan)
         } else {
             None
         }

@@ -24,7 +24,8 @@ pub enum Dr {
     ///
     /// No token is required. The exit code is 0 if replication is healthy or disabled. It is 2 if a
     /// peer is disconnected, there is no peer or no complete copy, or replication or the
-    /// comparison of the data reports an error.
+    /// comparison of the data reports an error. -wait returns when replication is healthy and, on a
+    /// primary, the secondaries have all earlier writes.
     #[command(after_help = "Example:\n  $ strongroom operator dr status")]
     Status(WithServer<WithFormat<Status>>),
     /// Swap the roles of the primary and a secondary without losing a write.

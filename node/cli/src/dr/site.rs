@@ -5,10 +5,7 @@
 //! - A request is sent again only by [`retry`] or [`poll`], so the caller knows whether an attempt
 //!   may have taken effect.
 
-use std::{
-    fmt,
-    time::{Duration, Instant},
-};
+use std::{fmt, time::Duration};
 
 use http::{Method, StatusCode};
 use serde::Deserialize as _;
@@ -238,17 +235,9 @@ pub(super) fn text<'v>(response: &'v Value, pointer: &str) -> Result<&'v str, Si
 pub(super) fn poll<T>(
     timeout: Duration,
     is_final: impl Fn(&SiteError) -> bool,
-    mut attempt: impl FnMut() -> Result<T, SiteError>,
+    attempt: impl FnMut() -> Result<T, SiteError>,
 ) -> Result<T, SiteError> {
-    let started = Instant::now();
-    loop {
-        match attempt() {
-            Err(error) if !is_final(&error) && started.elapsed() < timeout => {
-                std::thread::sleep(PAUSE);
-            }
-            outcome => return outcome,
-        }
-    }
+    crate::wait::poll(timeout, PAUSE, is_final, attempt)
 }
 
 /// Repeats `attempt` until it succeeds, is rejected, or `timeout` has passed.

@@ -2,15 +2,18 @@
 
 use clap::Args;
 use http::StatusCode;
+use serde::Deserialize as _;
 use serde_json::Value;
 use strongroom_core::ports::replication::{DrConnection, DrMode, DrStatus};
 
 use super::site::{STATUS, STATUS_DISABLED_HINT, parse_status};
 use crate::{
     CliError, CommandContext,
+    json_fields::text,
     options::RunCommand,
     output::{OutputFormat, display_value, render_key_values, render_table},
     response,
+    wait::{JobState, WaitArgs},
 };
 
 const CONTEXT: &str = "Error reading the DR replication status";
@@ -49,7 +52,10 @@ const PEER_COLUMNS: &[(&str, &str)] = &[
 
 /// `operator dr status`.
 #[derive(Args)]
-pub struct Status {}
+pub struct Status {
+    #[command(flatten)]
+    wait: WaitArgs,
+}
 
 impl RunCommand for Status {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
@@ -57,15 +63,20 @@ impl RunCommand for Status {
         api.clear_token();
         api.disable_wrapping();
         api.clear_namespace();
-        let response = api.get(STATUS).map_err(|error| {
-            if error.status() == Some(StatusCode::NOT_FOUND) {
-                CliError::Remote(format!(
-                    "{CONTEXT}: the server returned 404; {STATUS_DISABLED_HINT}"
-                ))
-            } else {
-                error.with_context(CONTEXT)
-            }
-        })?;
+        let mut target_wal = None;
+        let check = |data: &Value| replication_state(data, &mut target_wal);
+        let response = self
+            .wait
+            .get(cx, &mut api, STATUS, check)
+            .map_err(|error| {
+                if error.status() == Some(StatusCode::NOT_FOUND) {
+                    CliError::Remote(format!(
+                        "{CONTEXT}: the server returned 404; {STATUS_DISABLED_HINT}"
+                    ))
+                } else {
+                    error.with_context(CONTEXT)
+                }
+            })?;
         let response = response.unwrap_or_default();
         let status =
             parse_status(&response).map_err(|why| CliError::Remote(format!("{CONTEXT}: {why}")))?;
@@ -104,6 +115,36 @@ impl RunCommand for Status {
             problems.join("\n  * ")
         )))
     }
+}
+
+/// `target_wal` keeps the index that a primary had when the wait began.
+fn replication_state(data: &Value, target_wal: &mut Option<u64>) -> JobState {
+    let Ok(status) = DrStatus::deserialize(data) else {
+        return JobState::Pending("the node is sealed, or reports no DR status".to_owned());
+    };
+    let problems = status.problems.clone();
+    let mut obstacles = problems.unwrap_or_else(|| derive_problems(&status));
+    match (status.mode, text(data, "/state")) {
+        (DrMode::Disabled, _) => obstacles.push("DR replication is disabled".to_owned()),
+        (DrMode::Primary, _) => {
+            let target = *target_wal.get_or_insert(status.last_wal);
+            for peer in &status.secondaries {
+                let index = peer.last_remote_wal;
+                if peer.connection_status == DrConnection::Connected && index < target {
+                    obstacles.push(format!("{} is at index {index} of {target}", peer.node_id));
+                }
+            }
+        }
+        (DrMode::Secondary, "stream-wals") => {}
+        (DrMode::Secondary, "merkle-sync") => {
+            obstacles.push(format!("{} records copied", status.synced_records))
+        }
+        (DrMode::Secondary, state) => obstacles.push(format!("the state is {state}")),
+    }
+    if status.verifying {
+        obstacles.push("the sites are comparing their data".to_owned());
+    }
+    JobState::blocked_by(&obstacles)
 }
 
 fn render(mode: DrMode, data: &Value) -> String {

@@ -154,6 +154,7 @@ impl MigrationClient {
             CliRequestError::Held(_) => format!("the {name}: {error}"),
             // A secret can be nested too deeply to be parsed.
             CliRequestError::NotJson { .. } => format!("the {name}'s response could not be parsed"),
+            CliRequestError::Unfinished(reason) => reason.clone(),
             CliRequestError::Status { .. }
             | CliRequestError::Client { .. }
             | CliRequestError::Preview(_) => {
