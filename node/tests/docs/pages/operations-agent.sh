@@ -9,8 +9,18 @@ take 'vault agent'
 VAULT_TOKEN='' background agent bash -c "exec $COMMAND"
 wait_for grep -qx example-password db-password
 kill $!
-take 'vault proxy'
-VAULT_TOKEN='' background proxy bash -c "exec $COMMAND"
-take curl
-wait_for eval "$COMMAND"
-again; prints example-password
+rest
+
+sed '/^template/,$d' agent.hcl >proxy.hcl
+cat >>proxy.hcl <<'HCL'
+api_proxy {
+  use_auto_auth_token = true
+}
+listener "tcp" {
+  address     = "127.0.0.1:8100"
+  tls_disable = true
+}
+HCL
+VAULT_TOKEN='' background proxy vault proxy -config=proxy.hcl
+is_proxied() { [[ $(curl -fsS http://127.0.0.1:8100/v1/kv/data/shop/db) == *example-password* ]]; }
+wait_for is_proxied

@@ -1,7 +1,6 @@
 mkdir -p /var/log/strongroom
 cd /var/log/strongroom || exit
 dev_server
-strongroom secrets enable kv
 
 # Syslog, with a /dev of this machine's own.
 mount -t tmpfs none /dev

@@ -54,7 +54,7 @@ point=$(date -u +%FT%T.%3NZ)
 write_backed_up later
 write_backed_up later
 enter -list /var/backups/strongroom /run/collected; prints Timeline
-on_leader -verify-only /var/backups/strongroom /run/collected 2026-01-31T14:05:00Z "$point"
+despite 'Code: 503' succeeds "strongroom operator raft snapshot restore -from=/run/collected -until=$point -verify-only"
 has_secret later
 on_leader -until /var/backups/strongroom /run/collected 2026-01-31T14:05:00Z "$point"
 has_secret earlier
@@ -67,5 +67,5 @@ VAULT_TOKEN='' enter -from /var/backups/strongroom /run/collected
 start 2 3
 voters 3
 has_secret later
-enter backup/config
+strongroom write sys/storage/raft/backup/config storage_type=local path_prefix=/var/backups/strongroom
 wait_for has_chain

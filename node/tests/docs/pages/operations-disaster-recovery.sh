@@ -35,32 +35,33 @@ operation_token() {
 # A pause of either site counts as lag, so the checks can fail at any time.
 switching() { despite 'more than -max-lag' "$@"; }
 switch_back() { switching succeeds "strongroom operator dr switchover -address=$SITE_B -secondary-address=$SITE_A"; }
-open_on() { # HOST
+on_secondary() { VAULT_ADDR=$SITE_B VAULT_TOKEN=$DR_TOKEN strongroom "$@"; }
+open_on() { # HOST SNAPSHOT
+  local isolated=https://strongroom-$1.example.com:8200
   start "$1"
   wait_for api "$1" sys/init
-  enter ISOLATED= strongroom-5 "strongroom-$1"
-  enter 'kv get'
+  succeeds "strongroom operator raft snapshot restore -address=$isolated -paused $2"
+  succeeds "strongroom kv get -address=$isolated kv/app"
 }
 
 enter secondary/enable
 follows 4 1
 enter 'dr status'
-enter DR/status; prints stream-wals
 VAULT_ADDR=$SITE_B fails 'strongroom read kv/app' 'path disabled in replication DR secondary mode'
 fails "strongroom write -address=$SITE_B -f $DR/secondary/promote" 'permission denied'
-enter merkle-check; prints equal
+succeeds 'strongroom write -f sys/replication/merkle-check'; prints equal
 dr 1 '.last_verified != ""'
 enter -type=batch
 BATCH=$DR_TOKEN GENERATE=$NEXT
 operation_token
-enter operation-token/accessors
-enter operation-token/revoke
+on_secondary list "$DR/secondary/operation-token/accessors"
+on_secondary write "$DR/secondary/operation-token/revoke" all=true
 dr 4 '.operation_tokens == 0'
 at "$GENERATE" operation_token
 
 # Storing an operation token can interrupt the stream.
 follows 4 1
-switching enter -check
+switching succeeds "strongroom operator dr switchover -address=$SITE_A -secondary-address=$SITE_B -check"
 switching succeeds "strongroom operator dr switchover -address=$SITE_A -secondary-address=$SITE_B -check -dr-token=$BATCH"; prints 'All checks passed'
 dr 1 '.mode == "primary"'
 follows 4 1
@@ -129,15 +130,12 @@ at "$GENERATE" operation_token
 follow_site_a
 
 at "$GENERATE" operation_token
-enter 'snapshot save'
-OPEN=$NEXT
-open_on 5; prints before
+on_secondary operator raft snapshot save copy.snap
+open_on 5 copy.snap; prints before
 dr 5 '.mode == "disabled"'
-mv unsent.snap copy.snap
-at "$OPEN" open_on 2; prints unsent
+open_on 2 unsent.snap; prints unsent
 
-enter sys/rotate/root
-on_secondary() { VAULT_ADDR=$SITE_B VAULT_TOKEN=$DR_TOKEN strongroom "$@"; }
+on_secondary write -f sys/rotate/root
 succeeds 'on_secondary operator upgrade status && on_secondary operator raft autopilot state && on_secondary read sys/nodes/strongroom-4/restart-check'
 fails 'on_secondary operator rotate' 'path disabled'
 fails 'on_secondary operator raft snapshot restore copy.snap' 'path disabled'

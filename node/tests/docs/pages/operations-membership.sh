@@ -3,13 +3,14 @@ cluster 4
 enter list-peers; prints strongroom-4
 enter sys/health; prints '"sealed":false'
 voters 4
-despite 'no other eligible voter|transfer timed out' enter step-down
+despite 'no other eligible voter|transfer timed out' succeeds 'strongroom operator step-down'
 voters 4
 # Naming the current leader is an error.
 transfer() { if state '.leader == "strongroom-2"' >/dev/null; then eval "${COMMAND/strongroom-2/strongroom-3}"; else eval "$COMMAND"; fi; }
 take -to=
 despite 'already the leader|is not responding|elected leader instead|transfer timed out' succeeds transfer
 voters 4
+despite 'that a quorum needs' succeeds 'strongroom operator raft demote strongroom-4'
 despite 'that a quorum needs' enter remove-peer
 is_removed() { [ "$(curl -s -o /dev/null -w '%{http_code}' --cacert ca.pem https://strongroom-4.example.com:8200/v1/sys/health)" = 530 ]; }
 wait_for is_removed

@@ -23,17 +23,19 @@ strongroom write kv/app value=after
 
 # The cluster port of node N moves to 127.0.0.(N+3).
 move() {
-  enter chown
+  systemctl stop strongroom
+  jq -n '[range(1; 4) | {id: "strongroom-\(.)", address: "strongroom-\(. + 3).example.com:8201"}]' >/var/lib/strongroom/raft/peers.json
+  chown strongroom /var/lib/strongroom/raft/peers.json
   sed -i "/cluster_addr/ { s/strongroom-$HOST/strongroom-$((HOST + 3))/; s/127.0.0.$HOST/127.0.0.$((HOST + 3))/ }" /etc/strongroom/strongroom.hcl
 }
 on_nodes '1 2 3' move
-on_nodes '3 1 2' enter 'systemctl start'
+start 3 1 2
 voters 3
 succeeds 'strongroom operator raft list-peers'; prints strongroom-6.example.com:8201
 has_secret after
 
 crash 2 3
-enter -stale
+strongroom operator raft snapshot save -stale stale.snap
 strongroom operator raft snapshot inspect stale.snap
 crash 1
 wipe 1

@@ -2,6 +2,7 @@ dev_server
 strongroom auth enable userpass
 strongroom write auth/userpass/users/app password=example
 rest
+strongroom write sys/quotas/config enable_rate_limit_response_headers=true
 log_in() { curl -s -i -d '{"password": "example"}' "$VAULT_ADDR/v1/auth/userpass/login/app"; }
 is_limited() { [[ $(log_in) == 'HTTP/1.1 429'*retry-after* ]]; }
 succeeds log_in; prints 'x-ratelimit-limit: 10'

@@ -14,5 +14,6 @@ wait_for is_backed_up "$index"
 enter 'kv get'; prints original
 
 strongroom kv metadata delete payments/app
+strongroom kv recover -snapshot=cluster.snap payments/app
 rest
 for name in app app-copy; do succeeds "strongroom kv get payments/$name"; prints original; done

@@ -38,3 +38,4 @@ chown strongroom $config
 fails "$COMMAND" 'hsm-pin cannot be read: Permission denied'
 passes "VAULT_HSM_PIN=file:///etc/strongroom/hsm-pin $COMMAND"
 [ -z "$(find /var/lib/strongroom /var/lib/softhsm/tokens ! -user strongroom)" ] || die 'root has created a file'
+succeeds 'strongroom operator storage inspect /var/lib/strongroom'; prints core/keyring

@@ -6,7 +6,10 @@ if [ ! -x "$OLD" ]; then OLD=/run/bin/strongroom INIT_FLAGS=(-feature-level=2); 
 touch /run/bin/previous
 mount --bind "$OLD" /run/bin/previous
 install_hosts /run/bin/previous
-launcher /run/bin/strongroom >strongroom
+# The hosts share one package database, so each package is only its binary.
+launcher /run/bin/strongroom >NEW_PACKAGE.deb
+launcher /run/bin/previous >OLD_PACKAGE.deb
+dpkg() { install -m 0755 "$2" /usr/local/bin/strongroom; }
 PATH=/usr/local/bin:$PATH
 hash -r
 form_cluster 3 "${INIT_FLAGS[@]}"
@@ -19,6 +22,8 @@ enter 'snapshot save'
 UPGRADE=$NEXT
 upgrade() { VAULT_ADDR=https://$NODE.example.com:8200; enter sys/health; prints '"sealed":false'; }
 on_nodes '3 2 1' upgrade
+can_finalize() { [[ $(strongroom operator upgrade status) =~ Can\ Finalize\ +true ]]; }
+wait_for can_finalize
 enter 'upgrade status'; prints 'Active Feature Level      2'
 FINALIZE=$NEXT
 
