@@ -45,8 +45,8 @@ open_on() { # HOST SNAPSHOT
 }
 
 enter secondary/enable
-follows 4 1
 enter 'dr status'
+follows 4 1
 VAULT_ADDR=$SITE_B fails 'strongroom read kv/app' 'path disabled in replication DR secondary mode'
 fails "strongroom write -address=$SITE_B -f $DR/secondary/promote" 'permission denied'
 succeeds 'strongroom write -f sys/replication/merkle-check'; prints equal
@@ -110,9 +110,8 @@ take secondary/promote # Typed in the second false alarm.
 follow_site_a() {
   enter revoke-secondary site-b "$(api 1 "$DR/status" | jq -r '.data.known_secondaries[0]')"
   enter force=true
+  enter 'dr status'
   follows 4 1
-  take 'dr status'
-  wait_for eval "$COMMAND"
   has_secret before
 }
 follow_site_a

@@ -1,7 +1,7 @@
 . "$HERE/cluster.sh"
 cluster 4
 enter list-peers; prints strongroom-4
-enter sys/health; prints '"sealed":false'
+enter 'status -wait'
 voters 4
 despite 'no other eligible voter|transfer timed out' succeeds 'strongroom operator step-down'
 voters 4
@@ -17,15 +17,15 @@ wait_for is_removed
 crash 4
 voters 3
 
-# `operator seal` stops at the loss of the quorum.
+# `operator seal` also seals the last node.
 seal() { VAULT_MAX_RETRIES=0 strongroom operator seal "-address=https://strongroom-$1.example.com:8200"; }
 despite 'Code: 503' succeeds 'seal 3'
 despite 'Code: 503' has_secret before
 despite 'Code: 503' succeeds 'seal 2'
 has_no_leader() { [ "$(curl -s -o /dev/null -w '%{http_code}' --cacert ca.pem "$VAULT_ADDR/v1/sys/health")" = 474 ]; }
 wait_for has_no_leader
-fails 'seal 1' 'Code: 503'
 succeeds 'strongroom read -header=X-Strongroom-Consistency=stale kv/app'; prints before
+succeeds 'seal 1'
 on_nodes '1 2 3' enter 'systemctl stop'
 for node in 1 2 3; do fails "api $node sys/health" 'Failed to connect'; done
 on_nodes '3 1 2' enter 'systemctl restart'

@@ -8,7 +8,7 @@ crash 2 3
 wipe 2
 
 umask 077
-VAULT_TOKEN='' enter sys/health
+VAULT_TOKEN='' enter 'status -wait'
 enter list-peers
 voters 1
 has_secret before
@@ -17,8 +17,8 @@ wait_for grep -q sys/storage/raft/recover /var/log/strongroom/audit.log
 start 2
 on 3
 enter 'systemctl start'
-voters 3
 enter 'autopilot state'
+voters 3
 strongroom write kv/app value=after
 
 # The cluster port of node N moves to 127.0.0.(N+3).

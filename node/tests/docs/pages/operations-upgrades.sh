@@ -20,7 +20,8 @@ ROOT=$VAULT_TOKEN VAULT_TOKEN=
 at_terminal 'strongroom login' "$TOKEN"
 enter 'snapshot save'
 UPGRADE=$NEXT
-upgrade() { VAULT_ADDR=https://$NODE.example.com:8200; enter sys/health; prints '"sealed":false'; }
+upgrade() { VAULT_ADDR=https://$NODE.example.com:8200; enter 'status -wait'; }
+roll_back() { VAULT_ADDR=https://$NODE.example.com:8200; enter sys/health; prints '"sealed":false'; }
 on_nodes '3 2 1' upgrade
 can_finalize() { [[ $(strongroom operator upgrade status) =~ Can\ Finalize\ +true ]]; }
 wait_for can_finalize
@@ -29,7 +30,7 @@ FINALIZE=$NEXT
 
 # The rollback, which follows on the page, is only possible at this point. Then the upgrade is repeated.
 NEXT=$((FINALIZE + 1))
-on_nodes '1 2 3' upgrade
+on_nodes '1 2 3' roll_back
 VAULT_TOKEN=$ROOT has_secret before
 END=$NEXT NEXT=$UPGRADE
 on_nodes '3 2 1' upgrade
