@@ -2,6 +2,7 @@
 cluster 3
 on_nodes '1 2 3' enter daemon-reload
 enter backup/config
+[[ $OUT != *'do not see'* ]] || die 'the directory is shared'
 has_chain() { [[ -n $(strongroom read -field=chain sys/storage/raft/backup/status) ]]; }
 wait_for has_chain
 is_restorable() { api 1 sys/storage/raft/backup/status | jq -e '.data | (.failing | not) and (.restorable_ranges | length > 0)'; }
@@ -29,7 +30,7 @@ crash 1 2 3
 wipe 1 2 3
 start 1
 wait_for api 1 sys/init
-VAULT_TOKEN='' enter restore
+VAULT_TOKEN='' enter restore; prints 'is not audited'
 start 2 3
 voters 3
 has_secret before
@@ -61,11 +62,17 @@ has_secret earlier
 
 crash 1 2 3
 wipe 1 2 3
+echo 'audit "file" "main" { options { file_path = "discard" } }' >>/run/host-1/etc/strongroom/strongroom.hcl
 start 1
 wait_for api 1 sys/init
 VAULT_TOKEN='' enter -from /var/backups/strongroom /run/collected
+[[ $OUT != *'is not audited'* ]] || die 'the node has an audit stanza'
 start 2 3
 voters 3
 has_secret later
 strongroom write sys/storage/raft/backup/config storage_type=local path_prefix=/var/backups/strongroom
 wait_for has_chain
+
+# Each host has its own log directory. A member that responds late is not reported.
+warns_of_split() { [[ $(strongroom write sys/storage/raft/backup/config storage_type=local path_prefix=/var/log/strongroom 2>&1) == *'do not see'* ]]; }
+wait_for warns_of_split
