@@ -5,12 +5,13 @@ HOST_FOLDERS=(/etc/strongroom /usr/local/bin /var/{lib,log}/strongroom /var/lib/
 declare -A SERVICE
 . "$HERE/hosts.sh"
 
-# `run-node N` is the unit's command, as its user, in the folders of that node.
+# `run-node N` is the unit's command, as its user, in the folders of that node. A binary in its /usr/local/bin replaces the package's.
 cat >/run/bin/run-node <<SH
 #!/usr/bin/env -S unshare --mount bash -e
 for folder in ${HOST_FOLDERS[*]}; do mount --bind "/run/host-\$1\$folder" "\$folder"; done
+if [ -e /usr/local/bin/strongroom ]; then mount --bind /usr/local/bin/strongroom /usr/bin/strongroom; fi
 exec setpriv --reuid strongroom --regid strongroom --init-groups env -i VAULT_DISABLE_MLOCK=true \
-  $(sed -n 's/^ExecStart=//p' "$DEPLOY/systemd/strongroom.service")
+  $(sed -n 's/^ExecStart=//p' /usr/lib/systemd/system/strongroom.service)
 SH
 chmod +x /run/bin/run-node
 
@@ -24,6 +25,7 @@ systemctl() {
       wait_for listens 8200 "127.0.0.$HOST" ;;
     'stop strongroom')
       if [ -n "${SERVICE[$HOST]:-}" ]; then kill "${SERVICE[$HOST]}" && wait "${SERVICE[$HOST]}" && SERVICE[$HOST]=; fi ;;
+    'reload strongroom') kill -HUP "${SERVICE[$HOST]}" ;;
     'restart strongroom') systemctl stop strongroom && systemctl start strongroom ;;
     *) return 1 ;;
   esac
@@ -40,9 +42,6 @@ state() { api 1 sys/storage/raft/autopilot/state | jq -e ".data | ., ($1)"; }
 voters() { wait_for state ".healthy and (.voters | length) == $1"; wait_for api 1 sys/nodes/strongroom-1/restart-check; }
 has_secret() { succeeds 'strongroom read -field=value kv/app'; prints "$1"; }
 
-# launcher BINARY: a small stand-in for a copy of it.
-launcher() { printf '#!/bin/sh\nexec %s "$@"\n' "$1"; }
-
 # A token with a new seal key, on the current host.
 make_token() {
   runuser -u strongroom -- softhsm2-util --init-token --free --label strongroom --so-pin 87654321 --pin 12345678
@@ -50,7 +49,7 @@ make_token() {
     --keygen --key-type AES:32 --label strongroom-seal --id 01 --sensitive --private --usage-decrypt
 }
 
-# install_hosts BINARY: six hosts with the same HSM key. None is started.
+# Six hosts with the same HSM key. None is started.
 install_hosts() {
   local node
   certificates
@@ -58,8 +57,6 @@ install_hosts() {
   usermod --append --groups softhsm strongroom
   hsm_pin /run/credentials/strongroom.service
   on 1
-  launcher "$1" >/usr/local/bin/strongroom
-  chmod +x /usr/local/bin/strongroom
   hsm_pin /etc/strongroom
   cp -r /run/tls /etc/strongroom/
   chown strongroom: /var/{lib,log}/strongroom /var/lib/softhsm/tokens
@@ -88,4 +85,4 @@ form_cluster() {
   on 1
 }
 
-cluster() { install_hosts /usr/bin/strongroom; form_cluster "$1"; }
+cluster() { install_hosts; form_cluster "$1"; }

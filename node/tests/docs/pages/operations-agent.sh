@@ -1,4 +1,4 @@
-dev_server
+demo
 strongroom secrets enable -path=kv kv-v2
 strongroom kv put -mount=kv shop/db password=example-password
 strongroom policy write shop - <<<'path "kv/data/shop/*" { capabilities = ["read"] }'

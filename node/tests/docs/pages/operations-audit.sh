@@ -1,15 +1,20 @@
-mkdir -p /var/log/strongroom
-cd /var/log/strongroom || exit
-dev_server
+# The nodes of the demo would share one file.
+. "$HERE/cluster.sh"
+cluster 1
 
 # Syslog, with a /dev of this machine's own.
 mount -t tmpfs none /dev
 mknod -m 666 /dev/null c 1 3
+mknod -m 666 /dev/urandom c 1 9
 background syslog python3 -uc 'import socket
 log = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
 log.bind("/dev/log")
 while True: print(log.recv(1 << 20).decode())'
 wait_for test -S /dev/log
+chmod 666 /dev/log
+systemctl restart strongroom
+voters 1
+cd /var/log/strongroom || exit
 
 enter audit-hash; prints hmac-sha256:
 wait_for grep -q "$OUT" audit.log
@@ -20,7 +25,7 @@ before verify
 reopened() { strongroom token lookup && [ -s audit.log ]; }
 for age in 2 1; do
   mv audit.log audit.log.$age
-  kill -HUP "$SERVER"
+  systemctl reload strongroom
   wait_for reopened
 done
 enter verify

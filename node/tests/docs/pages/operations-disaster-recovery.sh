@@ -1,6 +1,6 @@
 . "$HERE/cluster.sh"
 # Site A is host 1, and site B host 4. Hosts 2 and 5 are the isolated ones, with the HSM key of site A and of site B.
-install_hosts /run/bin/strongroom
+install_hosts
 on 4
 find /var/lib/softhsm/tokens -mindepth 1 -delete
 make_token

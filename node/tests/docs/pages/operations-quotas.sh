@@ -1,4 +1,4 @@
-dev_server
+demo
 strongroom auth enable userpass
 strongroom write auth/userpass/users/app password=example
 rest

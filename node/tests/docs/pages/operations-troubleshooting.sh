@@ -4,7 +4,6 @@ VAULT_TOKEN='' enter 'strongroom status'
 
 # As in the packaged installation: only root can read the PIN, and a stopped service has no credentials.
 take 'operator diagnose'
-install -m 0644 deploy/systemd/strongroom.service /etc/systemd/system/
 rm -r /run/credentials
 chmod 0600 /etc/strongroom/hsm-pin
 config=/etc/strongroom/strongroom.hcl decrypts="the seal decrypts this node's keys"

@@ -1,17 +1,17 @@
 . "$HERE/cluster.sh"
 # The old version is the previous release if deploy/baseline has built it, and otherwise this one at feature level 2.
-OLD=$CACHE/baseline/$(<deploy/baseline-commit)/strongroom
+OLD=$CACHE/baseline/$(<"$REPO/deploy/baseline-commit")/strongroom
 INIT_FLAGS=()
-if [ ! -x "$OLD" ]; then OLD=/run/bin/strongroom INIT_FLAGS=(-feature-level=2); fi
+if [ ! -x "$OLD" ]; then OLD=/usr/bin/strongroom INIT_FLAGS=(-feature-level=2); fi
 touch /run/bin/previous
 mount --bind "$OLD" /run/bin/previous
-install_hosts /run/bin/previous
-# The hosts share one package database, so each package is only its binary.
-launcher /run/bin/strongroom >NEW_PACKAGE.deb
-launcher /run/bin/previous >OLD_PACKAGE.deb
-dpkg() { install -m 0755 "$2" /usr/local/bin/strongroom; }
-PATH=/usr/local/bin:$PATH
-hash -r
+install_hosts
+# The hosts share the new package, so the old one is only a binary that hides it.
+dpkg() {
+  if [ "$2" = OLD_PACKAGE.deb ]; then ln -s /run/bin/previous /usr/local/bin/strongroom; else rm /usr/local/bin/strongroom; fi
+}
+on_nodes '1 2 3' dpkg -i OLD_PACKAGE.deb
+set +o hashall
 form_cluster 3 "${INIT_FLAGS[@]}"
 block hcl | strongroom policy write upgrade -
 TOKEN=$(strongroom token create -policy=upgrade -field=token)
