@@ -109,6 +109,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot save scheduled snapshots, or delete old ones"
           description: "The status of the schedule has the cause."
+      - alert: StrongroomNoBackup
+        # Only a leader reports more than 0.
+        expr: max by (site) (strongroom_backup_enabled{job="strongroom"} + strongroom_snapshot_schedules{job="strongroom"}) == 0
+        for: 1h
+        labels: { severity: ticket }
+        annotations:
+          summary: "The cluster runs neither continuous backup nor a snapshot schedule"
+          description: "See docs/operations/backup.md. Remove this rule if another tool saves snapshots."
       - alert: StrongroomBackupBehind
         expr: strongroom_backup_age_seconds > 300
         for: 5m

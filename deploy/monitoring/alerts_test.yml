@@ -95,6 +95,22 @@ tests:
           - { labels: '{alertname="StrongroomStorageRepaired",instance="b"}', value: 1 }
           - { labels: '{alertname="StrongroomStorageRepaired",instance="c"}', value: 1 }
           - { labels: '{alertname="StrongroomStatesDiffer",instance="a"}', value: 1 }
+  - name: site a has continuous backup, b a schedule, c neither
+    interval: 1m
+    input_series:
+      - { series: 'strongroom_backup_enabled{job="strongroom",site="a",instance="a1"}', values: "1x70" }
+      - { series: 'strongroom_snapshot_schedules{job="strongroom",site="a",instance="a1"}', values: "0x70" }
+      - { series: 'strongroom_backup_enabled{job="strongroom",site="a",instance="a2"}', values: "0x70" }
+      - { series: 'strongroom_snapshot_schedules{job="strongroom",site="a",instance="a2"}', values: "0x70" }
+      - { series: 'strongroom_backup_enabled{job="strongroom",site="b",instance="b1"}', values: "0x70" }
+      - { series: 'strongroom_snapshot_schedules{job="strongroom",site="b",instance="b1"}', values: "1x70" }
+      - { series: 'strongroom_backup_enabled{job="strongroom",site="c",instance="c1"}', values: "0x70" }
+      - { series: 'strongroom_snapshot_schedules{job="strongroom",site="c",instance="c1"}', values: "0x70" }
+    promql_expr_test:
+      - expr: count by (alertname, site) (ALERTS{alertstate="firing"})
+        eval_time: 65m
+        exp_samples:
+          - { labels: '{alertname="StrongroomNoBackup",site="c"}', value: 1 }
   - name: the backup of a stops, b has a short outage, c has a gap
     interval: 1m
     input_series:
