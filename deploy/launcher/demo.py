@@ -149,6 +149,7 @@ def enable_secret_mount() -> None:
 
 
 def write_env() -> None:
+    binary = os.path.abspath(shutil.which(BINARY) or BINARY)
     # CURL_CA_BUNDLE replaces the system's CAs, which other commands in the same terminal need.
     bundle = HOME / "tls/bundle.pem"
     bundle.write_bytes(b"".join(file.read_bytes() for file in (Path("/etc/ssl/certs/ca-certificates.crt"), CA) if file.exists()))
@@ -157,7 +158,7 @@ def write_env() -> None:
         "unset STRONGROOM_ADDR STRONGROOM_CACERT STRONGROOM_TOKEN\n"
         f"export VAULT_ADDR={A.url} VAULT_CACERT={shlex.quote(str(CA))} VAULT_TOKEN='{A.api.token}'\n"
         f"export CURL_CA_BUNDLE={shlex.quote(str(bundle))}\n"
-        f'export PATH={shlex.quote(os.path.dirname(os.path.abspath(shutil.which(BINARY) or BINARY)))}:"$PATH"\n'
+        f'[ "$(command -v strongroom)" -ef {shlex.quote(binary)} ] || export PATH={shlex.quote(os.path.dirname(binary))}:"$PATH"\n'
         + (f"SITE_A={A.nodes[0].url} SITE_B={B.nodes[0].url} DR_TOKEN='{DR_TOKEN.read_text().strip()}'\n" if DR_TOKEN.exists() else "")
     )
 

@@ -28,7 +28,7 @@ def normalized(line):
 def missing_line(shown, printed):
     lines = map(normalized, printed.splitlines())
     for line in shown.splitlines():
-        pattern = ".*".join(map(re.escape, normalized(line).split("...")))
+        pattern = ".*".join(map(re.escape, re.split(r"\.{3}(?!\.)", normalized(line))))
         if line.strip(". ") and not any(re.fullmatch(pattern, candidate) for candidate in lines):
             return line
     return None
