@@ -10,7 +10,11 @@ function enhance(root) {
   for (const time of root.querySelectorAll("time[datetime]")) {
     const moment = new Date(time.dateTime);
     if (!isNaN(moment)) {
-      time.textContent = moment.toLocaleString(undefined, { dateStyle: "medium", timeStyle: "short" });
+      time.textContent = moment.toLocaleString(undefined, {
+        year: "numeric", month: "short", day: "numeric", hour: "numeric", minute: "2-digit",
+        second: "seconds" in time.dataset ? "2-digit" : undefined, timeZoneName: "short",
+      });
+      time.title = time.dateTime;
     }
   }
   if (!navigator.clipboard) {

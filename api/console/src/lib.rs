@@ -55,7 +55,10 @@ use self::{
         login::{handlers, logout, oidc, setup, unseal},
         namespace, secrets, tasks, wrapping,
     },
-    request::{cross_site, page_frame::APPROVALS_URL},
+    request::{
+        cross_site,
+        page_frame::{APPROVALS_URL, SEAL_URL},
+    },
 };
 #[doc(hidden)]
 #[allow(deprecated)]
@@ -135,6 +138,7 @@ pub fn router() -> Router {
             "/ui/replication",
             get(cluster::replication::show_secondary).post(cluster::replication::submit_secondary),
         )
+        .route(SEAL_URL, get(cluster::show_seal).post(cluster::seal_node))
         .route("/ui/cluster/seal-report", get(cluster::show_seal_report))
         .route("/ui/cluster/upgrade", get(cluster::show_upgrade))
         .route("/ui/cluster/snapshots", get(cluster::show_snapshots))

@@ -127,6 +127,11 @@ impl ApiResponse {
         self.status == 429 || self.status >= 500
     }
 
+    /// Whether nothing is stored at the path.
+    pub(crate) fn is_missing(&self) -> bool {
+        self.status == 404 || self.known_error() == Some(KnownApiError::SshCaMissing)
+    }
+
     /// The response, if it is a success.
     pub(crate) fn ok(self) -> Option<Self> {
         self.is_ok().then_some(self)

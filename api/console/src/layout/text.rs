@@ -35,11 +35,22 @@ pub(crate) fn render_time(text: &str) -> Markup {
 
 /// Renders a time given in milliseconds since the Unix epoch.
 pub(crate) fn render_unix_ms(unix_ms: u64) -> Markup {
-    let timestamp = i64::try_from(unix_ms).map(Timestamp::from_millisecond);
-    match timestamp {
-        Ok(Ok(timestamp)) => render_time(&timestamp.to_string()),
-        Ok(Err(_)) | Err(_) => html! {},
+    to_timestamp(unix_ms)
+        .map(|timestamp| render_time(&timestamp.to_string()))
+        .unwrap_or_default()
+}
+
+/// Like [`render_unix_ms`], where seconds matter.
+pub(crate) fn render_unix_ms_with_seconds(unix_ms: u64) -> Markup {
+    html! {
+        @if let Some(timestamp) = to_timestamp(unix_ms) {
+            time datetime=(timestamp) data-seconds { (timestamp.strftime("%-d %b %Y, %T")) " UTC" }
+        }
     }
+}
+
+fn to_timestamp(unix_ms: u64) -> Option<Timestamp> {
+    Timestamp::from_millisecond(i64::try_from(unix_ms).ok()?).ok()
 }
 
 /// Milliseconds since the Unix epoch of an RFC 3339 time.

@@ -18,6 +18,8 @@ use crate::{
 
 /// The inbox of control groups, and the target of its forms.
 pub(crate) const APPROVALS_URL: &str = "/ui/approvals";
+/// The page that seals a named node.
+pub(crate) const SEAL_URL: &str = "/ui/cluster/seal";
 
 /// An area, with its name and URL.
 type NavigationEntry = (NavigationArea, &'static str, &'static str);

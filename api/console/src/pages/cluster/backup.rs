@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use strongroom_responses::recovery::BackupStatus;
 
+use super::backup_timeline;
 use crate::{
     client::api::{ApiResponse, MalformedResponse},
     layout::text::{self, parse_unix_ms},
@@ -13,7 +14,7 @@ pub(super) const STATUS_PATH: &str = "sys/storage/raft/backup/status";
 /// alert `StrongroomBackupBehind`.
 const HIGH_AGE_SECONDS: u64 = 300;
 
-/// Renders the section of the disaster recovery page for the response from [`STATUS_PATH`].
+/// Renders the section for the response from [`STATUS_PATH`].
 pub(super) fn render_section(status: &ApiResponse, now_ms: u64) -> Markup {
     html! {
         section {
@@ -94,33 +95,22 @@ fn render_details(status: &BackupStatus, now_ms: u64) -> Markup {
                 }
             }
         }
-        (render_ranges(status))
         p.hint.gap-above {
             "The age is that of the oldest change that is not in the backup yet. The other times \
              stand still in an idle cluster."
         }
+        (render_ranges(status))
     }
 }
 
-/// Renders the damaged chains, and the restorable ranges if there is more than one.
+/// Renders the damaged chains, and the restorable ranges.
 fn render_ranges(status: &BackupStatus) -> Markup {
     let ranges = status.restorable_ranges.as_deref().unwrap_or_default();
     html! {
         @for error in &status.verification_errors {
             p { b.error { "Verification failed: " } (error) }
         }
-        @if ranges.len() > 1 {
-            p { "These ranges can be restored. The times between them cannot." }
-            ul {
-                @for range in ranges {
-                    li {
-                        (text::render_time(range.from_time.as_deref().unwrap_or_default())) " to "
-                        (text::render_time(range.until_time.as_deref().unwrap_or_default()))
-                        ", on timeline " code { (range.timeline) }
-                    }
-                }
-            }
-        }
+        (backup_timeline::render(ranges))
     }
 }
 
@@ -140,7 +130,7 @@ mod tests {
             body: json!({ "data": data }),
         };
         let shown = render_section(&status, 86_400_000).into_string();
-        assert_eq!(shown.matches("<li>").count(), 2, "{shown}");
+        assert_eq!(shown.matches("<rect").count(), 2, "{shown}");
         assert!(shown.contains("a is damaged"), "{shown}");
     }
 

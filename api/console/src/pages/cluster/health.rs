@@ -11,7 +11,9 @@ use strongroom_responses::{
         AutopilotServerResponse, AutopilotStateResponse, AutopilotUpgradeResponse, LeaderStatus,
     },
     keys::KeyStatusResponse,
-    nodes::{DiskVitals, HsmVitals, NodeHealthResponse, NodeVitals, NodesHealthResponse},
+    nodes::{
+        DiskVitals, HsmVitals, NODE_IS_SEALED, NodeHealthResponse, NodeVitals, NodesHealthResponse,
+    },
     seal::SealStatus,
 };
 use tokio::{join, time::timeout};
@@ -54,7 +56,13 @@ impl NodeHealthView {
         let is_denied =
             KnownApiError::from_message(&self.error) == Some(KnownApiError::NodeReportDenied);
         let request_failed = !self.error.is_empty() && !is_denied;
-        !self.has_responded && (request_failed || !self.autopilot_server.healthy)
+        !self.is_sealed()
+            && !self.has_responded
+            && (request_failed || !self.autopilot_server.healthy)
+    }
+
+    pub(super) fn is_sealed(&self) -> bool {
+        self.error == NODE_IS_SEALED || (self.has_responded && !self.vitals.unsealed)
     }
 
     pub(super) fn is_leader(&self) -> bool {
@@ -84,6 +92,7 @@ impl NodeHealthView {
 
     pub(super) fn role_label(&self) -> &'static str {
         match (self.is_leader(), self.is_voter()) {
+            _ if self.is_sealed() => "Sealed",
             _ if self.is_unreachable() => "Unreachable",
             (true, _) => "Leader",
             (false, true) => "Follower",
@@ -100,7 +109,7 @@ pub(super) struct ClusterHealthView {
     upgrade: AutopilotUpgradeResponse,
     key_status: Option<KeyStatusResponse>,
     cluster_name: String,
-    seal_type: String,
+    pub(super) seal_type: String,
     now_ms: u64,
 }
 
@@ -176,6 +185,19 @@ impl ClusterHealthView {
         nodes.map(|(name, _)| name.as_str()).collect()
     }
 
+    /// Whether the other voters that are serving are a majority; `None` if the voters are not known.
+    pub(super) fn keeps_quorum_without(&self, name: &str) -> Option<bool> {
+        if self.nodes.get(name)?.autopilot_server.status.is_empty() {
+            return None;
+        }
+        let voters = self.node_names_where(NodeHealthView::is_voter);
+        let mut serving = self.node_names_where(|node| {
+            node.is_voter() && !node.is_sealed() && !node.is_unreachable()
+        });
+        serving.retain(|other| *other != name);
+        Some(serving.len() > voters.len() / 2)
+    }
+
     fn leader(&self) -> Option<&str> {
         self.node_names_where(NodeHealthView::is_leader)
             .first()
@@ -191,7 +213,7 @@ impl ClusterHealthView {
     /// The one-sentence summary of the cluster's health, and its severity.
     fn summary(&self) -> (Severity, String) {
         let unreachable_nodes = self.node_names_where(NodeHealthView::is_unreachable);
-        let sealed = self.node_names_where(|node| node.has_responded && !node.vitals.unsealed);
+        let sealed = self.node_names_where(NodeHealthView::is_sealed);
         let without_auto_unseal = self.node_names_where(|node| self.would_stay_sealed(node));
         let describe = |names: &[&str], singular: &str, plural: &str| {
             let names_text = names.join(" and ");
@@ -293,7 +315,8 @@ impl ClusterHealthView {
                 }
                 @if node.is_unreachable() && !node.error.is_empty() {
                     (page::alert(Severity::Error, &html! {
-                        b { (name) " is unreachable." } " " (node.error)
+                        b { (name) " is unreachable." } " It may be stopped, cut off or sealed: "
+                        (node.error)
                     }))
                 }
             }
@@ -706,6 +729,28 @@ mod tests {
         health.seal_type = "shamir".to_owned();
         assert_eq!(health.summary().1, "The node is serving requests.");
         assert_eq!(health.render_alerts().into_string(), "");
+    }
+
+    #[test]
+    fn only_serving_voters_count_toward_the_quorum() {
+        let mut health =
+            health(&["a", "b", "c", "d"].map(|name| (name, true, true, name == "a", true)));
+        assert_eq!(health.keeps_quorum_without("a"), None);
+        for (node, status) in
+            health
+                .nodes
+                .values_mut()
+                .zip(["leader", "voter", "voter", "non-voter"])
+        {
+            node.autopilot_server.status = status.to_owned();
+        }
+        assert_eq!(health.keeps_quorum_without("a"), Some(true));
+        let sealed = health.nodes.get_mut("b").unwrap();
+        sealed.has_responded = false;
+        sealed.error = NODE_IS_SEALED.to_owned();
+        assert_eq!(health.summary().1, "b is sealed.");
+        assert_eq!(health.keeps_quorum_without("a"), Some(false));
+        assert_eq!(health.keeps_quorum_without("d"), Some(true));
     }
 
     #[test]

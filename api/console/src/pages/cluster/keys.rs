@@ -28,6 +28,9 @@ const REWRAP_PATH: &str = "sys/sealwrap/rewrap";
 /// configured for other seal keys than the active ones, as during a key change that not all nodes
 /// are configured for yet. No other field distinguishes these cases from a pending seal migration.
 const UNCONFIRMED_NODES_PREFIX: &str = "the cluster uses ";
+const MANUAL_ROTATION_HINT: &str = "To rotate the seal key, create a key with the HSM’s tools, set \
+    `key_label` to it on every node, and restart them one at a time. The leader cannot generate one, \
+    because its configuration lacks `generate_key`.";
 /// The API path, button label and description of each action. The path is also its value of the
 /// form field `do`.
 const KEY_ACTIONS: [(&str, &str, &str); 4] = [
@@ -133,7 +136,7 @@ fn render_error(response: &ApiResponse) -> Markup {
 }
 
 async fn render_page(user: &ConsoleUser, notice: &Markup) -> PageResult {
-    let key_status = render_key_status(user).await?;
+    let (key_status, may_generate_key) = load_key_status(user).await?;
     let capabilities = user
         .capabilities_at(&KEY_ACTIONS.map(|(path, ..)| path))
         .await;
@@ -153,8 +156,12 @@ async fn render_page(user: &ConsoleUser, notice: &Markup) -> PageResult {
                 h2 { "Key rotation" }
                 @for (path, label, description) in actions {
                     form.action-row method="post" action="/ui/cluster/keys" {
-                        p { (description) }
-                        button.button name="do" value=(path) { (label) }
+                        @if *path == ROTATE_SEAL_PATH && !may_generate_key {
+                            p { (page::inline_code(MANUAL_ROTATION_HINT)) }
+                        } @else {
+                            p { (description) }
+                            button.button name="do" value=(path) { (label) }
+                        }
                     }
                 }
                 @if may_cancel {
@@ -174,6 +181,11 @@ async fn render_page(user: &ConsoleUser, notice: &Markup) -> PageResult {
 
 /// Renders the part of the page that server-sent events update.
 pub(super) async fn render_key_status(user: &ConsoleUser) -> Result<Markup, EarlyResponse> {
+    Ok(load_key_status(user).await?.0)
+}
+
+/// Also returns whether the leader may generate a seal key.
+async fn load_key_status(user: &ConsoleUser) -> Result<(Markup, bool), EarlyResponse> {
     let (rewrap_status, seals) =
         tokio::join!(user.get(REWRAP_PATH), user.get("sys/seal-backend-status"));
     let key_warnings = page::warnings(&rewrap_status.body);
@@ -183,7 +195,7 @@ pub(super) async fn render_key_status(user: &ConsoleUser) -> Result<Markup, Earl
         .iter()
         .any(|key| key.state == PhysicalKeyState::Prepared);
 
-    Ok(html! {
+    let content = html! {
         div.page-header {
             div {
                 h1 { (status_heading(&rewrap_status)) }
@@ -217,7 +229,8 @@ pub(super) async fn render_key_status(user: &ConsoleUser) -> Result<Markup, Earl
         div.columns.equal {
             (render_rewrap_status(&rewrap_status)) (render_barrier_keys(&rewrap_status))
         }
-    })
+    };
+    Ok((content, rewrap_status.hsm_generate_key != Some(false)))
 }
 
 fn status_heading(status: &RewrapStatusResponse) -> &'static str {

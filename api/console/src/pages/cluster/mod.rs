@@ -3,6 +3,7 @@
 
 mod audit;
 mod backup;
+mod backup_timeline;
 mod health;
 mod keys;
 mod leases;
@@ -10,6 +11,7 @@ mod live;
 mod node;
 mod quotas;
 pub(crate) mod replication;
+mod seal;
 mod seal_report;
 mod snapshots;
 mod upgrade;
@@ -24,6 +26,7 @@ pub(crate) use self::{
     live::stream_updates,
     node::{change_node, show_node},
     quotas::list_quotas,
+    seal::{seal_node, show_seal},
     seal_report::show_seal_report,
     snapshots::{download_snapshot, show_snapshots},
     upgrade::show_upgrade,
@@ -54,6 +57,7 @@ const TABS: [(&str, &str, &[&str]); 9] = [
 fn visible_tabs(user: &ConsoleUser) -> impl Iterator<Item = (&'static str, &'static str)> {
     let visible = TABS
         .into_iter()
+        .filter(|(name, ..)| user.api.is_in_root_namespace() || *name == "Leases")
         .filter(|(_, _, paths)| user.preloaded_capabilities.allows_any(paths));
     visible.map(|(name, url, _)| (name, url))
 }

@@ -8,7 +8,7 @@ use axum::{
 use maud::{Markup, html};
 use serde_json::json;
 
-use super::health::ClusterHealthView;
+use super::{health::ClusterHealthView, seal};
 use crate::{
     layout::{
         page::{self, NavigationArea, Severity},
@@ -83,6 +83,7 @@ async fn render_page(user: &ConsoleUser, name: &str, error: Option<&str>) -> Pag
             .collect()
     };
 
+    let may_seal = !node.is_sealed() && seal::may_seal(user, name).await;
     let restart_check = user.get(&format!("sys/nodes/{name}/restart-check")).await;
     let content = html! {
         (super::render_cluster_tabs(user, "Health"))
@@ -94,6 +95,9 @@ async fn render_page(user: &ConsoleUser, name: &str, error: Option<&str>) -> Pag
         }
         (page::error_alert("Request failed.", error))
         @match restart_check.status {
+            _ if node.is_sealed() => {
+                (page::alert(Severity::Warning, &html! { (seal::unseal_instruction(&health)) }))
+            }
             200 => {
                 (page::alert(Severity::Success, &html! {
                     b { "It is safe to restart " (name) " now. " }
@@ -112,6 +116,12 @@ async fn render_page(user: &ConsoleUser, name: &str, error: Option<&str>) -> Pag
             p { "Your policies do not allow changing this node’s role." }
         }
         @for action in allowed_actions { (render_action_form(name, action)) }
+        @if may_seal {
+            div.action-row {
+                p { "The node discards its keys and stops serving requests. No other node is sealed." }
+                a.button.danger href=(seal::confirmation_url(name)) { "Seal " (name) }
+            }
+        }
     };
     user.render_page(name, NavigationArea::Cluster, &content)
 }

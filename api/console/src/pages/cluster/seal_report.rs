@@ -345,7 +345,7 @@ fn render_node_key_row(node: &str, seal: &str, key: &NodeKeyReport) -> Markup {
 
 fn render_key_name(seal: &str, label: &str, version: u32) -> Markup {
     html! {
-        div {
+        div.key-name {
             span.mono { (label) }
             div.muted { (seal) ", version " (version) }
         }

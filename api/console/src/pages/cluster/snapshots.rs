@@ -35,6 +35,7 @@ pub(crate) async fn show_snapshots(user: ConsoleUser) -> PageResult {
     });
     let schedules: Vec<(ApiResponse, ApiResponse)> = join_all(reads).await;
 
+    let backup_status = user.get_without_offer(backup::STATUS_PATH, &[]).await;
     let content = html! {
         (super::render_cluster_tabs(&user, "Snapshots"))
         div.columns {
@@ -89,6 +90,7 @@ pub(crate) async fn show_snapshots(user: ConsoleUser) -> PageResult {
                 }
             }
         }
+        @if backup_status.status != 403 { (backup::render_section(&backup_status, user.api.now_ms())) }
     };
     user.render_page("Snapshots", NavigationArea::Cluster, &content)
 }

@@ -18,13 +18,14 @@ use super::{
     input::{self, NameSuggestions, PARAMETER_PREFIX, field_label},
     purpose::{self, FormPurpose, FormSituation},
     response,
-    spec::{EngineSpec, ExplorerFieldKind, FieldSpec, OperationSpec, PathSpec},
+    spec::{EngineSpec, ExplorerFieldKind, FieldNecessity, FieldSpec, OperationSpec, PathSpec},
     stored::{self, StoredFormValues},
 };
 use crate::{
     client::{
         api::{ApiMethod, ApiResponse, warnings_in},
         calls::new_request,
+        known_error::KnownApiError,
     },
     layout::{
         page::{self, Severity},
@@ -32,8 +33,9 @@ use crate::{
     },
     request::{
         baseline::{self, FieldEdit, FormBaseline, FormSaveError},
-        existence::Existence,
-        page_result::PageResult,
+        existence::{Existence, INVALID_NAME_MESSAGE},
+        page_frame::SEAL_URL,
+        page_result::{EarlyResponse, PageResult},
         params::FormParams,
         user::ConsoleUser,
     },
@@ -46,14 +48,15 @@ const OVERWRITE_CHECKBOX: (&str, &str) = ("overwrite", "Overwrite the entry if i
 const UNKNOWN_POLICIES_CHECKBOX: (&str, &str) =
     ("unknown-policies", "Use policies that do not exist yet");
 const CLEAR_SECRETS_CHECKBOX: (&str, &str) = ("clear-secrets", "Save without the stored secret");
-/// In a long form, these fields come first and in this order. The others are collapsed.
+/// In a long form, these fields follow the required ones, in this order. The others are collapsed.
 #[rustfmt::skip]
-const PRIMARY_FIELDS: [&str; 32] = [
+const PRIMARY_FIELDS: [&str; 37] = [
     "name", "description", "type", "plugin_name", "connection_url", "url", "username", "password",
     "allowed_roles", "db_name", "creation_statements", "plaintext", "ciphertext", "common_name",
     "alt_names", "certificate", "csr", "allowed_domains", "allow_subdomains", "allow_bare_domains",
     "key_type", "policies", "token_policies", "ttl", "default_ttl", "max_ttl", "token_ttl",
-    "default_lease_ttl", "max_lease_ttl", "seal_wrap", "rate", "interval",
+    "default_lease_ttl", "max_lease_ttl", "seal_wrap", "rate", "interval", "oidc_discovery_url",
+    "oidc_client_id", "oidc_client_secret", "allowed_users", "allow_user_certificates",
 ];
 /// API path prefixes, and the page that is shown after a change below them.
 const DEDICATED_PAGES: [(&str, &str); 7] = [
@@ -62,8 +65,8 @@ const DEDICATED_PAGES: [(&str, &str); 7] = [
     ("sys/audit/", "/ui/cluster/audit"),
     ("sys/quotas/", "/ui/cluster/quotas"),
     ("sys/storage/raft/snapshot-auto/", "/ui/cluster/snapshots"),
-    ("identity/entity/", "/ui/access/people"),
-    ("identity/group/", "/ui/access/people"),
+    ("identity/entity/", "/ui/tasks/identity/entities"),
+    ("identity/group/", "/ui/tasks/identity/groups"),
 ];
 
 /// Parses the `do` parameter of a URL or a form.
@@ -144,6 +147,14 @@ fn missing_parameters<'p>(
     path.parameters().skip(filled_count).collect()
 }
 
+/// Behind a load balancer, `sys/seal` would seal an arbitrary node, so sealing has its own page.
+fn redirect_sealing(location: &ExplorerLocation, path: &PathSpec) -> Result<(), EarlyResponse> {
+    if location.mount == "sys/" && path.pattern.split('/').next() == Some("seal") {
+        return Err(EarlyResponse::new(Redirect::to(SEAL_URL)));
+    }
+    Ok(())
+}
+
 /// Why a submitted form is shown again.
 pub(super) struct FormRejection {
     reason: Markup,
@@ -198,6 +209,7 @@ pub(super) async fn show_form(
     else {
         return Ok(page::not_found().await.into_response());
     };
+    redirect_sealing(location, path)?;
     let Some(operation) = path.operation(method).or_else(|| path.operations.first()) else {
         return Ok(page::not_found().await.into_response());
     };
@@ -389,9 +401,17 @@ fn partition_fields<'o>(
     let rank = |field: &FieldSpec| PRIMARY_FIELDS.iter().position(|name| *name == field.name);
     let fields = operation.fields.iter().filter(|field| !is_hidden(field));
     let (mut primary_fields, advanced_fields): (Vec<_>, Vec<_>) = fields.partition(|field| {
-        field.is_required || operation.fields.len() <= 8 || rank(field).is_some()
+        field.necessity() != FieldNecessity::Optional
+            || operation.fields.len() <= 8
+            || rank(field).is_some()
     });
-    primary_fields.sort_by_key(|field| rank(field).unwrap_or(PRIMARY_FIELDS.len()));
+    primary_fields.sort_by_key(|field| {
+        (
+            field.necessity() != FieldNecessity::Required,
+            rank(field).unwrap_or(PRIMARY_FIELDS.len()),
+            field.necessity(),
+        )
+    });
     (primary_fields, advanced_fields)
 }
 
@@ -456,6 +476,7 @@ pub(super) async fn submit_form(
     else {
         return Ok(page::not_found().await.into_response());
     };
+    redirect_sealing(location, path)?;
     let operation = path.operation(method).or_else(|| path.operations.first());
     let Some(operation) = operation else {
         return Ok(page::not_found().await.into_response());
@@ -522,6 +543,11 @@ impl ExplorerSubmission<'_> {
         let token = Some(self.user.session.token.as_str());
         let request = new_request(token, method, &self.target, body.as_ref());
         let response = self.user.send(request).await;
+        if self.purpose == FormPurpose::Create
+            && response.known_error() == Some(KnownApiError::UnsupportedPath)
+        {
+            return Err(FormRejection::new(INVALID_NAME_MESSAGE));
+        }
         if !response.is_ok() {
             return Err(FormRejection::new(&response.error_message()));
         }

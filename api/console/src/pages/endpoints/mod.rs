@@ -22,7 +22,6 @@ use self::{
     purpose::{FormPurpose, FormSituation},
     spec::{EngineSpec, OperationSpec, PathSpec},
 };
-use super::access_tabs;
 use crate::{
     client::api::{ApiMethod, ApiResponse, json_field},
     layout::{
@@ -475,7 +474,6 @@ async fn show_listing(
         ))
     };
     let content = html! {
-        @if is_namespaces { (access_tabs::render_access_tabs(user, "Namespaces")) }
         div.page-header {
             div {
                 (location.breadcrumb())
@@ -586,7 +584,7 @@ async fn show_entry(
     // A 404 is no error: settings that were never written can be created here.
     if let Some(response) = response
         .as_ref()
-        .filter(|response| !response.is_ok() && response.status != 404)
+        .filter(|response| !response.is_ok() && !response.is_missing())
     {
         return Err(user.error_page(response));
     }

@@ -57,6 +57,14 @@ pub(super) struct FieldSpec {
     pub(super) default: String,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum FieldNecessity {
+    Required,
+    /// Required for some values of other fields.
+    Conditional,
+    Optional,
+}
+
 /// How a field is entered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ExplorerFieldKind {
@@ -384,6 +392,25 @@ impl OperationSpec {
 }
 
 impl FieldSpec {
+    /// The schema of an endpoint that also updates has no required fields. Their descriptions have
+    /// a sentence that begins with "Required".
+    pub(super) fn necessity(&self) -> FieldNecessity {
+        let mut sentences = self.description.split('.').map(str::trim);
+        match sentences.find_map(|sentence| sentence.strip_prefix("Required")) {
+            _ if self.is_required => FieldNecessity::Required,
+            Some(condition)
+                if condition.is_empty()
+                    || condition.starts_with(" unless")
+                    || condition.contains(" creat")
+                    || condition.contains(" new ") =>
+            {
+                FieldNecessity::Required
+            }
+            Some(_) => FieldNecessity::Conditional,
+            None => FieldNecessity::Optional,
+        }
+    }
+
     /// An optional field with this JSON schema.
     fn parse(name: &str, schema: &Value) -> Self {
         let kind = ExplorerFieldKind::from_schema(name, schema);

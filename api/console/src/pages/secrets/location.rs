@@ -125,6 +125,7 @@ mod tests {
 
     fn kv_mount(path: &str, has_versions: bool) -> VisibleMount {
         VisibleMount {
+            accessor: String::new(),
             path: path.to_owned(),
             mount_type: "kv".to_owned(),
             description: String::new(),

@@ -20,10 +20,14 @@ mod database;
 mod duration;
 mod field;
 mod form;
+mod identity;
 mod inputs;
+mod jwt;
 mod key_values;
 mod kubernetes;
+mod kubernetes_auth;
 mod ldap;
+mod ldap_auth;
 mod listing;
 mod names;
 mod namespaces;
@@ -31,7 +35,9 @@ mod output;
 mod pki;
 mod references;
 mod resource;
+mod ssh;
 mod task;
+mod token_roles;
 mod token_settings;
 mod transit;
 mod userpass;
@@ -86,11 +92,11 @@ async fn serve(task: &TaskRequest) -> PageResult {
         TaskEngine::Userpass => Box::pin(userpass::serve(task)).await,
         TaskEngine::AppRole => Box::pin(approle::serve(task)).await,
         TaskEngine::System => Box::pin(namespaces::serve(task)).await,
-        TaskEngine::KubernetesAuth => Err(task.not_found()),
-        TaskEngine::Jwt => Err(task.not_found()),
-        TaskEngine::LdapAuth => Err(task.not_found()),
-        TaskEngine::Ssh => Err(task.not_found()),
-        TaskEngine::Token => Err(task.not_found()),
-        TaskEngine::Identity => Err(task.not_found()),
+        TaskEngine::KubernetesAuth => Box::pin(kubernetes_auth::serve(task)).await,
+        TaskEngine::Jwt => Box::pin(jwt::serve(task)).await,
+        TaskEngine::LdapAuth => Box::pin(ldap_auth::serve(task)).await,
+        TaskEngine::Ssh => Box::pin(ssh::serve(task)).await,
+        TaskEngine::Token => Box::pin(token_roles::serve(task)).await,
+        TaskEngine::Identity => Box::pin(identity::serve(task)).await,
     }
 }
