@@ -401,6 +401,7 @@ impl FieldSpec {
             Some(condition)
                 if condition.is_empty()
                     || condition.starts_with(" unless")
+                    || condition == " for a write"
                     || condition.contains(" creat")
                     || condition.contains(" new ") =>
             {

@@ -142,9 +142,7 @@ async fn render_reference_picker(
 
     let is_list = matches!(field.kind, InputKind::References(_));
     if is_complete && !is_list {
-        let choices = ids
-            .iter()
-            .map(|id| ((*id).to_owned(), index.name(id).to_owned()));
+        let choices = ids.iter().map(|id| ((*id).to_owned(), index.label(id)));
         let choices: PickerChoices = choices.collect();
         return html! { (render_label(field)) (render_select(field, text, &choices, hint_id)) };
     }
@@ -162,7 +160,7 @@ async fn render_reference_picker(
                         label.checkbox {
                             input type="checkbox" name=(field.name) value=(id)
                                 checked[selected.contains(id)];
-                            span.mono { (index.name(id)) }
+                            span.mono { (index.label(id)) }
                         }
                     }
                 }

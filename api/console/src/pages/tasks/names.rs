@@ -47,7 +47,7 @@ impl ReferenceKind {
         }
     }
 
-    fn has_id_format(self, text: &str) -> bool {
+    pub(super) fn has_id_format(self, text: &str) -> bool {
         if self == Self::AuthMount {
             return text.starts_with("auth_");
         }
@@ -72,6 +72,8 @@ pub(super) enum NameLookupError {
 #[derive(Default)]
 pub(super) struct NameIndex {
     names: BTreeMap<String, String>,
+    /// The first alias of each listed entity. A login gives its entity a meaningless name.
+    aliases: BTreeMap<String, String>,
     /// Whether it has everything of its kind.
     is_complete: bool,
 }
@@ -118,7 +120,18 @@ impl NameIndex {
         });
         let names: BTreeMap<_, _> = entries.collect();
         let is_complete = listing.status == 404 || (listing.is_ok() && names.len() < limit);
-        Self { names, is_complete }
+        let first_alias = |id: &String| {
+            let alias = json_field(details, id)
+                .pointer("/aliases/0/name")?
+                .as_str()?;
+            Some((id.clone(), alias.to_owned()))
+        };
+        let aliases = names.keys().filter_map(first_alias).collect();
+        Self {
+            names,
+            aliases,
+            is_complete,
+        }
     }
 
     async fn list_auth_mounts(user: &ConsoleUser) -> Self {
@@ -133,6 +146,7 @@ impl NameIndex {
         names.remove("");
         Self {
             names,
+            aliases: BTreeMap::new(),
             is_complete: response.is_ok(),
         }
     }
@@ -141,6 +155,15 @@ impl NameIndex {
     pub(super) fn name<'a>(&'a self, id: &'a str) -> &'a str {
         let name = self.names.get(id).filter(|name| !name.is_empty());
         name.map_or(id, String::as_str)
+    }
+
+    /// The name for a picker, with an entity's alias if that differs.
+    pub(super) fn label(&self, id: &str) -> String {
+        let name = self.name(id);
+        match self.aliases.get(id) {
+            Some(alias) if alias != name => format!("{name} ({alias})"),
+            Some(_) | None => name.to_owned(),
+        }
     }
 
     /// All IDs of its kind, if they are known and fit into a picker.
@@ -226,7 +249,8 @@ async fn is_unused_id(user: &ConsoleUser, kind: ReferenceKind, id: &str) -> bool
         return mounts.is_complete && !mounts.names.contains_key(id);
     }
     let path = format!("{}/{id}", kind.id_folder());
-    user.get_without_offer(&path, &[]).await.status == 404
+    // An MFA method can belong to a parent namespace.
+    kind != ReferenceKind::MfaMethod && user.get_without_offer(&path, &[]).await.status == 404
 }
 
 fn id_in_response(
