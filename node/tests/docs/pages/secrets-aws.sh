@@ -1,6 +1,6 @@
 moto=http://127.0.0.1:5000
 background moto "$CACHE/moto/bin/moto_server" -p 5000
-dev_server
+demo
 wait_for listens 5000
 iam() { curl -fsS --aws-sigv4 aws:amz:us-east-1:iam --user a:b -d "Action=$1" "$moto"; }
 no_generated_user() { [[ $(iam ListUsers) != *reports* ]]; }

@@ -1,6 +1,6 @@
 certificates
 stand_ins
-dev_server
+demo
 cp /run/tls/ca.pem ca.crt
 signed '{"sub": "system:serviceaccount:default:strongroom"}' >token
 enter creds/deploy; prints v-root-deploy-
