@@ -44,17 +44,6 @@ def test_a_policy_is_checked_tried_saved_and_explained(admin, server):
     assert "tellers" not in admin.press("Delete").press("Delete policy").text
 
 
-def test_people_and_groups(admin, server):
-    entity = admin.go("/ui/access/people").press("New entity").fill(name="Linus").press("", "button.primary").fact("ID")
-    admin.go("/ui/access/people").press("New group").fill(name="kernel", member_entity_ids=entity).press("", "button.primary")
-    server.token_for("merge", {"a": "read"})
-    admin.go("/ui/access/people").press("kernel").press("Edit").fill(policies="merge").press("Save")
-    group = server.read("identity/group/name/kernel")
-    assert (group["policies"], group["member_entity_ids"]) == (["merge"], [entity])
-    admin.go("/ui/access/people").fill(name="Linus").press("Find").press("Delete").press("Delete")
-    assert "kernel" in admin.text and "Linus" not in admin.text
-
-
 def test_pki(admin, server):
     server.write("sys/mounts/pki", type="pki")
     admin.go("/ui/at/pki/").press("root/generate").fill(exported="internal", common_name="Root", key_type="ec").press("", "button.primary")

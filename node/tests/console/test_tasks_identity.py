@@ -134,7 +134,7 @@ def test_an_external_group_gets_its_members_at_login(admin, office):
 def test_a_merge_asks_which_alias_stays(admin, office):
     ada, duplicate = map(office.user, ["ada", "lovelace"])
     office.write(f"identity/entity/id/{duplicate}", policies=["tellers"])
-    submit(admin.go(f"{PAGES}/entities/ada").press("Merge").field("from", duplicate))
+    submit(admin.go("/ui/access/people?name=ada").press("Merge").field("from", duplicate))
     assert admin.fact("Discarded policies") == "tellers"
     confirm(tick(admin, "lovelace"))
     assert office.log_in("lovelace")["entity_id"] == ada

@@ -9,7 +9,7 @@ use crate::{
     layout::text::render_time,
     pages::tasks::{
         field::{InputKind, TaskField},
-        names::{NameIndex, ReferenceKind},
+        names::{MAX_OPTIONS, NameIndex, ReferenceKind},
         output,
         resource::{self, ActionButton},
         task::TaskRequest,
@@ -17,11 +17,8 @@ use crate::{
     request::page_result::PageResult,
 };
 
-/// A name can cost one API request.
-const MAX_LINKS: usize = 200;
-
 async fn render_links(task: &TaskRequest, kind: ReferenceKind, ids: &[&str]) -> Markup {
-    let (shown, hidden) = ids.split_at(ids.len().min(MAX_LINKS));
+    let (shown, hidden) = ids.split_at(ids.len().min(MAX_OPTIONS));
     let names = NameIndex::load(&task.user, kind, shown).await;
     let mut links: Vec<_> = shown.iter().map(|id| (names.name(id), *id)).collect();
     links.sort_unstable();
@@ -53,10 +50,13 @@ pub(super) async fn render_properties(
     let mut values = Vec::new();
     for field in fields {
         let ids = json_strings(json_field(data, field.name));
-        values.push(match field.kind {
-            InputKind::References(kind) if !ids.is_empty() => render_links(task, kind, &ids).await,
-            _ => output::render_setting(field, data),
-        });
+        if let InputKind::References(kind) = field.kind
+            && !ids.is_empty()
+        {
+            values.push(render_links(task, kind, &ids).await);
+        } else {
+            values.push(output::render_setting(field, data));
+        }
     }
     html! {
         @for (field, value) in fields.iter().zip(values) { dt { (field.label) } dd { (value) } }

@@ -171,7 +171,7 @@ async fn show(
                 "Grant your users " code { "update" } " on "
                 code { (task.api_path(mfa_enrollment::SELF_PATH)) } ", and send them this "
                 a href=(link) { "enrollment link" } ". With " code { "list" } " on "
-                code { "identity/mfa/method" } ", they also find the method under “Your account”."
+                code { (task.api_path(FOLDER)) } ", they also find the method under “Your account”."
             }
         }
     };

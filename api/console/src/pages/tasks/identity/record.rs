@@ -92,7 +92,7 @@ impl StoredIdentity {
         let id_path = |id: &str| format!("{noun}/id/{id}");
         let name_path = |name: &str| format!("{noun}/name/{name}");
         let mut response;
-        if id_or_name.split('-').map(str::len).eq([8, 4, 4, 4, 12]) {
+        if kind.reference().has_id_format(id_or_name) {
             response = task.get(&id_path(id_or_name)).await;
             if matches!(response.status, 403 | 404) {
                 let names = NameIndex::load(&task.user, kind.reference(), &[id_or_name]).await;
