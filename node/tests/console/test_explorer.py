@@ -228,3 +228,16 @@ def test_an_enum_is_a_select(admin, server):
 def test_a_list_shows_key_info(admin):
     admin.go("/ui/").press("API explorer").press("x-pki/").press("issuers/")
     assert "first-root" in admin.texts("td") and "API explorer" in admin.driver.title
+
+
+def test_required_fields_come_first(admin, server):
+    server.write("sys/auth/ordered", type="kubernetes")
+    assert admin.go("/ui/at/auth/ordered/config?do=post").texts("main label")[0] == "Kubernetes host"
+    labels = admin.go("/ui/at/auth/ordered/role/new?do=post").texts("main label")
+    assert labels[:2] == ["Bound service account names", "Bound service account namespaces"]
+
+
+def test_a_missing_ssh_ca_is_no_error(admin, server):
+    server.write("sys/mounts/no-ca", type="ssh")
+    assert "Nothing is stored" in admin.go("/ui/at/no-ca/config/ca").text
+    assert admin.press("", "main a.primary").all("[name='field.generate_signing_key']")

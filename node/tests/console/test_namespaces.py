@@ -4,6 +4,7 @@ from urllib.parse import urlparse
 
 import pytest
 from browser import PHONE
+from tasks import MARKUP, confirm, error, status, submit
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -64,8 +65,29 @@ def test_a_provider_is_found_in_its_namespace(browser, server):
     browser.until(lambda: browser.path.startswith("/ui/once?code="))
 
 
-def test_make_and_remove_one(admin, server):
-    admin.go("/ui/access/").press("Namespaces").press("New").fill(path="cards-team").press("Create")
-    assert server.read("sys/namespaces/cards-team")["path"] == "cards-team/"
-    admin.go("/ui/access/").press("Namespaces").press("cards-team").press("Delete").press("Delete")
-    admin.until(lambda: "cards-team/" not in server.ask("LIST", "sys/namespaces")["data"]["keys"])
+def test_create_enter_and_delete_one(admin, server):
+    admin.go("/ui/access/").press("Namespaces").press("Create namespace")
+    assert "already exists" in error(submit(admin.fill(name="retail")))
+    assert MARKUP in submit(admin.fill(name="cards", custom_metadata=f"owner={MARKUP}")).fact("Metadata")
+    assert server.read("sys/namespaces/cards")["custom_metadata"] == {"owner": MARKUP}
+    assert admin.press("Enter").press("Leases").texts(".tabs a") == ["Leases", "API explorer"]
+    submit(admin.press("Access").press("Namespaces").press("Create namespace").fill(name="debit"))
+    assert "Namespace: cards/debit" in admin.press("Enter").text
+
+    choose(admin, "cards").go("/ui/tasks/sys/namespaces").press("debit").press("Delete")
+    assert "does not match" in error(confirm(admin.fill(name="cards")))
+    assert not server.read("cards/sys/namespaces/debit")["tainted"]
+    confirm(admin.fill(name="debit")).until(lambda: status(server, "GET", "cards/sys/namespaces/debit") == 404)
+    server.ask("DELETE", "sys/namespaces/cards")
+
+
+@pytest.mark.scripts
+def test_lock_and_unlock_one(browser, server):
+    browser.log_in(server.token_for("locker", {"sys/namespaces/*": "read list", "sys/namespaces/api-lock/*": "update"}))
+    assert "Delete" not in browser.go("/ui/access/").press("retail").inspect("namespace-item").text
+    key = confirm(browser.press("Lock").inspect("namespace-lock")).reveal("unlock key")
+    assert status(server, "GET", "retail/sys/mounts") == 503
+    assert browser.press("Back").fact("Status") == "Locked"
+    assert "incorrect unlock key" in error(submit(browser.press("Unlock")))
+    assert submit(browser.fill(unlock_key=key)).fact("Status") == "Active"
+    assert status(server, "GET", "retail/sys/mounts") == 200

@@ -8,7 +8,7 @@ def test_create_edit_and_delete_a_user(admin, server):
         server.token_for(name, {"none": "read"})
     admin.go("/ui/enable/auth").fill(type="userpass", path="branch").press("", "button.primary")
     admin.press("Create user").fill(name="ann", password=" first ", token_ttl="1")
-    assert "root" not in admin.texts(".policies label")
+    assert "root" not in admin.texts(".picker label")
     assert submit(tick(admin, "tills")).fact("Token TTL") == "1 hour"
     for name in ("ann", "ANN", "ann/password"):
         assert error(submit(admin.press("Users").press("Create user").fill(name=name, password="usurper")))
@@ -19,7 +19,7 @@ def test_create_edit_and_delete_a_user(admin, server):
     server.write("auth/branch/users/ann", token_policies="tills,planned", token_type="service")
     before = server.read("auth/branch/users/ann")
     admin.press("Users").press("ann").press("Edit")
-    assert "planned Does not exist" in admin.texts(".policies label")
+    assert "planned Does not exist" in admin.texts(".picker label")
     submit(tick(tick(admin, "tills"), "vaults"))
     assert server.read("auth/branch/users/ann") == {**before, "token_policies": ["planned", "vaults"]}
     submit(admin.press("Change password").fill(password="third"))
@@ -99,3 +99,10 @@ def test_in_a_namespace(admin, server):
     submit(admin.go("/ui/tasks/auth/userpass").press("Create user").fill(name="inside", password="pw"))
     assert server.write("tasks/auth/userpass/login/inside", password="pw")
     server.ask("DELETE", "sys/namespaces/tasks")
+
+
+def test_a_username_that_no_path_matches_is_explained(admin, server):
+    admin.go(mount(server, "userpass", "auth/mail")).press("Create user").fill(name="bob@example.com", password="pw")
+    assert "letters A to Z" in error(submit(admin.field("add.token_policies", "later, other")))
+    submit(admin.fill(name="bob", password="pw"))
+    assert server.read("auth/mail/users/bob")["token_policies"] == ["later", "other"]

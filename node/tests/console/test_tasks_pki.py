@@ -29,7 +29,6 @@ def ca(server, path):
 
 
 def test_set_up_a_root_and_an_intermediate_and_issue(admin, server):
-    """The steps of docs/operations/console.md."""
     for path in ("offline", "issuing"):
         admin.go("/ui/enable/secret").fill(type="pki", path=path).press("", "button.primary")
     admin.go("/ui/secrets/").press("offline/").press("Generate a root CA").fill(common_name="Example Root CA", organization="Example, Inc.")
@@ -154,3 +153,12 @@ def test_more_options(admin, server):
     admin.press("Issue certificate").press("More options")
     submit(admin.fill(common_name="www.a.example", uri_sans="spiffe://a.example/www", key_type="rsa:2048"))
     assert admin.fact("Key") == "RSA 2048" and "URI: spiffe://a.example/www" in admin.fact("SANs")
+
+
+def test_certificates_are_issued_listed_and_revoked_without_access_to_the_ca(browser, server):
+    page = ca(server, "delegated")
+    rights = {"roles": "list", "roles/*": "read", "issue/web": "update", "certs/detailed": "list", "certs/revoked": "list", "revoke": "update"}
+    browser.log_in(server.token_for("certificates", {f"delegated/{path}": may for path, may in rights.items()}))
+    submit(browser.go(f"{page}/certificates?do=issue").fill(common_name="www.example.com", ttl="1"))
+    confirm(browser.go(f"{page}/certificates").press("www.example.com").press("Revoke"))
+    assert "www.example.com" in browser.go(f"{page}/certificates?show=revoked").text

@@ -12,6 +12,7 @@ mod namespaces;
 mod quotas;
 mod reference;
 mod replication;
+mod seal_member;
 mod vault_clients;
 mod vault_settings;
 
