@@ -1,6 +1,6 @@
 . "$HERE/cluster.sh"
 may_destroy() { strongroom operator seal may-destroy strongroom-seal; }
-install_hosts /usr/bin/strongroom
+install_hosts
 
 # A server that generates the key, on a host of its own.
 on 6
