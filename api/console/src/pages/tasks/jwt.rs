@@ -84,12 +84,12 @@ const USER_CLAIM: TaskField = TaskField::new("user_claim", "User claim", InputKi
     .hint("Identifies the user. Choose a claim that users cannot change.")
     .initial("sub")
     .required();
-const REDIRECT_EXAMPLE: &str =
-    "https://SERVER/ui/vault/auth/MOUNT/oidc/callback\nhttp://localhost:8250/oidc/callback";
 const REDIRECT_URIS: TaskField =
-    TaskField::new("allowed_redirect_uris", "Redirect URIs", InputKind::Lines)
-        .hint("One per line, also registered at the provider. For this console and for the CLI:")
-        .example(REDIRECT_EXAMPLE);
+    TaskField::new("allowed_redirect_uris", "Redirect URIs", InputKind::Lines).hint(
+        "One per line, also registered at the provider. This console uses \
+         `https://SERVER/ui/vault/auth/MOUNT/oidc/callback`, and the CLI \
+         `http://localhost:8250/oidc/callback`.",
+    );
 const SCOPES: TaskField = TaskField::new("oidc_scopes", "Scopes", InputKind::List)
     .hint("Requested in addition to `openid`, such as `groups`. One per line.");
 const AUDIENCES: TaskField = TaskField::new("bound_audiences", "Audiences", InputKind::Lines)
@@ -101,8 +101,7 @@ const SUBJECT: TaskField = TaskField::new("bound_subject", "Subject", InputKind:
 const CLAIM_MATCHING: SelectOptions = &[("string", "Exact"), ("glob", "With * as a wildcard")];
 const CLAIM_FIELDS: &[TaskField] = &[
     TaskField::new("bound_claims", "Required claims", InputKind::JsonObject)
-        .hint("Limits who can log in. Each claim must have one of its values.")
-        .example(r#"{"groups": ["payments"]}"#)
+        .hint(r#"Limits who can log in. A JSON object, such as `{"groups": ["payments"]}`."#)
         .when_empty("no restriction"),
     TaskField::new("groups_claim", "Groups claim", InputKind::Text)
         .hint("Its values are matched with the aliases of external groups."),
