@@ -12,7 +12,7 @@ fn run(cluster: &Cluster, node: usize, line: &str) -> String {
 
 #[test]
 fn a_rotation_is_awaited_a_wrong_label_reported_and_the_last_node_sealed() {
-    let mut cluster = Cluster::start(3, BINARY);
+    let mut cluster = Cluster::initialized(3, BINARY);
     run(&cluster, 2, "operator raft autopilot state -wait -voters=3");
     run(&cluster, 2, "operator rotate -wait");
     let status = run(&cluster, 3, "read -wait sys/sealwrap/rewrap");
@@ -30,4 +30,16 @@ fn a_rotation_is_awaited_a_wrong_label_reported_and_the_last_node_sealed() {
         run(&cluster, node, "operator seal");
         assert_eq!(cluster.seal_status(node)["sealed"], true);
     }
+}
+
+#[test]
+fn after_an_awaited_seal_rotation_the_old_label_is_no_mistake() {
+    let mut cluster = Cluster::initialized(1, BINARY);
+    assert!(cluster.terminate(1).success());
+    cluster.configure(1, |config| config.generate_key = true);
+    cluster.start_node(1);
+    run(&cluster, 1, "status -wait");
+    run(&cluster, 1, "operator seal rotate -wait");
+    assert!(run(&cluster, 1, "operator seal keys").contains("decrypt-only"));
+    assert!(!run(&cluster, 1, "status").contains("not the active one"));
 }

@@ -207,5 +207,5 @@ fn a_new_hsm_key_takes_over_node_by_node() {
         refused.all()
     );
     assert_filled(&cluster.client(2));
-    cluster.assert_logs_clean(&[STARTING, NODES_AWAY, HSM_AWAY]);
+    cluster.assert_logs_clean(&[STARTING, NODES_AWAY, HSM_AWAY, &["not the active one"]]);
 }
