@@ -120,3 +120,14 @@ def test_a_token_role(admin, server):
     assert (auth["policies"], auth["orphan"], auth["renewable"], auth["lease_duration"]) == (["default", POLICY], True, False, 7200)
     confirm(admin.press("Delete"))
     assert status(server, "GET", "auth/token/roles/nightly") == 404
+
+
+def test_in_a_namespace(admin, server):
+    server.write("sys/namespaces/branch-office")
+    server.write("branch-office/sys/auth/kubernetes", type="kubernetes")
+    admin.go("/ui/namespace").fill(namespace="branch-office").press("Switch namespace")
+    submit(admin.go("/ui/tasks/auth/token").press("Create token role").fill(name="local"))
+    assert server.read("branch-office/auth/token/roles/local")["renewable"]
+    submit(tick(admin.go("/ui/tasks/auth/kubernetes").press("Configure"), "Never use").fill(kubernetes_host=server.address))
+    assert server.read("branch-office/auth/kubernetes/config")["kubernetes_host"] == server.address
+    server.ask("DELETE", "sys/namespaces/branch-office")

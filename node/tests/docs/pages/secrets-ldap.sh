@@ -1,4 +1,4 @@
-dev_server
+demo
 printf first >password
 accounts=()
 for name in billing support1 support2; do accounts+=("cn=$name,ou=services," "person\ncn: $name\nsn: $name\nuserPassword: first"); done
