@@ -4,7 +4,7 @@ import json
 from itertools import count
 
 import pytest
-from servers import Refused, free_port, slapd
+from servers import free_port, slapd
 from tasks import MARKUP, confirm, error, submit, tick
 
 PAGES = "/ui/tasks/identity"
@@ -39,8 +39,8 @@ class Office:
 
     def user(self, name, rights=None):
         """Returns the ID of the user's entity, which has the same name."""
-        self.policy(name, rights or {"nothing": "read"})
-        self.write(f"auth/userpass/users/{name}", password="pw", policies=name)
+        self.policy(f"of-{name}", rights or {"nothing": "read"})
+        self.write(f"auth/userpass/users/{name}", password="pw", policies=f"of-{name}")
         entity = self.log_in(name)["entity_id"]
         self.write(f"identity/entity/id/{entity}", name=name)
         return entity
@@ -70,12 +70,12 @@ def test_an_entity_with_its_aliases(admin, office):
     office.write(f"identity/entity/id/{entity}", policies=["meanwhile"])
     submit(tick(admin.fill(name="ada"), "Disabled"))
     assert office.read("identity/entity/name/ada")["policies"] == ["meanwhile"]
-    with pytest.raises(Refused):
+    with pytest.raises(AssertionError, match=": 403"):
         office.log_in("ada")
     confirm(admin.press("Remove alias"))
     assert office.log_in("ada")["entity_id"] != entity
     confirm(admin.press("Delete"))
-    with pytest.raises(Refused, match="404"):
+    with pytest.raises(AssertionError, match=": 404"):
         office.read(f"identity/entity/id/{entity}")
 
 
@@ -166,7 +166,7 @@ def test_mfa_is_set_up_enforced_and_reset(admin, office):
     confirm(admin.press("Done").press("staff").press("Delete"))
     assert office.log_in("ada")["client_token"]
     confirm(admin.go(f"{PAGES}/mfa").press("app").press("Delete"))
-    with pytest.raises(Refused, match="404"):
+    with pytest.raises(AssertionError, match=": 404"):
         office.read(f"identity/mfa/method/totp/{method}")
 
 

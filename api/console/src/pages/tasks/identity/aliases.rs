@@ -146,6 +146,8 @@ async fn require_unused(
                 return Err(form.to_early_response(Some(reason)).await);
             }
         }
+    } else if lookup.status == 204 {
+        return Ok(());
     } else {
         vec![form.require_success(lookup).await?.parse_data()?]
     };
