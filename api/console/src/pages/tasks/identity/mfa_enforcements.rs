@@ -45,7 +45,7 @@ const FIELDS: [TaskField; 5] = [
         "Auth methods",
         References(ReferenceKind::AuthMount),
     )
-    .hint("Every login through them needs MFA. Leave out those that applications use."),
+    .hint("Leave out those that applications use. Using a token never asks for MFA."),
     TaskField::new(
         "identity_group_ids",
         "Groups",

@@ -117,7 +117,9 @@ async fn enroll(form: &TaskForm<'_>, path: &str, when_enrolled: &str) -> PageRes
         }))
         @if let Ok(code) = QrCode::new(url) {
             details.collapsible {
-                summary.button { span.if-closed { "Show" } span.if-open { "Hide" } " QR code" }
+                summary.button {
+                    span.if-closed { "Show QR code" } span.if-open { "Hide QR code" }
+                }
                 div { (render_qr_code(&code)) }
             }
         }
