@@ -34,6 +34,9 @@ def test_a_gap_is_shown_in_the_readers_time_zone(browser, node, tmp_path):
 
     start_backup(1)
     node.ask("DELETE", f"{BACKUP}/config")
+    # The writer might otherwise still copy the next change.
+    node.stop()
+    wait_for(node.start().serves)
     node.write("sys/mounts/missed", type="kv")
     start_backup(2)
     browser.server = node

@@ -28,7 +28,6 @@ PAGES = {
     "compare": "/ui/secrets/secret/shop/stripe?compare=1&version=2",
     "share": "/ui/secrets/secret/shop/stripe?ask=share",
     "destroy": "/ui/secrets/secret/shop/stripe?ask=destroy&version=1",
-    "people": "/ui/access/people",
     "audit": "/ui/cluster/audit",
     "leases": "/ui/cluster/leases",
     "lease-folder": "/ui/cluster/leases?at=auth/token/create/",

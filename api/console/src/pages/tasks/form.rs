@@ -10,7 +10,7 @@ use super::{
     task::TaskRequest,
 };
 use crate::{
-    client::api::{ApiResponse, json_field},
+    client::api::{ApiResponse, json_field, json_str},
     layout::page::{self, Severity},
     request::{
         baseline::{FieldEdit, FormBaseline},
@@ -196,7 +196,13 @@ impl<'a> TaskForm<'a> {
                 |prefix| submitted.is_some_and(|form| !field.typed_names(prefix, form).is_empty());
             is_expanded |= field.advanced
                 && (text != original || has_typed(ADD_PREFIX) || has_typed(REMOVE_PREFIX));
-            let control = Box::pin(inputs::render(self.task, field, &text)).await;
+            let control = Box::pin(inputs::render(
+                self.task,
+                field,
+                &text,
+                json_str(&self.values, "id"),
+            ))
+            .await;
             let group = if field.advanced {
                 &mut advanced_controls
             } else {

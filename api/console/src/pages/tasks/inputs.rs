@@ -25,8 +25,14 @@ use crate::{
 /// Value and label of each option.
 type PickerChoices = Vec<(String, String)>;
 
-/// A field with its label and hint, filled with the canonical `text`.
-pub(super) async fn render(task: &TaskRequest, field: &TaskField, text: &str) -> Markup {
+/// A field with its label and hint, filled with the canonical `text`. A picker does not offer
+/// `own_id`, the ID of the edited item.
+pub(super) async fn render(
+    task: &TaskRequest,
+    field: &TaskField,
+    text: &str,
+    own_id: &str,
+) -> Markup {
     let choices = match field.kind {
         InputKind::Select(options) | InputKind::KeyTypeAndBits(options) => {
             Some(static_choices(options))
@@ -79,7 +85,7 @@ pub(super) async fn render(task: &TaskRequest, field: &TaskField, text: &str) ->
             }
         },
         (InputKind::Reference(kind) | InputKind::References(kind), _) => {
-            render_reference_picker(task, field, kind, text, hint_id).await
+            render_reference_picker(task, field, kind, text, own_id, hint_id).await
         }
         (InputKind::Policies, Some(existing_policies)) => {
             render_policy_checkboxes(field, text, &existing_policies, hint_id)
@@ -121,6 +127,7 @@ async fn render_reference_picker(
     field: &TaskField,
     kind: ReferenceKind,
     text: &str,
+    own_id: &str,
     hint_id: Option<&str>,
 ) -> Markup {
     let form = task.form.as_ref();
@@ -130,7 +137,7 @@ async fn render_reference_picker(
     let index = NameIndex::load(&task.user, kind, &ids).await;
     let all_ids = index.all_ids();
     let is_complete = all_ids.is_some();
-    ids.extend(all_ids.unwrap_or_default());
+    ids.extend(all_ids.into_iter().flatten().filter(|id| *id != own_id));
     ids.sort_by_key(|id| {
         (
             !selected.contains(id),
