@@ -83,8 +83,7 @@ impl SealMayDestroyCommand {
         api.disable_wrapping();
         let response = self.wait.get(cx, &mut api, SEAL_KEYS_PATH, |data| {
             let keys = self.select_keys(data).into_iter();
-            let reasons = keys.flat_map(|key| items(key, "/reasons"));
-            let messages: Vec<_> = reasons.map(|it| display_field(it, "message")).collect();
+            let messages: Vec<_> = keys.flat_map(reasons_to_keep).collect();
             JobState::blocked_by(&messages)
         });
         if let Err(CliRequestError::Unfinished(reason)) = &response {
@@ -169,6 +168,29 @@ fn may_destroy(key: &Value) -> bool {
     key.get("may_destroy") == Some(&Value::Bool(true))
 }
 
+/// Every node reports the files on shared storage, so reasons that differ only in the node are
+/// merged.
+fn reasons_to_keep(key: &Value) -> Vec<String> {
+    const BEFORE_NODE: &str = "(s) on ";
+    const AFTER_NODE: &str = " need it";
+    let mut messages: Vec<String> = Vec::new();
+    for reason in items(key, "/reasons") {
+        let message = display_field(reason, "message");
+        if let Some((files, rest)) = message.split_once(BEFORE_NODE)
+            && let Some((node, _)) = rest.split_once(AFTER_NODE)
+            && let Some(details) = rest.strip_prefix(node)
+            && let Some(same) = messages
+                .iter_mut()
+                .find(|other| other.starts_with(files) && other.ends_with(details))
+        {
+            same.insert_str(same.len() - details.len(), &format!(", {node}"));
+        } else {
+            messages.push(message);
+        }
+    }
+    messages
+}
+
 /// Renders whether a key may be destroyed, with a line for each reason.
 fn render_may_destroy_verdict(key: &Value) -> String {
     let id = display_field(key, "id");
@@ -192,7 +214,9 @@ fn render_may_destroy_verdict(key: &Value) -> String {
         "The key \"{label}\" (seal {seal}{id_suffix}) {verdict}"
     )];
     lines.extend(
-        items(key, "/reasons").map(|reason| format!("  - {}", display_field(reason, "message"))),
+        reasons_to_keep(key)
+            .iter()
+            .map(|reason| format!("  - {reason}")),
     );
     lines.join("\n") + "\n"
 }
@@ -202,6 +226,19 @@ mod tests {
     use serde_json::json;
 
     use super::render_may_destroy_verdict;
+
+    #[test]
+    fn a_file_on_shared_storage_is_listed_once() {
+        let reasons = ["a need it: /x", "b need it: /y", "c need it: /x"]
+            .map(|rest| json!({ "message": format!("1 file(s) on {rest}") }));
+        assert_eq!(
+            super::reasons_to_keep(&json!({ "reasons": reasons })),
+            [
+                "1 file(s) on a, c need it: /x",
+                "1 file(s) on b need it: /y"
+            ]
+        );
+    }
 
     #[test]
     fn the_verdict_for_an_azure_key_version_warns_against_deleting_the_key() {

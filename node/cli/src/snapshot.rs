@@ -326,9 +326,17 @@ impl SnapshotRestoreCommand {
     }
 
     fn list_chains(&self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        let chains = self.point.chains()?;
+        let mut chains = self.point.chains()?;
         if cx.format != OutputFormat::Table {
             return response::print_structured(cx, &chains);
+        }
+        for chain in chains.as_array_mut().into_iter().flatten() {
+            // With dashes, as `status` prints it.
+            if let Some(Value::String(id)) = chain.get_mut("cluster_id")
+                && let Ok(parsed) = uuid::Uuid::parse_str(id)
+            {
+                *id = parsed.to_string();
+            }
         }
         let fields = [
             ("Cluster ID", "cluster_id"),

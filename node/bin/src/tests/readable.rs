@@ -53,3 +53,10 @@ fn an_explanation_has_a_row_for_each_rule() {
     assert!(out.contains("path kv/a allowed false"), "{out}");
     assert!(out.ends_with("kv/* shop 1 [read] decides * all 2 [update] less specific"));
 }
+
+#[test]
+fn each_node_has_a_column() {
+    let nodes = r#"{"data":{"nodes":{"a":{"hsm":{"call_ms":0.244}},"b":{"error":"down"}}}}"#;
+    let out = words("read sys/nodes", "GET /v1/sys/nodes", nodes);
+    assert_eq!(out, "Key a b --- - - error n/a down hsm.call_ms 0.24 n/a");
+}

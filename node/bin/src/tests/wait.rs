@@ -36,6 +36,8 @@ fn a_failed_or_overdue_job_exits_with_2() {
         ("read -wait sys/sealwrap/rewrap", vec![get(REWRAP, r#"{"data":{"entries":{"failed":2}}}"#)], "could not read 2"),
         ("read -wait=0 sys/sealwrap/rewrap", vec![get(REWRAP, r#"{"data":{"waits_for":"n3"}}"#)], "stopped waiting"),
         ("operator seal rotate -wait", vec![get(REWRAP, WRAPPED), get("PUT /v1/sys/rotate/seal", ""), get(REWRAP, WRAPPED)], "canceled"),
+        ("operator rotate -wait", vec![failure(REWRAP, 403)], "nothing was started: -wait must read"),
+        ("read -wait pki/tidy-status", vec![failure("GET /v1/pki/tidy-status", 404)], "no value found"),
         // A second request would rotate again.
         ("operator rotate -wait", vec![get(REWRAP, WRAPPED), failure("PUT /v1/sys/rotate", 503)], "the cause"),
         ("read -wait pki/tidy-status", vec![get("GET /v1/pki/tidy-status", r#"{"data":{"state":"Cancelled"}}"#)], "Cancelled"),

@@ -59,6 +59,7 @@ pub(crate) fn print(
             response::print_warnings(cx, response);
             let tables = match below_sys(path) {
                 "capabilities/explain" => reports::explanation(data),
+                "nodes" => reports::nodes(data),
                 "sealwrap/rewrap" => reports::with_seal_keys(data, "seal_keys"),
                 "sealwrap/keys" => reports::with_seal_keys(data, "keys"),
                 "storage/raft/backup/status" => reports::backup_status(data),

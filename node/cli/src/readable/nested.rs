@@ -1,7 +1,7 @@
 //! Renders any nested data: an object's fields get dotted keys, and a list of objects gets its own
 //! table.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
@@ -64,6 +64,40 @@ pub(super) fn tables(data: &Value, title: &str) -> Vec<String> {
     tables
 }
 
+/// A table with a column for each of the similar `objects`.
+pub(super) fn side_by_side(objects: &Map<String, Value>) -> String {
+    let mut values = BTreeMap::<String, BTreeMap<&String, Vec<String>>>::new();
+    for (name, object) in objects {
+        let mut flat = FlattenedObject::default();
+        flat.add("", object);
+        let lists = flat
+            .lists
+            .into_iter()
+            .map(|(key, list)| (key, cell(&list.into())));
+        for (key, text) in flat.pairs.into_iter().chain(lists) {
+            values
+                .entry(key)
+                .or_default()
+                .entry(name)
+                .or_default()
+                .push(text);
+        }
+    }
+    let mut header = vec!["Key".to_owned()];
+    header.extend(objects.keys().map(|name| printable(name)));
+    let mut rows = vec![header];
+    for (key, mut by_name) in values {
+        let mut row = vec![key];
+        row.extend(
+            objects
+                .keys()
+                .map(|name| by_name.remove(name).unwrap_or_default().join("; ")),
+        );
+        rows.push(row);
+    }
+    render_table(&rows)
+}
+
 fn list_tables(list: &[Value], title: &str) -> Vec<String> {
     let objects = list.iter().filter_map(Value::as_object);
     let columns: BTreeSet<_> = objects.flat_map(Map::keys).collect();
@@ -113,6 +147,10 @@ impl<'v> FlattenedObject<'v> {
             // Sentences get a row each.
             self.pairs
                 .extend(list.iter().map(|item| (key.to_owned(), cell(item))));
+        } else if let (true, Some(number)) = (value.is_f64(), value.as_f64())
+            && key.ends_with("_ms")
+        {
+            self.pairs.push((key.to_owned(), format!("{number:.2}")));
         } else if value.is_number() {
             self.pairs
                 .push((key.to_owned(), display_field_value(key, value)));

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::nested::{cell, tables, titled};
+use super::nested::{cell, side_by_side, tables, titled};
 use crate::{
     json_fields::{flag, items, number, text},
     output::{render_key_values, render_table},
@@ -30,6 +30,13 @@ fn with_table(data: &Value, list: &str, rows: &[Vec<String>]) -> Vec<String> {
     let mut all = tables(&rest.into(), "");
     all.push(titled(list, &render_table(rows)));
     all
+}
+
+pub(super) fn nodes(data: &Value) -> Vec<String> {
+    match data.get("nodes").and_then(Value::as_object) {
+        Some(nodes) => vec![side_by_side(nodes)],
+        None => tables(data, ""),
+    }
 }
 
 /// For each path, the decision and the rules that match.

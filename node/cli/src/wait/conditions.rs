@@ -94,8 +94,7 @@ pub(super) fn snapshot_saved(status: &Value) -> JobState {
     } else if number(status, "/consecutive_errors") > 0 {
         JobState::Failed(text(status, "/last_snapshot_error").to_owned())
     } else if text(status, "/last_snapshot_url").is_empty() {
-        let due = text(status, "/next_snapshot_start");
-        JobState::Pending(format!("the first snapshot is due at {due}"))
+        pending("the schedule has not saved a snapshot yet")
     } else {
         JobState::Done
     }

@@ -109,7 +109,7 @@ impl BackgroundJob {
             {
                 None
             }
-            other => other?,
+            other => other.map_err(|error| self.explain_refusal(error, "nothing was started: "))?,
         };
         let mut started = api.call(Method::PUT, path, body)?;
         if let Some(response) = &mut started {
@@ -134,6 +134,22 @@ impl BackgroundJob {
         }
     }
 
+    /// Says what a 403 or a 404 from the status means, after `prefix`.
+    fn explain_refusal(&self, error: CliRequestError, prefix: &str) -> CliRequestError {
+        let path = &self.status_path;
+        let reason = match error.status() {
+            Some(StatusCode::FORBIDDEN) => {
+                format!("-wait must read {path}: {}", error.summary().trim())
+            }
+            Some(StatusCode::NOT_FOUND) if path == BACKUP_STATUS => {
+                "no continuous backup is configured".to_owned()
+            }
+            Some(StatusCode::NOT_FOUND) => format!("no value found at {path}"),
+            Some(_) | None => return error,
+        };
+        CliRequestError::Unfinished(format!("{prefix}{reason}"))
+    }
+
     /// Waits for the job, and returns its last status. `before` is the status before its start.
     pub(crate) fn follow(
         &self,
@@ -150,7 +166,7 @@ impl BackgroundJob {
             {
                 Ok(Some(json!({ "reason": error.summary() })))
             }
-            other => other,
+            other => other.map_err(|error| self.explain_refusal(error, "")),
         };
         wait.repeat(cx, api, send, |status| match self.kind {
             JobKind::Backup => conditions::backed_up(status, "", started_at.elapsed()),
