@@ -6,7 +6,11 @@ find /var/lib/softhsm/tokens -mindepth 1 -delete
 make_token
 rm -r /run/host-5/var/lib/softhsm/tokens
 cp -a /run/host-4/var/lib/softhsm/tokens /run/host-5/var/lib/softhsm/
-sed -i '/retry_join {/,/}/d; /^listener/a disable_unauthed_generate_root_endpoints = false' /run/host-{1,2,4,5}/etc/strongroom/strongroom.hcl
+sed -i '/retry_join {/,/}/d; /^listener/a disable_unauthed_generate_root_endpoints = true' /run/host-{1,2,4,5}/etc/strongroom/strongroom.hcl
+# As in docs/start/cluster.md, only a second listener accepts recovery keys without a token.
+for node in 1 4; do
+  printf 'listener "tcp" {\naddress = "127.0.0.%s:8210"\ntls_disable = true\n}\n' $node >>/run/host-$node/etc/strongroom/strongroom.hcl
+done
 sed -i '/^seal/a generate_key = true' /run/host-4/etc/strongroom/strongroom.hcl
 form_cluster 1
 strongroom audit enable file file_path=/var/log/strongroom/audit.log
@@ -25,8 +29,9 @@ follows() {
 }
 # at COMMAND-INDEX FUNCTION ARGUMENT…: repeats an earlier part of the page.
 at() { local next=$NEXT; NEXT=$1; "${@:2}"; NEXT=$next; }
-operation_token() {
+operation_token() { # HOST
   local otp
+  enter LOCAL= 127.0.0.1 "127.0.0.$1"
   enter '-dr-token -init'
   otp=$(value 'OTP  ')
   by_owners -nonce NONCE "$(value Nonce)"
@@ -53,11 +58,11 @@ succeeds 'strongroom write -f sys/replication/merkle-check'; prints equal
 dr 1 '.last_verified != ""'
 enter -type=batch
 BATCH=$DR_TOKEN GENERATE=$NEXT
-operation_token
+operation_token 4
 on_secondary list "$DR/secondary/operation-token/accessors"
 on_secondary write "$DR/secondary/operation-token/revoke" all=true
 dr 4 '.operation_tokens == 0'
-at "$GENERATE" operation_token
+at "$GENERATE" operation_token 4
 
 # Storing an operation token can interrupt the stream.
 follows 4 1
@@ -79,7 +84,7 @@ strongroom write kv/app value=unsent
 crash 1
 start 4
 wait_for api 4 'sys/health?drsecondarycode=200'
-at "$GENERATE" operation_token
+at "$GENERATE" operation_token 4
 enter secondary/promote; prints 'are lost'
 VAULT_ADDR=$SITE_B has_secret before
 dr 4 .former_primary_unconfirmed
@@ -123,12 +128,12 @@ wait_for dr 1 '.mode == "secondary"'
 NEXT=$UNDO
 take primary/resume
 for node in 1 4; do wait_for api $node 'sys/health?drsecondarycode=200'; done
-SITE_B=$SITE_A at "$GENERATE" operation_token
+at "$GENERATE" operation_token 1
 enter secondary/promote
-at "$GENERATE" operation_token
+at "$GENERATE" operation_token 4
 follow_site_a
 
-at "$GENERATE" operation_token
+at "$GENERATE" operation_token 4
 on_secondary operator raft snapshot save copy.snap
 open_on 5 copy.snap; prints before
 dr 5 '.mode == "disabled"'
