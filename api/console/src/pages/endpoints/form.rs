@@ -400,8 +400,8 @@ fn partition_fields<'o>(
     };
     let rank = |field: &FieldSpec| PRIMARY_FIELDS.iter().position(|name| *name == field.name);
     let fields = operation.fields.iter().filter(|field| !is_hidden(field));
-    let (mut primary_fields, advanced_fields): (Vec<_>, Vec<_>) = fields.partition(|field| {
-        field.necessity() != FieldNecessity::Optional
+    let (mut primary_fields, mut advanced_fields): (Vec<_>, Vec<_>) = fields.partition(|field| {
+        field.necessity() == FieldNecessity::Required
             || operation.fields.len() <= 8
             || rank(field).is_some()
     });
@@ -412,6 +412,7 @@ fn partition_fields<'o>(
             field.necessity(),
         )
     });
+    advanced_fields.sort_by_key(|field| field.necessity());
     (primary_fields, advanced_fields)
 }
 
