@@ -3,7 +3,6 @@ trust_them
 stand_ins
 demo
 printf '#!/bin/sh\nexec curl -fsSL "$@"\n' | install /dev/stdin /run/bin/xdg-open
-PATH=/run/bin:$PATH
 enter -method=oidc; prints staff; prints dba-secrets
 enter dba/postgres; prints example-password
 refused payroll/bank 'permission denied'
