@@ -322,12 +322,21 @@ pub(super) async fn write_config(
     cx: Cx<'_>,
     request: WithRootRotation<PartialUpdate<LdapEngineConfig>>,
 ) -> Result<Response, Failure> {
-    let config = LdapEngineConfig::updated(cx.store.get("").await?, &request.params)?;
+    let old = cx.store.get::<LdapEngineConfig>("").await?;
+    let old_url = old.as_ref().map(|old| old.url.clone());
+    let config = LdapEngineConfig::updated(old, &request.params)?;
     config.validate()?;
     let mut response = bind_password::store_config(cx, &config, request.rotation).await?;
     response
         .warnings
         .extend(config.connection_settings().warning());
+    if old_url.is_some_and(|url| url != config.url) {
+        response = response.with_warning(
+            "url has changed: if it names another directory, check-ins and rotations leave the \
+             passwords in the previous one valid. After changing it back, rotate static roles, and \
+             check in library accounts by name at library/manage/SET/check-in",
+        );
+    }
     Ok(response)
 }
 

@@ -111,7 +111,8 @@ pub fn has_led_since(cx: Cx<'_>, time_ms: u64) -> bool {
         .fields
         .get("leading_since_ms")
         .and_then(Value::as_u64);
-    since_ms.is_some_and(|since_ms| time_ms >= since_ms)
+    // A time in the future comes from a clock that was ahead, and so may be of any age.
+    since_ms.is_some_and(|since_ms| (since_ms..=cx.request.now_ms).contains(&time_ms))
 }
 
 impl StaleCheckProgress {

@@ -331,7 +331,8 @@ async fn a_user_that_another_directory_lacks_is_not_revoked() {
     let url = config["url"].as_str().unwrap().to_owned();
     let (other_mount, _) = mount_with_role().await;
     let other = data(&other_mount, Read, "config", "{}").await.unwrap();
-    mount.run(Write, "config", other).await.unwrap();
+    let response = mount.run(Write, "config", other).await.unwrap();
+    assert!(response.warnings.concat().contains("url has changed"));
     let error = revoke(&mount, &lease).await.unwrap_err();
     assert!(error.to_string().contains(&url), "{error}");
 

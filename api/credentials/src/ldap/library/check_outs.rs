@@ -169,7 +169,14 @@ pub(super) async fn force_check_in(
     }
     // A restore may have undone the check-out of an account that now looks available.
     for username in named.iter().filter(|name| !check_ins.contains(name)) {
-        rotate_if(cx, username, LibraryAccount::is_available).await?;
+        match rotate_if(cx, username, LibraryAccount::is_available).await {
+            Err(Failure::BadRequest(cause) | Failure::Refused(cause) | Failure::Away(cause))
+                if request.force =>
+            {
+                warnings.push(format!("{username:?} was not rotated: {cause}"));
+            }
+            result => drop(result?),
+        }
     }
     let mut response = Response::from_data(&CheckInResponse { check_ins })?;
     response.warnings.extend(warnings);

@@ -327,7 +327,7 @@ async fn only_an_operator_ends_the_check_out_of_a_missing_account() {
         let loan = library.check_out().await.unwrap();
         library.directory.remove_entry(&dn("ada"));
         let mount = &library.mount;
-        let force = json!({ "force": true });
+        let force = json!({ "force": true, "service_account_names": "ada" });
         revoke(mount, &loan.lease).await.unwrap_err();
         data(mount, Write, "library/team/check-in", &force)
             .await
@@ -335,10 +335,12 @@ async fn only_an_operator_ends_the_check_out_of_a_missing_account() {
         let error = library.write("manage/team/check-in", "").await.unwrap_err();
         assert!(error.to_string().contains("force=true"), "{error}");
 
-        let response = mount
-            .run(Write, "library/manage/team/check-in", force)
-            .await;
-        assert_eq!(response.unwrap().warnings.len(), 1);
+        for _ in 0..2 {
+            let response = mount
+                .run(Write, "library/manage/team/check-in", &force)
+                .await;
+            assert_eq!(response.unwrap().warnings.len(), 1);
+        }
         revoke(mount, &loan.lease).await.unwrap();
         assert!(library.check_out().await.is_err());
         if was_only_hidden {
@@ -350,4 +352,13 @@ async fn only_an_operator_ends_the_check_out_of_a_missing_account() {
             .await
             .unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_clock_that_was_ahead_does_not_hide_a_lost_check_out() {
+    let mut library = Library::with_set("ada").await;
+    let ada = library.directory.add_user("ada", "lost");
+    library.mount.now_ms -= 600_000;
+    library.start_timeline("restored").await;
+    assert!(!library.directory.accepts(&ada, "lost"));
 }
