@@ -1,6 +1,8 @@
 //! The `operator raft autopilot` commands: read and change the autopilot configuration, and print
 //! the cluster's health.
 
+use std::time::Instant;
+
 use clap::{Args, Subcommand};
 use http::Method;
 use serde::Serialize;
@@ -191,7 +193,10 @@ pub struct AutopilotStateCommand {
 impl RunCommand for AutopilotStateCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let mut api = self.dr_token.api(cx)?;
-        let check = |state: &Value| autopilot_settled(state, self.voters.unwrap_or(1));
+        let started_at = Instant::now();
+        let check = |state: &Value| {
+            autopilot_settled(state, self.voters.unwrap_or(1), started_at.elapsed())
+        };
         let response = self
             .wait
             .get(cx, &mut api, "sys/storage/raft/autopilot/state", check)

@@ -38,11 +38,17 @@ fn a_failed_or_overdue_job_exits_with_2() {
         ("operator seal rotate -wait", vec![get(REWRAP, WRAPPED), get("PUT /v1/sys/rotate/seal", ""), get(REWRAP, WRAPPED)], "canceled"),
         ("operator rotate -wait", vec![failure(REWRAP, 403)], "nothing was started: -wait must read"),
         ("read -wait pki/tidy-status", vec![failure("GET /v1/pki/tidy-status", 404)], "no value found"),
+        ("status -wait=0", vec![
+            get("GET /v1/sys/health?standbyok=true&perfstandbyok=true&drsecondarycode=200", "{}"),
+            Exchange { status: 472, ..get("GET /v1/sys/health?standbyok=true&perfstandbyok=true", "{}") },
+            get("GET /v1/sys/seal-status", "{}"),
+        ], "fenced"),
         // A second request would rotate again.
         ("operator rotate -wait", vec![get(REWRAP, WRAPPED), failure("PUT /v1/sys/rotate", 503)], "the cause"),
         ("read -wait pki/tidy-status", vec![get("GET /v1/pki/tidy-status", r#"{"data":{"state":"Cancelled"}}"#)], "Cancelled"),
         ("read -wait sys/storage/raft/backup/status", vec![get("GET /v1/sys/storage/raft/backup/status",
-            r#"{"data":{"config_applied":true,"consecutive_errors":1,"last_error":"disk full"}}"#)], "disk full"),
+            r#"{"data":{"config_applied":true,"consecutive_errors":1,"last_error":"old"}}"#), get("GET /v1/sys/storage/raft/backup/status",
+            r#"{"data":{"config_applied":true,"consecutive_errors":2,"last_error":"disk full"}}"#)], "disk full"),
         ("operator seal may-destroy -wait=0 old", vec![get("GET /v1/sys/sealwrap/keys",
             r#"{"data":{"keys":[{"label":"old","reasons":[{"message":"a backup"}]}]}}"#)], "must be kept"),
         ("operator raft autopilot state -wait=0 -voters=3", vec![get("GET /v1/sys/storage/raft/autopilot/state",

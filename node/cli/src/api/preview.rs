@@ -54,6 +54,7 @@ const SUDO_PATHS: &[&str] = &[
     "sys/rotate/root",
     "sys/rotate/seal",
     "sys/seal",
+    "sys/seal/*",
     "sys/sealwrap/*",
     "sys/step-down",
     "sys/storage/raft/backup/config",

@@ -63,8 +63,8 @@ impl RunCommand for Status {
         api.clear_token();
         api.disable_wrapping();
         api.clear_namespace();
-        let mut target_wal = None;
-        let check = |data: &Value| replication_state(data, &mut target_wal);
+        let mut first_status = None;
+        let check = |data: &Value| replication_state(data, &mut first_status);
         let response = self
             .wait
             .get(cx, &mut api, STATUS, check)
@@ -117,17 +117,29 @@ impl RunCommand for Status {
     }
 }
 
-/// `target_wal` keeps the index that a primary had when the wait began.
-fn replication_state(data: &Value, target_wal: &mut Option<u64>) -> JobState {
+/// `first` keeps the status with which the wait began.
+fn replication_state(data: &Value, first: &mut Option<DrStatus>) -> JobState {
     let Ok(status) = DrStatus::deserialize(data) else {
         return JobState::Pending("the node is sealed, or reports no DR status".to_owned());
     };
     let problems = status.problems.clone();
     let mut obstacles = problems.unwrap_or_else(|| derive_problems(&status));
+    let first = first.get_or_insert_with(|| status.clone());
+    // A peer counts as connected for some seconds after its last message.
+    for peer in status.primaries.iter().chain(&status.secondaries) {
+        let mut earlier = first.primaries.iter().chain(&first.secondaries);
+        if peer.connection_status == DrConnection::Connected
+            && earlier
+                .any(|it| it.node_id == peer.node_id && it.last_heartbeat == peer.last_heartbeat)
+        {
+            obstacles.push("checking that the other site responds".to_owned());
+            break;
+        }
+    }
     match (status.mode, text(data, "/state")) {
         (DrMode::Disabled, _) => obstacles.push("DR replication is disabled".to_owned()),
         (DrMode::Primary, _) => {
-            let target = *target_wal.get_or_insert(status.last_wal);
+            let target = first.last_wal;
             for peer in &status.secondaries {
                 let index = peer.last_remote_wal;
                 if peer.connection_status == DrConnection::Connected && index < target {

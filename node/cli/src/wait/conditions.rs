@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use serde_json::Value;
+use strongroom_kit::duration::parse_exact;
 
 use super::polling::JobState;
 use crate::json_fields::{flag, items, number, text};
 
-/// The leader measures the backup's age twice a second, so a response may have an older one.
-const BACKUP_AGE_MARGIN: Duration = Duration::from_secs(2);
+/// The leader measures ages periodically, so a response may have slightly older ones.
+const AGE_MARGIN: Duration = Duration::from_secs(2);
 
 fn pending(reason: &str) -> JobState {
     JobState::Pending(reason.to_owned())
@@ -69,7 +70,7 @@ pub(super) fn mount_converted(mount: &Value) -> JobState {
 pub(super) fn backed_up(status: &Value, old_chain: &str, waited: Duration) -> JobState {
     let chain = text(status, "/chain");
     let age = status.get("age_seconds").and_then(Value::as_u64);
-    let is_recent = |age| waited >= Duration::from_secs(age).saturating_add(BACKUP_AGE_MARGIN);
+    let is_recent = |age| waited >= Duration::from_secs(age).saturating_add(AGE_MARGIN);
     if flag(status, "/paused") {
         JobState::Failed("the cluster is paused, and writes no backup".to_owned())
     } else if !flag(status, "/config_applied") {
@@ -129,7 +130,7 @@ pub(super) fn sites_compared(status: &Value, before: &Value) -> JobState {
 }
 
 /// Done when all nodes are healthy, and those that are to vote do so.
-pub(crate) fn autopilot_settled(state: &Value, min_voters: usize) -> JobState {
+pub(crate) fn autopilot_settled(state: &Value, min_voters: usize, waited: Duration) -> JobState {
     // In an automated upgrade, the nodes of one version remain non-voters.
     let is_upgrading = !matches!(
         text(state, "/upgrade_info/status"),
@@ -140,10 +141,15 @@ pub(crate) fn autopilot_settled(state: &Value, min_voters: usize) -> JobState {
     for (name, server) in servers.into_iter().flatten() {
         let awaits_promotion =
             text(server, "/status") == "non-voter" && text(server, "/node_type") == "voter";
+        // A node that has just stopped counts as healthy until the last contact threshold.
+        let has_responded = parse_exact(text(server, "/last_contact"))
+            .is_some_and(|age| waited >= age.saturating_add(AGE_MARGIN));
         if !flag(server, "/healthy") {
             obstacles.push(format!("{name} is not healthy"));
         } else if awaits_promotion && !is_upgrading {
             obstacles.push(format!("{name} is not a voter yet"));
+        } else if !has_responded && text(server, "/status") != "leader" {
+            obstacles.push(format!("checking that {name} responds"));
         }
     }
     let upgrade = text(state, "/upgrade_info/status");
@@ -196,6 +202,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_node_must_have_responded_since_the_wait_began() {
+        for (age, is_done) in [("105ms", true), ("3.2s", false)] {
+            let state = json!({ "servers": { "a": { "healthy": true, "last_contact": age } } });
+            let state = autopilot_settled(&state, 0, Duration::from_secs(3));
+            assert_eq!(state == JobState::Done, is_done, "{state:?}");
+        }
+    }
 
     #[test]
     fn a_busy_backup_is_done_once_it_has_the_writes_from_before_the_wait() {

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     CliError, CommandContext,
     api::{CliClient, CliRequestError},
-    json_fields::{flag, text},
+    json_fields::{flag, number, text},
     response,
 };
 
@@ -168,7 +168,7 @@ impl BackgroundJob {
             }
             other => other.map_err(|error| self.explain_refusal(error, "")),
         };
-        wait.repeat(cx, api, send, |status| match self.kind {
+        let state_of = |status: &Value| match self.kind {
             JobKind::Backup => conditions::backed_up(status, "", started_at.elapsed()),
             JobKind::NewChain => {
                 conditions::backed_up(status, text(before, "/chain"), started_at.elapsed())
@@ -181,6 +181,18 @@ impl BackgroundJob {
             JobKind::ScheduledSnapshot => conditions::snapshot_saved(status),
             JobKind::SealKeyRotation => conditions::seal_key_rotated(status, before),
             JobKind::Tidy => conditions::tidied(status),
+        };
+        // The backup retries by itself, and an error from before the wait may have been fixed.
+        let mut old_errors = u64::MAX;
+        wait.repeat(cx, api, send, |status| {
+            let errors = number(status, "/consecutive_errors");
+            old_errors = old_errors.min(errors);
+            let is_old_error =
+                self.status_path == BACKUP_STATUS && errors > 0 && errors == old_errors;
+            match (state_of(status), is_old_error) {
+                (JobState::Failed(reason), true) => JobState::Pending(reason),
+                (state, _) => state,
+            }
         })
     }
 }

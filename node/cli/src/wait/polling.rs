@@ -15,6 +15,7 @@ use crate::{
     CommandContext,
     api::{CliClient, CliRequestError},
     flag_values::parse_duration,
+    json_fields::text,
     output::{display_value, format_seconds},
 };
 
@@ -23,6 +24,8 @@ const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// What a request gets even if the limit is nearer, so that the last one can still succeed.
 const MIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The health status of a DR secondary, and of a fenced primary.
+const DR_STANDBY_STATUS: u16 = 472;
 /// How often unchanged progress is printed again.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -164,18 +167,21 @@ impl WaitArgs {
         if !self.is_set() {
             return Ok(());
         }
-        let query = [
-            ("standbyok", "true"),
-            ("perfstandbyok", "true"),
-            ("drsecondarycode", "200"),
-        ]
-        .map(|(name, value)| (name.to_owned(), value.to_owned()));
         api.clear_namespace();
-        let send =
-            |api: &mut CliClient| match api.call_with_query(Method::GET, "sys/health", &query) {
-                Err(CliRequestError::Status { errors: None, .. }) => api.get("sys/seal-status"),
-                outcome => outcome.map(|_| None),
-            };
+        let send = |api: &mut CliClient| match check_health(api) {
+            Err(CliRequestError::Status {
+                status,
+                errors: None,
+                ..
+            }) => {
+                let mut seal_status = api.get("sys/seal-status")?;
+                if let Some(Value::Object(fields)) = &mut seal_status {
+                    fields.insert("fenced".to_owned(), (status == DR_STANDBY_STATUS).into());
+                }
+                Ok(seal_status)
+            }
+            outcome => outcome.map(|()| None),
+        };
         self.repeat(cx, api, send, health_state).map(drop)
     }
 
@@ -230,6 +236,23 @@ pub(super) fn data_of(response: Option<&Value>) -> &Value {
     data.or(response).unwrap_or(&Value::Null)
 }
 
+fn check_health(api: &mut CliClient) -> Result<(), CliRequestError> {
+    let mut query = [
+        ("standbyok", "true"),
+        ("perfstandbyok", "true"),
+        ("drsecondarycode", "200"),
+    ]
+    .map(|(name, value)| (name.to_owned(), value.to_owned()))
+    .to_vec();
+    let health = api.call_with_query(Method::GET, "sys/health", &query)?;
+    if text(&health.unwrap_or_default(), "/replication_dr_mode") != "secondary" {
+        // `drsecondarycode` also lets a fenced primary pass.
+        query.pop();
+        api.call_with_query(Method::GET, "sys/health", &query)?;
+    }
+    Ok(())
+}
+
 /// `seal_status` is null for a healthy node.
 fn health_state(seal_status: &Value) -> JobState {
     let flag = |name: &str| seal_status.get(name).and_then(Value::as_bool);
@@ -240,6 +263,7 @@ fn health_state(seal_status: &Value) -> JobState {
         }
         (Some(false), _) => "the node is not initialized",
         (_, Some(true)) => "the node is sealed",
+        _ if flag("fenced") == Some(true) => "this DR primary is fenced",
         _ => "the node is unsealed, but has no leader or fails its health check",
     };
     let warnings = seal_status.get("warnings").and_then(Value::as_array);
