@@ -29,9 +29,9 @@ enter 'seal keys'; prints strongroom-seal-b
 keeps_key_for_backups() { fails may_destroy 'must be kept'; [[ $OUT == *'backup chain'* && $OUT == *"$BACKUPS/cluster"* ]]; }
 wait_for keeps_key_for_backups
 # An election can fail one request, which the loop's exit code does not show.
-starts_four_chains() { attempt "$COMMAND" && [ "$(grep -c ^Success <<<"$OUT")" = 4 ]; }
+starts_eight_chains() { attempt "$COMMAND" && [ "$(grep -c ^Success <<<"$OUT")" = 8 ]; }
 take new-chain
-wait_for starts_four_chains
+wait_for starts_eight_chains
 enter 'rm ' TIMESTAMP '*'
 enter may-destroy
 
