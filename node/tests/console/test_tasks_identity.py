@@ -136,6 +136,8 @@ def test_a_merge_asks_which_alias_stays(admin, office):
     office.write(f"identity/entity/id/{duplicate}", policies=["tellers"])
     submit(admin.go("/ui/access/people?name=ada").press("Merge").field("from", duplicate))
     assert admin.fact("Discarded policies") == "tellers"
+    office.write(f"identity/entity/id/{duplicate}", disabled=True)
+    assert "lovelace is disabled" in confirm(tick(admin, "lovelace")).text
     confirm(tick(admin, "lovelace"))
     assert office.log_in("lovelace")["entity_id"] == ada
 
@@ -175,7 +177,9 @@ def test_a_user_changes_their_password_and_enrolls(browser, office):
     office.user("ada", {"auth/userpass/users/ada/password": "update", "identity/mfa/method/totp/generate": "update"})
     office.write("sys/mounts/phone", type="totp")
     method = office.write("identity/mfa/method/totp", issuer="Bank")["data"]["method_id"]
-    browser.log_in(office.log_in("ada")["client_token"]).press("", ".user-menu summary").press("Your account").inspect("account")
+    token = office.log_in("ada")["client_token"]
+    office.write(f"identity/entity-alias/id/{office.read('identity/entity/name/ada')['aliases'][0]['id']}", name="Ada")
+    browser.log_in(token).press("", ".user-menu summary").press("Your account").inspect("account")
     assert "differ" in error(submit(browser.press("Change password").fill(password="né w ", repeated="new")))
     submit(browser.fill(password="né w ", repeated="né w "))
     assert office.log_in("ada", "né w ")

@@ -4,6 +4,7 @@
 //! the same username would be someone else's.
 
 use maud::{Markup, html};
+use strongroom_kit::case::Case as _;
 use strongroom_responses::access::AliasSummary;
 
 use super::{
@@ -61,8 +62,19 @@ pub(super) async fn serve(task: &TaskRequest) -> PageResult {
     }
 }
 
-fn password_path(login: &AliasSummary) -> String {
-    format!("{}users/{}/password", mount_of(login), login.name)
+/// Usernames ignore case, but policies do not: they may spell it as the alias or in lowercase.
+async fn password_path(task: &TaskRequest, login: &AliasSummary) -> String {
+    let path_of = |name: &str| format!("{}users/{name}/password", mount_of(login));
+    let path = path_of(&login.name);
+    if task
+        .user
+        .capabilities_at(&[&path])
+        .await
+        .allows("update", &path)
+    {
+        return path;
+    }
+    path_of(&login.name.fold_case())
 }
 
 /// A button, or the capability that the user lacks for it.
@@ -96,7 +108,8 @@ async fn show(
             _ => format!("Change password in {}", mount_of(login)),
         };
         let query = [("do", "password"), ("alias", login.id.as_str())];
-        passwords.push(render_action(task, &label, &query, &password_path(login)).await);
+        passwords
+            .push(render_action(task, &label, &query, &password_path(task, login).await).await);
     }
     let path = task.api_path(mfa_enrollment::SELF_PATH);
     let enroll = render_action(
@@ -140,7 +153,10 @@ async fn change_password(task: &TaskRequest, login: &AliasSummary) -> PageResult
     if take_field(&mut body, REPEATED.name) != *json_field(&body, PASSWORD.name) {
         return Err(form.to_early_response(Some("The passwords differ.")).await);
     }
-    let response = task.user.post(&password_path(login), &body).await;
+    let response = task
+        .user
+        .post(&password_path(task, login).await, &body)
+        .await;
     let response = form.require_success(response).await?;
     task.redirect_with_notice(&response, &task.current_url(), "password-changed")
 }

@@ -1,8 +1,10 @@
 //! Merges another entity into this one: choose it, review the effects, confirm.
 
 use axum::response::{IntoResponse as _, Redirect};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use maud::{Markup, html};
 use serde_json::json;
+use strongroom_kit::crypto::Sha256;
 
 use super::{
     details,
@@ -55,7 +57,14 @@ pub(super) async fn serve(task: &TaskRequest, target: &StoredIdentity) -> PageRe
     };
     let source = StoredIdentity::load(task, IdentityKind::Entity, source).await?;
     let mut error = None;
-    if let Some(form) = &task.form {
+    let digest = review_digest([&source, target]);
+    if task
+        .form
+        .as_ref()
+        .is_some_and(|form| form.get("reviewed") != digest)
+    {
+        error = Some("One of them has changed meanwhile. Review them again.".to_owned());
+    } else if let Some(form) = &task.form {
         let kept: Vec<_> = form
             .iter()
             .filter(|(name, _)| name.starts_with(KEEP_PREFIX))
@@ -92,6 +101,7 @@ pub(super) async fn serve(task: &TaskRequest, target: &StoredIdentity) -> PageRe
             (effects)
         }
         form.task-form.gap-above method="post" action=(task.form_action_url()) {
+            input type="hidden" name="reviewed" value=(digest);
             (render_alias_conflicts(&source, target))
             div.actions {
                 button.button.danger { "Merge" }
@@ -104,6 +114,18 @@ pub(super) async fn serve(task: &TaskRequest, target: &StoredIdentity) -> PageRe
         source.summary.name, target.summary.name
     );
     task.render_page(&title, &html! {}, &content)
+}
+
+/// Covers all that decides who gets which access through the merge.
+fn review_digest(entities: [&StoredIdentity; 2]) -> String {
+    let reviewed = entities.map(|entity| {
+        let fields = ["id", "disabled", "policies", "metadata", "group_ids"];
+        (
+            fields.map(|field| json_field(&entity.data, field)),
+            entity.summary.describe_aliases(),
+        )
+    });
+    BASE64_STANDARD.encode(Sha256::digest(json!(reviewed).to_string().as_bytes()))
 }
 
 async fn choose_source(task: &TaskRequest, target: &StoredIdentity) -> PageResult {

@@ -172,6 +172,10 @@ async fn show(
                 code { (task.api_path(mfa_enrollment::SELF_PATH)) } ", and send them this "
                 a href=(link) { "enrollment link" } ". With " code { "list" } " on "
                 code { (task.api_path(FOLDER)) } ", they also find the method under “Your account”."
+                @if !task.user.api.namespace().is_empty() {
+                    " Tell them to log in to the namespace "
+                    code { (task.user.api.namespace()) } " first."
+                }
             }
         }
     };
