@@ -90,7 +90,7 @@ pub(super) async fn confirm(
     };
     Err(Failure::Refused(format!(
         "the IAM user belongs to {account} at {}, and config/root may now name another account; \
-         restore config/root, or delete the user's keys there and force this operation",
+         configure a key of its account, or delete the user's keys there and force this operation",
         origin.iam_url
     )))
 }

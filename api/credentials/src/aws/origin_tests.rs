@@ -113,3 +113,12 @@ async fn a_static_role_is_deleted_only_with_its_keys_or_by_force() {
         assert_eq!(aws.keys("app").len(), usize::from(force));
     }
 }
+
+#[tokio::test]
+async fn replacing_a_generated_key_warns_that_it_stays_valid() {
+    let (mount, aws) = testing::mount().await;
+    mount.run(Write, "config/rotate-root", "{}").await.unwrap();
+    let other = json!({"access_key": "other", "secret_key": "other"});
+    let response = mount.run(Write, "config/root", other).await.unwrap();
+    assert!(response.warnings[0].contains(&aws.keys("root")[0]));
+}
