@@ -94,6 +94,12 @@ pub async fn store_config<C: AwsRootKeyConfig>(
             ));
         } else {
             credential::<C>().abandon(cx).await?;
+            if supplied_id != old_id {
+                warning = Some(format!(
+                    "The generated access key {old_id} is discarded, but stays valid until you \
+                     delete it in IAM."
+                ));
+            }
             if let Some(PendingRootKey { username, .. }) = cx.store.get("").await? {
                 cx.store.remove::<PendingRootKey>("");
                 warning = Some(format!(
