@@ -294,6 +294,18 @@ async fn load_record<T: serde::de::DeserializeOwned>(
         .transpose()
 }
 
+/// Treats a malformed record as missing, so that a write can replace it.
+async fn load_if_readable<T: serde::de::DeserializeOwned>(
+    storage: &Storage,
+    folder: &str,
+    name: &str,
+) -> Result<Option<T>, StorageError> {
+    match load_record(storage, folder, name).await {
+        Err(StorageError::Malformed(_)) => Ok(None),
+        loaded => loaded,
+    }
+}
+
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
@@ -385,16 +397,14 @@ async fn write_schedule(
         )));
     }
 
-    let previous = match load_record(storage, STATUS_FOLDER, &name).await {
-        Err(StorageError::Malformed(_)) => None,
-        previous => previous?,
-    };
+    let previous = load_if_readable(storage, STATUS_FOLDER, &name).await?;
+    let replaced = load_if_readable(storage, SCHEDULES_FOLDER, &name).await?;
     let mut timeline = String::new();
     if storage.feature_level() >= Feature::VaultSettings.level() {
         timeline = sys.node.snapshots().schedule_timeline().unwrap_or_default();
     }
     let previous: SnapshotScheduleStatus = previous.unwrap_or_default();
-    let mut status = status_after_write(previous.clone(), &schedule, timeline);
+    let mut status = status_after_write(previous.clone(), replaced.as_ref(), &schedule, timeline);
     if !deletes_earlier_timelines {
         keep_earlier_timelines(&mut status, &previous, cx.request.now_ms);
     }
@@ -410,15 +420,22 @@ async fn write_schedule(
 
 /// The status after a write of the schedule. It ends the exemption from retention for files from
 /// before a restore, unless [`keep_earlier_timelines`] follows. A schedule for a bucket, or one
-/// that is failing, runs again immediately, which tests the new settings. One that writes to a
-/// directory without errors keeps its timing: otherwise a tool that writes the schedule regularly
-/// would make new snapshots displace the retained ones.
+/// that is failing or has a new destination, runs again immediately, which tests the new settings.
+/// One that writes to the same directory without errors keeps its timing: otherwise a tool that
+/// writes the schedule regularly would make new snapshots displace the retained ones.
 fn status_after_write(
     previous: SnapshotScheduleStatus,
+    replaced: Option<&SnapshotSchedule>,
     schedule: &SnapshotSchedule,
     timeline: String,
 ) -> SnapshotScheduleStatus {
+    let has_same_destination = replaced.is_some_and(|replaced| {
+        replaced.location == schedule.location
+            && replaced.file_prefix == schedule.file_prefix
+            && Path::new(&replaced.path_prefix) == Path::new(&schedule.path_prefix)
+    });
     let starts_over = !schedule.location.is_empty()
+        || !has_same_destination
         || previous.is_of_other_cluster(&timeline)
         || previous.is_retention_suspended()
         || (previous.consecutive_errors > 0 && !previous.has_only_retention_failed());
@@ -685,6 +702,33 @@ mod tests {
         }
         for name in ["a/b", "..", ".a", "a b", "a%"] {
             assert!(check_name(name).is_err(), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_working_schedule_runs_at_once_only_for_a_new_destination() {
+        let schedule =
+            check(json!({"storage_type": "local", "interval": "1h", "path_prefix": "/s"})).unwrap();
+        for (location, path_prefix, file_prefix, starts_over) in [
+            ("", "/s", "vault-snapshot", false),
+            ("", "/s/", "vault-snapshot", false),
+            ("", "/other", "vault-snapshot", true),
+            ("", "/s", "other", true),
+            ("bucket", "/s", "vault-snapshot", true),
+        ] {
+            let replaced = SnapshotSchedule {
+                location: location.to_owned(),
+                path_prefix: path_prefix.to_owned(),
+                file_prefix: file_prefix.to_owned(),
+                retain: 9,
+                ..schedule.clone()
+            };
+            let previous = SnapshotScheduleStatus {
+                last_start_ms: 1,
+                ..SnapshotScheduleStatus::default()
+            };
+            let status = status_after_write(previous, Some(&replaced), &schedule, String::new());
+            assert_eq!(status.next_ms(&schedule) == 0, starts_over, "{replaced:?}");
         }
     }
 
