@@ -60,6 +60,19 @@ fn the_recommended_stanza_initializes_a_node_and_a_wrong_pin_is_remembered() {
     let profile = qualify(recommended, PIN, &flags).expect(0).json();
     assert_eq!(profile["verdicts"][0]["supported"], true);
 
+    // The stanza keeps a PIN's file, but the profile, which is for publication, does not name it.
+    let pin_file = dir.path().join("pin");
+    fs::write(&pin_file, PIN).unwrap();
+    let reference = format!("file://{}", pin_file.display());
+    let mut command = qualify_command(dir.path(), &token, &stanza, &reference);
+    command.arg("-duration=10ms");
+    let printed = cli::run(&command, "").expect(0).stdout;
+    assert!(
+        printed.contains(&format!("= \"{reference}\"\n")),
+        "{printed}"
+    );
+    let _ = qualify(&stanza, &reference, &flags).expect(0);
+
     let printed = qualify(&stanza, PIN, &["-new-challenge"]).expect(0).all();
     assert!(printed.contains("Only the key labeled `existing`"));
 

@@ -132,7 +132,9 @@ impl QualifyCommand {
             options.sample_duration = self.duration.unwrap_or(options.sample_duration);
             Box::pin(qualify::qualify(config, &options, &mut progress)).await
         };
-        print_report(cx, &report.map_err(failed)?)
+        let mut report = report.map_err(failed)?;
+        report.stanza = report.stanza.map(|stanza| target.with_pin_file(&stanza));
+        print_report(cx, &report)
     }
 }
 

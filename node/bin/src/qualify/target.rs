@@ -18,6 +18,7 @@ const DEFAULT_SEAL_NAME: &str = "pkcs11";
 
 pub(super) struct Target {
     name: String,
+    pin_file: Option<PathBuf>,
     pub(super) seal: HsmSeal,
     pub(super) memory_locking: MemoryLocking,
 }
@@ -54,8 +55,15 @@ impl Target {
                     .map_err(|error| CliError::Local(error.to_string()))?;
             }
         }
+        // With several seals, the file may have another seal's secret.
+        let files = config::find_node_files(paths, cx.environment);
+        let pin_file = match files.secrets.as_slice() {
+            [file] if seals.iter_named().count() == 1 => Some(file.path.clone()),
+            _ => None,
+        };
         Ok(Self {
             name,
+            pin_file,
             seal,
             memory_locking: node
                 .as_ref()
@@ -74,6 +82,18 @@ impl Target {
             settings.push(("helper_max_memory_mb", (bytes >> 20).to_string()));
         }
         settings
+    }
+
+    /// Returns the recommended `stanza` with the file that the PIN came from, if that is known.
+    pub(super) fn with_pin_file(&self, stanza: &str) -> String {
+        let rewrite = |line: &str| match (line.split_once('='), &self.pin_file) {
+            (Some((name, _)), Some(path)) if name.trim() == "pin" => {
+                let quoted = serde_json::Value::from(format!("file://{}", path.display()));
+                format!("{name}= {quoted}\n")
+            }
+            _ => line.to_owned(),
+        };
+        stanza.split_inclusive('\n').map(rewrite).collect()
     }
 }
 

@@ -56,10 +56,9 @@ qualify() { enter 'hsm qualify'; prints 'Recommended stanza'; }
 # The first node runs last, so that its report stays in $OUT.
 on_nodes '3 2 1' qualify
 use_recommended_stanza() {
-  local config=/etc/strongroom/strongroom.hcl pin
-  pin=$(grep '^  pin ' $config)
+  local config=/etc/strongroom/strongroom.hcl
   sed -i '/^seal /,/^}/d' $config
-  sed -n "s|^  pin .*|$pin|; /^seal /,/^}/p" <<<"$OUT" >>$config
+  sed -n '/^seal /,/^}/p' <<<"$OUT" >>$config
 }
 on_nodes '1 2 3' use_recommended_stanza
 on_nodes '1 2 3' enter 'systemctl enable'
