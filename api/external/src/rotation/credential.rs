@@ -145,6 +145,11 @@ impl<'a> RotatedCredential<'a> {
         self.set_timing(cx, &RotationTiming::default()).await
     }
 
+    /// Whether a rotation is in flight or waits for a retry.
+    pub async fn has_unfinished_rotation(self, cx: Cx<'_>) -> Result<bool, Failure> {
+        Ok(self.unfinished(cx).await?.is_some())
+    }
+
     pub(super) async fn unfinished(
         self,
         cx: Cx<'_>,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Cx, Data, Failure, NamePath, PartialUpdate, Seconds, Secret, StoredRecord,
+    Cx, Data, Failure, NamePath, PartialUpdate, Response, Seconds, Secret, StoredRecord,
     with_external_timeout,
 };
 
@@ -107,14 +107,17 @@ pub(super) async fn read_set(cx: Cx<'_>, path: NamePath) -> Result<Data<LibraryS
 pub(super) async fn write_set(
     cx: Cx<'_>,
     update: PartialUpdate<LibrarySet>,
-) -> Result<(), Failure> {
+) -> Result<Response, Failure> {
     let name = names::normalize(&update.name)?;
     let old: LibrarySet = cx.store.get(&name).await?.unwrap_or_default();
     let set = update.apply_to(Some(old.clone()))?;
     set.validate(&name)?;
 
+    let mut response = Response::default();
     for username in set.non_members(&old.service_account_names) {
-        remove_account(cx, username).await?;
+        response
+            .warnings
+            .extend(remove_account(cx, username).await?);
     }
     let added = old.non_members(&set.service_account_names);
     if !added.is_empty() {
@@ -128,7 +131,7 @@ pub(super) async fn write_set(
             .await
             .map_err(|failure| explain_partial_write(failure, username))?;
     }
-    Ok(())
+    Ok(response)
 }
 
 async fn add_accounts(cx: Cx<'_>, set_name: &str, usernames: &[&str]) -> Result<(), Failure> {
@@ -158,27 +161,37 @@ fn explain_partial_write(mut failure: Failure, username: &str) -> Failure {
     failure
 }
 
-pub(super) async fn delete_set(cx: Cx<'_>, path: NamePath) -> Result<(), Failure> {
+pub(super) async fn delete_set(cx: Cx<'_>, path: NamePath) -> Result<Response, Failure> {
     let name = names::normalize(&path.name)?;
     let set: LibrarySet = cx.store.get(&name).await?.unwrap_or_default();
+    let mut response = Response::default();
     for username in &set.service_account_names {
-        remove_account(cx, username).await?;
+        response
+            .warnings
+            .extend(remove_account(cx, username).await?);
     }
     cx.store.remove::<LibrarySet>(&name);
-    Ok(())
+    Ok(response)
 }
 
-async fn remove_account(cx: Cx<'_>, username: &str) -> Result<(), Failure> {
+/// Returns a warning if that gives up a rotation.
+async fn remove_account(cx: Cx<'_>, username: &str) -> Result<Option<String>, Failure> {
     let Some(account) = LibraryAccount::get(cx, username).await? else {
-        return Ok(());
+        return Ok(None);
     };
     if !account.is_available() {
         return Err(Failure::BadRequest(format!(
             "{username:?} is checked out; check it in before removing it"
         )));
     }
+    let is_unfinished = account.credential().has_unfinished_rotation(cx).await?;
     account.credential().forget(cx).await?;
     claims::release(cx, &account.username).await?;
     cx.store.remove::<LibraryAccount>(&record_name(username));
-    Ok(())
+    Ok(is_unfinished.then(|| {
+        format!(
+            "{username:?} was removed before its password could be rotated, so its last borrower \
+             may still have access; if the account exists, reset its password in the directory"
+        )
+    }))
 }

@@ -348,9 +348,8 @@ async fn only_an_operator_ends_the_check_out_of_a_missing_account() {
         }
         library.run_background_work().await;
         assert!(!library.accepts(&loan));
-        data(&library.mount, Delete, "library/team", "{}")
-            .await
-            .unwrap();
+        let response = library.mount.run(Delete, "library/team", "{}").await;
+        assert_eq!(response.unwrap().warnings.is_empty(), was_only_hidden);
     }
 }
 
