@@ -49,6 +49,9 @@ def test_an_imported_ca_signs_a_host_key(admin, server):
     submit(tick(tick(tick(admin, "Sign user keys"), "Sign host keys"), "Allow their subdomains"))
     submit(admin.press("Sign a key").fill(public_key=PUBLIC_KEY, valid_principals="db.example.com"))
     assert verified(admin.fact("Certificate"), public).type.name == "HOST"
+    admin.go(page).press("Delete")
+    server.write("hosts/issuers/import", key_type="ed25519", set_default=True)
+    assert "has been replaced" in confirm(admin).text
     confirm(admin.go(page).press("Delete"))
     assert status(server, "GET", "hosts/config/ca") == 400
 

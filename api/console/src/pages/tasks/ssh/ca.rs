@@ -3,7 +3,8 @@
 use maud::{Markup, html};
 
 use crate::{
-    client::api::json_str,
+    client::api::{ApiResponse, json_str},
+    layout::text::with_query,
     pages::tasks::{
         confirm::ConfirmationPage,
         field::{InputKind, SelectOptions, TaskField},
@@ -71,7 +72,9 @@ async fn show(task: &TaskRequest) -> PageResult {
                 .await
                 .allows("delete", &path)
             {
-                actions = html! { a.button.danger href=(task.action_url("delete")) { "Delete" } };
+                let issuer = json_str(response.raw_data(), "issuer_id");
+                let url = with_query(&task.current_url(), &[("do", "delete"), ("issuer", issuer)]);
+                actions = html! { a.button.danger href=(url) { "Delete" } };
             }
             render_public_key(task, json_str(response.raw_data(), "public_key").trim())
         }
@@ -110,6 +113,12 @@ fn render_public_key(task: &TaskRequest, key: &str) -> Markup {
 }
 
 async fn delete(task: &TaskRequest) -> PageResult {
+    let current = task.user.get_never_stale(&task.api_path(CA_PATH)).await;
+    let current = task.user.require_success(current)?;
+    if json_str(current.raw_data(), "issuer_id") != task.query.get("issuer") {
+        let reason = "The CA has been replaced since you opened its page. Nothing was deleted.";
+        return Err(task.user.error_page(&ApiResponse::error(409, reason)));
+    }
     let confirmation = ConfirmationPage {
         question: format!("Delete the CA of {}?", task.mount),
         consequence: "Every issuer of this mount is permanently deleted, with its private key. \
