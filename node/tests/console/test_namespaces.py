@@ -31,6 +31,11 @@ def test_log_in_to_one_and_out(browser, server):
     assert server.ask("GET", "retail/sys/internal/counters/tokens")["data"]["counters"]["service_tokens"]["total"] == 0
 
 
+def test_a_link_only_proposes_a_namespace(browser):
+    assert "Namespace: root" in browser.go("/ui/login?namespace=retail").text
+    assert "Namespace: retail" in browser.press("Switch namespace").text
+
+
 def test_go_down_and_astray(browser):
     browser.width(PHONE).log_in().press("Namespace: root")
     browser.press("retail/")

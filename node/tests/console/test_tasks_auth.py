@@ -101,6 +101,13 @@ def test_in_a_namespace(admin, server):
     server.ask("DELETE", "sys/namespaces/tasks")
 
 
+def test_the_name_of_an_ldap_group_can_contain_a_slash(admin, server):
+    admin.go(mount(server, "ldap", "auth/slashes") + "/groups?do=create")
+    assert "slash" in error(submit(admin.fill(name="a/")))
+    submit(admin.fill(name="r&d / zürich"))
+    assert status(server, "GET", "auth/slashes/groups/r&d / zürich") == 200
+
+
 def test_a_username_that_no_path_matches_is_explained(admin, server):
     admin.go(mount(server, "userpass", "auth/mail")).press("Create user").fill(name="bob@example.com", password="pw")
     assert "letters A to Z" in error(submit(admin.field("add.token_policies", "later, other")))

@@ -43,7 +43,7 @@ pub(crate) async fn show_selector(QueryParams(query): QueryParams, parts: Parts)
         }
         Some(_) | None => Vec::new(),
     };
-    Ok(render_selector(&*api, &children, query.get("to"), None).into_response())
+    Ok(render_selector(&*api, api.namespace(), &children, query.get("to"), None).into_response())
 }
 
 /// Stores the selection in a cookie. Whether the namespace exists is checked only by the next page.

@@ -150,12 +150,13 @@ pub(crate) fn namespace_changed_page() -> EarlyResponse {
 pub(crate) fn namespace_error_page(api: &dyn ConsoleApi, reason: &str) -> EarlyResponse {
     EarlyResponse::new((
         StatusCode::BAD_REQUEST,
-        render_selector(api, &[], "", Some(reason)),
+        render_selector(api, api.namespace(), &[], "", Some(reason)),
     ))
 }
 
 pub(crate) fn render_selector(
     api: &dyn ConsoleApi,
+    proposed_path: &str,
     children: &[String],
     return_url: &str,
     error: Option<&str>,
@@ -179,7 +180,7 @@ pub(crate) fn render_selector(
                 input type="hidden" name="to" value=(return_url);
                 div.field {
                     label for="namespace" { "Namespace path" }
-                    input.mono #namespace name="namespace" value=(current_namespace)
+                    input.mono #namespace name="namespace" value=(proposed_path)
                         autocapitalize="none" spellcheck="false" aria-describedby="namespace-hint";
                     p.hint #namespace-hint {
                         "For example, retail/shop. Leave empty for the root namespace."

@@ -50,7 +50,7 @@ fn render_details(status: &BackupStatus, now_ms: u64) -> Markup {
     let is_started = status.config_applied && status.restorable_until.is_some();
     let times = [
         ("Restorable until", &status.restorable_until),
-        ("Restorable from", &status.restorable_from),
+        ("Without a gap since", &status.restorable_from),
         ("Last write", &status.last_write_time),
     ];
 

@@ -92,17 +92,23 @@ fn render_chart(periods: &[BackupPeriod<'_>]) -> Markup {
         .fold(start_ms, |end, period| end.max(period.until_ms));
     let position =
         |time_ms: u64| ((time_ms - start_ms) * CHART_WIDTH).checked_div(end_ms - start_ms);
-    // Short periods are drawn last, so that their neighbors do not hide them.
+    // Short ranges are drawn late, and gaps last and thinner, so that nothing is hidden.
     let mut bars: Vec<_> = periods.iter().collect();
-    bars.sort_by_key(|period| std::cmp::Reverse(period.until_ms - period.from_ms));
+    bars.sort_by_key(|period| {
+        (
+            period.range.is_none(),
+            std::cmp::Reverse(period.until_ms - period.from_ms),
+        )
+    });
     html! {
         figure.timeline aria-hidden="true" {
             svg viewBox={ "0 0 " (CHART_WIDTH) " 10" } preserveAspectRatio="none" {
                 @for bar in bars {
                     @let left = position(bar.from_ms).unwrap_or(0).min(CHART_WIDTH - MIN_BAR_WIDTH);
                     @let right = position(bar.until_ms).unwrap_or(CHART_WIDTH);
+                    @let inset = if bar.range.is_none() { 3 } else { 0 };
                     rect class=(bar.state().0) x=(left) width=((right - left).max(MIN_BAR_WIDTH))
-                        height="10" {}
+                        y=(inset) height=(10 - 2 * inset) {}
                 }
             }
             figcaption.hint { (text::render_unix_ms(start_ms)) (text::render_unix_ms(end_ms)) }

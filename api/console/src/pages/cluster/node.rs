@@ -67,6 +67,8 @@ async fn render_page(user: &ConsoleUser, name: &str, error: Option<&str>) -> Pag
     };
 
     let actions = match (node.is_leader(), node.is_voter()) {
+        (_, true) if node.is_sealed() => vec![DEMOTE, REMOVE],
+        (_, false) if node.is_sealed() => vec![REMOVE],
         (true, _) => vec![STEP_DOWN, REMOVE],
         (false, true) => vec![MAKE_LEADER, DEMOTE, REMOVE],
         (false, false) => vec![PROMOTE, REMOVE],

@@ -21,7 +21,7 @@ use crate::{
     pages::cluster::replication::SECONDARY_PAGE_URL,
     request::{
         form::FormBody,
-        namespace::{namespaced_api, root_namespace_api},
+        namespace::{namespaced_api, render_selector, root_namespace_api},
         page_result::{EarlyResponse, PageResult},
         params::{FormParams, QueryParams},
     },
@@ -44,6 +44,12 @@ pub(crate) async fn show_login(QueryParams(query): QueryParams, request: Request
     let root_api = root_namespace_api(&parts)?;
     redirect_on_secondary(&*root_api).await?;
     let api = namespaced_api(&parts)?;
+    // A link must not change the namespace, so the user confirms it.
+    if let Some(path) = query.get_non_empty("namespace")
+        && path.trim_matches('/') != api.namespace()
+    {
+        return Ok(render_selector(&*api, path, &[], query.get("to"), None).into_response());
+    }
     Ok(render_login_page(&*api, &query, None).await.into_response())
 }
 

@@ -324,12 +324,12 @@ impl TaskField {
             }
             InputKind::CommaSeparated => json!(text.replace('\n', ",")),
             InputKind::PemList => json!(split_pem_blocks(text)),
-            InputKind::KeyValues => Value::Object(
+            InputKind::KeyValues if !text.starts_with('{') => Value::Object(
                 key_values::parse(text)
                     .ok_or_else(|| self.error("enter one key=value per line, and each key once"))?,
             ),
             InputKind::JsonObject if text.is_empty() => json!({}),
-            InputKind::JsonObject => Value::Object(
+            InputKind::JsonObject | InputKind::KeyValues => Value::Object(
                 serde_json::from_str(text)
                     .map_err(|error| self.error(&format!("enter a JSON object ({error})")))?,
             ),

@@ -308,7 +308,12 @@ impl TaskResource {
             form::set_field(&mut values, name, chosen);
         }
 
-        let mut fields = vec![TaskField::new("name", "Name", InputKind::Name).required()];
+        let name_kind = if task.engine.allows_slash_in_new_name() {
+            InputKind::Text
+        } else {
+            InputKind::Name
+        };
+        let mut fields = vec![TaskField::new("name", "Name", name_kind).required()];
         fields.extend((self.fields)(&values));
         fields.retain(|field| field.scope != FieldScope::Edit);
         let form = TaskForm {
@@ -319,6 +324,11 @@ impl TaskResource {
         let mut body = form.submitted_body().await?;
         let name = form::take_field(&mut body, "name");
         let name = name.as_str().unwrap_or_default();
+        if name.split('/').any(str::is_empty) {
+            return Err(form
+                .to_early_response(Some("Name: a slash needs text on both sides."))
+                .await);
+        }
         if let Err(reason) = self.check_name_is_free(task, name).await {
             return Err(form.to_early_response(Some(&reason)).await);
         }
@@ -335,6 +345,12 @@ impl TaskResource {
                 return Err(existence::INVALID_NAME_MESSAGE.to_owned());
             }
             404 => false,
+            // The listing may show only the folder of such a name.
+            403 if name.contains('/') => {
+                return Err(format!(
+                    "To check that this name is free, your policies must allow reading it as a {noun}."
+                ));
+            }
             403 => {
                 let Some(listing) = task.list(self.folder, &[]).await.ok() else {
                     return Err(format!(

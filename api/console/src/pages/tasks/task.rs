@@ -159,6 +159,11 @@ impl TaskEngine {
         matches!(self, Self::Ldap | Self::LdapAuth | Self::Ssh)
     }
 
+    /// Not in the LDAP engine, where `library/NAME/check-in` is another endpoint.
+    pub(super) fn allows_slash_in_new_name(self) -> bool {
+        matches!(self, Self::LdapAuth | Self::Ssh)
+    }
+
     fn first_section(self) -> &'static str {
         self.tabs().first().map_or("", |(section, _)| section)
     }
