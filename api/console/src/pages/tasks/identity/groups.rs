@@ -100,6 +100,7 @@ async fn show_external(task: &TaskRequest, group: &StoredIdentity) -> PageResult
 
 async fn render_members(task: &TaskRequest, group: &StoredIdentity, when_empty: &str) -> Markup {
     let ids = group.strings(MEMBERS.name);
+    let total = ids.len();
     let (ids, pagination) = listing::paginate(task, &ids);
     let paths: Vec<_> = ids.iter().map(|id| format!("entity/id/{id}")).collect();
     let responses = task.get_concurrently(&paths).await;
@@ -123,6 +124,12 @@ async fn render_members(task: &TaskRequest, group: &StoredIdentity, when_empty: 
     html! {
         section {
             h2 { "Members" }
+            @if members.len() < total {
+                p.intro {
+                    "This page has " (members.len()) " of " (total) " members, selected by ID. "
+                    "To check one entity, open its own page."
+                }
+            }
             @if members.is_empty() {
                 p { (when_empty) }
             } @else {
