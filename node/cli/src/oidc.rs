@@ -85,8 +85,12 @@ pub(super) fn log_in(
     }
 
     let listener = TcpListener::bind(format!("{}:{port}", field("listenaddress", "localhost")));
-    let listener =
-        listener.map_err(|error| auth_error(&format!("listening on port {port}: {error}")))?;
+    let listener = listener.map_err(|error| {
+        auth_error(&format!(
+            "listening on port {port}: {error}. To use another port, add port=NUMBER, and allow \
+             that redirect URI in the role and at the provider"
+        ))
+    })?;
     cx.print_stderr(&format!(
         "Complete the login via your identity provider. \
          Open the following link in your browser:\n\n    {url}\n"
