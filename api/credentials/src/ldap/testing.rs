@@ -32,9 +32,13 @@ pub(super) async fn mount() -> (TestMount<'static>, FakeDirectory) {
 
 /// Runs the periodic task as a node that has just begun to lead on `timeline`.
 pub(super) async fn poll_on(mount: &TestMount<'_>, timeline: &str) {
+    poll_leading_since(mount, timeline, mount.now_ms + 1).await;
+}
+
+pub(super) async fn poll_leading_since(mount: &TestMount<'_>, timeline: &str, since_ms: u64) {
     let fields = RequestFields::from(serde_json::Map::from_iter([
         ("timeline".to_owned(), timeline.into()),
-        ("leading_since_ms".to_owned(), (mount.now_ms + 1).into()),
+        ("leading_since_ms".to_owned(), since_ms.into()),
     ]));
     let poll = mount.with_transaction(&fields, async |cx| mount.table.run_periodic_task(cx).await);
     poll.await.unwrap();

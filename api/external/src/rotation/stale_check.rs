@@ -227,9 +227,12 @@ async fn check(cx: Cx<'_>, rotator: &dyn StaleCredentialCheck, name: &str) -> Re
     let cx = Cx { store, ..cx };
     let credential = RotatedCredential::new(rotator, name);
     let _lock = credential.lock(cx).await?;
-    // What this leader has rotated is current, and what it is retrying will be.
+    // In a new mount, what this leader has rotated is current. After a restore the time proves
+    // nothing, because the clock check may have moved it. What is being retried will be current.
+    let is_new_mount = !store.contains::<StaleCheckProgress>(SCHEDULED).await?;
     let rotated_ms = credential.timing(cx).await?.rotated_ms;
-    if has_led_since(cx, rotated_ms) || credential.unfinished(cx).await?.is_some() {
+    if (is_new_mount && has_led_since(cx, rotated_ms)) || credential.unfinished(cx).await?.is_some()
+    {
         return Ok(());
     }
     let is_stale = timeout(EXTERNAL_CALL_TIMEOUT, rotator.is_stale(cx, name)).await;

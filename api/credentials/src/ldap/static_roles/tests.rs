@@ -248,3 +248,14 @@ async fn a_failed_rotation_is_reported_until_a_retry_succeeds() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_clock_that_was_ahead_does_not_hide_a_lost_rotation() {
+    let mut fixture = Fixture::with_role().await;
+    assert!(!fixture.warns_on("first").await);
+    fixture.directory.add_user("app", "set by a lost rotation");
+    fixture.mount.now_ms -= 86_400_000;
+    testing::poll_leading_since(&fixture.mount, "restored", fixture.mount.now_ms).await;
+    fixture.advance(10).await;
+    fixture.working_password().await;
+}
