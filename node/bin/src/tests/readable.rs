@@ -60,3 +60,21 @@ fn each_node_has_a_column() {
     let out = words("read sys/nodes", "GET /v1/sys/nodes", nodes);
     assert_eq!(out, "Key a b --- - - error n/a down hsm.call_ms 0.24 n/a");
 }
+
+#[test]
+fn the_replication_status_is_vaults_until_dr_is_enabled() {
+    for (status, row) in [
+        (
+            r#"{"data":{"dr":{"mode":"disabled"}}}"#,
+            "dr map[mode:disabled]",
+        ),
+        (r#"{"data":{"dr":{"mode":"primary"}}}"#, "dr.mode primary"),
+    ] {
+        let out = words(
+            "read sys/replication/status",
+            "GET /v1/sys/replication/status",
+            status,
+        );
+        assert!(out.ends_with(row), "{out}");
+    }
+}

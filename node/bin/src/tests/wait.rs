@@ -86,3 +86,17 @@ fn a_request_that_needs_a_leader_is_sent_again() {
         assert!(outcome.out.starts_with("Success!"), "{}", outcome.err);
     }
 }
+
+#[test]
+fn a_mounts_path_may_start_with_its_namespace() {
+    let status = || get("GET /v1/ns/sys/mounts/a", "{}");
+    let script = vec![status(), get("PUT /v1/ns/sys/mounts/a/tune", ""), status()];
+    assert_eq!(
+        against("write -f -wait ns/sys/mounts/a/tune", script).code,
+        0
+    );
+    assert_eq!(
+        against("read -wait ns/sys/mounts/a", vec![status()]).code,
+        0
+    );
+}

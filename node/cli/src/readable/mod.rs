@@ -36,6 +36,11 @@ fn below_sys(path: &str) -> &str {
 }
 
 pub(crate) fn is_own_endpoint(path: &str, response: &Value) -> bool {
+    if path == "sys/replication/status" {
+        // Vault Community serves it too, but never with DR enabled.
+        let mode = response.pointer("/data/dr/mode").and_then(Value::as_str);
+        return matches!(mode, Some("primary" | "secondary"));
+    }
     // A secret can have any name.
     let mount_type = response.get("mount_type").and_then(Value::as_str);
     !matches!(

@@ -41,7 +41,7 @@ pub(crate) struct BackgroundJob {
 impl BackgroundJob {
     /// The job whose status is at `path`.
     pub(crate) fn reported_at(path: &str) -> Result<Self, CliError> {
-        let segments: Vec<_> = path.split('/').collect();
+        let (_, segments) = split_namespace(path);
         let kind = match segments.as_slice() {
             _ if path == REWRAP_STATUS => JobKind::Rewrap,
             _ if path == BACKUP_STATUS => JobKind::Backup,
@@ -59,7 +59,7 @@ impl BackgroundJob {
 
     /// The job that a write to `path` starts.
     pub(crate) fn started_by(path: &str) -> Result<Self, CliError> {
-        let segments: Vec<_> = path.split('/').collect();
+        let (namespace, segments) = split_namespace(path);
         let (kind, status_path) = match segments.as_slice() {
             ["sys", "sealwrap", "rewrap"] | ["sys", "rotate"] | ["sys", "rotate", "keyring"] => {
                 (JobKind::Rewrap, REWRAP_STATUS.to_owned())
@@ -76,11 +76,14 @@ impl BackgroundJob {
                 "sys/replication/dr/status".to_owned(),
             ),
             ["sys", "mounts", "auth", mount @ .., "tune"] | ["sys", "auth", mount @ .., "tune"] => {
-                (JobKind::Conversion, format!("sys/auth/{}", mount.join("/")))
+                (
+                    JobKind::Conversion,
+                    format!("{namespace}sys/auth/{}", mount.join("/")),
+                )
             }
             ["sys", "mounts", mount @ .., "tune"] => (
                 JobKind::Conversion,
-                format!("sys/mounts/{}", mount.join("/")),
+                format!("{namespace}sys/mounts/{}", mount.join("/")),
             ),
             [first, .., "tidy"] if !matches!(*first, "sys" | "auth") => {
                 (JobKind::Tidy, format!("{path}-status"))
@@ -195,6 +198,17 @@ impl BackgroundJob {
             }
         })
     }
+}
+
+/// The namespace before a mount's path in `sys/`, with its slash, and the segments of the rest.
+fn split_namespace(path: &str) -> (&str, Vec<&str>) {
+    let slash = path
+        .find("/sys/mounts/")
+        .or_else(|| path.find("/sys/auth/"));
+    let (namespace, rest) = slash
+        .and_then(|at| path.split_at_checked(at + 1))
+        .unwrap_or(("", path));
+    (namespace, rest.split('/').collect())
 }
 
 fn no_job_error(command: &str, path: &str) -> CliError {
