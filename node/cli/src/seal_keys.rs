@@ -170,7 +170,7 @@ fn may_destroy(key: &Value) -> bool {
 
 /// Every node reports the files on shared storage, so reasons that differ only in the node are
 /// merged.
-fn reasons_to_keep(key: &Value) -> Vec<String> {
+pub(crate) fn reasons_to_keep(key: &Value) -> Vec<String> {
     const BEFORE_NODE: &str = "(s) on ";
     const AFTER_NODE: &str = " need it";
     let mut messages: Vec<String> = Vec::new();

@@ -6,6 +6,7 @@ use super::nested::{cell, side_by_side, tables, titled};
 use crate::{
     json_fields::{flag, items, number, text},
     output::{render_key_values, render_table},
+    seal_keys::reasons_to_keep,
 };
 
 fn row(texts: &[&str]) -> Vec<String> {
@@ -100,8 +101,8 @@ pub(super) fn with_seal_keys(data: &Value, list: &str) -> Vec<String> {
             ],
         ));
         if text(key, "/state") != "active" {
-            let describe = |reason| vec![field(key, "label"), field(reason, "message")];
-            reasons.extend(items(key, "/reasons").map(describe));
+            let describe = |reason| vec![field(key, "label"), reason];
+            reasons.extend(reasons_to_keep(key).into_iter().map(describe));
         }
     }
     let mut all = with_table(data, list, &rows);
