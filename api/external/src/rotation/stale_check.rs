@@ -56,6 +56,8 @@ struct StaleCheckProgress {
     key: String,
     /// After an outage, when to continue, in seconds since the Unix epoch.
     retry_at: u64,
+    /// Whether a credential could not be tested, for example because it was not found.
+    has_skipped: bool,
 }
 
 impl StoredRecord for StaleCheckProgress {
@@ -90,12 +92,17 @@ pub async fn repair_unscheduled(
     Ok(())
 }
 
-/// Ends the pause after an outage, because the mount's configuration was written.
+/// Ends the pause after an outage, and restarts a check that has skipped a credential, because the
+/// mount's configuration was written.
 pub(super) async fn resume(cx: Cx<'_>) -> Result<(), Failure> {
     for name in [SCHEDULED, UNSCHEDULED] {
         if let Some(mut progress) = cx.store.get::<StaleCheckProgress>(name).await?
-            && progress.retry_at > 0
+            && (progress.retry_at > 0 || progress.has_skipped)
         {
+            if std::mem::take(&mut progress.has_skipped) {
+                progress.due = Some(0);
+                progress.key.clear();
+            }
             progress.retry_at = 0;
             cx.store.put(name, &progress)?;
         }
@@ -103,16 +110,19 @@ pub(super) async fn resume(cx: Cx<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Whether this node has led on the current timeline since `time_ms`. For a periodic task.
-#[must_use]
-pub fn has_led_since(cx: Cx<'_>, time_ms: u64) -> bool {
+/// Whether a credential that was set at `time_ms` needs no test, because the mount is new and this
+/// leader has set it. Once a mount has been polled, times are not trusted: clocks can be wrong.
+pub async fn was_set_in_new_mount(cx: Cx<'_>, time_ms: u64) -> Result<bool, Failure> {
+    if cx.store.contains::<StaleCheckProgress>(SCHEDULED).await? {
+        return Ok(false);
+    }
     let since_ms = cx
         .request
         .fields
         .get("leading_since_ms")
         .and_then(Value::as_u64);
     // A time in the future comes from a clock that was ahead, and so may be of any age.
-    since_ms.is_some_and(|since_ms| (since_ms..=cx.request.now_ms).contains(&time_ms))
+    Ok(since_ms.is_some_and(|since_ms| (since_ms..=cx.request.now_ms).contains(&time_ms)))
 }
 
 impl StaleCheckProgress {
@@ -159,7 +169,8 @@ impl StaleCheckProgress {
                 }
                 Err(Failure::NotFound) => {}
                 Err(failure) if concerns_credential(&failure) => {
-                    report_untested(cx, rotator.kind())
+                    self.has_skipped = true;
+                    report_untested(cx, rotator.kind());
                 }
                 result => result?,
             }
@@ -198,7 +209,7 @@ impl StaleCheckProgress {
                     return Ok(());
                 }
                 // Its next rotation reports what is wrong with it.
-                Err(failure) if concerns_credential(&failure) => {}
+                Err(failure) if concerns_credential(&failure) => self.has_skipped = true,
                 result => result?,
             }
             self.due = Some(entry.due);
@@ -227,12 +238,9 @@ async fn check(cx: Cx<'_>, rotator: &dyn StaleCredentialCheck, name: &str) -> Re
     let cx = Cx { store, ..cx };
     let credential = RotatedCredential::new(rotator, name);
     let _lock = credential.lock(cx).await?;
-    // In a new mount, what this leader has rotated is current. After a restore the time proves
-    // nothing, because the clock check may have moved it. What is being retried will be current.
-    let is_new_mount = !store.contains::<StaleCheckProgress>(SCHEDULED).await?;
+    // What is being retried will be current.
     let rotated_ms = credential.timing(cx).await?.rotated_ms;
-    if (is_new_mount && has_led_since(cx, rotated_ms)) || credential.unfinished(cx).await?.is_some()
-    {
+    if was_set_in_new_mount(cx, rotated_ms).await? || credential.unfinished(cx).await?.is_some() {
         return Ok(());
     }
     let is_stale = timeout(EXTERNAL_CALL_TIMEOUT, rotator.is_stale(cx, name)).await;

@@ -2,7 +2,7 @@
 //! check-outs that it has revived.
 
 use async_trait::async_trait;
-use strongroom_external::rotation::{UnscheduledCredentialRepair, has_led_since};
+use strongroom_external::rotation::{UnscheduledCredentialRepair, was_set_in_new_mount};
 use strongroom_kit::{Cx, Failure, Page, with_external_timeout};
 
 use super::accounts::{LibraryAccount, LibraryRotator};
@@ -18,7 +18,7 @@ impl UnscheduledCredentialRepair for LibraryRotator {
         let found: LibraryAccount = cx.store.independent().get_or_not_found(record_name).await?;
         let _lock = found.credential().lock(cx).await?;
         let mut account: LibraryAccount = cx.store.get_or_not_found(record_name).await?;
-        if has_led_since(cx, account.confirmed_ms) {
+        if was_set_in_new_mount(cx, account.confirmed_ms).await? {
             return Ok(());
         }
         if needs_rotation(cx, &account).await? {

@@ -361,3 +361,26 @@ async fn a_clock_that_was_ahead_does_not_hide_a_lost_check_out() {
     library.start_timeline("restored").await;
     assert!(!library.directory.accepts(&ada, "lost"));
 }
+
+#[tokio::test]
+async fn a_recent_time_does_not_hide_a_lost_check_out() {
+    let mut library = Library::with_set("ada").await;
+    testing::poll_leading_since(&library.mount, "first", 0).await;
+    let ada = library.directory.add_user("ada", "lost");
+    testing::poll_leading_since(&library.mount, "restored", 0).await;
+    library.run_background_work().await;
+    assert!(!library.directory.accepts(&ada, "lost"));
+}
+
+#[tokio::test]
+async fn a_corrected_userdn_restarts_the_check() {
+    let mut library = Library::with_set("ada").await;
+    library.check_out().await.unwrap();
+    let ada = library.directory.add_user("ada", "lost");
+    for (userdn, keeps_access) in [("ou=old,dc=example", true), ("dc=example", false)] {
+        let config = json!({ "userdn": userdn });
+        library.mount.run(Write, "config", config).await.unwrap();
+        library.start_timeline("restored").await;
+        assert_eq!(library.directory.accepts(&ada, "lost"), keeps_access);
+    }
+}
