@@ -87,7 +87,7 @@ impl ImpactKind {
             Self::KeysLost => "{n} CA, OIDC, TOTP, MFA or managed key(s) are lost",
             Self::PasswordsLost => {
                 "{n} password(s) of external systems are lost or revert to a value that the \
-                 system may reject: reset them there"
+                 system may reject: reset root credentials there, and rotate the others"
             }
             Self::LeasesLost => {
                 "{n} lease(s) or pending revocation(s) are lost, so their credentials may never \
