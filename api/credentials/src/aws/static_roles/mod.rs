@@ -219,14 +219,20 @@ async fn delete_role(
             "The access keys of the IAM user {:?} may still be valid: {failure}",
             role.username
         )),
-        deleted => deleted?,
+        remaining => response.warnings.extend(remaining?.iter().map(|id| {
+            format!(
+                "The IAM user {:?} still has the access key {id}. Delete it unless it is needed.",
+                role.username
+            )
+        })),
     }
     credential(&name).forget(cx).await?;
     role.remove(cx, &name).await?;
     Ok(response)
 }
 
-async fn delete_keys(cx: Cx<'_>, role: &AwsStaticRole) -> Result<(), Failure> {
+/// Returns the IDs of the user's other keys. A restore may have made the role forget one of them.
+async fn delete_keys(cx: Cx<'_>, role: &AwsStaticRole) -> Result<Vec<String>, Failure> {
     let config = AwsEngineConfig::load(cx).await?;
     let iam = clients::iam(cx, &config).await?;
     if let Err(failure) = origin::confirm(cx, &config, role.origin.as_ref()).await {
@@ -235,19 +241,20 @@ async fn delete_keys(cx: Cx<'_>, role: &AwsStaticRole) -> Result<(), Failure> {
             return Err(failure);
         }
     }
+    let keys = match iam.list_access_keys(&role.username).await {
+        Err(error) if error.is_not_found() => return Ok(Vec::new()),
+        keys => keys?,
+    };
     let mut ids = Vec::new();
     if role.plan.is_some() {
-        let keys = match iam.list_access_keys(&role.username).await {
-            Err(error) if error.is_not_found() => return Ok(()),
-            keys => keys?,
-        };
         ids = AccessKeyPlan::new(role.plan.as_ref(), &keys, &role.access_key, cx.now()).obsolete;
     }
     ids.extend([role.previous_key.clone(), role.access_key.clone()]);
     // An operator may have made one of them the engine's own key.
     ids.retain(|id| !id.is_empty() && *id != iam.0.credentials.access_key_id);
-    for id in ids {
-        delete_access_key(&iam, &role.username, &id).await?;
+    for id in &ids {
+        delete_access_key(&iam, &role.username, id).await?;
     }
-    Ok(())
+    let listed = keys.into_iter().map(|key| key.id);
+    Ok(listed.filter(|id| !ids.contains(id)).collect())
 }

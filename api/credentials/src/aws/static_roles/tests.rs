@@ -78,7 +78,8 @@ async fn an_interrupted_creation_deletes_only_the_key_that_it_has_lost() {
             if is_resumed {
                 key_after(&mut mount, &aws, 2).await;
             }
-            mount.run(Delete, ROLE, "{}").await.unwrap();
+            let deleted = mount.run(Delete, ROLE, "{}").await.unwrap();
+            assert!(is_resumed || deleted.warnings[0].contains(&own_key));
             assert_eq!(aws.keys("app"), [own_key]);
         }
     }
