@@ -73,17 +73,17 @@ def test_a_provider_is_found_in_its_namespace(browser, server):
 def test_create_enter_and_delete_one(admin, server):
     admin.go("/ui/access/").press("Namespaces").press("Create namespace")
     assert "already exists" in error(submit(admin.fill(name="retail")))
-    assert MARKUP in submit(admin.fill(name="cards", custom_metadata=f"owner={MARKUP}")).fact("Metadata")
-    assert server.read("sys/namespaces/cards")["custom_metadata"] == {"owner": MARKUP}
+    assert MARKUP in submit(admin.fill(name="acquiring", custom_metadata=f"owner={MARKUP}")).fact("Metadata")
+    assert server.read("sys/namespaces/acquiring")["custom_metadata"] == {"owner": MARKUP}
     assert admin.press("Enter").press("Leases").texts(".tabs a") == ["Leases", "API explorer"]
     submit(admin.press("Access").press("Namespaces").press("Create namespace").fill(name="debit"))
-    assert "Namespace: cards/debit" in admin.press("Enter").text
+    assert "Namespace: acquiring/debit" in admin.press("Enter").text
 
-    choose(admin, "cards").go("/ui/tasks/sys/namespaces").press("debit").press("Delete")
-    assert "does not match" in error(confirm(admin.fill(name="cards")))
-    assert not server.read("cards/sys/namespaces/debit")["tainted"]
-    confirm(admin.fill(name="debit")).until(lambda: status(server, "GET", "cards/sys/namespaces/debit") == 404)
-    server.ask("DELETE", "sys/namespaces/cards")
+    choose(admin, "acquiring").go("/ui/tasks/sys/namespaces").press("debit").press("Delete")
+    assert "does not match" in error(confirm(admin.fill(name="acquiring")))
+    assert not server.read("acquiring/sys/namespaces/debit")["tainted"]
+    confirm(admin.fill(name="debit")).until(lambda: status(server, "GET", "acquiring/sys/namespaces/debit") == 404)
+    server.ask("DELETE", "sys/namespaces/acquiring")
 
 
 @pytest.mark.scripts
