@@ -1,6 +1,7 @@
 """Measures three-node clusters of Strongroom, Vault and OpenBao; started by deploy/bench/run.
 
-The default run is in headline.py, --isolation in isolation.py, --backup in backup.py, --dr in dr.py, and the other modes are here.
+The default run is in headline.py, --isolation in isolation.py, --backup in backup.py, --dr in dr.py, --scale-out in scale_out.py,
+and the other modes are here.
 
 In: the binaries. Out: a table on standard output and, if asked, JSON. Everything runs on 127.0.0.1 in a temporary
 directory that is removed at the end; every process started is ended by its pid.
@@ -30,6 +31,8 @@ import backup
 import dr
 import headline
 import isolation
+import scale_out
+from clients import KEY_EXCHANGES
 from cluster import Cluster, Node, bao_cluster, login_body, median, strongroom_cluster, telling_steal, wait_for, wrk
 
 RESTARTS = 5
@@ -38,6 +41,8 @@ FAILOVERS = 10
 OFTEN = 5
 # With --scale there are two more clusters of Strongroom, with --many-keys one more, and none of OpenBao.
 SCALE_PORTS = (18300, 18400)
+DR_PARTS = ("stream", "sync", "verify")
+SCALE_OUT_PARTS = ("reads", "distance")
 
 
 def enable_mounts(cluster):
@@ -422,16 +427,20 @@ def main():
     parser.add_argument("--bao", type=Path)
     parser.add_argument("--vault", type=Path, default=os.environ.get("STRONGROOM_TEST_VAULT") or None, help="default: $STRONGROOM_TEST_VAULT")
     parser.add_argument("--compare", type=Path, metavar="FILE", help="also measure this Strongroom binary, in the default run or with --isolation")
+    parser.add_argument("--plot", type=Path, metavar="FILE", help="draw the default run as SVG")
+    parser.add_argument("--key-exchange", choices=KEY_EXCHANGES, help="of the default run's new connections; default: X25519, which the FIPS build lacks")
+    parser.add_argument("--scale-out", action="store_true", help="measure only reads on 2, 4 and 8 other nodes, and latency and failover of distant nodes")
+    parser.add_argument("--round-trips", type=positive, nargs="+", metavar="MS", help="with --scale-out: between nodes; default: 2 and 30")
     parser.add_argument("--isolation", action="store_true", help="measure only the latency of reads beside CPU-heavy requests")
     parser.add_argument("--revocations", type=positive, default=10_000, metavar="N", help="with --isolation: entries of the CRL")
     parser.add_argument("--backup", action="store_true", help="measure only the cost and age of continuous backup, and a restore")
     parser.add_argument("--dr", action="store_true", help="measure only DR replication: lag, cost, promotion and the first sync")
-    parser.add_argument("--only", choices=("stream", "sync", "verify"), help="with --dr: only the writes at --rate, the first sync or the comparison")
+    parser.add_argument("--only", choices=DR_PARTS + SCALE_OUT_PARTS, help="one part of --dr (stream, sync, verify) or of --scale-out (reads, distance)")
     parser.add_argument("--sync-keys", type=positive, nargs="+", default=[100_000, 1_000_000], metavar="N", help="with --dr: keys to sync and compare")
     parser.add_argument("--rate", type=positive, default=1000, metavar="N", help="with --backup or --dr: writes per second")
     parser.add_argument("--no-restore", action="store_true", help="with --backup: skip the restore")
     parser.add_argument("--kv1", action="store_true", help="measure KV 1 with the root token, restarts and memory, beside OpenBao")
-    parser.add_argument("--seconds", type=positive, help="of one measurement; default: 4, 8 with --isolation, 10 with --dr, 20 with --backup")
+    parser.add_argument("--seconds", type=positive, help="of one measurement; default: 4, 8 with --isolation or --scale-out, 10 with --dr, 20 with --backup")
     parser.add_argument("--rounds", type=positive, default=3)
     parser.add_argument("--json", type=Path)
     parser.add_argument("--size", type=int, default=256, help="bytes of a value")
@@ -446,7 +455,7 @@ def main():
     parser.add_argument("--quick", action="store_true", help="implies --kv1: only 64 connections to the leader")
     parser.add_argument("--profile", type=Path, metavar="DIR", help="implies --kv1: also write flame graphs of the leader under load there")
     args = parser.parse_args()
-    args.seconds = args.seconds or (20 if args.backup else 10 if args.dr else 8 if args.isolation else 4)
+    args.seconds = args.seconds or (20 if args.backup else 10 if args.dr else 8 if args.isolation or args.scale_out else 4)
     without_peer = args.scale or args.many_keys or args.scrub
     other_mode = without_peer or args.layers or args.kv1 or args.quick or args.failovers or args.profile
     if other_mode and (args.isolation or args.compare):
@@ -455,8 +464,19 @@ def main():
         parser.error("--backup cannot be combined with another mode or --compare")
     if args.dr and (other_mode or args.isolation or args.backup or args.compare):
         parser.error("--dr cannot be combined with another mode or --compare")
-    if args.only and not args.dr:
-        parser.error("--only needs --dr or --growth")
+    if args.scale_out and (other_mode or args.isolation or args.backup or args.dr or args.compare):
+        parser.error("--scale-out cannot be combined with another mode or --compare")
+    if args.only in DR_PARTS and not args.dr:
+        parser.error(f"--only {args.only} needs --dr")
+    if (args.only in SCALE_OUT_PARTS or args.round_trips) and not args.scale_out:
+        parser.error("--only reads, --only distance and --round-trips need --scale-out")
+    if (args.plot or args.key_exchange) and (other_mode or args.isolation or args.backup or args.dr or args.scale_out):
+        parser.error("this mode takes neither --plot nor --key-exchange")
+    for output in filter(None, (args.plot, args.json)):
+        if output.is_dir() or not output.parent.is_dir():
+            parser.error(f"{output} must be a file in an existing directory")
+    args.key_exchange = args.key_exchange or "X25519"
+    args.round_trips = args.round_trips or [2, 30]
     if args.compare and not shutil.which(args.compare.resolve()):
         parser.error(f"--compare: {args.compare} is not an executable file")
     if other_mode and not (without_peer or args.bao):
@@ -471,6 +491,8 @@ def main():
             backup.run(args)
         elif args.dr:
             dr.run(args)
+        elif args.scale_out:
+            scale_out.run(args)
         elif args.isolation:
             isolation.run(args)
         else:

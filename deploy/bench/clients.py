@@ -19,6 +19,8 @@ from typing import Any
 TIMEOUT_SECONDS = 100
 # Without a pause, refused clients would load the server with refusals.
 BACKOFF_SECONDS = 0.05
+# With their names in OpenSSL.
+KEY_EXCHANGES = {"X25519": "X25519", "P-256": "prime256v1", "P-384": "secp384r1"}
 
 
 @dataclass(frozen=True)
@@ -26,9 +28,14 @@ class Target:
     url: str
     ca: Path | None
     token: str
+    # The only group that the client offers. Without one, the machine's OpenSSL configuration decides.
+    key_exchange: str | None = None
 
     def tls(self) -> ssl.SSLContext:
-        return ssl.create_default_context(cafile=self.ca)
+        context = ssl.create_default_context(cafile=self.ca)
+        if self.key_exchange:
+            context.set_ecdh_curve(KEY_EXCHANGES[self.key_exchange])
+        return context
 
 
 @dataclass(frozen=True)

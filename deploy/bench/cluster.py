@@ -8,7 +8,7 @@ import secrets
 import statistics
 import subprocess
 import sys
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -41,9 +41,23 @@ class Cluster(launcher.Cluster):
     def processor_seconds(self) -> float:
         return sum(node.processor_seconds() for node in self.nodes)
 
+    def members(self) -> list[dict[str, Any]]:
+        return list(self.call("GET", "sys/storage/raft/configuration")["data"]["config"]["servers"])
+
     def roles(self) -> dict[str, Node]:
         leader = self.leader()
         return {"leader": leader, "follower": next(node for node in self.nodes if node is not leader)}
+
+
+def memory_mib(node: Node, field: str) -> float:
+    """A field of /proc/PID/status, summed over the node and its children, such as the HSM helper. Pages that they share count twice."""
+    pid, total = node.pid, 0
+    for path in Path("/proc").glob("[0-9]*/status"):
+        with contextlib.suppress(OSError, KeyError):
+            status = dict(line.partition(":")[::2] for line in path.read_text(errors="replace").splitlines())
+            if pid in (int(status["Pid"]), int(status["PPid"])):
+                total += int(status[field].split()[0])
+    return total / 1024
 
 
 def build_fault_module(args: argparse.Namespace, work: Path, module: str = SOFTHSM) -> dict[str, str]:
@@ -52,11 +66,13 @@ def build_fault_module(args: argparse.Namespace, work: Path, module: str = SOFTH
     return {"CHAOS_MODULE": module, "CHAOS_CTL": str(work / "chaos.ctl")}
 
 
-def strongroom_cluster(args: argparse.Namespace, work: Path, port: int = STRONGROOM_PORT) -> tuple[Cluster, Path]:
-    """Configured as in deploy/try-it. Also returns the directory of its certificates."""
+def strongroom_cluster(
+    args: argparse.Namespace, work: Path, port: int = STRONGROOM_PORT, size: int = 3, prepare: Callable[[Node], None] = lambda _: None
+) -> tuple[Cluster, Path]:
+    """Configured as in deploy/try-it; `prepare` gets each node before it starts. Also returns the directory of its certificates."""
     home = work / "strongroom"
     launcher.make_certificates(home / "tls")
-    site = launcher.Site(args.binary.resolve(), home, port)
+    site = launcher.Site(args.binary.resolve(), home, port, range(1, size + 1))
     if args.hsm_delay:
         env = build_fault_module(args, home)
         (home / "chaos.ctl").write_text(f"delay {args.hsm_delay} all")
@@ -65,6 +81,8 @@ def strongroom_cluster(args: argparse.Namespace, work: Path, port: int = STRONGR
         site.create(lib=str(home / "chaos.so"), max_parallel=16)
     else:
         site.create()
+    for node in site.nodes:
+        prepare(node)
     return Cluster("strongroom", site.nodes, ["plain", "wrapped"]), home / "tls"
 
 

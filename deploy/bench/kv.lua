@@ -1,6 +1,7 @@
 -- One worker of the benchmark: PUT or GET over a fixed set of keys, or one request again and again, through wrk.
 -- Arguments: token, mount, "fill", "scan", "put" or "get", number of keys, bytes of a value, keys done so far. "fill" writes the
--- keys in order behind those, "scan" reads them. Or: token, path, "post", the body. Prints one line of JSON at the end.
+-- keys in order behind those, "scan" reads them. Or: token, path, "post", the body. Or: token, path, "encrypt", bytes of plaintext.
+-- Prints one line of JSON at the end.
 
 -- Keys up to this number have their requests made once, at the start: the load and the servers share this machine.
 local MADE = 10000
@@ -22,6 +23,13 @@ function init(args)
   end
   if operation == "post" then
     keys, body = 1, args[4]
+    return
+  end
+  if operation == "encrypt" then
+    -- Zeros in Base64, made here because the length of an argument is limited.
+    local size = tonumber(args[4])
+    local plaintext = string.rep("A", math.ceil(size * 4 / 3)) .. string.rep("=", -size % 3)
+    operation, keys, body = "post", 1, '{"plaintext":"' .. plaintext .. '"}'
     return
   end
   keys = tonumber(args[4])

@@ -36,6 +36,10 @@ class Deployment:
             if self.cluster.processor_seconds() - before < 0.04:
                 return
 
+    def read_on_each_node(self) -> None:
+        """A node's first audited request waits a second for the lock of the shared audit file, which must not be measured."""
+        self.cluster.wait_for_each("serve a read", lambda url: self.cluster.api.call("GET", f"{url}/v1/{READ.path}"))
+
     def discard_audit(self) -> None:
         """Frees the disk, and spares the next measurement the writeback."""
         os.truncate(self.audit_file, 0)
