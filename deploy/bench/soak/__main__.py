@@ -13,9 +13,10 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
+from typing import Any
 
 from launcher import Error
 from report import number, print_table
@@ -61,20 +62,24 @@ def apply_load(testbed: Testbed, applications: Sequence[Application], results: R
         schedule.append((quarter + 0.02, "rotating the barrier, root and transit keys and the cluster CA", testbed.rotate_other_keys))
         schedule.append((quarter + 0.15, "rotating the HSM keys", testbed.rotate_seal_keys))
     stop, started = threading.Event(), time.monotonic()
-    with ThreadPoolExecutor(CLIENTS + 1) as pool:
-        tasks = [pool.submit(application.run, results.rate / CLIENTS, stop) for application in applications]
+    with ThreadPoolExecutor(CLIENTS + 2) as pool:
+        tasks: list[Future[Any]] = [pool.submit(application.run, results.rate / CLIENTS, stop) for application in applications]
         tasks.append(pool.submit(watch, testbed, started, stop, results.samples))
+        # Ends the load on time, even during a slow operation.
+        tasks.append(pool.submit(stop.wait, results.seconds))
         for task in tasks:
             task.add_done_callback(lambda _: stop.set())
         try:
             for share, what, action in sorted(schedule):
-                if stop.wait(started + share * results.seconds - time.monotonic()) or not results.attempt(what, action):
+                if stop.wait(started + share * results.seconds - time.monotonic()):
+                    results.failures.append(f"the load ended before {what}")
+                if results.failures or not results.attempt(what, action):
                     break
             else:
-                stop.wait(started + results.seconds - time.monotonic())
+                stop.wait()
         finally:
             stop.set()
-        results.seconds = time.monotonic() - started
+        results.seconds = min(results.seconds, time.monotonic() - started)
         for task in tasks:
             task.result()
     results.requests = sum(application.requests for application in applications)

@@ -1,6 +1,7 @@
 """What each node uses, together with its HSM helper processes."""
 
 import contextlib
+import glob
 import os
 import threading
 import time
@@ -13,9 +14,10 @@ from launcher import Node
 from .testbed import Testbed
 
 SAMPLE_SECONDS = 5
-MEMORY, DISK, FILES, THREADS = "Memory, MiB", "Disk, MiB", "Open files", "Threads"
+MEMORY, DISK, FILES, THREADS = "Memory, MiB", "Disk, MiB", "Open files, except table files", "Threads"
 LOG_INDEX = "strongroom_raft_last_log_index"
 # Not judged: they explain what grows.
+TABLES = "Table files"
 GAUGES = (LOG_INDEX, "strongroom_log_file_bytes", "strongroom_rocksdb_file_bytes", "strongroom_rocksdb_memory_bytes", "vault_expire_num_leases")
 
 
@@ -66,6 +68,9 @@ def watch(testbed: Testbed, started: float, stop: threading.Event, samples: list
             # The main thread may stop the node at any time.
             if (process := node.process) and process.poll() is None:
                 values = usage(process.pid) | {DISK: disk_mib(node.home / "data")} | gauges(node)
+                # RocksDB keeps them all open, and their number swings by two dozen between compactions. A deleted one still counts.
+                values[TABLES] = len(glob.glob("data/state/*/*.sst", root_dir=node.home))
+                values[FILES] -= values[TABLES]
                 if process.poll() is None:
                     samples.append(Sample(name, seconds, process.pid, values))
         samples.append(Sample("backup", seconds, 0, {DISK: disk_mib(testbed.backup)}))
