@@ -46,6 +46,16 @@ def create_log_directory(named: Path | None) -> Path:
     return Path(tempfile.mkdtemp(prefix=time.strftime("%Y%m%d-%H%M%S-", time.gmtime()), dir=parent)).resolve()
 
 
+def server_binary(text: str) -> Path:
+    path = Path(text).absolute()
+    if not path.is_file() or not os.access(path, os.X_OK):
+        raise argparse.ArgumentTypeError(f"{text} is not an executable file")
+    # Some stages put its directory on PATH.
+    if path.name != "strongroom":
+        raise argparse.ArgumentTypeError(f"{text} must be named strongroom")
+    return path
+
+
 def main(stages: Sequence[Stage], groups: Mapping[str, Sequence[str]]) -> int:
     parser = argparse.ArgumentParser(
         "deploy/test", description=HELP, epilog=f"stages:\n{listing(stages, groups)}", formatter_class=argparse.RawDescriptionHelpFormatter
@@ -57,6 +67,8 @@ def main(stages: Sequence[Stage], groups: Mapping[str, Sequence[str]]) -> int:
     parser.add_argument("--no-skip", action="store_true", help="a skipped stage or test fails the run")
     parser.add_argument("--list", action="store_true", help="list the stages")
     parser.add_argument("--no-build", action="store_true", help="leave out the stage `build` and use the programs that are built already")
+    parser.add_argument("--binary", type=server_binary, metavar="FILE", help="test this server, such as a release build, instead of the debug build")
+    parser.add_argument("--fips-binary", type=server_binary, metavar="FILE", help="likewise for the FIPS build, in the stage `fips`")
     parser.add_argument("--logs", type=Path, metavar="DIR", help="where to keep logs (default: test-logs in the cache)")
     options = parser.parse_intermixed_args()
     known = [*(stage.name for stage in stages), *groups]
@@ -75,6 +87,9 @@ def main(stages: Sequence[Stage], groups: Mapping[str, Sequence[str]]) -> int:
     except OSError as error:
         parser.error(f"cannot create the log directory: {error}")
 
+    binaries = {"STRONGROOM_TEST_BIN": options.binary, "STRONGROOM_TEST_FIPS_BIN": options.fips_binary}
+    os.environ.update({variable: str(path) for variable, path in binaries.items() if path})
+
     began = time.monotonic()
     scheduler = Scheduler(selected, logs, flaky_fails=options.full)
     results = scheduler.run()
@@ -82,6 +97,7 @@ def main(stages: Sequence[Stage], groups: Mapping[str, Sequence[str]]) -> int:
         for result in results:
             skip_policy.forbid_skips(result)
     notes = [*report.slowest(results, logs), f"Took {report.duration(time.monotonic() - began)}. Logs: {logs}"]
+    notes += [f"Server under test: {path}" for variable in binaries if (path := os.environ.get(variable))]
     if not names and not options.full:
         notes.append(f"This was the {tier} tier. --list shows the stages of the other two.")
     summary = report.summary(results, notes)

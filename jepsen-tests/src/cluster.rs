@@ -94,6 +94,8 @@ pub struct Cluster {
     tls: Tls,
     init: Option<Init>,
     binary: PathBuf,
+    /// [`Options::binary`], even if the environment selects another server.
+    built_binary: PathBuf,
     network: Option<Arc<Network>>,
     /// The number of nodes in a shared network that belong to the preceding cluster.
     offset: usize,
@@ -163,6 +165,7 @@ impl Cluster {
             tls,
             init: None,
             binary,
+            built_binary: options.binary.clone(),
             network,
             offset,
             dir: Some(dir),
@@ -312,7 +315,15 @@ impl Cluster {
     /// Starts a node and does not wait.
     pub fn spawn(&mut self, number: usize) {
         let node = self.node(number);
-        let program = node.binary.as_ref().unwrap_or(&self.binary);
+        // A release build ignores these variables.
+        let needs_debug_build = node.config.environment.iter().any(|(name, _)| {
+            name == "STRONGROOM_FAIL_POINT" || name == "STRONGROOM_DISABLE_SAFEGUARD"
+        });
+        let program = match &node.binary {
+            Some(binary) => binary,
+            None if needs_debug_build => &self.built_binary,
+            None => &self.binary,
+        };
         let arguments = json!({"program": program, "config": self.config_file(number)});
         let server = node.token.call("server_command", arguments);
         let mut command = launcher::command(&server, |program| match &self.network {

@@ -16,7 +16,6 @@ use strongroom_jepsen_tests::{
     cluster::{read, write},
 };
 
-const FIPS: &str = env!("CARGO_BIN_EXE_strongroom");
 const INPUT: &str = "c2VjcmV0";
 const CIPHERS: [&str; 4] = ["aes128-gcm96", "aes256-gcm96", "rsa-2048", "mlkem-768"];
 const SIGNERS: [&str; 5] = [
@@ -26,6 +25,11 @@ const SIGNERS: [&str; 5] = [
     "rsa-2048",
     "mldsa-65",
 ];
+
+fn fips_build() -> String {
+    std::env::var("STRONGROOM_TEST_FIPS_BIN")
+        .unwrap_or_else(|_| env!("CARGO_BIN_EXE_strongroom").to_owned())
+}
 
 fn default_build() -> String {
     std::env::var("STRONGROOM_TEST_DEFAULT_BUILD").expect("run by deploy/test fips")
@@ -168,7 +172,7 @@ fn each_build_opens_the_data_of_the_other() {
     let backup = client.get("transit/backup/old-chacha").expect(200).json()["data"].take();
     assert_eq!(cluster.seal_status(1).get("fips_mode"), None);
 
-    restart(&mut cluster, 1, FIPS);
+    restart(&mut cluster, 1, &fips_build());
     old.verify(&client);
     let request = json!({"plaintext": INPUT, "context": INPUT});
     for (suffix, settings) in &unapproved {
@@ -202,7 +206,7 @@ fn each_build_opens_the_data_of_the_other() {
 fn the_builds_mix_in_one_cluster() {
     let default = default_build();
     let mut cluster = Cluster::prepare(&Options {
-        binary: FIPS.into(),
+        binary: fips_build().into(),
         nodes: 3,
         key_made_before: true,
     });
@@ -225,7 +229,7 @@ fn the_builds_mix_in_one_cluster() {
 
 #[test]
 fn a_fips_server_shows_its_mode_and_issues_certificates() {
-    let mut cluster = Cluster::start(1, FIPS);
+    let mut cluster = Cluster::start(1, &fips_build());
     let init = json!({"recovery_shares": 1, "recovery_threshold": 1, "break_glass_shares": 3, "break_glass_threshold": 2});
     assert_refused(&cluster.anonymous(1), "sys/init", &init);
     cluster.init();

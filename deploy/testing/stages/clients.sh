@@ -175,7 +175,7 @@ prepare_acme() {
 }
 # ACME prescribes the ports 80 and 443, so this runs in a network namespace, where they are free.
 run_acme() {
-  as_root env PATH="$PATH" STRONGROOM_CACHE="$STRONGROOM_CACHE" CARGO_TARGET_DIR="$CARGO_TARGET_DIR" HOME="$WORK" WORK="$WORK" \
+  as_root env PATH="$PATH" STRONGROOM_CACHE="$STRONGROOM_CACHE" STRONGROOM_TEST_BIN="$STRONGROOM_BIN" HOME="$WORK" WORK="$WORK" \
     STAGE_FILES="$STAGE_FILES" unshare --net bash deploy/testing/step.sh deploy/testing/stages/clients.sh issue_by_acme
 }
 

@@ -47,9 +47,9 @@ operator() { STRONGROOM_TEST_BIN=$STRONGROOM_BIN "$CARGO_TARGET_DIR/debug/jepsen
 prepare_operator() { ensure_packages "${RUN_PACKAGES[@]}" gcc libc6-dev; }
 run_operator() { summarized operator --seed 0; }
 
-# fails_without SAFEGUARD PROCEDURES
+# fails_without SAFEGUARD PROCEDURES: only the debug build can disable one.
 fails_without() {
-  local code=0
+  local code=0 STRONGROOM_BIN=$CARGO_TARGET_DIR/debug/strongroom
   operator --disable-safeguard "$1" --procedures "$2" --seeds 10 || code=$?
   [ $code -eq 1 ] || die "without $1 the operator workload must report a violation, but its exit code is $code"
 }

@@ -115,6 +115,8 @@ prepare_fips() {
 run_fips() {
   local filter='binary(fips) or test(/^(primitives|barrier|keyring|datakey|shares|crypto|fips|transit::known_answers)::/)'
   export STRONGROOM_TEST_DEFAULT_BUILD=$STRONGROOM_BIN CARGO_TARGET_DIR=$CARGO_TARGET_DIR/fips
+  # It would replace both builds.
+  unset STRONGROOM_TEST_BIN
   deploy/cargo clippy --locked --workspace --features strongroom/fips --lib --bins --test fips -- -D warnings
   nextest --features strongroom/fips --lib --test fips -E "$filter"
 }

@@ -83,6 +83,14 @@ def test_only_selected_stages_are_prepared_and_run(runner, arguments, selected):
     assert list(runner.status) == (runner.home / "prepared").read_text().split() == selected
 
 
+@pytest.mark.parametrize(("name", "mode", "code"), [("strongroom", 0o755, 0), ("strongroom", 0o644, 2), ("server", 0o755, 2)])
+def test_stages_use_the_given_binary(runner, name, mode, code):
+    binary = runner.home / name
+    binary.touch(mode)
+    runner.stage("known", prepare=f'[ "$STRONGROOM_BIN" = "{binary}" ]')
+    assert runner.run("--binary", str(binary)) == code
+
+
 def test_an_unknown_stage_is_refused_before_anything_runs(runner):
     runner.stage("known", prepare='touch "$SHARED/prepared"')
     assert runner.run("known", "knwon") == 2

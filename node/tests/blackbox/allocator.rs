@@ -2,11 +2,13 @@
 
 use std::process::Command;
 
+use strongroom_jepsen_tests::machine;
+
 use crate::BINARY;
 
 #[test]
 fn jemalloc_applies_the_settings_of_the_source_and_then_the_environment() {
-    let output = Command::new(BINARY)
+    let output = Command::new(machine::server(BINARY.as_ref()))
         .arg("version")
         .env("MALLOC_CONF", "confirm_conf:true,narenas:3")
         .output()

@@ -7,7 +7,7 @@ use strongroom_jepsen_tests::{
     cli,
     cluster::{Cluster, Options},
     hsm::{PIN, TOKEN_LABEL, Token},
-    machine::{softhsm_module, wait_for},
+    machine::{self, softhsm_module, wait_for},
     process::Process,
 };
 
@@ -26,7 +26,7 @@ fn seal_stanza(settings: &str) -> String {
 fn qualify_command(dir: &Path, token: &Token, stanza: &str, pin: &str) -> Command {
     let file = dir.join("seal.hcl");
     fs::write(&file, stanza).unwrap();
-    let mut command = cli::clean(Path::new(BINARY));
+    let mut command = cli::clean(&machine::server(Path::new(BINARY)));
     command.args(["operator", "hsm", "qualify", "-config"]);
     command.arg(file);
     command.env("SOFTHSM2_CONF", token.conf());

@@ -5,7 +5,10 @@ use std::{fs, path::Path, time::Duration};
 
 use serde_json::json;
 use strongroom_jepsen_tests::{
-    Cluster, cli, haproxy::Haproxy, machine::wait_for, openloop::OpenLoop,
+    Cluster, cli,
+    haproxy::Haproxy,
+    machine::{self, wait_for},
+    openloop::OpenLoop,
 };
 
 use crate::{BINARY, autopilot::members};
@@ -23,7 +26,7 @@ fn replace(
             "touch {what}-$NODE; for i in $(seq 600); do test -e {what}-$NODE || break; sleep 0.1; done"
         )
     };
-    let mut command = cli::clean(Path::new(BINARY));
+    let mut command = cli::clean(&machine::server(Path::new(BINARY)));
     command
         .current_dir(cluster.dir())
         .env("VAULT_ADDR", haproxy.url())
