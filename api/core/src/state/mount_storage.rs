@@ -4,7 +4,10 @@
 //! value's `mod_index`, `withdraw` deletes the provisional lease, and `fill` expands an identity
 //! template.
 
-use std::collections::HashSet;
+use std::{
+    collections::HashSet,
+    sync::atomic::{AtomicU64, Ordering},
+};
 
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
@@ -32,6 +35,8 @@ pub(crate) struct MountStorage<'a> {
     /// The stored keys of the paths read so far. `Some` only for a request that is expected to
     /// write.
     stored_keys: Option<Mutex<StoredKeyMemo>>,
+    /// The highest `mod_index` read so far. A listing must not be older than its folder's version.
+    newest_read: AtomicU64,
     /// Whether there is an import or a paused restore that is not activated.
     is_import_unactivated: bool,
 }
@@ -45,6 +50,7 @@ impl<'a> MountStorage<'a> {
             data_layer: mount.data_layer(),
             early_commit: None,
             stored_keys: None,
+            newest_read: AtomicU64::new(0),
             is_import_unactivated: false,
         }
     }
@@ -85,6 +91,8 @@ impl<'a> MountStorage<'a> {
         key: impl AsRef<[u8]> + Into<Vec<u8>>,
         mod_index: Option<u64>,
     ) {
+        self.newest_read
+            .fetch_max(mod_index.unwrap_or(0), Ordering::Relaxed);
         match self.stored_keys() {
             Some(mut stored_keys) => stored_keys.add(path, key.into()),
             None => self.storage.record_read(key.as_ref(), mod_index),
@@ -106,10 +114,6 @@ impl<'a> MountStorage<'a> {
             "" => self.folder.clone(),
             folder => self.full_path(folder),
         }
-    }
-
-    async fn list_folder(&self, folder: &str) -> Result<Vec<String>, ApiError> {
-        Ok(self.storage.list(&self.full_folder_path(folder)).await?)
     }
 
     /// Reads the record at `path`, and extracts its label: the text that a listing shows for it
@@ -224,7 +228,7 @@ impl StorageView for MountStorage<'_> {
 
     async fn list(&self, folder: &str) -> Result<Vec<String>, ApiError> {
         self.require_leader()?;
-        self.list_folder(folder).await
+        Ok(self.storage.list(&self.full_folder_path(folder)).await?)
     }
 
     async fn list_page(&self, folder: &str, page: &Page) -> Result<Vec<String>, ApiError> {
@@ -255,7 +259,9 @@ impl StorageView for MountStorage<'_> {
         if self.feature_level() < Feature::FolderVersions.level() {
             self.require_leader()?;
         }
-        self.list_folder(folder).await
+        let folder = self.full_folder_path(folder);
+        let min_index = self.newest_read.load(Ordering::Relaxed);
+        Ok(self.storage.list_cached(&folder, min_index).await?)
     }
 
     fn feature_level(&self) -> u32 {

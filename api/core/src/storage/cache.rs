@@ -7,7 +7,10 @@ use bytes::Bytes;
 use quick_cache::{OptionsBuilder, Weighter, sync::Cache};
 use strongroom_kit::store::{ParseFn, ParsedValue};
 
-use super::{Storage, StorageEntry, StorageError, pages::FolderIndexCache};
+use super::{
+    Storage, StorageEntry, StorageError, pages::FolderIndexCache,
+    watched_listings::WatchedListingCache,
+};
 
 /// The capacity of the cache of unwrapped values, which are still barrier-encrypted.
 pub(super) const UNWRAPPED_CACHE_BYTES: u64 = 32 << 20;
@@ -31,6 +34,8 @@ pub(super) struct StorageCaches {
     pub(super) stored_keys: Cache<String, Vec<u8>>,
     /// Sorted names of the folders that clients are paging through.
     pub(super) pages: Arc<FolderIndexCache>,
+    /// The names in the folders that logins list.
+    pub(super) listings: WatchedListingCache,
 }
 
 impl Storage {

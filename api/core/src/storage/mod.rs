@@ -31,6 +31,7 @@ mod reencrypt;
 mod responses;
 mod snapshot_store;
 mod verify;
+mod watched_listings;
 
 use std::{
     sync::{
@@ -116,6 +117,7 @@ impl Storage {
             parsed: new_cache(PARSED_CACHE_BYTES),
             stored_keys: Cache::new(STORED_KEY_CACHE_ENTRIES),
             pages: Arc::default(),
+            listings: watched_listings::WatchedListingCache::default(),
         });
         Self {
             store,
