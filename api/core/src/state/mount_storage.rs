@@ -215,7 +215,7 @@ impl StorageView for MountStorage<'_> {
 
     async fn written_at(&self, path: &str, _seal_wrap: bool) -> Result<Option<u64>, ApiError> {
         let path = self.full_path(path);
-        let key = self.storage.stored_key(&path)?;
+        let key = self.storage.reuse_stored_key(&path)?;
         let mod_index = self.storage.mod_index(&key).await?;
         self.record_read(path, key, mod_index);
         Ok(mod_index)

@@ -38,7 +38,7 @@ pub struct Batch {
 pub(crate) struct StoredKeyMemo(Vec<(String, Vec<u8>)>);
 
 impl StoredKeyMemo {
-    const MAX_ENTRIES: usize = 4;
+    const MAX_ENTRIES: usize = 8;
 
     /// Remembers `key`, the result of [`Storage::stored_key`](super::Storage::stored_key) for
     /// `path`.
@@ -98,6 +98,9 @@ impl Batch {
         self.stored_puts.append(&mut other.stored_puts);
         self.deletes.append(&mut other.deletes);
         self.stored_deletes.append(&mut other.stored_deletes);
+        for (path, key) in other.stored_keys.0 {
+            self.stored_keys.add(path, key);
+        }
     }
 
     /// Adds preconditions and changes that are already in their stored form, such as those of the

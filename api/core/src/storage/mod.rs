@@ -308,6 +308,15 @@ impl Storage {
         Ok(self.barrier.key(path)?)
     }
 
+    /// Like [`Storage::stored_key`], but takes the key from the cache of parsed values if `path` is
+    /// there.
+    pub(crate) fn reuse_stored_key(&self, path: &str) -> Result<Vec<u8>, StorageError> {
+        match self.caches.parsed.peek(path) {
+            Some(cached) => Ok(cached.stored_key.to_vec()),
+            None => self.stored_key(path),
+        }
+    }
+
     /// The log index of the last write of a stored key, without decrypting anything. While it is
     /// unchanged, anything derived from the value is still valid.
     pub async fn mod_index(&self, stored_key: &[u8]) -> Result<Option<u64>, StorageError> {
