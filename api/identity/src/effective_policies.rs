@@ -35,6 +35,34 @@ pub async fn resolve_login_entity(
     alias: &LoginAlias,
     group_aliases: &[String],
 ) -> Result<LoginEntity, Failure> {
+    let updated = update_login_entity(store, now_ms, mount_accessor, alias, group_aliases).await?;
+    Ok(updated.summary())
+}
+
+/// An entity as a login leaves it.
+pub(super) struct UpdatedLoginEntity {
+    pub(super) entity: Entity,
+    pub(super) is_new: bool,
+    is_changed: bool,
+}
+
+impl UpdatedLoginEntity {
+    pub(super) fn summary(&self) -> LoginEntity {
+        LoginEntity {
+            entity_id: self.entity.id.clone(),
+            changed_rights: self.is_changed && !self.is_new,
+        }
+    }
+}
+
+/// Like [`resolve_login_entity`], but returns the whole record.
+pub(super) async fn update_login_entity(
+    store: &Transaction<'_>,
+    now_ms: u64,
+    mount_accessor: &str,
+    alias: &LoginAlias,
+    group_aliases: &[String],
+) -> Result<UpdatedLoginEntity, Failure> {
     if alias.name.is_empty() {
         return Err(Failure::bad_request("empty alias name"));
     }
@@ -66,9 +94,10 @@ pub async fn resolve_login_entity(
     if is_changed {
         save_records(store, old.as_slice(), std::slice::from_ref(&new))?;
     }
-    Ok(LoginEntity {
-        entity_id: new.id,
-        changed_rights: is_changed && old.is_some(),
+    Ok(UpdatedLoginEntity {
+        entity: new,
+        is_new: old.is_none(),
+        is_changed,
     })
 }
 
@@ -212,7 +241,14 @@ pub async fn effective_policies(
     let Some(entity) = find_entity_or_merge_target(store, entity_id).await? else {
         return Ok(None);
     };
+    resolve_identity(store, entity).await.map(Some)
+}
 
+/// Like [`effective_policies`], for an entity that `store` has already read or written.
+pub(super) async fn resolve_identity(
+    store: &Transaction<'_>,
+    entity: Entity,
+) -> Result<ResolvedIdentity, Failure> {
     let (mut groups, inherited) = direct_and_inherited_groups(store, &entity).await?;
     groups.extend(inherited);
     let mut policies: BTreeSet<_> = entity.policies.into_iter().collect();
@@ -236,7 +272,7 @@ pub async fn effective_policies(
         };
         (alias.mount_accessor, attributes)
     });
-    Ok(Some(ResolvedIdentity {
+    Ok(ResolvedIdentity {
         entity: EntityAttributes {
             aliases: aliases.collect(),
             id: entity.id,
@@ -246,5 +282,5 @@ pub async fn effective_policies(
         },
         groups,
         policies: policies.into_iter().collect(),
-    }))
+    })
 }

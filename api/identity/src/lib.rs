@@ -61,7 +61,7 @@ pub mod totp;
 
 pub use records::{ENTITY_FOLDER, entity_alias_folder, is_group_path};
 
-pub use alias_metadata::resolve_grant_entity;
+pub use alias_metadata::{resolve_grant_entity, resolve_grant_identity};
 pub use effective_policies::{
     AliasAttributes, EntityAttributes, GroupAttributes, LoginEntity, ResolvedIdentity,
     effective_policies, refresh_groups, resolve_login_entity,

@@ -59,7 +59,7 @@ impl Execution<'_> {
             let transaction = Transaction::new(&mount_storage);
             let core = self.routed.core;
             let accessor = &self.target.mount.accessor;
-            let resolved = identity::resolve_grant_entity(
+            let (resolved, entity_state) = identity::resolve_grant_identity(
                 &transaction,
                 self.routed.now_ms,
                 accessor,
@@ -68,28 +68,24 @@ impl Execution<'_> {
             )
             .await?;
 
-            if let Some(entity_state) =
-                identity::effective_policies(&transaction, &resolved.entity_id).await?
-            {
-                if entity_state.entity.disabled {
-                    return Err(ApiError::permission_denied());
-                }
-                if let Some(mfa_outcome) = self
-                    .enforce_mfa(&transaction, grant, &entity_state, batch)
-                    .await?
-                {
-                    batch.append(
-                        core.login_batch(&mount_storage, transaction.finish())
-                            .await?,
-                    );
-                    return Ok(LoginResult {
-                        outcome: mfa_outcome,
-                        changed_policies: resolved.changed_rights,
-                    });
-                }
-                policies = entity_state.policies;
-                policies.retain(|name| name != token::ROOT_POLICY);
+            if entity_state.entity.disabled {
+                return Err(ApiError::permission_denied());
             }
+            if let Some(mfa_outcome) = self
+                .enforce_mfa(&transaction, grant, &entity_state, batch)
+                .await?
+            {
+                batch.append(
+                    core.login_batch(&mount_storage, transaction.finish())
+                        .await?,
+                );
+                return Ok(LoginResult {
+                    outcome: mfa_outcome,
+                    changed_policies: resolved.changed_rights,
+                });
+            }
+            policies = entity_state.policies;
+            policies.retain(|name| name != token::ROOT_POLICY);
 
             entity_id = resolved.entity_id;
             changed_policies = resolved.changed_rights;
