@@ -52,6 +52,9 @@ pub trait Case {
 
 impl Case for str {
     fn fold_case(&self) -> String {
+        if self.is_ascii() {
+            return self.to_ascii_lowercase();
+        }
         self.chars().map(simple_lowercase).collect()
     }
 
@@ -113,6 +116,7 @@ mod tests {
     #[test]
     fn names_have_vaults_form_and_the_legacy_one() {
         for (name, folded, legacy, insensitive_key) in [
+            ("WEB_Id@1", "web_id@1", "web_id@1", "web_id@1"),
             ("Web-Ä", "web-ä", "web-ä", "web-ä"),
             ("İK", "ik", "i\u{307}k", "ik"),
             ("i\u{307}k", "i\u{307}k", "i\u{307}k", "ik"),
