@@ -43,6 +43,8 @@ pub mod feature;
 pub mod fetch_cache;
 pub mod fields;
 pub mod fips;
+#[doc(hidden)]
+pub mod future;
 pub mod glob;
 mod handlers;
 pub mod hcl;

@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use strongroom_kit::future::box_in_place;
+
 use super::{
     DispatchMode,
     audit_trail::{AuditSubject, AuditTrail},
@@ -65,9 +67,9 @@ pub(super) async fn log_request<'a>(
     match &trail {
         None => {}
         Some(trail) if can_run_while_record_is_queued(authorized) => {
-            queued = Some(Box::pin(trail.queue_request(None)).await);
+            queued = Some(box_in_place(|| trail.queue_request(None)).await);
         }
-        Some(trail) => Box::pin(wait_for_audit_record(routed, trail.log_request(None))).await?,
+        Some(trail) => wait_for_audit_record(routed, || trail.log_request(None)).await?,
     }
 
     Ok(AuditedRequest {
@@ -94,10 +96,11 @@ fn can_run_while_record_is_queued(authorized: &AuthorizedRequest<'_>) -> bool {
 
 /// Waits for a record. `sys/metrics` is served even if that fails: it is how operators learn that
 /// no audit device works.
-async fn wait_for_audit_record(
+async fn wait_for_audit_record<F: Future<Output = Result<(), ApiError>>>(
     routed: &RoutedRequest<'_>,
-    write: impl Future<Output = Result<(), ApiError>>,
+    write: impl FnOnce() -> F,
 ) -> Result<(), ApiError> {
+    let write = box_in_place(write);
     if routed.request.path == metrics::PATH {
         drop(tokio::time::timeout(METRICS_TIMEOUT, write).await);
         return Ok(());
@@ -121,7 +124,7 @@ pub(super) async fn log_refusal(refused: RefusedRequest<'_>) -> Result<FinalResp
         None => AuditTrail::unauthenticated(routed.core, subject),
     };
     if let Some(trail) = &trail {
-        wait_for_audit_record(routed, trail.log_request(Some(&error))).await?;
+        wait_for_audit_record(routed, || trail.log_request(Some(&error))).await?;
     }
     let token_use = TokenUse::in_request_command(routed, caller);
     let outcome = command::refuse(routed, &token_use, error).await;
@@ -166,7 +169,7 @@ async fn log_response(
     match outcome {
         Ok(RequestOutcome::Handled(mut response, final_response)) => {
             if let Some(trail) = trail {
-                Box::pin(wait_for_audit_record(routed, trail.log_response(&response))).await?;
+                wait_for_audit_record(routed, || trail.log_response(&response)).await?;
             }
             let final_response = final_response.map_or_else(
                 || response.take_final_response(&routed.request.request_id, mount_type),
@@ -181,11 +184,8 @@ async fn log_response(
         }
         Ok(RequestOutcome::Replayed(final_response)) => {
             if let Some(trail) = trail {
-                Box::pin(wait_for_audit_record(
-                    routed,
-                    trail.log_replayed(&final_response.response.body),
-                ))
-                .await?;
+                let body = &final_response.response.body;
+                wait_for_audit_record(routed, || trail.log_replayed(body)).await?;
             }
             with_mount_type(final_response)
         }
@@ -196,7 +196,7 @@ async fn log_response(
             if let Some(trail) = trail
                 && !matches!(routed.mode, DispatchMode::PrepareOnFollower)
             {
-                Box::pin(wait_for_audit_record(routed, trail.log_error(&error))).await?;
+                wait_for_audit_record(routed, || trail.log_error(&error)).await?;
             }
             Err(error)
         }

@@ -8,7 +8,9 @@
 //! configuration decides it, they apply after an import, and from the feature level of
 //! `Feature::StrictPolicies` on.
 
-use strongroom_kit::{AuthRequirement, Capabilities, Operation, Request, Transaction};
+use strongroom_kit::{
+    AuthRequirement, Capabilities, Operation, Request, Transaction, future::box_in_place,
+};
 
 use super::{
     DispatchMode, Replay,
@@ -93,7 +95,7 @@ pub(super) async fn authorize<'a>(
         (Some(target), Some(caller))
             if needs_existence_check(routed, target, capabilities, &factors) =>
         {
-            Box::pin(run_existence_check(routed, target, caller)).await
+            box_in_place(|| run_existence_check(routed, target, caller)).await
         }
         _ => None,
     };

@@ -35,8 +35,8 @@
 //! - A DR secondary executes and replays only what [`secondary`] lists, and a fenced primary only
 //!   what [`fence`] lists.
 //!
-//! A future is as large as its largest branch, and is copied when it is started. So branches that
-//! most requests do not take are boxed.
+//! A future is as large as its largest branch, so branches that most requests do not take are
+//! boxed. A box that most requests need is made by `box_in_place`, which avoids copying the future.
 
 mod audit;
 mod audit_trail;

@@ -12,6 +12,8 @@
 
 use std::sync::Arc;
 
+use strongroom_kit::future::box_in_place;
+
 use super::read::vault_index_header;
 use crate::{
     dispatch::{self, ApiRequest, DispatchMode},
@@ -46,13 +48,8 @@ pub(super) async fn try_on_follower(
     if request.path.ends_with('/') || request.wants_help {
         return FollowerWriteOutcome::Forward;
     }
-    match Box::pin(dispatch::execute(
-        node,
-        core,
-        request,
-        DispatchMode::PrepareOnFollower,
-    ))
-    .await
+    match box_in_place(|| dispatch::execute(node, core, request, DispatchMode::PrepareOnFollower))
+        .await
     {
         Ok(final_response) if final_response.index > 0 => {
             let mut response = final_response.response;

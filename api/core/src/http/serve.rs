@@ -5,7 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde_json::{Map, Value};
-use strongroom_kit::{Feature, Operation, Placement, cpu_pool::offload_if_heavy_throttled};
+use strongroom_kit::{
+    Feature, Operation, Placement, cpu_pool::offload_if_heavy_throttled, future::box_in_place,
+};
 
 use super::{
     ApiConnection, HttpServer, RequestBody,
@@ -137,7 +139,8 @@ impl HttpServer {
             ReadOutcome::Served(response) => response,
             ReadOutcome::NeedsWrite { maybe_applied } => {
                 // Boxed, or the future of every read would have its size.
-                Box::pin(self.execute_write(core, request, body, endpoint, maybe_applied)).await?
+                box_in_place(|| self.execute_write(core, request, body, endpoint, maybe_applied))
+                    .await?
             }
         };
 
@@ -339,7 +342,7 @@ impl HttpServer {
         request: &ApiRequest,
         mode: DispatchMode<'_>,
     ) -> Result<HttpResponse, ApiError> {
-        match Box::pin(dispatch::execute(&self.node, core, request, mode)).await {
+        match box_in_place(|| dispatch::execute(&self.node, core, request, mode)).await {
             Ok(final_response) => Ok(final_response.response),
             Err(error) if matches!(mode, DispatchMode::Reject(_)) => Err(error),
             // The stages before the handler use the HSM too: to decrypt the stored entry of a root

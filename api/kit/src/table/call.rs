@@ -14,6 +14,7 @@ use crate::{
     Cx, Failure, IntoResponse, Params, Response,
     cpu_pool::offload_if_heavy,
     fields::{RawField, is_large},
+    future::box_in_place,
 };
 
 /// An `async fn(Cx<'_>, A) -> Result<R, Failure>`, where `A` is the parameter type and `R` the
@@ -60,7 +61,7 @@ pub(super) fn start<E: Sync + 'static, A: Params, R: Send + 'static>(
 ) -> DecodingHandler<E, R> {
     Box::new(move |cx, raw_fields, unknown_fields| {
         match decode_params(raw_fields, unknown_fields) {
-            Ok(params) => Box::pin(handler.start(cx, params)),
+            Ok(params) => box_in_place(|| handler.start(cx, params)),
             Err(failure) => failed_future(failure),
         }
     })
