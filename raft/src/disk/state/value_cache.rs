@@ -14,6 +14,8 @@
 //! - After a failed write, the shards of its keys accept no new values, because the content of the
 //!   database is unknown.
 //! - The estimated size is at most the limit from [`set_cache_size`].
+//! - Absent and deleted keys get only [`MAX_ABSENT_BYTES`] of it. Every expired token leaves some
+//!   behind, so they would otherwise fill the cache of a node that has hardly any data.
 
 use std::{
     array,
@@ -33,6 +35,8 @@ pub(super) type ModIndexAndValue = Option<(u64, Bytes)>;
 /// Enough for 130,000 values of 256 bytes. If many small values are followed by large ones, usage
 /// can be 50 % higher, because the hash tables do not shrink.
 const DEFAULT_CAPACITY_BYTES: u64 = 64 << 20;
+/// Enough for about 3,000 absent keys. Those that are read repeatedly are evicted last.
+const MAX_ABSENT_BYTES: u64 = 1 << 20;
 /// For a larger value only its `mod_index` is cached: it would displace hundreds of others, and a
 /// cache hit would only save the switch to a blocking thread, a small part of the cost of reading
 /// it.
@@ -60,8 +64,13 @@ pub(super) struct ValueCache {
     hasher: DefaultHashBuilder,
 }
 
+type ValueCacheTable = unsync::Cache<Box<[u8]>, ValueCacheEntry, ValueCacheWeighter>;
+
+/// A key is in at most one of the two tables.
 struct ValueCacheShard {
-    entries: unsync::Cache<Box<[u8]>, ValueCacheEntry, ValueCacheWeighter>,
+    entries: ValueCacheTable,
+    /// Holds every `Value(None)`, and nothing else.
+    absent: ValueCacheTable,
     /// Incremented at the beginning and the end of each batch that touches this shard, so it is odd
     /// while one is being written.
     write_sequence: u64,
@@ -138,15 +147,20 @@ impl Default for ValueCache {
     fn default() -> Self {
         let hasher = DefaultHashBuilder::default();
         let capacity = CAPACITY_BYTES.load(Ordering::Relaxed);
+        let absent_bytes = MAX_ABSENT_BYTES.min(capacity / 8);
+        let table = |bytes: u64| {
+            ValueCacheTable::with(
+                (bytes / 512) as usize / SHARD_COUNT,
+                bytes / SHARD_COUNT as u64,
+                ValueCacheWeighter,
+                hasher.clone(),
+                unsync::DefaultLifecycle::default(),
+            )
+        };
         let shard = |_| {
             RwLock::new(ValueCacheShard {
-                entries: unsync::Cache::with(
-                    (capacity / 512) as usize / SHARD_COUNT,
-                    capacity / SHARD_COUNT as u64,
-                    ValueCacheWeighter,
-                    hasher.clone(),
-                    unsync::DefaultLifecycle::default(),
-                ),
+                entries: table(capacity - absent_bytes),
+                absent: table(absent_bytes),
                 write_sequence: 0,
             })
         };
@@ -182,8 +196,8 @@ impl ValueCache {
         } else {
             Some(shard.write_sequence)
         };
-        let hit = shard.entries.get(key).and_then(extract);
-        hit.map_or(
+        let cached = shard.entries.get(key).or_else(|| shard.absent.get(key));
+        cached.and_then(extract).map_or(
             ValueCacheLookup::Miss(CacheFillTicket {
                 write_sequence,
                 max_value_bytes,
@@ -226,7 +240,10 @@ impl ValueCache {
         let (_, shard) = self.shard(key);
         let mut shard = shard.write();
         if shard.write_sequence == write_sequence && is_live() {
-            shard.entries.insert(key.into(), cached);
+            match versioned {
+                Some(_) => shard.entries.insert(key.into(), cached),
+                None => shard.absent.insert(key.into(), cached),
+            }
         }
     }
 
@@ -258,13 +275,14 @@ impl ValueCache {
                 let mut shard = shard.write();
                 shard.write_sequence += 1;
                 shard.entries.clear();
+                shard.absent.clear();
             }
             batch.touched_shards = u64::MAX;
             return batch;
         }
 
         for (change_index, change) in changes.iter().enumerate() {
-            let Some((key, _)) = value_after_change(change, live) else {
+            let Some((key, versioned)) = value_after_change(change, live) else {
                 continue;
             };
             let (shard_index, shard) = self.shard(key);
@@ -272,6 +290,9 @@ impl ValueCache {
             if batch.touched_shards & (1 << shard_index) == 0 {
                 batch.touched_shards |= 1 << shard_index;
                 shard.write_sequence += 1;
+            }
+            if versioned.is_some() {
+                shard.absent.remove(&key[..]);
             }
             if let Some(mut cached) = shard.entries.peek_mut(&key[..]) {
                 *cached = ValueCacheEntry::BeingWritten;
@@ -297,11 +318,16 @@ impl ValueCache {
             );
             let (_, shard) = self.shard(key);
             let mut shard = shard.write();
-            if shard.entries.peek(&key[..]) == Some(&ValueCacheEntry::BeingWritten) {
+            if shard.entries.peek(&key[..]) != Some(&ValueCacheEntry::BeingWritten) {
+                continue;
+            }
+            if versioned.is_some() {
                 // Unlike `peek_mut`, `replace` evicts other entries if this one has grown, possibly
                 // entries of this batch. A write does not count as a use for the eviction policy.
                 // An entry that is too large, including its key, is dropped.
                 drop(shard.entries.replace(key[..].into(), cached, true));
+            } else if let Some((key, _)) = shard.entries.remove(&key[..]) {
+                shard.absent.insert(key, cached);
             }
         }
 

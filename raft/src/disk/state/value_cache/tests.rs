@@ -60,6 +60,8 @@ fn what_was_read_once_is_here_and_kept_up_to_date() {
     }
     rows.end_write(&batch, CF_KV, writing);
     assert_eq!(rows.get(b"a"), ValueCacheLookup::Hit(row(3, b"three")));
+    // Like any new value, it is cached only once it is read.
+    learn(&rows, "none", row(2, b"some"));
     assert_eq!(rows.get(b"none"), ValueCacheLookup::Hit(row(2, b"some")));
     assert!(matches!(
         rows.get(b"never read"),
@@ -131,8 +133,29 @@ fn a_released_value_takes_no_room_until_it_is_read_again() {
 fn weight(rows: &ValueCache) -> u64 {
     rows.shards
         .iter()
-        .map(|shard| shard.write().entries.weight())
+        .map(RwLock::read)
+        .map(|shard| shard.entries.weight() + shard.absent.weight())
         .sum()
+}
+
+#[test]
+fn deleted_and_absent_keys_do_not_fill_the_cache() {
+    let rows = ValueCache::default();
+    learn(&rows, "live", row(1, b"one"));
+    let live_bytes = weight(&rows);
+    for n in 0..20_000 {
+        learn(&rows, &format!("absent {n}"), None);
+        let key = format!("token {n}");
+        learn(&rows, &key, row(n, b"entry"));
+        let batch = [StateChange::Delete {
+            family: CF_KV,
+            key: key.into(),
+        }];
+        let writing = rows.begin_write(&batch, CF_KV, false);
+        rows.end_write(&batch, CF_KV, writing);
+    }
+    assert!(weight(&rows) <= live_bytes + MAX_ABSENT_BYTES);
+    assert_eq!(rows.get(b"live"), ValueCacheLookup::Hit(row(1, b"one")));
 }
 
 /// How many bytes are kept of `count` values of `len` bytes, each read twice.
@@ -173,7 +196,7 @@ fn rows_that_grow_push_others_out() {
     let rows = ValueCache::default();
     let keys: Vec<_> = (0..30_000).map(|n| format!("key {n}")).collect();
     for key in &keys {
-        learn(&rows, key, None);
+        learn(&rows, key, row(0, b""));
     }
     for (keys, index) in keys.chunks(100).zip(1..) {
         let batch: Vec<_> = keys
