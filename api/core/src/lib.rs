@@ -98,8 +98,8 @@ pub use self::{
     message::VERSION,
     ports::{integrity, request_id, restore, upgrade},
     state::{
-        autopilot, catalog, core, engines, mounts, namespaces, policy, restore_plan, rotation,
-        seal_keys, token, usage,
+        autopilot, cache_pruner::CachePruner, catalog, core, engines, mounts, namespaces, policy,
+        restore_plan, rotation, seal_keys, token, usage,
     },
     sys::{
         cluster::{backup, destination, snapshot_auto, snapshot_locations},

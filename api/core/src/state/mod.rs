@@ -14,6 +14,7 @@ mod acl_cache;
 pub(crate) mod attempts;
 pub(crate) mod audit_budget;
 pub mod autopilot;
+pub(crate) mod cache_pruner;
 mod callers;
 pub mod catalog;
 pub(crate) mod control_groups;

@@ -1,7 +1,7 @@
 //! Caches of values with their seal wrap removed ("unwrapped"), and of parsed values. An entry is
 //! valid while its log index equals the `mod_index` of the stored value.
 
-use std::{hash::Hash, sync::Arc};
+use std::{cell::Cell, collections::HashSet, hash::Hash, sync::Arc};
 
 use bytes::Bytes;
 use quick_cache::{OptionsBuilder, Weighter, sync::Cache};
@@ -11,6 +11,7 @@ use super::{
     Storage, StorageEntry, StorageError, pages::FolderIndexCache,
     watched_listings::WatchedListingCache,
 };
+use crate::ports::KeyWatch;
 
 /// The capacity of the cache of unwrapped values, which are still barrier-encrypted.
 pub(super) const UNWRAPPED_CACHE_BYTES: u64 = 32 << 20;
@@ -102,6 +103,28 @@ impl Storage {
     pub fn disable_value_caches(&self) {
         self.caches.parsed.set_capacity(0);
         self.caches.unwrapped.set_capacity(0);
+    }
+
+    /// Starts recording which stored keys this node writes or deletes.
+    pub(crate) fn watch_all_keys(&self) -> Result<Box<dyn KeyWatch>, StorageError> {
+        Ok(self.store.watch(&[])?)
+    }
+
+    /// Evicts the values of the `deleted` stored keys. Returns the number of evicted entries.
+    pub(crate) fn evict_deleted(&self, deleted: &HashSet<Vec<u8>>) -> usize {
+        if deleted.is_empty() {
+            return 0;
+        }
+        let unwrapped = deleted
+            .iter()
+            .filter_map(|key| self.caches.unwrapped.remove(key));
+        let count = Cell::new(unwrapped.count());
+        self.caches.parsed.retain(|_, cached| {
+            let is_deleted = deleted.contains(&*cached.stored_key);
+            count.set(count.get() + usize::from(is_deleted));
+            !is_deleted
+        });
+        count.get()
     }
 
     /// Empties the cache of unwrapped values.

@@ -1,6 +1,7 @@
-//! No node uses a cached value after any node has changed it.
+//! No node uses a cached value after any node has changed it, or keeps a deleted one.
 
 use serde_json::{Value, json};
+use strongroom_api::{CachePruner, ports::LocalNode as _};
 
 use crate::support::lab::Lab;
 
@@ -127,4 +128,60 @@ async fn the_index_in_a_response_follows_writes() {
     assert_eq!(index().await, before);
     lab.set("kv/b", json!({ "v": 2 })).await;
     assert_ne!(index().await, before);
+}
+
+#[tokio::test]
+async fn a_follower_evicts_revoked_and_expired_tokens_and_keeps_live_ones() {
+    let lab = Lab::new(2).await;
+    let mut tokens = Vec::new();
+    for (kind, ttl) in [
+        ("service", "9h"),
+        ("service", "9h"),
+        ("service", "1h"),
+        ("batch", "1h"),
+    ] {
+        let token = lab
+            .token(json!({ "type": kind, "ttl": ttl, "policies": ["default"] }))
+            .await;
+        assert_eq!(
+            lab.codes("GET auth/token/lookup-self", &token).await,
+            [200, 200]
+        );
+        tokens.push(token);
+    }
+    let core = lab.nodes[1].core().unwrap();
+    let mut pruner = CachePruner::new(&core);
+    assert_eq!(pruner.prune(lab.cluster.now_ms()), 0);
+
+    let revoked = lab
+        .call(0, "POST auth/token/revoke-self", &tokens[0], Value::Null)
+        .await;
+    assert!(revoked.status.is_success(), "{revoked:?}");
+    lab.sweep().await;
+    assert_eq!(pruner.prune(lab.cluster.now_ms()), 1);
+    lab.cluster.advance_secs(2 * 3600);
+    assert_eq!(pruner.prune(lab.cluster.now_ms()), 2);
+}
+
+#[tokio::test]
+async fn a_follower_evicts_deleted_values_and_keeps_live_ones() {
+    let lab = Lab::new(2).await;
+    // The first is cached unwrapped, and the second's version list parsed.
+    lab.set("sys/mounts/v1", json!({ "type": "kv", "seal_wrap": true }))
+        .await;
+    lab.set(
+        "sys/mounts/v2",
+        json!({ "type": "kv", "options": { "version": "2" } }),
+    )
+    .await;
+    for path in ["v1/a", "v1/b", "v2/data/a", "v2/data/b"] {
+        lab.set(path, json!({ "data": { "v": 1 } })).await;
+        assert_eq!(lab.as_root(1, &format!("GET {path}")).await.code(), 200);
+    }
+    let core = lab.nodes[1].core().unwrap();
+    let mut pruner = CachePruner::new(&core);
+    for deletion in ["DELETE v1/a", "DELETE v2/metadata/a"] {
+        assert_eq!(lab.as_root(0, deletion).await.code(), 204);
+        assert_eq!(pruner.prune(lab.cluster.now_ms()), 1, "{deletion}");
+    }
 }

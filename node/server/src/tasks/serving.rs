@@ -14,12 +14,13 @@
 //! - `seal.json` is rewritten whenever the seal bundle in the state changes.
 
 use std::{
+    convert::Infallible,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
-use strongroom_base::errors::format_chain;
-use strongroom_core::{core::Core, ports::Timer};
+use strongroom_base::{clock, errors::format_chain};
+use strongroom_core::{CachePruner, core::Core, ports::Timer};
 use strongroom_kit::backoff::Backoff;
 use strongroom_raft::Raft;
 use strongroom_seal::keyring::Keyring;
@@ -48,6 +49,8 @@ const MIN_RETRY_DELAY: Duration = Duration::from_millis(200);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How often the state is checked while waiting for it to catch up or be repaired.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The store records up to about 20,000 changed keys between two prunings of the caches.
+const CACHE_PRUNE_INTERVAL: Duration = Duration::from_secs(2);
 /// A joining node that has received no data for this long reports a warning.
 const NO_DATA_TIMEOUT: Duration = Duration::from_secs(10);
 const NO_DATA_WARNING: &str = "joined, but received no data: the leader cannot reach this node's \
@@ -140,6 +143,7 @@ pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring)
             tokio::select! {
                 _ = state.wait_for_restore(bundle.restores) => {}
                 never = declared_audit::apply_reloads(&core, audit_settings) => match never {},
+                never = prune_caches(&core) => match never {},
                 () = keyring::reload_on_change(
                     &supervisor.host,
                     &supervisor.key_store,
@@ -166,6 +170,17 @@ pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring)
         supervisor.serving.rebuilding.store(true, Ordering::Release);
         supervisor.serving.current.store(None);
         tracing::info!("a restore has replaced the data; decrypting its keys");
+    }
+}
+
+async fn prune_caches(core: &Core) -> Infallible {
+    let mut pruner = CachePruner::new(core);
+    loop {
+        tokio::time::sleep(CACHE_PRUNE_INTERVAL).await;
+        let evicted = pruner.prune(clock::now_ms());
+        if evicted > 0 {
+            tracing::trace!(evicted, "pruned the caches");
+        }
     }
 }
 

@@ -6,7 +6,7 @@
 //! changed, because its key may have been retired.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     sync::{
         Arc, PoisonError, RwLock,
         atomic::{AtomicUsize, Ordering},
@@ -170,6 +170,18 @@ impl TokenCache {
         }
         cached.insert(id, cached_token.clone());
         Ok(Some(cached_token))
+    }
+
+    /// Evicts the tokens that have expired or whose stored key is among `deleted`, and returns
+    /// their number. One that was renewed meanwhile is read again at its next use.
+    pub(crate) fn evict_dead(&self, deleted: &HashSet<Vec<u8>>, now_ms: u64) -> usize {
+        let mut entries = self.entries.write().unwrap_or_else(PoisonError::into_inner);
+        let count_before = entries.len();
+        entries.retain(|_, cached| {
+            let key = cached.stored_key.as_deref();
+            !cached.entry.is_expired(now_ms) && key.is_none_or(|key| !deleted.contains(key))
+        });
+        count_before - entries.len()
     }
 
     fn get_cached(&self, id: &[u8; 32]) -> Option<CachedToken> {
