@@ -25,6 +25,7 @@ use hyper_util::{
 };
 use strongroom_config::HttpTimeouts;
 use strongroom_core::{ApiConnection, HttpResponseBody, Service};
+use strongroom_kit::future::box_in_place;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::watch,
@@ -85,7 +86,12 @@ pub(super) async fn serve<S>(
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let mut builder = auto::Builder::new(TokioExecutor::new());
+    // hyper's own detection would split the first request, and so double its read buffer.
+    let builder = auto::Builder::new(TokioExecutor::new());
+    let mut builder = match protocol {
+        HttpProtocol::Http1 => builder.http1_only(),
+        HttpProtocol::Http2 => builder.http2_only(),
+    };
     // `ConnectionActivity` enforces the header timeout, and `RequestMonitor` handles a half-closed
     // connection.
     builder
@@ -168,10 +174,12 @@ async fn respond<S: AsyncRead + Unpin>(
     mut monitor: RequestMonitor<S>,
 ) -> Result<Response<MonitoredResponseBody<S>>, RequestAbortedError> {
     let ConnectionContext { listener, client } = &*connection_context;
+    // Boxed, because hyper copies the future of `respond`, and keeps room for it while idle.
+    let handling = box_in_place(|| listener.service.handle(request, client));
     let response = tokio::select! {
         biased;
         aborted = poll_fn(|context| monitor.poll_aborted(context)) => return Err(aborted),
-        response = listener.service.handle(request, client) => response,
+        response = handling => response,
     };
     // Many requests finish together, because they wait for the same ReadIndex or commit. Yielding
     // lets the whole group build its responses before any is sent: the code for building, and then

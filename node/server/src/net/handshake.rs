@@ -58,17 +58,16 @@ pub(super) async fn accept_tls<S: AsyncRead + AsyncWrite + Unpin>(
     config: Arc<ServerConfig>,
 ) -> Result<Option<ClientTlsStream<S>>, HandshakeError> {
     let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
-    let mut stream = ReadAhead::new(stream);
-    let mut opening = Vec::with_capacity(OPENING_BYTES);
-    let mut limited = (&mut stream).take(OPENING_BYTES as u64);
-    let read = timeout_at(deadline, limited.read_to_end(&mut opening)).await;
-    if opening.is_empty() {
+    let mut stream = PrefixedStream::new(Vec::new(), ReadAhead::new(stream));
+    let peeking = stream.peek_until(|opening| opening.len() >= OPENING_BYTES);
+    let read = timeout_at(deadline, peeking).await;
+    if stream.prefix.is_empty() {
         return Ok(None);
     }
     read.map_err(|_| HandshakeError::Timeout)?
         .map_err(HandshakeError::Disconnected)?;
 
-    match OpeningProtocol::detect(&opening) {
+    match OpeningProtocol::detect(&stream.prefix) {
         OpeningProtocol::Proxy => Err(HandshakeError::UnexpectedProxyHeader),
         OpeningProtocol::Http => {
             // The failure is the same whether or not the client reads the response.
@@ -76,7 +75,7 @@ pub(super) async fn accept_tls<S: AsyncRead + AsyncWrite + Unpin>(
             Err(HandshakeError::PlainHttp)
         }
         OpeningProtocol::Tls | OpeningProtocol::Unknown => {
-            let accepting = TlsAcceptor::from(config).accept(PrefixedStream::new(opening, stream));
+            let accepting = TlsAcceptor::from(config).accept(stream);
             let accepted = timeout_at(deadline, accepting)
                 .await
                 .map_err(|_| HandshakeError::Timeout)?;

@@ -12,7 +12,7 @@ use rustix::process::{Resource, getrlimit};
 use strongroom_config::{ListenerConfig, ProxyProtocolPolicy};
 use strongroom_core::{ApiConnection, Service, slots::FairSlotPool};
 use tokio::{
-    io::{AsyncRead, AsyncReadExt as _, AsyncWrite},
+    io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
     sync::watch,
 };
@@ -234,7 +234,7 @@ impl ClientAcceptor {
         else {
             return Ok(());
         };
-        let protocol = if stream.prefix == HTTP2_PREFACE {
+        let protocol = if stream.prefix.starts_with(HTTP2_PREFACE) {
             HttpProtocol::Http2
         } else {
             HttpProtocol::Http1
@@ -257,35 +257,26 @@ const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// without `head_timeout` a client that sends nothing, or stops within the preface, would hold its
 /// slot forever. Such a client is also disconnected at `stop`.
 async fn read_preface<S>(
-    mut stream: S,
+    stream: S,
     head_timeout: Duration,
     stop: &CancellationToken,
 ) -> Option<PrefixedStream<S>>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let mut head = Vec::with_capacity(HTTP2_PREFACE.len());
+    let mut stream = PrefixedStream::new(Vec::new(), stream);
     let has_data = tokio::select! {
         () = stop.cancelled() => false,
-        read = tokio::time::timeout(head_timeout, read_until_http_version_known(&mut stream, &mut head)) => {
+        read = tokio::time::timeout(head_timeout, stream.peek_until(is_http_version_known)) => {
             matches!(read, Ok(Ok(())))
         }
     };
-    has_data.then(|| PrefixedStream::new(head, stream))
+    has_data.then_some(stream)
 }
 
-/// Reads until `head` is the complete HTTP/2 preface or differs from it.
-async fn read_until_http_version_known(
-    stream: &mut (impl AsyncRead + Unpin),
-    head: &mut Vec<u8>,
-) -> io::Result<()> {
-    while HTTP2_PREFACE.starts_with(head) && head.len() < HTTP2_PREFACE.len() {
-        let missing = (HTTP2_PREFACE.len() - head.len()) as u64;
-        if stream.take(missing).read_buf(head).await? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-    }
-    Ok(())
+/// Whether `head` has the complete HTTP/2 preface or differs from it.
+fn is_http_version_known(head: &[u8]) -> bool {
+    head.len() >= HTTP2_PREFACE.len() || !HTTP2_PREFACE.starts_with(head)
 }
 
 async fn accept<L: ClientListener>(listener: &L) -> Option<(L::Stream, IpAddr)> {
@@ -303,7 +294,7 @@ async fn accept<L: ClientListener>(listener: &L) -> Option<(L::Stream, IpAddr)> 
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::AsyncWriteExt as _;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
 
@@ -344,6 +335,22 @@ mod tests {
         let long = Duration::from_secs(3600);
         assert!(read_preface(server, long, &stop).await.is_none());
         drop(silent);
+    }
+
+    #[tokio::test]
+    async fn a_request_head_is_replayed_in_one_read_and_then_freed() {
+        let head = b"GET /v1/sys/health HTTP/1.1\r\nHost: localhost\r\n\r\n";
+        let (mut client, server) = tokio::io::duplex(64);
+        client.write_all(head).await.unwrap();
+        let stop = CancellationToken::new();
+        let mut stream = read_preface(server, Duration::MAX, &stop).await.unwrap();
+        client.write_all(b"next").await.unwrap();
+        for expected in [&head[..], b"next"] {
+            let mut read = Vec::with_capacity(64);
+            stream.read_buf(&mut read).await.unwrap();
+            assert_eq!(read, expected);
+            assert_eq!(stream.prefix.capacity(), 0);
+        }
     }
 
     #[tokio::test]

@@ -65,6 +65,8 @@ impl ActiveTls {
             .with_client_cert_verifier(Arc::clone(&trust.verifier))
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&identity))));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        // One, as in Vault. A resumed session gets a new ticket.
+        config.send_tls13_tickets = 1;
         config.ignore_client_order = settings.prefers_server_cipher_suites;
         Ok(Arc::new(Self {
             config: Arc::new(config),

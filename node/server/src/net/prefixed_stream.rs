@@ -6,7 +6,10 @@ use std::{
     task::{Context, Poll},
 };
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
+
+/// Enough for a usual ClientHello or request head, which then reaches its parser in one piece.
+const PREFIX_CAPACITY: usize = 2048;
 
 /// A stream that yields `prefix` before it reads from the underlying stream.
 pub(crate) struct PrefixedStream<S> {
@@ -26,6 +29,19 @@ impl<S> PrefixedStream<S> {
     }
 }
 
+impl<S: AsyncRead + Unpin> PrefixedStream<S> {
+    /// Extends the prefix until `is_enough` accepts it. It may grow beyond what is needed.
+    pub(super) async fn peek_until(&mut self, is_enough: fn(&[u8]) -> bool) -> io::Result<()> {
+        self.prefix.reserve(PREFIX_CAPACITY);
+        while !is_enough(&self.prefix) {
+            if self.stream.read_buf(&mut self.prefix).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        Ok(())
+    }
+}
+
 impl<S: AsyncRead + Unpin> AsyncRead for PrefixedStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
@@ -42,6 +58,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for PrefixedStream<S> {
         };
         buffer.put_slice(chunk);
         this.consumed += chunk.len();
+        if this.consumed == this.prefix.len() {
+            this.prefix = Vec::new();
+            this.consumed = 0;
+        }
         Poll::Ready(Ok(()))
     }
 }
