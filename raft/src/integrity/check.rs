@@ -85,7 +85,7 @@ impl IntegrityMonitor {
             let _running = task_token;
             let is_cancelled =
                 || this.stop.is_cancelled() || check.lock().expires_at <= Instant::now();
-            let mut throttle = ScrubThrottle::new(this.bytes_per_second(speed), &is_cancelled);
+            let mut throttle = this.throttle(speed, &is_cancelled);
             let digest = this.compute_digest(&digest_point, &mut throttle);
             drop(this.state.digest_requests.remove(&verification_id));
             this.finish_check(&check, digest, scrub.then_some(&mut throttle));

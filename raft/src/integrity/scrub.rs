@@ -37,7 +37,7 @@ pub struct ScrubOptions {
     /// Longest time from the end of one scrub to the start of the next, and likewise for
     /// comparisons of the members' states. `None`: this node starts neither by itself.
     pub interval: Option<Duration>,
-    /// Read rate of a throttled scrub or digest. 0: unlimited.
+    /// Read rate of a throttled scrub or digest; a busy node reads more slowly. 0: unlimited.
     pub bytes_per_second: u64,
 }
 
@@ -125,19 +125,23 @@ impl IntegrityMonitor {
         run_blocking_io(move || {
             let _running = task_token;
             let is_cancelled = || this.stop.is_cancelled();
-            work(
-                &this,
-                &mut ScrubThrottle::new(this.bytes_per_second(speed), &is_cancelled),
-            )
+            let mut throttle = this.throttle(speed, &is_cancelled);
+            work(&this, &mut throttle)
         })
         .await
     }
 
-    pub(super) fn bytes_per_second(&self, speed: VerifySpeed) -> u64 {
-        match speed {
+    pub(super) fn throttle<'a>(
+        &'a self,
+        speed: VerifySpeed,
+        is_cancelled: &'a dyn Fn() -> bool,
+    ) -> ScrubThrottle<'a> {
+        let bytes_per_second = match speed {
             VerifySpeed::Throttled => self.options.borrow().bytes_per_second,
             VerifySpeed::Full => 0,
-        }
+        };
+        let operation_count = move || self.state.applied() + self.cluster.read_count();
+        ScrubThrottle::new(bytes_per_second, operation_count, is_cancelled)
     }
 
     /// Scrubs state, snapshot and log, and marks those that are damaged. Blocks.

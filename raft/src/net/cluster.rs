@@ -34,6 +34,7 @@ pub(crate) struct ClusterHandle {
     /// The newest leader that has sent a message. Openraft knows it too, except while it waits for
     /// the disk to save its vote.
     newest_leader: Arc<watch::Sender<LeaderId>>,
+    read_count: Arc<AtomicU64>,
     started: Instant,
 }
 
@@ -60,8 +61,19 @@ impl ClusterHandle {
                 term: 0,
                 node_id: 0,
             })),
+            read_count: Arc::default(),
             started: Instant::now(),
         }
+    }
+
+    /// Counts a linearizable read on this node, or a peer's call on behalf of its readers.
+    pub(crate) fn count_read(&self) {
+        self.read_count.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// The number of calls of [`Self::count_read`] since startup.
+    pub(crate) fn read_count(&self) -> u64 {
+        self.read_count.load(Ordering::Relaxed)
     }
 
     /// Records a message from `leader`, unless this node has since voted for a newer candidate.

@@ -97,6 +97,7 @@ impl ReadIndexProvider {
 
     /// An index that covers every write acknowledged before the call.
     pub(crate) async fn get(&self) -> Result<u64, ReadIndexError> {
+        self.cluster.count_read();
         if self.cluster.is_leading() {
             self.leader_reads.read().await
         } else {
@@ -106,6 +107,7 @@ impl ReadIndexProvider {
 
     /// Handles a read index request from node `from`, whose current vote is `vote`.
     pub(crate) async fn handle_read_index(&self, from: u64, vote: LeaderId) -> PeerReply {
+        self.cluster.count_read();
         if let Some(index) = self.confirmer.confirm_with_vote(from, vote) {
             return PeerReply::ReadIndex(index);
         }
@@ -121,6 +123,7 @@ impl ReadIndexProvider {
 
     /// Responds with this node's current vote, so that a leader can confirm its leadership.
     pub(crate) fn handle_vote_query(&self) -> PeerReply {
+        self.cluster.count_read();
         match self.confirmer.vote() {
             Some(vote) => PeerReply::CurrentVote(vote),
             None => PeerReply::Failed("the node has not voted yet".to_owned()),
