@@ -3,7 +3,7 @@
 //! A response's origin is the mount that produced it, which decides the layer of its stored copies.
 //! A grant is an auth method's description of the token to issue.
 
-use strongroom_kit::Response;
+use strongroom_kit::{Response, future::box_in_place};
 use zeroize::Zeroizing;
 
 use super::{
@@ -82,13 +82,9 @@ impl Execution<'_> {
             self.replay_layer(&origin, response.wrap_info.is_some())
         };
 
-        let outcome = Box::pin(commit_command(
-            self.routed,
-            self.storage,
-            batch,
-            &replay_record,
-            layer,
-        ))
+        let outcome = box_in_place(|| {
+            commit_command(self.routed, self.storage, batch, &replay_record, layer)
+        })
         .await?;
         let final_response = |index| FinalResponse {
             response: rendered,
@@ -131,7 +127,7 @@ impl Execution<'_> {
         batch.append(std::mem::take(&mut effects.batch));
 
         if let Some(grant) = response.grant.take() {
-            let login = Box::pin(self.log_in(&grant, batch)).await?;
+            let login = box_in_place(|| self.log_in(&grant, batch)).await?;
             effects.policies_changed |= login.changed_policies;
             match login.outcome {
                 LoginOutcome::Issued { issued, policies } => {
