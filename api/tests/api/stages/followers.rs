@@ -28,6 +28,27 @@ async fn a_lagging_follower_does_not_miss_a_new_mfa_enforcement() {
 }
 
 #[tokio::test]
+async fn logins_scan_the_mfa_enforcements_only_after_a_change() {
+    for node in [0, 1] {
+        let lab = Lab::new(2).await;
+        finalize(&lab);
+        lab.role(json!({})).await;
+        let method = mfa_method(&lab).await;
+        let walks = || lab.cluster.walks.load(Ordering::SeqCst);
+        assert_eq!(lab.log_in(node).await.code(), 200);
+        let before = walks();
+        assert_eq!(lab.log_in(node).await.code(), 200);
+        assert_eq!(walks(), before, "node {node}");
+
+        enforce(&lab, "", &method).await;
+        for _ in 0..2 {
+            let login = lab.log_in(node).await.json();
+            assert_eq!(login["auth"]["client_token"], "", "node {node}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_login_in_flight_does_not_overtake_a_new_mfa_enforcement() {
     for node in [0, 1] {
         let lab = Lab::new(2).await;
