@@ -26,10 +26,10 @@ impl<'core> CachePruner<'core> {
 
     /// Evicts expired tokens, and what was deleted since the last call. Returns the number of
     /// evicted entries. Does not read the disk.
-    pub fn prune(&mut self, now_ms: u64) -> usize {
+    pub async fn prune(&mut self, now_ms: u64) -> usize {
         let deleted = self.take_deleted_keys();
-        self.core.storage().evict_deleted(&deleted)
-            + self.core.tokens().evict_dead(&deleted, now_ms)
+        self.core.storage().evict_deleted(&deleted).await
+            + self.core.tokens().evict_dead(&deleted, now_ms).await
     }
 
     fn take_deleted_keys(&mut self) -> HashSet<Vec<u8>> {

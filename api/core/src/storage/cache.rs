@@ -1,11 +1,12 @@
 //! Caches of values with their seal wrap removed ("unwrapped"), and of parsed values. An entry is
 //! valid while its log index equals the `mod_index` of the stored value.
 
-use std::{cell::Cell, collections::HashSet, hash::Hash, sync::Arc};
+use std::{collections::HashSet, hash::Hash, sync::Arc};
 
 use bytes::Bytes;
 use quick_cache::{OptionsBuilder, Weighter, sync::Cache};
 use strongroom_kit::store::{ParseFn, ParsedValue};
+use tokio::task::coop::consume_budget;
 
 use super::{
     Storage, StorageEntry, StorageError, pages::FolderIndexCache,
@@ -111,20 +112,23 @@ impl Storage {
     }
 
     /// Evicts the values of the `deleted` stored keys. Returns the number of evicted entries.
-    pub(crate) fn evict_deleted(&self, deleted: &HashSet<Vec<u8>>) -> usize {
+    pub(crate) async fn evict_deleted(&self, deleted: &HashSet<Vec<u8>>) -> usize {
         if deleted.is_empty() {
             return 0;
         }
-        let unwrapped = deleted
-            .iter()
-            .filter_map(|key| self.caches.unwrapped.remove(key));
-        let count = Cell::new(unwrapped.count());
-        self.caches.parsed.retain(|_, cached| {
-            let is_deleted = deleted.contains(&*cached.stored_key);
-            count.set(count.get() + usize::from(is_deleted));
-            !is_deleted
-        });
-        count.get()
+        let mut count = 0;
+        for key in deleted {
+            count += usize::from(self.caches.unwrapped.remove(key).is_some());
+            consume_budget().await;
+        }
+        // Unlike `retain`, the iterator holds no lock between two entries.
+        for (path, cached) in self.caches.parsed.iter() {
+            if deleted.contains(&*cached.stored_key) {
+                count += usize::from(self.caches.parsed.remove(&path).is_some());
+            }
+            consume_budget().await;
+        }
+        count
     }
 
     /// Empties the cache of unwrapped values.

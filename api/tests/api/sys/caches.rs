@@ -151,16 +151,16 @@ async fn a_follower_evicts_revoked_and_expired_tokens_and_keeps_live_ones() {
     }
     let core = lab.nodes[1].core().unwrap();
     let mut pruner = CachePruner::new(&core);
-    assert_eq!(pruner.prune(lab.cluster.now_ms()), 0);
+    assert_eq!(pruner.prune(lab.cluster.now_ms()).await, 0);
 
     let revoked = lab
         .call(0, "POST auth/token/revoke-self", &tokens[0], Value::Null)
         .await;
     assert!(revoked.status.is_success(), "{revoked:?}");
     lab.sweep().await;
-    assert_eq!(pruner.prune(lab.cluster.now_ms()), 1);
+    assert_eq!(pruner.prune(lab.cluster.now_ms()).await, 1);
     lab.cluster.advance_secs(2 * 3600);
-    assert_eq!(pruner.prune(lab.cluster.now_ms()), 2);
+    assert_eq!(pruner.prune(lab.cluster.now_ms()).await, 2);
 }
 
 #[tokio::test]
@@ -182,6 +182,6 @@ async fn a_follower_evicts_deleted_values_and_keeps_live_ones() {
     let mut pruner = CachePruner::new(&core);
     for deletion in ["DELETE v1/a", "DELETE v2/metadata/a"] {
         assert_eq!(lab.as_root(0, deletion).await.code(), 204);
-        assert_eq!(pruner.prune(lab.cluster.now_ms()), 1, "{deletion}");
+        assert_eq!(pruner.prune(lab.cluster.now_ms()).await, 1, "{deletion}");
     }
 }

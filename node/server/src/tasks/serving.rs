@@ -177,7 +177,7 @@ async fn prune_caches(core: &Core) -> Infallible {
     let mut pruner = CachePruner::new(core);
     loop {
         tokio::time::sleep(CACHE_PRUNE_INTERVAL).await;
-        let evicted = pruner.prune(clock::now_ms());
+        let evicted = pruner.prune(clock::now_ms()).await;
         if evicted > 0 {
             tracing::trace!(evicted, "pruned the caches");
         }

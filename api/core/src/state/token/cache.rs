@@ -30,6 +30,8 @@ const MAX_CACHED_TOKENS: usize = 16_384;
 const LARGE_ENTRY_BYTES: usize = 12_000;
 /// Like [`MAX_CACHED_TOKENS`], for large tokens.
 const MAX_CACHED_LARGE_TOKENS: usize = 256;
+/// How many tokens are examined or evicted under one lock, for which requests may have to wait.
+const EVICTION_STEP_TOKENS: usize = 256;
 /// The path that the ciphertext of a batch token is bound to.
 const BATCH_TOKEN_PATH: &str = "sys/token/batch";
 /// Longer batch tokens are rejected without decryption.
@@ -174,14 +176,30 @@ impl TokenCache {
 
     /// Evicts the tokens that have expired or whose stored key is among `deleted`, and returns
     /// their number. One that was renewed meanwhile is read again at its next use.
-    pub(crate) fn evict_dead(&self, deleted: &HashSet<Vec<u8>>, now_ms: u64) -> usize {
-        let mut entries = self.entries.write().unwrap_or_else(PoisonError::into_inner);
-        let count_before = entries.len();
-        entries.retain(|_, cached| {
+    pub(crate) async fn evict_dead(&self, deleted: &HashSet<Vec<u8>>, now_ms: u64) -> usize {
+        let is_dead = |cached: &CachedToken| {
             let key = cached.stored_key.as_deref();
-            !cached.entry.is_expired(now_ms) && key.is_none_or(|key| !deleted.contains(key))
-        });
-        count_before - entries.len()
+            cached.entry.is_expired(now_ms) || key.is_some_and(|key| deleted.contains(key))
+        };
+        let mut dead = Vec::new();
+        // If the map changes between two steps, a token may be missed, which only costs memory.
+        for start in (0..MAX_CACHED_TOKENS).step_by(EVICTION_STEP_TOKENS) {
+            tokio::task::yield_now().await;
+            let entries = self.entries.read().unwrap_or_else(PoisonError::into_inner);
+            if start >= entries.len() {
+                break;
+            }
+            let step = entries.iter().skip(start).take(EVICTION_STEP_TOKENS);
+            dead.extend(step.filter_map(|(id, cached)| is_dead(cached).then_some(*id)));
+        }
+        for step in dead.chunks(EVICTION_STEP_TOKENS) {
+            tokio::task::yield_now().await;
+            let mut entries = self.entries.write().unwrap_or_else(PoisonError::into_inner);
+            for id in step {
+                entries.remove(id);
+            }
+        }
+        dead.len()
     }
 
     fn get_cached(&self, id: &[u8; 32]) -> Option<CachedToken> {
