@@ -7,6 +7,7 @@ pub(crate) mod batcher;
 pub(crate) mod confirm;
 pub(crate) mod local;
 pub(crate) mod read_pool;
+mod thread_stack;
 
 use std::{sync::Arc, time::Duration};
 

@@ -20,7 +20,8 @@ use std::{collections::VecDeque, panic::AssertUnwindSafe, sync::Arc, time::Durat
 use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::timeout};
 
-use crate::process::runtime::{Instant, spawn_blocking};
+use super::thread_stack::IdleThreadStack;
+use crate::process::runtime::Instant;
 
 /// Enough concurrent reads to saturate a disk.
 const MAX_WORKERS: usize = 32;
@@ -29,6 +30,8 @@ const SCALE_UP_DELAY: Duration = Duration::from_millis(1);
 /// A read that takes this long has waited for the disk; one from the page cache takes a tenth of
 /// it.
 const SLOW_READ_THRESHOLD: Duration = Duration::from_micros(100);
+/// How long a thread waits for the next worker. The runtime's shutdown may wait as long.
+const THREAD_LINGER: Duration = Duration::from_millis(50);
 
 /// The work panicked, or the runtime is shutting down.
 #[derive(Debug, thiserror::Error)]
@@ -37,7 +40,10 @@ pub(crate) struct ReadAbortedError;
 
 /// Runs blocking reads on a bounded number of threads. Clones share the threads.
 #[derive(Clone)]
-pub(crate) struct DiskReadPool(Arc<Mutex<DiskReadQueue>>);
+pub(crate) struct DiskReadPool {
+    queue: Arc<Mutex<DiskReadQueue>>,
+    threads: Arc<IdleThreadStack>,
+}
 
 struct DiskReadQueue {
     /// Ordered by ascending job ID.
@@ -81,7 +87,7 @@ impl DiskReadQueue {
 
 impl DiskReadPool {
     pub(crate) fn new() -> Self {
-        Self(Arc::new(Mutex::new(DiskReadQueue {
+        let queue = Arc::new(Mutex::new(DiskReadQueue {
             queued_jobs: VecDeque::new(),
             next_job_id: 0,
             running_workers: 0,
@@ -89,7 +95,11 @@ impl DiskReadPool {
             last_scaled_up_at: Instant::now(),
             average_duration: Duration::ZERO,
             scan_refcount: Arc::default(),
-        })))
+        }));
+        Self {
+            queue,
+            threads: IdleThreadStack::new(THREAD_LINGER),
+        }
     }
 
     /// Runs `work` on one of the threads, and returns its result.
@@ -123,7 +133,7 @@ impl DiskReadPool {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ReadAbortedError> {
-        let scan_ref = Arc::clone(&self.0.lock().scan_refcount);
+        let scan_ref = Arc::clone(&self.queue.lock().scan_refcount);
         self.run(move || {
             let _scan_ref = scan_ref;
             work()
@@ -132,7 +142,7 @@ impl DiskReadPool {
     }
 
     fn enqueue(&self, work: DiskReadJob) -> QueuedRead<'_> {
-        let mut queue = self.0.lock();
+        let mut queue = self.queue.lock();
         let job_id = queue.next_job_id;
         queue.next_job_id += 1;
         queue.queued_jobs.push_back((job_id, work));
@@ -155,14 +165,14 @@ impl DiskReadPool {
     /// Spawns workers that [`DiskReadQueue::reserve_workers`] has already counted.
     fn spawn_workers(&self, count: usize) {
         let worker = || DiskReadWorker {
-            queue: Arc::clone(&self.0),
+            queue: Arc::clone(&self.queue),
             is_counted: true,
         };
         // Create all workers before spawning any: if one gets no thread, dropping the others
         // corrects the count.
         let workers: Vec<_> = std::iter::repeat_with(worker).take(count).collect();
         for worker in workers {
-            spawn_blocking(move || worker.run());
+            self.threads.spawn(move || worker.run());
         }
     }
 }
@@ -184,7 +194,7 @@ enum QueuedReadState {
 impl QueuedRead<'_> {
     /// Doubles the number of workers if the job is still queued and none were started recently.
     fn scale_up(&self) -> QueuedReadState {
-        let mut queue = self.pool.0.lock();
+        let mut queue = self.pool.queue.lock();
         if queue.position_of(self.job_id).is_none() {
             return QueuedReadState::WillRun;
         }
@@ -207,7 +217,7 @@ impl QueuedRead<'_> {
 
 impl Drop for QueuedRead<'_> {
     fn drop(&mut self) {
-        let mut queue = self.pool.0.lock();
+        let mut queue = self.pool.queue.lock();
         let position = queue.position_of(self.job_id);
         let cancelled = position.and_then(|position| queue.queued_jobs.remove(position));
         drop(queue);
@@ -308,11 +318,11 @@ pub(crate) mod tests {
 
     /// Keeps workers from appearing stalled, however long the test itself is delayed.
     fn prevent_stall_detection(pool: &DiskReadPool) {
-        pool.0.lock().last_dequeued_at = Instant::now() + Duration::from_secs(60);
+        pool.queue.lock().last_dequeued_at = Instant::now() + Duration::from_secs(60);
     }
 
     async fn wait_until_idle(pool: &DiskReadPool) {
-        let running = || pool.0.lock().running_workers;
+        let running = || pool.queue.lock().running_workers;
         for _ in 0..10_000 {
             if running() == 0 {
                 return;
@@ -344,7 +354,7 @@ pub(crate) mod tests {
         let mut rest = Box::pin(rest);
         assert!((&mut first).now_or_never().is_none());
         assert!((&mut rest).now_or_never().is_none());
-        assert_eq!(pool.0.lock().running_workers, 1);
+        assert_eq!(pool.queue.lock().running_workers, 1);
         drop(release);
         let done = rest.await;
         first.await.unwrap();
@@ -374,11 +384,11 @@ pub(crate) mod tests {
             .map(|_| pool.enqueue(hanging()))
             .collect();
         let last = queued_reads.last().unwrap();
-        let running = || pool.0.lock().running_workers;
+        let running = || pool.queue.lock().running_workers;
         while running() < MAX_WORKERS {
             let before = running();
             let long_ago = Instant::now().checked_sub(SCALE_UP_DELAY).unwrap();
-            pool.0.lock().last_scaled_up_at = long_ago;
+            pool.queue.lock().last_scaled_up_at = long_ago;
             assert!(last.scale_up() == QueuedReadState::Waiting || running() == MAX_WORKERS);
             assert_eq!(running(), MAX_WORKERS.min(2 * before));
         }
@@ -394,11 +404,14 @@ pub(crate) mod tests {
             (SLOW_READ_THRESHOLD, false),
             (2 * SLOW_READ_THRESHOLD, true),
         ] {
-            pool.0.lock().average_duration = typical;
+            pool.queue.lock().average_duration = typical;
             prevent_stall_detection(&pool);
             let (hanging, release) = hanging_jobs();
             let queued_reads: Vec<_> = (0..8).map(|_| pool.enqueue(hanging())).collect();
-            assert_eq!(pool.0.lock().running_workers == 8, expects_worker_per_job);
+            assert_eq!(
+                pool.queue.lock().running_workers == 8,
+                expects_worker_per_job
+            );
             drop(release);
             wait_until_idle(&pool).await;
             drop(queued_reads);
@@ -408,7 +421,7 @@ pub(crate) mod tests {
     #[test]
     fn one_slow_read_does_not_raise_the_average_above_the_threshold() {
         let pool = DiskReadPool::new();
-        let mut queue = pool.0.lock();
+        let mut queue = pool.queue.lock();
         queue.record_duration(Duration::from_secs(30));
         assert!(queue.average_duration <= SLOW_READ_THRESHOLD);
         for _ in 0..9 {
@@ -427,12 +440,12 @@ pub(crate) mod tests {
         let (hanging, release) = hanging_jobs();
         let held = pool.enqueue(hanging());
         let long_ago = Instant::now().checked_sub(SCALE_UP_DELAY).unwrap();
-        while held.scale_up() == QueuedReadState::Waiting || pool.0.lock().running_workers > 1 {
+        while held.scale_up() == QueuedReadState::Waiting || pool.queue.lock().running_workers > 1 {
             tokio::task::yield_now().await;
         }
-        pool.0.lock().last_dequeued_at = long_ago;
+        pool.queue.lock().last_dequeued_at = long_ago;
         let next = pool.enqueue(hanging());
-        assert_eq!(pool.0.lock().running_workers, 2);
+        assert_eq!(pool.queue.lock().running_workers, 2);
         drop(release);
         wait_until_idle(&pool).await;
         drop((held, next));
@@ -444,16 +457,16 @@ pub(crate) mod tests {
         let held = block_all_workers(&pool).await;
         let waits = timeout(Duration::from_millis(20), pool.run(|| 1));
         assert!(waits.await.is_err());
-        assert_eq!(pool.0.lock().running_workers, MAX_WORKERS);
-        assert_eq!(pool.0.lock().queued_jobs.len(), 0);
+        assert_eq!(pool.queue.lock().running_workers, MAX_WORKERS);
+        assert_eq!(pool.queue.lock().queued_jobs.len(), 0);
 
         let mut awaited = Box::pin(pool.run(|| 2));
         let mut cancelled = Box::pin(pool.run(|| 3));
         assert!((&mut awaited).now_or_never().is_none());
         assert!((&mut cancelled).now_or_never().is_none());
-        assert_eq!(pool.0.lock().queued_jobs.len(), 2);
+        assert_eq!(pool.queue.lock().queued_jobs.len(), 2);
         drop(cancelled);
-        assert_eq!(pool.0.lock().queued_jobs.len(), 1);
+        assert_eq!(pool.queue.lock().queued_jobs.len(), 1);
         drop(held);
         assert_eq!(awaited.await.unwrap(), 2);
         wait_until_idle(&pool).await;
@@ -485,7 +498,7 @@ pub(crate) mod tests {
         });
         runtime.shutdown_background();
         drop(release);
-        while pool.0.lock().running_workers > 0 {
+        while pool.queue.lock().running_workers > 0 {
             std::thread::yield_now();
         }
     }
