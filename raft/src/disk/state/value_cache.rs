@@ -60,7 +60,7 @@ pub fn set_cache_size(bytes: u64) {
 
 /// A sharded cache of the live column family's values.
 pub(super) struct ValueCache {
-    shards: [RwLock<ValueCacheShard>; SHARD_COUNT],
+    shards: Box<[RwLock<ValueCacheShard>; SHARD_COUNT]>,
     hasher: DefaultHashBuilder,
 }
 
@@ -165,7 +165,7 @@ impl Default for ValueCache {
             })
         };
         Self {
-            shards: array::from_fn(shard),
+            shards: Box::new(array::from_fn(shard)),
             hasher,
         }
     }
@@ -271,7 +271,7 @@ impl ValueCache {
         };
 
         if restored {
-            for shard in &self.shards {
+            for shard in &*self.shards {
                 let mut shard = shard.write();
                 shard.write_sequence += 1;
                 shard.entries.clear();
