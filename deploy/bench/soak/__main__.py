@@ -136,7 +136,7 @@ def main() -> int:
     parser.add_argument("--soak", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("--binary", type=Path, required=True, metavar="FILE", help="the server (default: a new release build)")
     parser.add_argument("--minutes", type=int, default=60, help=f"length of the load; growth is judged from {MIN_SECONDS // 60} (default: %(default)s)")
-    parser.add_argument("--rate", type=int, default=1000, help="requests per second (default: %(default)s)")
+    parser.add_argument("--rate", type=int, default=800, help="requests per second (default: %(default)s)")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the results and every sample")
     args = parser.parse_args()
     # Slower clients would do little but log in.

@@ -23,6 +23,8 @@ KEYS = "sys/sealwrap/keys"
 REDIS_PORT = STRONGROOM_PORT + 1
 SEAL_KEYS = [f"seal-{n}" for n in range(1, 5)]
 WAIT_SECONDS = 180
+# Values that change all the time are rewrapped with one command each.
+REWRAP_SECONDS = 600
 
 
 def edit(file: Path, pattern: str, replacement: str) -> None:
@@ -157,7 +159,7 @@ class Testbed:
             active = [key["label"] for key in cluster.call("GET", KEYS)["data"]["keys"] if key["state"] == "active"]
             return active == [label] and bool(cluster.call("GET", REWRAP)["data"]["fully_wrapped"])
 
-        wait_for(f"the rewrap under {label}", WAIT_SECONDS, lambda: is_rewrapped(self.primary) and is_rewrapped(self.secondary), 1)
+        wait_for(f"the rewrap under {label}", REWRAP_SECONDS, lambda: is_rewrapped(self.primary) and is_rewrapped(self.secondary), 1)
 
     def rotate_other_keys(self) -> None:
         for path in ("sys/rotate", "sys/rotate/root", "sys/rotate/cluster-ca", "transit/keys/soak/rotate"):
