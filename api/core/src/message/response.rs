@@ -315,12 +315,12 @@ impl HttpResponse {
         }
 
         response.body = if high & IS_DATA_ONLY == 0 {
-            Bytes::copy_from_slice(body)
+            zeroizing_bytes(body.to_vec())
         } else {
             let parts = body.split_at_checked(REQUEST_ID_LEN);
             let (id, data) = parts.ok_or(ApiError::OutcomeUnknown)?;
             let [before, between, after] = DATA_ONLY_ENVELOPE;
-            [before, id, between, data, after].concat().into()
+            zeroizing_bytes([before, id, between, data, after].concat())
         };
         Ok(response)
     }
