@@ -86,6 +86,10 @@ impl IntegrityMonitor {
             let is_cancelled =
                 || this.stop.is_cancelled() || check.lock().expires_at <= Instant::now();
             let mut throttle = this.throttle(speed, &is_cancelled);
+            // Only a client's request includes a scrub, and it must end before that times out.
+            if scrub {
+                throttle.ignore_load();
+            }
             let digest = this.compute_digest(&digest_point, &mut throttle);
             drop(this.state.digest_requests.remove(&verification_id));
             this.finish_check(&check, digest, scrub.then_some(&mut throttle));

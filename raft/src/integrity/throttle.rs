@@ -94,6 +94,11 @@ impl<'a> ScrubThrottle<'a> {
         }
     }
 
+    /// Keeps the configured rate on a busy node.
+    pub(super) fn ignore_load(&mut self) {
+        self.operation_count = Box::new(|| 0);
+    }
+
     /// Accounts for one key-value pair or log record, and sleeps at the end of a slice. A slice
     /// that took longer than the rate requires does not let later ones go faster.
     pub(super) fn consume(&mut self, bytes: usize) -> io::Result<ThrottleSlice> {
