@@ -7,13 +7,15 @@ use std::{
 };
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
+use zeroize::Zeroizing;
 
 /// Enough for a usual ClientHello or request head, which then reaches its parser in one piece.
 const PREFIX_CAPACITY: usize = 2048;
 
 /// A stream that yields `prefix` before it reads from the underlying stream.
 pub(crate) struct PrefixedStream<S> {
-    pub(super) prefix: Vec<u8>,
+    /// May hold the first request, with its token.
+    pub(super) prefix: Zeroizing<Vec<u8>>,
     consumed: usize,
     stream: S,
 }
@@ -22,7 +24,7 @@ impl<S> PrefixedStream<S> {
     /// `prefix` holds the bytes that were already read from `stream`.
     pub(crate) fn new(prefix: Vec<u8>, stream: S) -> Self {
         Self {
-            prefix,
+            prefix: Zeroizing::new(prefix),
             consumed: 0,
             stream,
         }
@@ -34,7 +36,7 @@ impl<S: AsyncRead + Unpin> PrefixedStream<S> {
     pub(super) async fn peek_until(&mut self, is_enough: fn(&[u8]) -> bool) -> io::Result<()> {
         self.prefix.reserve(PREFIX_CAPACITY);
         while !is_enough(&self.prefix) {
-            if self.stream.read_buf(&mut self.prefix).await? == 0 {
+            if self.stream.read_buf(&mut *self.prefix).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
@@ -59,7 +61,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for PrefixedStream<S> {
         buffer.put_slice(chunk);
         this.consumed += chunk.len();
         if this.consumed == this.prefix.len() {
-            this.prefix = Vec::new();
+            this.prefix = Zeroizing::default();
             this.consumed = 0;
         }
         Poll::Ready(Ok(()))
