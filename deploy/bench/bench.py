@@ -326,6 +326,12 @@ def measure_keys(args, few, many):
     print(f"\nMany keys to few, median of the rounds: {statistics.median(ratios):.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})")
 
 
+def set_scrub_rate(node: Node, mib_per_second: int | None) -> None:
+    if mib_per_second is not None:
+        before, after = node.config.read_text().split('storage "raft" {')
+        node.config.write_text(f'{before}storage "raft" {{\n  scrub_rate = {mib_per_second << 20}{after}')
+
+
 def measure_scrub(args: argparse.Namespace, cluster: Cluster) -> None:
     """Prints throughput while every node scrubs at its `scrub_rate`, relative to the runs before and after without a scrub."""
     leader = cluster.find_leader()
@@ -451,6 +457,7 @@ def main():
     parser.add_argument("--tokens", type=int, default=1_000_000, help="with --scale: another number than a million")
     parser.add_argument("--many-keys", type=int, metavar="N", help="measure only what a GET costs among so many keys, beside --keys")
     parser.add_argument("--scrub", action="store_true", help="measure only what a running scrub costs")
+    parser.add_argument("--scrub-rate", type=int, metavar="MIB", help="with --scrub: MiB per second, instead of the default scrub_rate")
     parser.add_argument("--hsm-delay", type=int, metavar="MS", help="every call of the HSM takes so much longer, which affects seal-wrapped mounts")
     parser.add_argument("--quick", action="store_true", help="implies --kv1: only 64 connections to the leader")
     parser.add_argument("--profile", type=Path, metavar="DIR", help="implies --kv1: also write flame graphs of the leader under load there")
@@ -503,7 +510,7 @@ def run(args):
     work = Path(tempfile.mkdtemp(prefix="strongroom-bench-"))
     clusters = []
     try:
-        strongroom, tls = strongroom_cluster(args, work)
+        strongroom, tls = strongroom_cluster(args, work, prepare=lambda node: set_scrub_rate(node, args.scrub_rate))
         clusters.append(strongroom)
         if args.scale or args.many_keys:
             for port in SCALE_PORTS if args.scale else SCALE_PORTS[:1]:
