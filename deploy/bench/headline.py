@@ -92,8 +92,9 @@ def take_turn(args: argparse.Namespace, deployment: Deployment, load: Load) -> T
     leader = cluster.leader()
     before = cluster.processor_seconds()
     turn = load(args, deployment, leader)
-    turn.cpu_seconds = cluster.processor_seconds() - before
+    # Includes the work that the load has left behind, such as flushes.
     deployment.settle()
+    turn.cpu_seconds = cluster.processor_seconds() - before
     if cluster.leader() is not leader:
         # A former leader may respond with redirects, which wrk counts as successes.
         print(f"{cluster.name} changed its leader: all requests of this turn count as failed", file=sys.stderr)

@@ -52,6 +52,7 @@ class Results:
         except (Error, OSError, SystemExit) as error:
             self.failures.append(f"{what}: {error}")
             return False
+        print(f"{time.strftime('%T')} finished {what}", flush=True)
         return True
 
 
@@ -74,6 +75,9 @@ def apply_load(testbed: Testbed, applications: Sequence[Application], results: R
                 if stop.wait(started + share * results.seconds - time.monotonic()):
                     results.failures.append(f"the load ended before {what}")
                 if results.failures or not results.attempt(what, action):
+                    break
+                if stop.is_set():
+                    results.failures.append(f"the load ended while {what}")
                     break
             else:
                 stop.wait()
