@@ -72,6 +72,9 @@ fn family_descriptors_with(
         // triggers that.
         let buffer = if *name == CF_META { 8 << 20 } else { 32 << 20 };
         options.set_write_buffer_size(buffer);
+        if *name == CF_META {
+            options.set_max_bytes_for_level_base(META_BASE_LEVEL_BYTES);
+        }
         options.set_level_zero_file_num_compaction_trigger(L0_COMPACTION_TRIGGER);
         options.set_level_zero_slowdown_writes_trigger(3 * L0_COMPACTION_TRIGGER);
         options.set_level_zero_stop_writes_trigger(5 * L0_COMPACTION_TRIGGER);
@@ -86,6 +89,9 @@ fn family_descriptors_with(
 /// rewrites those levels in part or completely, so a higher number means fewer rewrites. In return,
 /// a read may have to check the filter of each file.
 const L0_COMPACTION_TRIGGER: i32 = 12;
+/// Expired responses leave the disk only when their range tombstone reaches the last level, for
+/// which the level above must fill. With RocksDB's default, 256 MiB of them accumulate.
+const META_BASE_LEVEL_BYTES: u64 = 32 << 20;
 
 /// One block cache for all live states. Otherwise each column family of each database would have
 /// its own.
@@ -325,9 +331,37 @@ pub(crate) fn close_when_unshared(mut db: Arc<DB>, timeout: Duration) -> io::Res
 
 #[cfg(test)]
 mod tests {
-    use rocksdb::IteratorMode;
+    use rocksdb::{IteratorMode, WaitForCompactOptions};
 
     use super::*;
+    use crate::disk::keys::{META_APPLIED, responses_key};
+
+    #[test]
+    #[ignore = "writes gigabytes: deploy/test slow-tests"]
+    fn expired_responses_leave_the_disk() {
+        // More than RocksDB's default for a level, so that there are two levels.
+        const RETAINED_MIB: u64 = 280;
+        let dir = tempfile::tempdir().unwrap();
+        let db = open(dir.path()).unwrap();
+        let meta = cf(&db, CF_META).unwrap();
+        let response = vec![7; 1 << 20];
+        for index in 1..=2 * RETAINED_MIB {
+            db.put_cf(meta, responses_key(index), &response).unwrap();
+            if index % 4 != 0 {
+                continue;
+            }
+            let first_retained = responses_key(index.saturating_sub(RETAINED_MIB) + 1);
+            db.delete_range_cf(meta, responses_key(0), first_retained)
+                .unwrap();
+            db.put_cf(meta, META_APPLIED, "").unwrap();
+            db.flush_cf(meta).unwrap();
+            db.wait_for_compact(&WaitForCompactOptions::default())
+                .unwrap();
+            let bytes = db.property_int_value_cf(meta, "rocksdb.live-sst-files-size");
+            let mib = bytes.unwrap().unwrap() >> 20;
+            assert!(mib < RETAINED_MIB + 100, "{mib} MiB after {index}");
+        }
+    }
 
     #[test]
     fn blocks_are_evicted_from_the_cache_when_their_file_is_deleted() {
