@@ -7,6 +7,7 @@ import time
 
 import pytest
 import requests
+from servers import wait_for
 
 pytestmark = [pytest.mark.scripts, pytest.mark.own_faults]
 
@@ -79,6 +80,16 @@ def test_page(admin, filled, name):
     status = admin.go(PAGES[name]).js("return performance.getEntriesByType('navigation')[0].responseStatus")
     assert (admin.path, status) == (PAGES[name], 404 if name in ("missing", "refused") else 200)
     admin.inspect(name)
+
+
+def test_a_long_error_fits_the_screen(admin, server):
+    path = "sys/storage/raft/snapshot-auto"
+    server.write(f"{path}/config/failing", interval="24h", storage_type="local", path_prefix=str(server.home / ("missing" * 20)))
+    try:
+        wait_for(lambda: admin.go(PAGES["snapshots"]).texts("td b.error"))
+        admin.inspect("snapshots-failing")
+    finally:
+        server.ask("DELETE", f"{path}/config/failing")
 
 
 def test_pages_that_forms_lead_to(admin, filled):

@@ -53,7 +53,7 @@ pub(crate) async fn list_auth_methods(user: ConsoleUser) -> PageResult {
                             }
                         }
                         td { (method.r#type) }
-                        td.desktop-only { (method.description) }
+                        td.desktop-only.message { (method.description) }
                         td.numeric {
                             a href=(endpoints::explorer_url(
                                 &format!("sys/auth/{}/tune", path.trim_end_matches('/')),

@@ -316,7 +316,7 @@ fn render_may_destroy(key: &PhysicalKey) -> Markup {
         } @else if key.state != PhysicalKeyState::Active {
             div { b.warning { "Must be kept" } }
             @for reason in &key.reasons {
-                div.muted { (page::inline_code(&reason.message)) }
+                div.muted.message { (page::inline_code(&reason.message)) }
             }
         }
     }

@@ -115,7 +115,7 @@ fn render_schedule_row(
                     (backup::render_paused())
                 } @else if errors > 0 {
                     b.error { (text::pluralize(errors, "failure", "failures")) " in a row" }
-                    " " (status.last_snapshot_error)
+                    " " span.message { (status.last_snapshot_error) }
                 } @else if status.last_snapshot_url.is_empty() {
                     span.muted { "No snapshot yet" }
                 } @else {

@@ -248,7 +248,7 @@ pub(crate) async fn list_mounts(user: ConsoleUser) -> PageResult {
                     tr {
                         td.mono { a href=(explorer_url(&path)) { (path) } }
                         td { (mount.mount_type) }
-                        td.desktop-only { (mount.description) }
+                        td.desktop-only.message { (mount.description) }
                     }
                 }
             }

@@ -86,7 +86,7 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
                                             }
                                         }
                                         td { (mount.mount_type) }
-                                        td.desktop-only { (mount.description) }
+                                        td.desktop-only.message { (mount.description) }
                                     }
                                 }
                             }
@@ -135,7 +135,7 @@ fn render_kv_engines(user: &ConsoleUser, engines: &[&VisibleMount]) -> Markup {
                                 (mount.path)
                             }
                         }
-                        td.desktop-only { (mount.description) }
+                        td.desktop-only.message { (mount.description) }
                         td { (page_frame::render_protection_badge(user, mount)) }
                     }
                 }
