@@ -565,3 +565,23 @@ fn a_damaged_chain_is_reported_and_replaced_and_an_operator_can_start_another() 
     let _ = restore_until(&cluster, &dir, until).ok();
     assert_eq!(read(&cluster.client(1), "kv/a").unwrap(), "good");
 }
+
+#[test]
+fn key_rotations_do_not_fail_a_scheduled_snapshot() {
+    let (cluster, dir) = start();
+    for name in ["a", "b", "c"] {
+        schedule(&cluster, name, &new_directory(&cluster, name), "1s", 1);
+    }
+    schedule(&cluster, "counted", &dir, "1s", 100);
+    let client = cluster.client(1);
+    wait_for("three snapshots", TIMEOUT, || {
+        for _ in 0..20 {
+            let _ = client.put("sys/rotate", &json!({})).expect(204);
+        }
+        (snapshots(&dir).len() >= 3).then_some(())
+    });
+    let log = cluster.log_text(1);
+    for failure in ["a scheduled snapshot failed", "could not be recorded"] {
+        assert_eq!(log.lines().find(|line| line.contains(failure)), None);
+    }
+}

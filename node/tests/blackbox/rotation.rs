@@ -209,3 +209,21 @@ fn a_new_hsm_key_takes_over_node_by_node() {
     assert_filled(&cluster.client(2));
     cluster.assert_logs_clean(&[STARTING, NODES_AWAY, HSM_AWAY, &["not the active one"]]);
 }
+
+#[test]
+fn a_key_rotation_does_not_fail_the_move_of_a_mount() {
+    let cluster = Cluster::initialized(1, BINARY);
+    cluster.mount_kv("kv0", false);
+    write_all(&cluster.client(1), values("kv0").take(1));
+    let (mover, rotator) = (cluster.client(1), cluster.client(1));
+    for number in 0..20 {
+        let body = json!({"from": format!("kv{number}"), "to": format!("kv{}", number + 1)});
+        std::thread::scope(|scope| {
+            scope.spawn(|| mover.put("sys/remount", &body).expect(200));
+            for _ in 0..3 {
+                let _ = rotator.put("sys/rotate", &json!({})).expect(204);
+            }
+        });
+    }
+    assert_stored(&mover, values("kv20").take(1));
+}

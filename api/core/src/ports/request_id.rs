@@ -27,6 +27,8 @@ use uuid::Uuid;
 #[derive(Clone, Debug)]
 pub struct RequestId {
     id: Uuid,
+    /// What `id` would be without [`RequestId::derive_retry`], if that was used.
+    first_attempt: Option<Uuid>,
     first_seen_index: u64,
     has_changed_state: Arc<AtomicBool>,
 }
@@ -38,6 +40,7 @@ impl RequestId {
     pub fn new(id: Uuid, first_seen_index: u64) -> Self {
         Self {
             id,
+            first_attempt: None,
             first_seen_index,
             has_changed_state: Arc::default(),
         }
@@ -79,14 +82,18 @@ impl RequestId {
     /// the item that the step acts on, if a retry could select a different item.
     #[must_use]
     pub fn derive_step(&self, name: &str) -> Self {
-        let digest = Sha256::new()
-            .chain_update(self.id)
-            .chain_update(name)
-            .finalize();
-        let mut id = [0; 16];
-        id.iter_mut().zip(digest).for_each(|(to, from)| *to = from);
+        let derive = |parent: Uuid| {
+            let digest = Sha256::new()
+                .chain_update(parent)
+                .chain_update(name)
+                .finalize();
+            let mut id = [0; 16];
+            id.iter_mut().zip(digest).for_each(|(to, from)| *to = from);
+            Uuid::from_bytes(id)
+        };
         Self {
-            id: Uuid::from_bytes(id),
+            id: derive(self.id),
+            first_attempt: self.first_attempt.map(derive),
             first_seen_index: self.first_seen_index,
             has_changed_state: Arc::clone(&self.has_changed_state),
         }
@@ -96,7 +103,19 @@ impl RequestId {
     /// failure under the current ID.
     #[must_use]
     pub fn derive_retry(&self) -> Self {
-        self.derive_step("again")
+        Self {
+            first_attempt: self.first_attempt.or(Some(self.id)),
+            ..self.derive_step("again")
+        }
+    }
+
+    /// The ID before any retry. A step that is derived from it keeps its ID when a later command
+    /// of the request fails a precondition.
+    pub(crate) fn first_attempt(&self) -> Self {
+        Self {
+            id: self.first_attempt.unwrap_or(self.id),
+            ..self.clone()
+        }
     }
 
     /// Derives an ID that no retry will derive again, for a command that may or must be applied on
@@ -107,6 +126,11 @@ impl RequestId {
             has_changed_state: Arc::clone(&self.has_changed_state),
             ..Self::random()
         }
+    }
+
+    /// Whether it comes from [`RequestId::random`] or [`RequestId::derive_unique`].
+    pub(crate) fn is_unique(&self) -> bool {
+        self.first_seen_index == u64::MAX
     }
 
     /// The ID in the form that commands carry.

@@ -20,7 +20,7 @@ const CONCURRENT_DIRECT_WRAPS: usize = 16;
 
 /// Changes to logical paths that are applied atomically. Deletions are applied after writes,
 /// whatever order they were added in.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Batch {
     checks: Vec<(String, Precondition)>,
     stored_checks: Vec<(Vec<u8>, Precondition)>,
@@ -34,7 +34,7 @@ pub struct Batch {
 
 /// The stored keys of the first few paths that a request has read. Its command needs them again for
 /// preconditions and writes.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct StoredKeyMemo(Vec<(String, Vec<u8>)>);
 
 impl StoredKeyMemo {
@@ -127,6 +127,11 @@ impl Batch {
             && self.deletes.is_empty()
             && self.stored_puts.is_empty()
             && self.stored_deletes.is_empty())
+    }
+
+    /// Whether a value is already encrypted, so that it depends on the keys of that time.
+    pub(super) fn has_ciphertext(&self) -> bool {
+        !self.stored_puts.is_empty()
     }
 
     /// Whether the batch changes data that a DR secondary receives from its primary. Re-encrypted

@@ -95,18 +95,35 @@ impl Storage {
     /// A `request_id` is applied at most once, however often it is sent. A request that commits
     /// several times derives an ID for each commit with [`RequestId::derive_step`].
     ///
+    /// A command with a random or unique ID is background work, or a step that no retry of its
+    /// request repeats. If it conflicts with a key rotation, it is encrypted and sent again, as if
+    /// this call had been made later. Its own preconditions still apply.
+    ///
     /// # Errors
     /// After `CheckFailed`, recompute the batch and retry under [`RequestId::derive_retry`]. A
     /// handler that has not committed anything yet just returns the error, and its caller executes
     /// the request again.
     pub async fn commit(
         &self,
-        batch: Batch,
+        mut batch: Batch,
         request_id: &RequestId,
         deadline: Instant,
     ) -> Result<u64, StorageError> {
-        let committed = self.commit_response(batch, request_id, &[], Layer::Barrier, deadline);
-        Ok(committed.await?.index)
+        let can_retry =
+            request_id.is_unique() && !self.tracks_read_set() && !batch.has_ciphertext();
+        let mut id = request_id.clone();
+        loop {
+            let retry = can_retry.then(|| Box::new((batch.clone(), self.barrier.condition())));
+            let committed = self.commit_response(batch, &id, &[], Layer::Barrier, deadline);
+            match (committed.await, retry.map(|retry| *retry)) {
+                (Err(StorageError::Store(StoreError::CheckFailed)), Some((copy, keyring)))
+                    if self.barrier.condition() != keyring && Instant::now() < deadline =>
+                {
+                    (batch, id) = (copy, id.derive_unique());
+                }
+                (committed, _) => return Ok(committed?.index),
+            }
+        }
     }
 
     /// Like [`Storage::commit`], for batches that the server sizes itself: rewrap, expiry, and bulk

@@ -50,6 +50,7 @@ impl Layer {
 
 /// A record that determines the layer of other values, such as a mount's table entry, as it was
 /// when that layer was chosen.
+#[derive(Clone)]
 pub(crate) struct LayerSource {
     pub(crate) path: String,
     /// The log index of the record's write that was read.

@@ -117,7 +117,7 @@ async fn remount(
 
     // The move is a command of its own, with an ID that a retry derives again. The request's final
     // commit records the status.
-    let id = sys.request_id.derive_step("move");
+    let id = sys.request_id.first_attempt().derive_step("move");
     let storage = core.storage();
     let moved = core
         .mounts()
