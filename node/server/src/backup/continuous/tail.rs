@@ -68,7 +68,8 @@ impl ChainTail {
         mut bases: Vec<BaseSnapshot>,
         usable: RangeInclusive<LogIndex>,
     ) -> io::Result<(Option<Self>, Option<Self>)> {
-        let mut newest = None;
+        // The usable chains that begin after the recorded index, newest first.
+        let mut later = Vec::new();
         for _ in 0..RESUME_CANDIDATES {
             let Some(base) = bases.pop() else {
                 break;
@@ -77,12 +78,12 @@ impl ChainTail {
             let Some(tail) = found.filter(|tail| usable.contains(&tail.through)) else {
                 continue;
             };
-            if newest.is_some() || tail.base.index <= *usable.start() {
-                return Ok((Some(tail), newest));
+            if tail.base.index <= *usable.start() {
+                return Ok((Some(tail), later.into_iter().next()));
             }
-            newest = Some(tail);
+            later.push(tail);
         }
-        Ok((newest, None))
+        Ok((later.pop(), later.into_iter().next()))
     }
 
     /// Finds the last file of the chain of `base`. Returns `None` if that file is damaged.
@@ -253,7 +254,7 @@ mod tests {
             ..Destination::default()
         };
         let client = DestinationClient::open(&destination, None).await.unwrap();
-        let bases = [10, 20].map(|index| BaseSnapshot {
+        let bases = [5, 10, 20].map(|index| BaseSnapshot {
             time_ms: UnixMillis(index),
             cluster: "1".repeat(32),
             timeline: [2; 16].into(),
@@ -261,6 +262,9 @@ mod tests {
             sha256: "3".repeat(64),
         });
         for (recorded, want) in [
+            // Two chains were started since the status was recorded.
+            (5, (Some(5), Some(20))),
+            (7, (Some(10), Some(20))),
             (10, (Some(10), Some(20))),
             // The older chain ends before the recorded index, so it must not be extended.
             (15, (Some(20), None)),
