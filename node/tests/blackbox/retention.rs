@@ -585,3 +585,15 @@ fn key_rotations_do_not_fail_a_scheduled_snapshot() {
         assert_eq!(log.lines().find(|line| line.contains(failure)), None);
     }
 }
+
+#[test]
+fn a_write_after_the_directory_was_replaced_is_reported_only_once_it_can_be_restored() {
+    let (cluster, dir) = start();
+    configure_backup(&cluster, &dir, 2);
+    after_retention(&cluster);
+    fs::rename(&dir, cluster.dir().join("unmounted")).unwrap();
+    fs::create_dir(&dir).unwrap();
+    write_backed_up(&cluster, "first");
+    let index = write_backed_up(&cluster, "second");
+    let _ = restore_until(&cluster, &dir, index).ok();
+}

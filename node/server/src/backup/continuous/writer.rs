@@ -34,6 +34,7 @@ use strongroom_base::{clock, errors::format_chain};
 use strongroom_core::{
     backup::{self, Config, Status},
     core::Core,
+    destination::StorageType,
     rewrap,
 };
 use strongroom_kit::time::UnixMillis;
@@ -317,6 +318,7 @@ impl ChainWriter {
             self.adopt(next);
             self.status.last_write_ms = clock::now_ms();
         }
+        Box::pin(self.require_local_base()).await?;
         let Some(tail) = &mut self.tail else {
             return Ok(UploadBacklog::Drained);
         };
@@ -390,6 +392,26 @@ impl ChainWriter {
         self.status.last_write_ms = clock::now_ms();
         self.publish();
         Ok(UploadBacklog::pending_if(is_behind || self.next.is_some()))
+    }
+
+    /// Fails if the directory has lost the chain's base, as after an unmount, where new files could
+    /// still be written. In a bucket, only the periodic pass checks this.
+    async fn require_local_base(&mut self) -> io::Result<()> {
+        let destination = &self.config.destination;
+        let (Some(tail), StorageType::Local) = (&self.tail, &destination.storage_type) else {
+            return Ok(());
+        };
+        let name = tail.base.name();
+        let exists = |path| store::with_timeout(store::TIMEOUT, tokio::fs::try_exists(path));
+        // Without the directory, the upload itself fails, and the chain may still come back.
+        if exists(destination.key(&name)).await? || !exists(destination.path_prefix.clone()).await?
+        {
+            return Ok(());
+        }
+        self.maintainer.request_pass();
+        Err(io::Error::other(format!(
+            "the base snapshot {name} is missing"
+        )))
     }
 
     /// Starts the upload of a base when one is due, and collects the result of a finished upload.
