@@ -28,7 +28,7 @@ class Verdict(enum.Enum):
 def judge(points: Sequence[Point], seconds: float, noise: float, may_be_filling: bool = False) -> tuple[Verdict, float | None]:
     """Compares the last quarter of a run of `seconds` with the third. Also returns the rise.
 
-    The rise is the median of those of the minimum, the mean and the maximum: a leak lifts all three, unlike a spike or the phase of
+    The rise is the median of those of the mean and the 5th and 95th percentiles: a leak lifts all three, unlike outliers or the phase of
     a sawtooth. It may be `noise` or TOLERANCE, whichever is more. A restart frees what has leaked, so one process must span both quarters.
     """
     if seconds < MIN_SECONDS:
@@ -41,7 +41,8 @@ def judge(points: Sequence[Point], seconds: float, noise: float, may_be_filling:
     if min(len(third), len(last)) < MIN_POINTS_IN_QUARTER:
         return Verdict.TOO_SHORT, None
     mean = statistics.fmean(third)
-    rise = statistics.median([min(last) - min(third), statistics.fmean(last) - mean, max(last) - max(third)])
+    before, after = statistics.quantiles(third, n=20), statistics.quantiles(last, n=20)
+    rise = statistics.median([after[0] - before[0], statistics.fmean(last) - mean, after[-1] - before[-1]])
     if rise <= max(noise, TOLERANCE * mean):
         return Verdict.LEVEL, rise
     return Verdict.FILLING if may_be_filling else Verdict.GROWS, rise

@@ -20,6 +20,7 @@ LEVEL = {
     "warm-up": lambda t: 100 - 80 * math.exp(-t / 400),
     "sawtooth": lambda t: 100 + t % 700,
     "spike": lambda t: 900 if t == 3500 else 100,
+    "a dip, then a spike": lambda t: {2500: 90, 3200: 150}.get(t, 100),
     "one more thread": lambda t: 8 + (t > 2700),
 }
 GROWING = {
