@@ -16,7 +16,7 @@ QUIET = 1.3
 # A single commit that is at least this many seconds away from the others is housekeeping, such as saving the barrier's encryption count.
 STRAY = 0.25
 # For one bulk operation.
-DEADLINE = 180
+DEADLINE = 600
 
 
 class Reading(NamedTuple):
