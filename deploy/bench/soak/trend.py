@@ -28,8 +28,8 @@ class Verdict(enum.Enum):
 def judge(points: Sequence[Point], seconds: float, noise: float, may_be_filling: bool = False) -> tuple[Verdict, float | None]:
     """Compares the last quarter of a run of `seconds` with the third. Also returns the rise.
 
-    The rise is the median of those of the mean and the 5th and 95th percentiles: a leak lifts all three, unlike outliers or the phase of
-    a sawtooth. It may be `noise` or TOLERANCE, whichever is more. A restart frees what has leaked, so one process must span both quarters.
+    The rise is the median of those of the mean and the second lowest and second highest values: a leak lifts all three, unlike one outlier or
+    the phase of a sawtooth. It may be `noise` or TOLERANCE, whichever is more. A restart frees what has leaked, so one process must span both quarters.
     """
     if seconds < MIN_SECONDS:
         return Verdict.TOO_SHORT, None
@@ -41,7 +41,7 @@ def judge(points: Sequence[Point], seconds: float, noise: float, may_be_filling:
     if min(len(third), len(last)) < MIN_POINTS_IN_QUARTER:
         return Verdict.TOO_SHORT, None
     mean = statistics.fmean(third)
-    before, after = statistics.quantiles(third, n=20), statistics.quantiles(last, n=20)
+    before, after = sorted(third)[1:-1], sorted(last)[1:-1]
     rise = statistics.median([after[0] - before[0], statistics.fmean(last) - mean, after[-1] - before[-1]])
     if rise <= max(noise, TOLERANCE * mean):
         return Verdict.LEVEL, rise

@@ -27,6 +27,8 @@ GROWING = {
     "steady": lambda t: 100 + t / 100,
     "under a sawtooth": lambda t: 100 + t % 70 + t / 60,
     "after a spike": lambda t: 300 if t == 2000 else 100 + t / 60,
+    "rare peaks": lambda t: 100 + (t if t % 150 == 0 else 0),
+    "in the last seconds": lambda t: 1000 if t > 3564 else 100,
     "late": lambda t: max(100, t - 3200),
 }
 
