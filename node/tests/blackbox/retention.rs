@@ -597,3 +597,78 @@ fn a_write_after_the_directory_was_replaced_is_reported_only_once_it_can_be_rest
     let index = write_backed_up(&cluster, "second");
     let _ = restore_until(&cluster, &dir, index).ok();
 }
+
+/// A node whose backup has several change files, and those files, oldest first.
+fn with_change_files() -> (Cluster, PathBuf, BTreeSet<PathBuf>) {
+    let (cluster, dir) = start();
+    configure_backup(&cluster, &dir, 2);
+    after_retention(&cluster);
+    write_backed_up(&cluster, "first");
+    save(&cluster, &cluster.dir().join("first.snap"));
+    write_backed_up(&cluster, "second");
+    let entries = fs::read_dir(&dir).unwrap();
+    let files = entries
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.extension().is_some_and(|found| found == "changes"))
+        .collect();
+    (cluster, dir, files)
+}
+
+#[test]
+fn a_chain_that_lost_its_last_file_is_replaced_before_the_periodic_pass() {
+    let (cluster, dir, _) = with_change_files();
+    let bases = snapshots(&dir);
+    let copy = new_directory(&cluster, "older-copy");
+    for base in &bases {
+        fs::copy(base, copy.join(base.file_name().unwrap())).unwrap();
+    }
+    let chain = after_retention(&cluster)["chain"].take();
+    // This waits for the last upload, which could otherwise reach the copy.
+    let first = cluster.dir().join("first.snap");
+    let verify = ["restore", "-verify-only", first.to_str().unwrap()];
+    let _ = snapshot_command(&cluster, &verify).ok();
+    fs::rename(&dir, cluster.dir().join("original")).unwrap();
+    fs::rename(&copy, &dir).unwrap();
+
+    wait_data(&cluster, &format!("{BACKUP}/status"), |status| {
+        status["chain"] != chain && status["failing"] == false
+    });
+    let index = write_backed_up(&cluster, "third");
+    let _ = restore_until(&cluster, &dir, index).ok();
+}
+
+/// `damage` gets the base and the first change file.
+fn assert_restore_can_be_undone(damage: fn(&Path, &Path) -> std::io::Result<()>) {
+    let (cluster, dir, files) = with_change_files();
+    let timeline = after_retention(&cluster)["timeline"].take();
+    damage(snapshots(&dir).first().unwrap(), files.first().unwrap()).unwrap();
+
+    let snapshot = fs::read(cluster.dir().join("first.snap")).unwrap();
+    wait_for("the restore to be accepted", TIMEOUT, || {
+        let path = b"/v1/sys/storage/raft/snapshot";
+        let response = cluster.client(1).request_bytes("POST", path, &snapshot);
+        (response.unwrap().status < 300).then_some(())
+    });
+    let status = wait_data(&cluster, &format!("{BACKUP}/status"), |status| {
+        status["timeline"] != timeline
+            && status["chains"] != 0
+            && status["restorable_ranges"].is_array()
+    });
+    assert_eq!(read(&cluster.client(1), "kv/a").unwrap(), "first");
+
+    let mut ranges = status["restorable_ranges"].as_array().unwrap().iter();
+    let range = ranges.rfind(|range| range["timeline"] == timeline).unwrap();
+    let _ = restore_until(&cluster, &dir, &range["until_index"]).ok();
+    cluster.wait_unsealed(1);
+    assert_eq!(read(&cluster.client(1), "kv/a").as_deref(), Some("second"));
+}
+
+#[test]
+fn a_restore_waits_for_the_replacement_of_a_chain_with_a_gap() {
+    assert_restore_can_be_undone(|_, changes| fs::remove_file(changes));
+}
+
+#[test]
+fn a_restore_waits_for_the_replacement_of_a_chain_with_an_empty_base() {
+    assert_restore_can_be_undone(|base, _| fs::write(base, ""));
+}

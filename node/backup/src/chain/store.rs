@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, io, time::Duration};
 
 use futures_util::future::try_join_all;
+use strongroom_raft::LogIndex;
 
 use super::{
     file::{self, ChangeFile, Header, MAX_FILE},
@@ -49,6 +50,23 @@ pub async fn links(
     base: &BaseSnapshot,
 ) -> io::Result<BTreeMap<ChainLink, ChainFileVersion>> {
     list(client, &base.changes_prefix(), |name| base.parse_link(name)).await
+}
+
+/// Whether the destination lists the chain's base and its change files through the log index
+/// `through`. An empty file counts as missing. No file is read.
+pub async fn is_complete(
+    client: &DestinationClient,
+    base: &BaseSnapshot,
+    through: LogIndex,
+) -> io::Result<bool> {
+    let bases = bases(client, &base.cluster).await?;
+    if bases.get(base).is_none_or(|version| version.is_empty) {
+        return Ok(false);
+    }
+    let mut links = links(client, base).await?;
+    links.retain(|_, version| !version.is_empty);
+    let last = base.select(links.into_keys().collect()).pop();
+    Ok(last.map_or(base.index, |link| link.through) >= through)
 }
 
 async fn list<T: Ord>(

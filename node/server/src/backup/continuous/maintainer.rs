@@ -168,11 +168,7 @@ impl ChainMaintainer {
     }
 
     fn record_damage(&mut self, current: BaseSnapshot, damage: ChainDamage) {
-        if self
-            .damaged
-            .as_ref()
-            .is_none_or(|(base, _)| *base != current)
-        {
+        if !self.is_damaged(&current) {
             self.damaged_in_a_row = self.damaged_in_a_row.saturating_add(1);
         }
         self.damaged = Some((current, damage));
@@ -192,10 +188,14 @@ impl ChainMaintainer {
 
     /// Whether the chain of `base`, which became the current one `age` ago, is due to be replaced.
     pub(super) fn needs_replacement(&self, base: &BaseSnapshot, age: Duration) -> bool {
+        self.is_damaged(base) && age >= self.replacement_delay()
+    }
+
+    /// Whether a pass has found the current chain, that of `base`, damaged.
+    pub(super) fn is_damaged(&self, base: &BaseSnapshot) -> bool {
         self.damaged
             .as_ref()
             .is_some_and(|(damaged, _)| damaged == base)
-            && age >= self.replacement_delay()
     }
 
     /// The age that the last damaged chain must have before a new chain replaces it.

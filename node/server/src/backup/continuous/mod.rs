@@ -71,6 +71,8 @@ pub(crate) async fn flush(backup: &ContinuousBackup) {
     drop(core);
     let state = &backup.flush;
     let deadline = Instant::now() + FLUSH_TIMEOUT;
+    // Files may have been lost since the last flush.
+    state.reached.set(LogIndex::ZERO);
     state.wanted.set(backup.cluster.applied());
     while state.is_awaited() {
         if Instant::now() >= deadline {

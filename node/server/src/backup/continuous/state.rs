@@ -35,7 +35,7 @@ pub(crate) struct ContinuousBackup {
 #[derive(Default)]
 pub(crate) struct Flush {
     pub(super) wanted: AtomicLogIndex,
-    /// The backup has all changes through this log index.
+    /// Since the request, the destination has listed all changes through this log index.
     pub(super) reached: AtomicLogIndex,
 }
 

@@ -42,6 +42,7 @@ pub(super) struct ChainTail {
     pub(super) through: LogIndex,
     pub(super) last_ms: UnixMillis,
     pub(super) files: usize,
+    pub(super) name: String,
     sha256: String,
     keys: Vec<PhysicalKeyName>,
 }
@@ -52,6 +53,7 @@ impl ChainTail {
             through: base.index,
             last_ms: base.time_ms,
             files: 0,
+            name: base.name(),
             sha256: base.sha256.clone(),
             keys: Vec::new(),
             base,
@@ -99,6 +101,7 @@ impl ChainTail {
         let found = store::header(client, &base, &last).await;
         match found {
             Ok((header, sha256)) => Ok(Some(Self {
+                name: base.name_of(&last),
                 base,
                 through: header.through,
                 last_ms: header.last_ms,
@@ -236,6 +239,7 @@ impl ChainTail {
         with_timeout(TIMEOUT, Box::pin(client.write(&name, bytes.as_slice()))).await?;
         (self.through, self.last_ms) = (through, last_ms);
         (self.sha256, self.keys) = (sha256, header.keys);
+        self.name = name;
         Ok(())
     }
 }

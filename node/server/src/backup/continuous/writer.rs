@@ -9,7 +9,7 @@
 //! - While a restore is staged, change files are written even without changes, with the current
 //!   time. They show that the timeline was idle until the restore, so that those times can be
 //!   restored.
-//! - A damaged chain is extended until its replacement exists.
+//! - A damaged chain is extended until its replacement exists. A restore waits for that.
 //! - The backup counts as failing while its last change is dated after the leader's clock, because
 //!   new changes cannot be restored by time.
 //!
@@ -179,13 +179,15 @@ impl ChainWriter {
                 {
                     let began = Instant::now();
                     let applied = self.backup.cluster.applied();
-                    let backlog = Box::pin(self.upload_changes(&core)).await;
+                    let mut backlog = Box::pin(self.upload_changes(&core)).await;
+                    if is_awaited && matches!(backlog, Ok(UploadBacklog::Drained)) {
+                        backlog = Box::pin(self.confirm_flush(applied)).await.and(backlog);
+                    }
                     match self.change_attempts.record(backlog) {
                         Some(UploadBacklog::Pending) => is_behind = true,
                         Some(UploadBacklog::Drained) => {
                             if self.tail.is_some() {
                                 self.caught_up_index = LogIndex::ZERO;
-                                self.backup.flush.reached.set(applied);
                             }
                             self.change_attempts.pause =
                                 Some((began, Duration::from_secs(self.config.interval)))
@@ -318,7 +320,7 @@ impl ChainWriter {
             self.adopt(next);
             self.status.last_write_ms = clock::now_ms();
         }
-        Box::pin(self.require_local_base()).await?;
+        Box::pin(self.check_local_files()).await?;
         let Some(tail) = &mut self.tail else {
             return Ok(UploadBacklog::Drained);
         };
@@ -394,24 +396,51 @@ impl ChainWriter {
         Ok(UploadBacklog::pending_if(is_behind || self.next.is_some()))
     }
 
-    /// Fails if the directory has lost the chain's base, as after an unmount, where new files could
-    /// still be written. In a bucket, only the periodic pass checks this.
-    async fn require_local_base(&mut self) -> io::Result<()> {
+    /// Lets the waiting restore proceed if the chain, which has the changes through `applied`, is
+    /// still complete.
+    async fn confirm_flush(&mut self, applied: LogIndex) -> io::Result<()> {
+        // A pass that `check_chain` requests must not wait for the chain to catch up.
+        self.caught_up_index = LogIndex::ZERO;
+        if self.check_chain().await? {
+            self.backup.flush.reached.set(applied);
+        }
+        Ok(())
+    }
+
+    /// Whether there is a complete chain. Missing files are an error until a pass has found them,
+    /// after which the chain is replaced.
+    async fn check_chain(&mut self) -> io::Result<bool> {
+        let (Some(client), Some(tail)) = (&self.client, &self.tail) else {
+            return Ok(false);
+        };
+        if self.maintainer.is_damaged(&tail.base) {
+            return Ok(false);
+        }
+        if Box::pin(store::is_complete(client, &tail.base, tail.through)).await? {
+            return Ok(true);
+        }
+        self.maintainer.request_pass();
+        Err(io::Error::other(format!(
+            "files of chain {} are missing",
+            tail.base.chain()
+        )))
+    }
+
+    /// Checks the chain if its directory lacks the first or the last file, as after an unmount or a
+    /// swap with an older copy. A bucket is checked only by a pass, and before a restore.
+    async fn check_local_files(&mut self) -> io::Result<()> {
         let destination = &self.config.destination;
         let (Some(tail), StorageType::Local) = (&self.tail, &destination.storage_type) else {
             return Ok(());
         };
-        let name = tail.base.name();
         let exists = |path| store::with_timeout(store::TIMEOUT, tokio::fs::try_exists(path));
+        let has_both = exists(destination.key(&tail.base.name())).await?
+            && exists(destination.key(&tail.name)).await?;
         // Without the directory, the upload itself fails, and the chain may still come back.
-        if exists(destination.key(&name)).await? || !exists(destination.path_prefix.clone()).await?
-        {
-            return Ok(());
+        if !has_both && exists(destination.path_prefix.clone()).await? {
+            self.check_chain().await?;
         }
-        self.maintainer.request_pass();
-        Err(io::Error::other(format!(
-            "the base snapshot {name} is missing"
-        )))
+        Ok(())
     }
 
     /// Starts the upload of a base when one is due, and collects the result of a finished upload.
