@@ -169,7 +169,7 @@ impl<'c> FullCopy<'c> {
             return Err(ProtocolError::IncompleteCopy.into());
         }
         let at = copied.at.ok_or(ProtocolError::IncompleteCopy)?;
-        Box::pin(continuous::flush(&self.dr.backup)).await;
+        Box::pin(continuous::flush(&self.dr.backup, 1)).await;
         for _ in 0..COMMIT_ATTEMPTS {
             let step = RestoreStep::Commit {
                 id: self.permit.id,

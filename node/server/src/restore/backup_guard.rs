@@ -1,6 +1,6 @@
 //! Keeps a restore from replacing data that the continuous backup has not stored.
 //!
-//! A *flush* asks the backup to store all changes so far; it `is_awaited` until that is done.
+//! A *flush* asks the backup to store all changes so far.
 
 use strongroom_core::{backup, core::Core, ports::SnapshotError, restore_plan};
 
@@ -48,25 +48,7 @@ async fn is_backed_up(backup: &ContinuousBackup, attempts: usize) -> bool {
     let Some(core) = backup.serving.core() else {
         return false;
     };
-    if !Box::pin(expects_backup(&core)).await {
-        return true;
-    }
-    // If the backup's configuration is unreadable, `flush` would do nothing, and leave the result
-    // of an earlier flush.
-    if backup::config_version(&core).await.is_err() {
-        return false;
-    }
-    for _ in 0..attempts {
-        Box::pin(continuous::flush(backup)).await;
-        if !backup.flush.is_awaited() {
-            return true;
-        }
-        let health = backup.health.load();
-        if health.as_ref().is_some_and(|health| health.is_failing) {
-            break;
-        }
-    }
-    false
+    !Box::pin(expects_backup(&core)).await || Box::pin(continuous::flush(backup, attempts)).await
 }
 
 /// A paused cluster writes no backup, and neither does one that was restored with the configuration

@@ -80,6 +80,11 @@ impl ChainMaintainer {
         self.is_requested = true;
     }
 
+    /// Makes the periodic pass due, which also runs for a failing chain that has not caught up.
+    pub(super) fn expedite_pass(&mut self) {
+        self.started_at = None;
+    }
+
     /// Starts a pass if one is due. If uploads are failing (`is_failing`), it does not wait for the
     /// chain to catch up, because they may need the space that retention frees.
     pub(super) fn start_if_due(

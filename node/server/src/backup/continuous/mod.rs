@@ -59,28 +59,38 @@ struct WriterProgress {
     errors: AtomicU64,
 }
 
-/// If a backup is configured, asks the writer to upload the changes applied so far, and waits a
-/// limited time for that. Only on the leader.
-pub(crate) async fn flush(backup: &ContinuousBackup) {
+/// Asks the writer to check its chain and upload the changes applied so far. Waits up to `attempts`
+/// times, but only once for a failing backup. Only on the leader.
+///
+/// Returns whether the backup has those changes, or none is configured.
+pub(crate) async fn flush(backup: &ContinuousBackup, attempts: usize) -> bool {
     let Some(core) = backup.serving.core() else {
-        return;
+        return false;
     };
-    if !matches!(backup::config_version(&core).await, Ok(Some(_))) {
-        return;
+    match backup::config_version(&core).await {
+        Ok(Some(_)) => drop(core),
+        Ok(None) => return true,
+        Err(_) => return false,
     }
-    drop(core);
     let state = &backup.flush;
-    let deadline = Instant::now() + FLUSH_TIMEOUT;
-    // Files may have been lost since the last flush.
+    state.requests.fetch_add(1, Ordering::Relaxed);
     state.reached.set(LogIndex::ZERO);
-    state.wanted.set(backup.cluster.applied());
-    while state.is_awaited() {
-        if Instant::now() >= deadline {
-            tracing::warn!("the continuous backup may lack the last changes before this restore");
-            return;
+    for _ in 0..attempts {
+        let deadline = Instant::now() + FLUSH_TIMEOUT;
+        state.wanted.set(backup.cluster.applied());
+        while Instant::now() < deadline {
+            tokio::time::sleep(FLUSH_POLL).await;
+            if !state.is_awaited() {
+                return true;
+            }
         }
-        tokio::time::sleep(FLUSH_POLL).await;
+        let health = backup.health.load();
+        if health.as_ref().is_some_and(|health| health.is_failing) {
+            break;
+        }
     }
+    tracing::warn!("the continuous backup may lack the last changes before this restore");
+    false
 }
 
 /// A running writer. Dropping it stops the writer.

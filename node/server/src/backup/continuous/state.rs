@@ -34,13 +34,15 @@ pub(crate) struct ContinuousBackup {
 /// Lets a restore wait for the writer.
 #[derive(Default)]
 pub(crate) struct Flush {
+    /// Counts the flushes. The writer lists its chain once for each.
+    pub(super) requests: AtomicU64,
     pub(super) wanted: AtomicLogIndex,
-    /// Since the request, the destination has listed all changes through this log index.
+    /// The listed chain has all changes through this log index.
     pub(super) reached: AtomicLogIndex,
 }
 
 impl Flush {
-    pub(crate) fn is_awaited(&self) -> bool {
+    pub(super) fn is_awaited(&self) -> bool {
         self.reached.get() < self.wanted.get()
     }
 }

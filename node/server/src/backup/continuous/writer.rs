@@ -9,7 +9,8 @@
 //! - While a restore is staged, change files are written even without changes, with the current
 //!   time. They show that the timeline was idle until the restore, so that those times can be
 //!   restored.
-//! - A damaged chain is extended until its replacement exists. A restore waits for that.
+//! - A damaged chain is extended until its replacement exists. A restore waits until that has been
+//!   read back.
 //! - The backup counts as failing while its last change is dated after the leader's clock, because
 //!   new changes cannot be restored by time.
 //!
@@ -92,6 +93,8 @@ pub(super) struct ChainWriter {
     /// The applied index when `tail` became the current chain, which has caught up once it reaches
     /// this index. 0 after the backlog was drained.
     caught_up_index: LogIndex,
+    /// The last flush for which a listing showed the chain to be complete.
+    listed_for: Option<u64>,
     uploads: JoinSet<io::Result<ChainTail>>,
     change_attempts: RetryState,
     base_attempts: RetryState,
@@ -160,6 +163,7 @@ impl ChainWriter {
             adopted: Instant::now(),
             next: None,
             caught_up_index: LogIndex::ZERO,
+            listed_for: None,
             uploads: JoinSet::new(),
             change_attempts: RetryState::new(&location),
             base_attempts: RetryState::new(&location),
@@ -174,14 +178,15 @@ impl ChainWriter {
             let is_current =
                 leads && TimelineId::of(&self.backup.cluster.raft.state()) == self.timeline;
             if is_current && let Some(core) = self.backup.serving.core() {
-                let is_awaited = self.backup.flush.is_awaited();
+                let is_awaited =
+                    self.backup.flush.is_awaited() && self.maintainer.damage_error().is_none();
                 if self.change_attempts.is_due() || (is_awaited && self.change_attempts.errors == 0)
                 {
                     let began = Instant::now();
                     let applied = self.backup.cluster.applied();
                     let mut backlog = Box::pin(self.upload_changes(&core)).await;
                     if is_awaited && matches!(backlog, Ok(UploadBacklog::Drained)) {
-                        backlog = Box::pin(self.confirm_flush(applied)).await.and(backlog);
+                        backlog = Box::pin(self.confirm_flush(applied)).await;
                     }
                     match self.change_attempts.record(backlog) {
                         Some(UploadBacklog::Pending) => is_behind = true,
@@ -397,14 +402,15 @@ impl ChainWriter {
     }
 
     /// Lets the waiting restore proceed if the chain, which has the changes through `applied`, is
-    /// still complete.
-    async fn confirm_flush(&mut self, applied: LogIndex) -> io::Result<()> {
-        // A pass that `check_chain` requests must not wait for the chain to catch up.
-        self.caught_up_index = LogIndex::ZERO;
-        if self.check_chain().await? {
+    /// complete. The listing can be slow, so one more upload follows it.
+    async fn confirm_flush(&mut self, applied: LogIndex) -> io::Result<UploadBacklog> {
+        let request = self.backup.flush.requests.load(Ordering::Relaxed);
+        if self.tail.is_some() && self.listed_for == Some(request) {
             self.backup.flush.reached.set(applied);
+            return Ok(UploadBacklog::Drained);
         }
-        Ok(())
+        self.listed_for = self.check_chain().await?.then_some(request);
+        Ok(UploadBacklog::pending_if(self.listed_for.is_some()))
     }
 
     /// Whether there is a complete chain. Missing files are an error until a pass has found them,
@@ -419,7 +425,7 @@ impl ChainWriter {
         if Box::pin(store::is_complete(client, &tail.base, tail.through)).await? {
             return Ok(true);
         }
-        self.maintainer.request_pass();
+        self.maintainer.expedite_pass();
         Err(io::Error::other(format!(
             "files of chain {} are missing",
             tail.base.chain()
