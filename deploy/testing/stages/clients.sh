@@ -90,7 +90,7 @@ run_hvac() {
 }
 
 prepare_peers() {
-  ensure_packages ldap-utils openssl slapd softhsm2 opensc
+  ensure_packages "${RUN_PACKAGES[@]}" ldap-utils slapd
   need_pytest
   ensure_moto
   # Without Vault, the migration tests that need it are skipped.
