@@ -323,6 +323,19 @@ FIPS_PACKAGES=(golang-go perl)
 RUN_PACKAGES=(softhsm2 opensc haproxy openssl python3)
 CONTAINER_PACKAGES=(buildah podman runc uidmap)
 
+# is_debug_build [CARGO-ARGUMENT…]
+is_debug_build() {
+  case " $* " in *' --release '* | *' -r '* | *' --profile'* | ' bench '* | ' install '*) return 1 ;; esac
+}
+
+# cargo_environment [CARGO-ARGUMENT…]: exports the settings for this Cargo command. Call it in a shell that starts no server.
+cargo_environment() {
+  # AWS-LC collects CPU jitter at every process start, a sixth of a cluster test's CPU time. Debug builds take their seed from the kernel.
+  if is_debug_build "$@"; then export AWS_LC_SYS_NO_JITTER_ENTROPY=1; else unset AWS_LC_SYS_NO_JITTER_ENTROPY; fi
+  # Huge pages speed up rustc in virtual machines. The server reads the same variable, so commands that run it do not get it.
+  case ${1:-} in build | check | clippy | doc) export MALLOC_CONF=thp:always,metadata_thp:always ;; esac
+}
+
 # ensure_rocksdb [CARGO-ARGUMENT…]: compiles RocksDB once into the cache, from the sources that Cargo has fetched, and has Cargo link that.
 # It is fully optimised, which takes more than twice as long, if the arguments ask for another profile than the default.
 #
@@ -333,7 +346,7 @@ CONTAINER_PACKAGES=(buildah podman runc uidmap)
 ensure_rocksdb() {
   # xxHash insists on inlining that -Og does not do.
   local sources flags out work part files count i jobs level=(-Og -DXXH_NO_INLINE_HINTS)
-  case " $* " in *' --release '* | *' -r '* | *' --profile'* | ' bench '* | ' install '*) level=(-O2) ;; esac
+  is_debug_build "$@" || level=(-O2)
   sources=$(cd "$STRONGROOM_REPO" && cargo metadata --locked --format-version 1 |
     jq -er '.packages[] | select(.name == "librocksdb-sys") | .manifest_path | rtrimstr("/Cargo.toml")') ||
     die 'the sources of RocksDB are not among the dependencies'
@@ -375,7 +388,7 @@ build_server() {
   [ -x "$STRONGROOM_BIN" ] || first=' (the first time some minutes)'
   say "building strongroom into $CARGO_TARGET_DIR$first"
   # Not `-p strongroom`: features would be chosen for that package alone, and the tests would compile half of it again.
-  (cd "$STRONGROOM_REPO" && cargo build --locked --bin strongroom >&2)
+  "$STRONGROOM_REPO/deploy/cargo" build --locked --bin strongroom >&2
 }
 
 # The PKCS#11 module of Debian's softhsm2.
