@@ -1,8 +1,11 @@
-"""The health checks of the shipped HAProxy configurations."""
+"""The health checks and the reload of the shipped HAProxy configurations."""
 
+import http.client
+import os
+import signal
 import socket
 import ssl
-from contextlib import suppress
+from contextlib import closing, suppress
 
 import pytest
 from servers import free_port, launcher, make_certificates
@@ -43,3 +46,25 @@ def test_a_node_is_marked_down_only_after_several_stalled_handshakes(tmp_path, c
         finally:
             haproxy.stop()
     assert not any(is_down[:4]) and is_down[-1]
+
+
+def test_an_idle_connection_survives_a_reload(tmp_path):
+    make_certificates(tmp_path)
+    config = tmp_path / "haproxy.cfg"
+    config.write_text(launcher.HAPROXY_CONFIG.read_text() + "    http-request return status 200\n")
+    haproxy = launcher.haproxy(config, free_port(), tmp_path, [f"127.0.0.1:{free_port()}"] * 3, tmp_path / "log")
+    tls = ssl.create_default_context(cafile=tmp_path / "ca.pem")
+    haproxy.start()
+    try:
+        assert launcher.poll(lambda: launcher.listens(haproxy.port), 90)
+        with closing(http.client.HTTPSConnection("127.0.0.1", haproxy.port, context=tls, timeout=90)) as client:
+            client.request("GET", "/")
+            client.getresponse().read()
+            # A reload sends this signal to the old process.
+            os.kill(haproxy.pid, signal.SIGUSR1)
+            assert launcher.poll(lambda: not launcher.listens(haproxy.port), 90)
+            client.request("GET", "/")
+            response = client.getresponse()
+            assert (response.status, response.will_close) == (200, True)
+    finally:
+        haproxy.stop()
