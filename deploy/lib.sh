@@ -323,9 +323,13 @@ FIPS_PACKAGES=(golang-go perl)
 RUN_PACKAGES=(softhsm2 opensc haproxy openssl python3)
 CONTAINER_PACKAGES=(buildah podman runc uidmap)
 
-# is_debug_build [CARGO-ARGUMENT…]
+# is_debug_build [CARGO-ARGUMENT…]: fails if any argument may select another profile.
 is_debug_build() {
-  case " $* " in *' --release '* | *' -r '* | *' --profile'* | ' bench '* | ' install '*) return 1 ;; esac
+  local argument
+  for argument; do
+    [ "$argument" != -- ] || break
+    [[ ! $argument =~ ^(--release|-[qv]*r.*|--(cargo-)?profile.*|bench|install)$ ]] || return 1
+  done
 }
 
 # cargo_environment [CARGO-ARGUMENT…]: exports the settings for this Cargo command. Call it in a shell that starts no server.
