@@ -61,7 +61,6 @@ STAGES = (
     # Longest first, so that the last two stages end at about the same time.
     Stage("peers", CLIENTS, "the server with slapd, moto and OpenBao", BUILD, tier="integration"),
     Stage("console", CLIENTS, "the console in Chromium, against three nodes behind HAProxy", BUILD, tier="integration"),
-    Stage("docs", CLIENTS, 'the commands in docs/; needs root; PAGES="secrets/ssh" selects pages', BUILD, tier="integration"),
     Stage("operator", FAULTS, "one short random sequence of operator procedures, kills and bit flips", BUILD, tier="integration"),
     Stage("hvac", CLIENTS, "the integration tests of the Python client", BUILD, tier="integration"),
     Stage("acme", CLIENTS, "certificates by http-01, dns-01 and tls-alpn-01; needs root", BUILD, tier="integration"),
@@ -76,6 +75,8 @@ STAGES = (
     Stage("dr-full", FAULTS, "more seeds, with the faults in both directions of replication; needs root", BUILD, tier="full", alone=True),
     Stage("slow-tests", RUST, "ignored Rust tests, such as a crash at every step of a seal change", BUILD, tier="full", alone=True),
     Stage("fips", RUST, "the FIPS build: Clippy, known answers, and clusters shared with the default build", BUILD, tier="full", alone=True),
+    Stage("docs", CLIENTS, 'the commands in docs/; needs root; PAGES="secrets/ssh" selects pages', BUILD, tier="full"),
+    Stage("console-full", CLIENTS, "the console's task pages, and the layout and accessibility of every page", BUILD, tier="full"),
     Stage("peers-full", CLIENTS, "the slowest tests with other servers, and migrations from a second source", BUILD, tier="full"),
     Stage("samba", CLIENTS, "the LDAP secrets engine with a Samba domain controller; must run as root", BUILD, tier="full"),
     Stage("engine-faults", CLIENTS, "a killed leader and an outage at each call that an engine makes", BUILD, tier="full"),

@@ -21,7 +21,7 @@ from catalog import Stage
 from report import Result, Status, duration, read_lines, read_records, say
 
 STEP = Path(__file__).resolve().with_name("step.sh")
-# As `AT_ONCE` in jepsen-tests/src/machine.rs. The stages that share the machine wait for servers much of the time.
+# The stages that share the machine wait for servers much of the time.
 SIDE_BY_SIDE = max(2, processes.cores())
 PROGRESS_SECONDS = 60
 FAILURE_LINES = 150
@@ -118,6 +118,7 @@ class Scheduler:
             "WORK": str(work),
             "STAGE_REPORT": str(self.report_file(stage)),
             "STAGE_FILES": str(self.logs / stage.name),
+            "STAGE_CORES": str(processes.cores()),
             "STAGE_HAS_ROOT": "yes" if os.geteuid() == 0 or self.sudo.usable else "",
         }
         function = f"{'prepare' if preparing else 'run'}_{stage.name.replace('-', '_')}"

@@ -2,7 +2,7 @@
 # step.sh FILE FUNCTION: runs one function of a file in stages/, in the repository's root. Any command that fails, fails the stage.
 #
 # The scheduler sets $WORK (temporary, and beside that of every other stage), $STAGE_FILES (a path beside the log, which is kept),
-# $STAGE_REPORT (see report.py) and $STAGE_HAS_ROOT.
+# $STAGE_REPORT (see report.py), $STAGE_CORES and $STAGE_HAS_ROOT.
 set -euo pipefail
 shopt -s inherit_errexit
 # shellcheck source=../lib.sh

@@ -15,10 +15,10 @@ use std::{
 
 use rustix::fs::{FlockOperation, flock};
 
-/// The maximum number of concurrent clusters: one per core, and at least two, since they mostly
+/// The maximum number of concurrent clusters: one more than there are cores, since they often
 /// wait. `.config/nextest.toml` names the tests that run alone.
 static AT_ONCE: LazyLock<usize> =
-    LazyLock::new(|| thread::available_parallelism().map_or(2, |cores| cores.get().max(2)));
+    LazyLock::new(|| thread::available_parallelism().map_or(2, |cores| cores.get() + 1));
 
 /// A run slot, held as a file lock while a cluster runs. The kernel releases it when the process
 /// exits.

@@ -48,12 +48,17 @@ prepare_console() {
   ensure_moto
   ensure_promtool
 }
-# The nodes' files and logs are kept if a test has failed or was flaky.
-run_console() {
+# console_tests EXPRESSION: the tests that `pytest -k` selects. The nodes' files and logs are kept if a test has failed or was flaky.
+console_tests() {
   mkdir "$STAGE_FILES"
-  python_tests browser STRONGROOM_TEST_MOTO="$STRONGROOM_MOTO/bin/moto_server" PYTEST_DEBUG_TEMPROOT="$STAGE_FILES" -- --timeout=180 node/tests/console
+  python_tests browser STRONGROOM_TEST_MOTO="$STRONGROOM_MOTO/bin/moto_server" PYTEST_DEBUG_TEMPROOT="$STAGE_FILES" -- --timeout=180 -k "$1" node/tests/console
   grep -q ^flaky "$STAGE_REPORT" || rm -rf "$STAGE_FILES"
 }
+FULL_CONSOLE_TESTS='test_pages.py or test_tasks_'
+run_console() { console_tests "not ($FULL_CONSOLE_TESTS)"; }
+
+prepare_console_full() { prepare_console; }
+run_console_full() { console_tests "$FULL_CONSOLE_TESTS"; }
 
 prepare_docs() {
   require_namespaces

@@ -83,7 +83,8 @@ prepare_cluster_tests() {
   prepare_quick_tests
   ensure_nginx
 }
-run_cluster_tests() { nextest -E "not ($(quick_filter))"; }
+# As many at once as `AT_ONCE` in jepsen-tests/src/machine.rs admits, so no test spends its time limit waiting for a turn.
+run_cluster_tests() { nextest --test-threads $((STAGE_CORES + 1)) -E "not ($(quick_filter))"; }
 
 prepare_root_tests() {
   local test
