@@ -10,7 +10,7 @@ use std::{
 use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
-use strongroom_jepsen_tests::{Cluster, cluster::write};
+use strongroom_jepsen_tests::{Cluster, cli, cluster::write};
 use strongroom_raft::RowSum;
 use strongroom_seal::inspect::{ValueLayer, describe};
 
@@ -88,6 +88,22 @@ fn peak_kib(cluster: &Cluster) -> u64 {
     rest.split_whitespace().next().unwrap().parse().unwrap()
 }
 
+/// A million keys can take longer than `cli::run` allows, so only the test's time limit applies.
+fn verify(cluster: &Cluster, file: &Path) -> Value {
+    let output = cli::clean(cluster.binary())
+        .args(["operator", "raft", "snapshot", "restore"])
+        .args(["-verify-only", "-force", "-format=json"])
+        .arg(file)
+        .env("HOME", cluster.home())
+        .env("STRONGROOM_ADDR", cluster.url(1))
+        .env("STRONGROOM_TOKEN", cluster.root_token().unwrap())
+        .env("STRONGROOM_CACERT", &cluster.tls().ca_file)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
 #[test]
 #[ignore = "a benchmark: deploy/bench/restore-memory"]
 fn verification_takes_the_same_memory_for_ten_times_the_keys() {
@@ -103,9 +119,7 @@ fn verification_takes_the_same_memory_for_ten_times_the_keys() {
         cluster.start_node(1);
         cluster.wait_all();
         let before = peak_kib(&cluster);
-        let mut verify = vec!["operator", "raft", "snapshot", "restore", "-verify-only"];
-        verify.extend(["-force", "-format=json", file.to_str().unwrap()]);
-        let report = cluster.strongroom(1, &verify).ok().json();
+        let report = verify(&cluster, &file);
         assert!(report["data"]["keys"][0]["values"].as_u64() > Some(keys));
         let (after, size) = (peak_kib(&cluster), fs::metadata(&file).unwrap().len());
         println!(
