@@ -1,6 +1,6 @@
 //! Sends requests to the nodes of a cluster, over HTTP or through command-line clients.
 
-use std::path::Path;
+use std::{path::Path, process::Command};
 
 use serde_json::json;
 
@@ -49,30 +49,30 @@ impl Cluster {
     /// As [`Cluster::strongroom`], with `stdin` as the standard input.
     #[must_use]
     pub fn strongroom_stdin(&self, number: usize, args: &[&str], stdin: &str) -> Output {
-        self.command(&self.binary, "STRONGROOM", number, args, stdin)
+        cli::run(&self.strongroom_command(number, args), stdin)
+    }
+
+    /// The command that [`Cluster::strongroom`] runs.
+    #[must_use]
+    pub fn strongroom_command(&self, number: usize, args: &[&str]) -> Command {
+        self.command(&self.binary, "STRONGROOM", number, args)
     }
 
     /// Runs `bao ARGS…` against a node.
     #[must_use]
     pub fn bao(&self, number: usize, args: &[&str]) -> Output {
-        self.command(&machine::bao(), "BAO", number, args, "")
+        cli::run(&self.command(&machine::bao(), "BAO", number, args), "")
     }
 
     /// Runs a Python script with hvac against a node (`VAULT_ADDR`, `VAULT_TOKEN`, `VAULT_CACERT`).
     #[must_use]
     pub fn python(&self, number: usize, script: &Path) -> Output {
         let script = script.display().to_string();
-        self.command(&machine::python(), "VAULT", number, &[&script], "")
+        let command = self.command(&machine::python(), "VAULT", number, &[&script]);
+        cli::run(&command, "")
     }
 
-    fn command(
-        &self,
-        program: &Path,
-        prefix: &str,
-        number: usize,
-        args: &[&str],
-        stdin: &str,
-    ) -> Output {
+    fn command(&self, program: &Path, prefix: &str, number: usize, args: &[&str]) -> Command {
         let mut command = cli::clean(program);
         command.args(args).env("HOME", self.home());
         command.env(format!("{prefix}_ADDR"), self.url(number));
@@ -80,7 +80,7 @@ impl Cluster {
         if let Some(token) = self.root_token() {
             command.env(format!("{prefix}_TOKEN"), token);
         }
-        cli::run(&command, stdin)
+        command
     }
 }
 

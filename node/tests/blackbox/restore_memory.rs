@@ -10,7 +10,7 @@ use std::{
 use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
-use strongroom_jepsen_tests::{Cluster, cli, cluster::write};
+use strongroom_jepsen_tests::{Cluster, cluster::write};
 use strongroom_raft::RowSum;
 use strongroom_seal::inspect::{ValueLayer, describe};
 
@@ -90,16 +90,9 @@ fn peak_kib(cluster: &Cluster) -> u64 {
 
 /// A million keys can take longer than `cli::run` allows, so only the test's time limit applies.
 fn verify(cluster: &Cluster, file: &Path) -> Value {
-    let output = cli::clean(cluster.binary())
-        .args(["operator", "raft", "snapshot", "restore"])
-        .args(["-verify-only", "-force", "-format=json"])
-        .arg(file)
-        .env("HOME", cluster.home())
-        .env("STRONGROOM_ADDR", cluster.url(1))
-        .env("STRONGROOM_TOKEN", cluster.root_token().unwrap())
-        .env("STRONGROOM_CACERT", &cluster.tls().ca_file)
-        .output()
-        .unwrap();
+    let mut args = vec!["operator", "raft", "snapshot", "restore", "-verify-only"];
+    args.extend(["-force", "-format=json", file.to_str().unwrap()]);
+    let output = cluster.strongroom_command(1, &args).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     serde_json::from_slice(&output.stdout).unwrap()
 }

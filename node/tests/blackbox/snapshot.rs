@@ -441,12 +441,7 @@ fn a_restore_finds_one_node_catching_up_and_one_without_its_hsm() {
 
 /// `operator raft snapshot restore FILE` on a thread of its own.
 fn restore_beside(cluster: &Cluster, node: usize, file: &Path) -> JoinHandle<cli::Output> {
-    let mut command = cli::clean(cluster.binary());
-    command
-        .args(words(&["restore", text(file)]))
-        .env("STRONGROOM_ADDR", cluster.url(node))
-        .env("STRONGROOM_TOKEN", cluster.root_token().unwrap())
-        .env("STRONGROOM_CACERT", &cluster.tls().ca_file);
+    let command = cluster.strongroom_command(node, &words(&["restore", text(file)]));
     std::thread::spawn(move || cli::run(&command, ""))
 }
 
