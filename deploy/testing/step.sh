@@ -5,12 +5,23 @@
 # $STAGE_REPORT (see report.py), $STAGE_CORES and $STAGE_HAS_ROOT.
 set -euo pipefail
 shopt -s inherit_errexit
+# The user's shell may be set up for a cluster, such as the demo, which deletes its CA bundle when it stops.
+unset "${!VAULT_@}" "${!BAO_@}" STRONGROOM_{ADDR,CACERT,NAMESPACE,TOKEN}
+[ -e "${CURL_CA_BUNDLE:-}" ] || unset CURL_CA_BUNDLE
 # shellcheck source=../lib.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 use_paths
 export PYTHONDONTWRITEBYTECODE=1 STRONGROOM_TEST_BAO=$STRONGROOM_VENV/bin/bao
 # No server under test may look for AWS credentials at a real metadata address.
 export AWS_EC2_METADATA_DISABLED=true
+# A proxy is for downloads. curl and Python would also send it the requests for the servers under test.
+if [ -n "${http_proxy:-}${https_proxy:-}${all_proxy:-}${HTTP_PROXY:-}${HTTPS_PROXY:-}${ALL_PROXY:-}" ]; then
+  no_proxy=${no_proxy:-${NO_PROXY:-}}
+  [ "$no_proxy" = '*' ] || no_proxy+=${no_proxy:+,}localhost,127.0.0.1,127.0.0.0/8,::1
+  export no_proxy NO_PROXY=$no_proxy
+fi
+# A stage runs in the background, where a password prompt would suspend it. The scheduler asks instead.
+SUDO+=(-n)
 
 record() { printf '%s\t%s\n' "$1" "${2//$'\n'/ }" >>"$STAGE_REPORT"; }
 
@@ -50,7 +61,11 @@ require_passed() {
 require_root() { [ -n "$STAGE_HAS_ROOT" ] || skip "needs root to $1"; }
 
 # Root in a container often has neither.
-has_namespaces() { [ -n "$STAGE_HAS_ROOT" ] && as_root unshare --mount --net true; }
+has_namespaces() {
+  [ -n "$STAGE_HAS_ROOT" ] || return 1
+  as_root true || die 'sudo no longer works without a password'
+  as_root unshare --mount --net true
+}
 has_loop_devices() { has_namespaces && as_root losetup --find >/dev/null; }
 
 require_namespaces() {
@@ -80,7 +95,7 @@ need_compiler() {
 
 need_nextest() {
   need_rust
-  ensure_cargo_tool cargo-nextest cargo-nextest 0.9.143
+  ensure_nextest
 }
 
 need_venv() {
@@ -90,7 +105,7 @@ need_venv() {
 
 need_pytest() {
   need_venv
-  ensure_hvac_tests
+  ensure_pytest
 }
 
 # shellcheck source=/dev/null

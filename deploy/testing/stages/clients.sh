@@ -79,7 +79,8 @@ run_docs() {
 
 prepare_hvac() {
   ensure_packages slapd
-  need_pytest
+  need_venv
+  ensure_hvac_tests
 }
 # All tests that node/tests/hvac/pass.txt names must pass.
 run_hvac() {

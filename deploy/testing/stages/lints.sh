@@ -1,9 +1,6 @@
 # shellcheck shell=bash
 # Stages that read the source and start no server.
 
-DENY_VERSION=0.20.2
-DENY_CONDA_VERSION=0.19.0
-
 prepare_format() {
   need_rust
   ensure_rust_components
@@ -54,21 +51,11 @@ run_workflows() {
   actionlint .github/workflows/*.y*ml
 }
 
-# Puts cargo-deny on PATH. Compiling it takes minutes, so conda-forge's older build is taken where that can be had.
-need_deny() {
-  PATH=$STRONGROOM_TOOLS/cargo-deny/bin:$PATH
-  if ! command -v cargo-deny >/dev/null && command -v micromamba >/dev/null; then
-    micromamba create -q -y -p "$STRONGROOM_TOOLS/cargo-deny" -c conda-forge "cargo-deny=$DENY_CONDA_VERSION" || note 'conda-forge did not provide cargo-deny'
-  fi
-  ensure_cargo_tool cargo-deny cargo-deny "$DENY_VERSION"
-}
-
 prepare_dependencies() {
   need_crates
-  need_deny
+  ensure_deny
 }
 run_dependencies() {
-  need_deny
   cargo deny --locked check bans licenses sources
   # Cargo may give these two different versions of syn whenever it rewrites the lock file. Only the FIPS build compiles them together.
   [ "$(awk -v RS= '/"prettyplease[" ]/' Cargo.lock | grep '^ "syn[" ]' | sort -u | wc -l)" -le 1 ] ||
@@ -81,10 +68,7 @@ prepare_advisories() {
     skip "no network access to the advisory database: $(tail -n 1 "$WORK/error")"
   prepare_dependencies
 }
-run_advisories() {
-  need_deny
-  cargo deny --locked check advisories
-}
+run_advisories() { cargo deny --locked check advisories; }
 
 prepare_site() {
   ensure_packages python3
@@ -93,6 +77,7 @@ prepare_site() {
 run_site() { deploy/site/build "$WORK"; }
 
 prepare_runner() {
+  ensure_packages git
   need_pytest
   need_nextest
 }

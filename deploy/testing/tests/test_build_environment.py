@@ -27,3 +27,9 @@ def test_an_optimized_build_keeps_jitter_entropy(command):
 def test_debug_builds_agree_and_only_the_compiler_gets_huge_pages(command, only_compiles):
     variables = exported(command)
     assert (NO_JITTER in variables, "MALLOC_CONF" in variables) == (True, only_compiles)
+
+
+@pytest.mark.parametrize(("command", "given", "expected"), [("build", "", "0"), ("nextest run", "", "0"), ("build", "1", "1"), ("build --release", "1", "0")])
+def test_only_a_debug_build_is_incremental_and_only_on_request(command: str, given: str, expected: str) -> None:
+    script = f'. "$0"; CARGO_INCREMENTAL={given}; cargo_environment {command}; printenv CARGO_INCREMENTAL'
+    assert subprocess.check_output(["bash", "-ec", script, LIB], text=True).strip() == expected
