@@ -97,8 +97,14 @@ prepare_baseline() {
 }
 run_baseline() { skippable deploy/baseline; }
 
+# The versions before the previous release.
+older_releases() { sed '$d; s/ .*//' deploy/testing/releases.txt; }
+
 prepare_baseline_full() { prepare_baseline; }
-run_baseline_full() { skippable deploy/baseline --oldest; }
+run_baseline_full() {
+  local version
+  for version in $(older_releases); do skippable deploy/baseline "$version"; done
+}
 
 # upgrade NAME OLD ARGUMENT…: one run from the server OLD. NAME is the folder of its history.
 upgrade() {
@@ -116,11 +122,14 @@ run_upgrade() {
 
 prepare_upgrade_full() { prepare_upgrade; }
 run_upgrade_full() {
-  local previous oldest
+  local previous version old
   previous=$(deploy/baseline)
-  oldest=$(deploy/baseline --oldest)
   # The order of the sites does not depend on how a node is replaced, so one of the two runs is short.
   upgrade primary-first "$previous" --short --dr-first primary
   upgrade secondary-first "$previous" --dr-first secondary
-  upgrade oldest "$oldest"
+  for version in $(older_releases); do
+    old=$(deploy/baseline "$version")
+    # 0.1.0 has neither DR nor continuous backup.
+    if [ "$version" = 0.1.0 ]; then upgrade "$version" "$old"; else upgrade "$version" "$old" --short --dr-first secondary; fi
+  done
 }
