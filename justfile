@@ -4,20 +4,20 @@
 default:
     @just --list
 
-# The default tier of checks and tests; `just verify --integration` runs the next, `--full` all, `just verify STAGE` one. Changes no file
+# The default tier of tests; `just verify --integration` runs the slower ones, `--full` all, `just verify STAGE` one. Changes no file
 verify *args:
     deploy/test {{args}}
 
-# The quick part of `verify`: no server is started
+# The lint tier: no server is started
 check:
-    deploy/test format shell python dependencies clippy
+    deploy/test --lint
 
 # Rewrites files: format, and what clippy can repair by itself
 fix:
     deploy/cargo fmt --all
     deploy/cargo clippy --locked --workspace --all-targets --fix --allow-dirty --allow-staged
 
-# The Rust tests that are not ignored, or those of them that match: `just test forwarding`
+# The Rust tests that need no other program, or all that match: `just test --run-ignored all forwarding`
 test *args:
     deploy/cargo nextest run --locked --workspace {{args}}
 

@@ -14,6 +14,12 @@ jobs:
     with:
       name: full
       command: deploy/test --full
+  # Unlike `full`, this fails if the advisory database cannot be fetched.
+  advisories:
+    uses: ./.github/workflows/run.yml
+    with:
+      name: advisories
+      command: deploy/test --no-skip advisories
   fuzz:
     uses: ./.github/workflows/run.yml
     with:

@@ -19,6 +19,11 @@ jobs:
     with:
       name: default
       command: deploy/test
+  lint:
+    uses: ./.github/workflows/run.yml
+    with:
+      name: lint
+      command: deploy/test --lint
   integration:
     uses: ./.github/workflows/run.yml
     with:

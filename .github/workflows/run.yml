@@ -35,7 +35,6 @@ jobs:
         - /var/lib/containers
     env:
       STRONGROOM_CACHE: /var/cache/strongroom
-      CARGO_INCREMENTAL: "0"
     steps:
       - uses: actions/checkout@v5
         with:
@@ -57,7 +56,7 @@ jobs:
             ${{ env.STRONGROOM_CACHE }}/*
             !${{ env.STRONGROOM_CACHE }}/test-logs
           # No fallback key: an older cache would keep the old versions of tools, and grow with every change.
-          key: ${{ inputs.name }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.cargo/config.toml', 'deploy/lib.sh', 'deploy/baseline*-commit', '.github/workflows/run.yml') }}
+          key: ${{ inputs.name }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.cargo/config.toml', 'deploy/lib.sh', 'deploy/testing/releases.txt', '.github/workflows/run.yml') }}
       - run: ${{ inputs.command }}
       - name: Keep test logs and failing fuzz inputs
         if: ${{ always() }}

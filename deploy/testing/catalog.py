@@ -16,45 +16,50 @@ class Stage:
     description: str
     # Must have passed before this one starts, and is selected with it.
     after: tuple[str, ...] = ()
-    tier: Literal["default", "integration", "full"] = "default"
+    tier: Literal["default", "lint", "integration", "full"] = "default"
     # Uses every core or is disturbed by load, so no other stage runs beside it.
     alone: bool = False
     # Only compiles, so later stages may install their tools meanwhile. That saves time only at the start of the catalog.
     compiles: bool = False
     # A run without it proves nothing, so it fails where others are skipped.
     required: bool = False
+    # False if its result can change while the commit stays the same, so that --resume always runs it.
+    resumable: bool = True
     timeout_seconds: float = 2 * 3600
 
 
-LINTS, RUST, CLIENTS, FAULTS, DEPLOYMENT = (
-    Path(__file__).resolve().parent / "stages" / f"{name}.sh" for name in ("lints", "rust", "clients", "faults", "deployment")
+LINTS, RUST, CLIENTS, FAULTS, DEPLOYMENT, PREVIOUS = (
+    Path(__file__).resolve().parent / "stages" / f"{name}.sh" for name in ("lints", "rust", "clients", "faults", "deployment", "previous")
 )
 BUILD = ("build",)
 ONE_BASELINE = ("build", "baseline")
-BOTH_BASELINES = ("build", "baseline", "baseline-full")
+ALL_BASELINES = ("build", "baseline", "baseline-full")
+BASELINE_TESTS = ("build", "baseline-tests")
 
 STAGES = (
-    Stage("clippy", LINTS, "Clippy on every target", alone=True, compiles=True),
+    Stage("clippy", LINTS, "Clippy on every target", tier="lint", alone=True, compiles=True),
     # Before `build`, which then recompiles any dependency that a baseline has built with other settings.
+    Stage("baseline-tests", PREVIOUS, "builds the previous release's black-box tests, once; needs the git history", tier="full", alone=True, compiles=True),
     Stage("baseline", FAULTS, "builds the previous release, once; needs the git history", tier="integration", alone=True, compiles=True),
-    Stage("baseline-full", FAULTS, "builds the first release, once; needs the git history", tier="full", alone=True, compiles=True),
+    Stage("baseline-full", FAULTS, "builds the older releases, once; needs the git history", tier="full", alone=True, compiles=True),
     Stage("build", RUST, "the server, the test programs and the Rust tests", alone=True, compiles=True, required=True),
-    Stage("simulation-short", FAULTS, "a few schedules of the deterministic simulation of Raft"),
+    Stage("simulation-short", FAULTS, "a few schedules of the deterministic simulation of Raft", tier="integration"),
     Stage("runner", LINTS, "tests of deploy/test itself"),
-    Stage("format", LINTS, "rustfmt"),
-    Stage("shell", LINTS, "ShellCheck on every shell script"),
-    Stage("python", LINTS, "ruff and mypy on Python files that ruff.toml does not exempt"),
-    Stage("workflows", LINTS, "actionlint on .github/workflows; needs conda-forge or actionlint on PATH"),
-    Stage("dependencies", LINTS, "bans, licences and sources of crates"),
-    Stage("advisories", LINTS, "known vulnerabilities of crates; needs the RustSec database"),
-    Stage("site", LINTS, "docs/ as a site, with its links checked"),
-    Stage("unit", DEPLOYMENT, "the systemd unit", BUILD),
+    Stage("format", LINTS, "rustfmt", tier="lint"),
+    Stage("shell", LINTS, "ShellCheck on every shell script", tier="lint"),
+    Stage("python", LINTS, "ruff and mypy on Python files that ruff.toml does not exempt", tier="lint"),
+    Stage("workflows", LINTS, "actionlint on .github/workflows; needs conda-forge or actionlint on PATH", tier="lint"),
+    Stage("dependencies", LINTS, "bans, licences and sources of crates", tier="lint"),
+    Stage("advisories", LINTS, "known vulnerabilities of crates; needs the RustSec database", tier="full", resumable=False),
+    Stage("site", LINTS, "docs/ as a site, with its links checked", tier="lint"),
+    Stage("unit", DEPLOYMENT, "the systemd unit", tier="lint"),
     Stage("haproxy", DEPLOYMENT, "the HAProxy configurations"),
     Stage("samples", DEPLOYMENT, "the sample configurations", BUILD),
-    Stage("alerts", DEPLOYMENT, "the Prometheus alert rules"),
+    Stage("alerts", DEPLOYMENT, "the Prometheus alert rules", tier="lint"),
     Stage("rustdoc", LINTS, "rustdoc without warnings", tier="full", alone=True),
     Stage("public-paths", LINTS, "the public paths of the previous release still resolve; needs the git history", tier="full", alone=True),
     Stage("quick-tests", RUST, "Rust tests that start no cluster, and one cluster test for each area", BUILD, alone=True, required=True),
+    Stage("doc-tests", RUST, "the examples in the documentation of the SDK", BUILD, alone=True),
     Stage("root-tests", RUST, "Rust tests that cut networks and mount disks; needs root", BUILD, tier="integration", alone=True),
     # Not alone: its tests wait for their servers for about a third of the time.
     Stage("cluster-tests", RUST, "the other Rust tests, all with real clusters", BUILD, tier="integration", required=True),
@@ -68,12 +73,14 @@ STAGES = (
     Stage("faults", FAULTS, "every workload under kills, pauses, partitions and power loss", BUILD, tier="integration", alone=True),
     Stage("dr", FAULTS, "switchovers, promotions and point-in-time restores under faults; needs root", BUILD, tier="integration", alone=True),
     Stage("upgrade", FAULTS, "a short upgrade from the previous release, with a backup and a DR secondary", ONE_BASELINE, tier="integration", alone=True),
-    Stage("upgrade-full", FAULTS, "upgrades from both releases, by replacement too, and either DR site first", BOTH_BASELINES, tier="full", alone=True),
+    Stage("upgrade-full", FAULTS, "upgrades from every release, by replacement too, and either DR site first", ALL_BASELINES, tier="full", alone=True),
+    Stage("previous-blackbox", PREVIOUS, "the previous release's black-box tests, unchanged, against this server", BASELINE_TESTS, tier="full", alone=True),
+    Stage("previous-docs", PREVIOUS, "the previous release's manual, unchanged, against this server", BASELINE_TESTS, tier="full", alone=True),
     Stage("faults-full", FAULTS, "every workload under twelve kinds of fault; needs root", BUILD, tier="full", alone=True),
     Stage("planted", FAULTS, "bugs that the checkers must find; needs root", BUILD, tier="full", alone=True),
     Stage("operator-full", FAULTS, "more such sequences, and the workload must fail with each safeguard off", BUILD, tier="full", alone=True),
     Stage("dr-full", FAULTS, "more seeds, with the faults in both directions of replication; needs root", BUILD, tier="full", alone=True),
-    Stage("slow-tests", RUST, "ignored Rust tests, such as a crash at every step of a seal change", BUILD, tier="full", alone=True),
+    Stage("slow-tests", RUST, "slow Rust tests, such as a crash at every step of a seal change", BUILD, tier="full", alone=True),
     Stage("fips", RUST, "the FIPS build: Clippy, known answers, and clusters shared with the default build", BUILD, tier="full", alone=True),
     Stage("docs", CLIENTS, 'the commands in docs/; needs root; PAGES="secrets/ssh" selects pages', BUILD, tier="full"),
     Stage("console-full", CLIENTS, "the console's task pages, and the layout and accessibility of every page", BUILD, tier="full"),

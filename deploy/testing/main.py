@@ -12,6 +12,7 @@ from pathlib import Path
 import report
 import skip_policy
 from catalog import GROUPS, STAGES, Stage
+from resume import History
 from scheduler import Scheduler
 
 KEPT_RUNS = 10
@@ -56,14 +57,16 @@ def server_binary(text: str) -> Path:
     return path
 
 
-def main(stages: Sequence[Stage], groups: Mapping[str, Sequence[str]]) -> int:
+def main(stages: Sequence[Stage], groups: Mapping[str, Sequence[str]], repository: Path) -> int:
     parser = argparse.ArgumentParser(
         "deploy/test", description=HELP, epilog=f"stages:\n{listing(stages, groups)}", formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("names", nargs="*", metavar="STAGE", help="run only these stages")
     tiers = parser.add_mutually_exclusive_group()
+    tiers.add_argument("--lint", action="store_true", help="select the lint tier instead of the default one, unless stages are named")
     tiers.add_argument("--integration", action="store_true", help="select the integration tier instead of the default one, unless stages are named")
-    tiers.add_argument("--full", action="store_true", help="select all three tiers unless stages are named; a flaky test fails the run")
+    tiers.add_argument("--full", action="store_true", help="select all tiers unless stages are named; a flaky test fails the run")
+    parser.add_argument("--resume", action="store_true", help="leave out the stages that have passed on this commit with the same settings")
     parser.add_argument("--no-skip", action="store_true", help="a skipped stage or test fails the run")
     parser.add_argument("--list", action="store_true", help="list the stages")
     parser.add_argument("--no-build", action="store_true", help="leave out the stage `build` and use the programs that are built already")
@@ -78,7 +81,7 @@ def main(stages: Sequence[Stage], groups: Mapping[str, Sequence[str]]) -> int:
         print(listing(stages, groups))
         return 0
     names = [member for name in options.names for member in groups.get(name, [name])]
-    tier = "full" if options.full else "integration" if options.integration else "default"
+    tier = "full" if options.full else "integration" if options.integration else "lint" if options.lint else "default"
     selected = select(stages, names, tier, not options.no_build)
     if not selected:
         parser.error("--no-build leaves no stage to run")
@@ -91,15 +94,23 @@ def main(stages: Sequence[Stage], groups: Mapping[str, Sequence[str]]) -> int:
     os.environ.update({variable: str(path) for variable, path in binaries.items() if path})
 
     began = time.monotonic()
-    scheduler = Scheduler(selected, logs, flaky_fails=options.full)
-    results = scheduler.run()
+    history = History(Path(os.environ["STRONGROOM_CACHE"], "test-passes"), repository, logs, builds=not options.no_build)
+    earlier = history.reusable(selected) if options.resume else {}
+    resumed = f"Not resumed: {history.obstacle}" if history.obstacle else f"Taken from earlier runs of this commit: {', '.join(earlier) or 'nothing'}"
+    if options.resume:
+        report.say(resumed)
+    scheduler = Scheduler([stage for stage in selected if stage.name not in earlier], logs, flaky_fails=options.full, on_result=history.record)
+    by_name = earlier | {result.name: result for result in scheduler.run()}
+    results = [by_name[stage.name] for stage in selected]
     if options.no_skip and not scheduler.interrupted:
         for result in results:
             skip_policy.forbid_skips(result)
     notes = [*report.slowest(results, logs), f"Took {report.duration(time.monotonic() - began)}. Logs: {logs}"]
     notes += [f"Server under test: {path}" for variable in binaries if (path := os.environ.get(variable))]
+    if options.resume:
+        notes.append(resumed)
     if not names and not options.full:
-        notes.append(f"This was the {tier} tier. --list shows the stages of the other two.")
+        notes.append(f"This was the {tier} tier. --list shows the stages of the others.")
     summary = report.summary(results, notes)
     (logs / "summary.txt").write_text(summary + "\n")
     report.say(f"\n{summary}")
@@ -107,4 +118,4 @@ def main(stages: Sequence[Stage], groups: Mapping[str, Sequence[str]]) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main(STAGES, GROUPS))
+    sys.exit(main(STAGES, GROUPS, Path(__file__).resolve().parents[2]))

@@ -4,15 +4,15 @@ Invariants
 - Every step is a shell process of its own, so `set -e` holds in it and a failure stops nothing else.
 - Stages start in the order of the catalog. One that runs `alone` waits for all before it, and all after it wait for it.
 - Nothing is installed while a stage runs, unless that stage only `compiles`.
+- A stage is skipped only if it says why. A failed installation fails it, whatever the cause.
 - No stage is retried. `suite.py` may retry single tests.
 """
 
 import os
-import re
 import signal
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -26,8 +26,6 @@ SIDE_BY_SIDE = max(2, processes.cores())
 PROGRESS_SECONDS = 60
 FAILURE_LINES = 150
 SKIP_CODE = 77
-# How apt, pip, curl, git and Cargo report a missing network.
-OFFLINE = re.compile(r"Could not resolve|Couldn't resolve|Temporary failure (resolving|in name resolution)|Name or service not known|Network is unreachable")
 
 
 @dataclass
@@ -41,8 +39,8 @@ class Step:
 
 
 class Scheduler:
-    def __init__(self, stages: Sequence[Stage], logs: Path, flaky_fails: bool) -> None:
-        self.logs, self.flaky_fails = logs, flaky_fails
+    def __init__(self, stages: Sequence[Stage], logs: Path, flaky_fails: bool, on_result: Callable[[Result], None]) -> None:
+        self.logs, self.flaky_fails, self.on_result = logs, flaky_fails, on_result
         self.results = {stage.name: Result(stage.name) for stage in stages}
         self.unprepared, self.unstarted = list(stages), list(stages)
         self.running: dict[int, Step] = {}
@@ -167,8 +165,6 @@ class Scheduler:
         stage, result = step.stage, self.results[step.stage.name]
         result.records = read_records(self.report_file(stage))
         remark, reason = "; ".join(result.of("summary")), "; ".join(result.of("skip")) if code == SKIP_CODE else ""
-        if step.preparing and code and not reason and any(map(OFFLINE.search, read_lines(self.log(stage))[-30:])):
-            reason = "no network to install what it needs"
 
         if step.timed_out:
             self.conclude(stage, "FAILED", f"timed out after {duration(stage.timeout_seconds)}")
@@ -188,6 +184,7 @@ class Scheduler:
     def conclude(self, stage: Stage, status: Status, remark: str) -> None:
         result = self.results[stage.name]
         result.status, result.remark = status, remark
+        self.on_result(result)
         if status in ("FAILED", "flaky") and not self.interrupted:
             say("\n".join([f"---- end of {self.log(stage)}", *read_lines(self.log(stage))[-FAILURE_LINES:], "----"]))
         say(f"{stage.name}: {status} ({duration(result.run_seconds)}) {remark}".rstrip())

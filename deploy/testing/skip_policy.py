@@ -14,9 +14,14 @@ NOT_APPLICABLE = (
 )
 
 
+def missing_tests(result: Result) -> list[str]:
+    """The skipped tests that another machine could run."""
+    return [test for test in result.of("skipped") if not test.endswith(NOT_APPLICABLE)]
+
+
 def forbid_skips(result: Result) -> None:
     skipped = result.of("skipped")
-    missing = [test for test in skipped if not test.endswith(NOT_APPLICABLE)]
+    missing = missing_tests(result)
     if result.status == "skipped":
         result.remark = f"--no-skip: {result.remark}"
     elif not missing:

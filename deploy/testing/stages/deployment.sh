@@ -14,7 +14,7 @@ create_server_files() {
 prepare_unit() { ensure_packages systemd; }
 run_unit() {
   # The unit names the installed binary; verify wants one that is there.
-  sed "s#^ExecStart=/usr/local/bin/strongroom#ExecStart=$STRONGROOM_BIN#" deploy/systemd/strongroom.service >"$WORK/strongroom.service"
+  sed "s#^ExecStart=/usr/local/bin/strongroom#ExecStart=/bin/true#" deploy/systemd/strongroom.service >"$WORK/strongroom.service"
   SYSTEMD_LOG_LEVEL=warning systemd-analyze verify "$WORK/strongroom.service"
 }
 

@@ -15,7 +15,7 @@ import sys
 from pathlib import Path
 import catalog, main
 stages = [catalog.Stage(name, Path("stages.sh").resolve(), "a stage", **options) for name, options in {options!r}.items()]
-sys.exit(main.main(stages, {groups!r}))
+sys.exit(main.main(stages, {groups!r}, Path("checkout").resolve()))
 """
 
 

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from catalog import STAGES
+from conftest import Runner
 
 REPO = Path(__file__).resolve().parents[3]
 # An orphan in a session of its own, as a daemon is.
@@ -37,29 +38,28 @@ def test_a_failure_in_the_middle_fails_its_stage_and_skips_only_dependents(runne
 def test_what_cannot_run_is_skipped_with_its_reason(runner):
     runner.stage("history", "skip 'no git history'")
     runner.stage("dependent", "false", after=("history",))
-    runner.stage("offline", "false", prepare="echo 'Could not resolve host: example.com'; false")
     runner.stage("rootless", "false", prepare="STAGE_HAS_ROOT=; ensure_packages no-such-package")
     runner.stage("partial", "record skipped 'partitions: needs root'")
     assert runner.run() == 0
     assert runner.remark == {
         "history": "no git history",
         "dependent": "history was skipped: no git history",
-        "offline": "no network to install what it needs",
         "rootless": "needs root to install no-such-package",
         "partial": "",
     }
     assert "    skipped: partitions: needs root" in runner.output
-    assert runner.last_line == "1 passed, 0 failed, 5 skipped"
+    assert runner.last_line == "1 passed, 0 failed, 4 skipped"
 
 
 def test_failures_do_not_pass_for_skips(runner):
     runner.stage("setup", prepare="false")
     runner.stage("code", "exit 77")
-    runner.stage("resolver", "echo 'Could not resolve host'; false")
+    runner.stage("offline", prepare="echo 'Could not resolve host'; false")
+    runner.stage("conda", prepare="micromamba() { false; }; ensure_test_program tool tool 1 || skip 'no micromamba'")
     runner.stage("required", prepare="skip 'no compiler'", required=True)
     runner.stage("hanging", "sleep 600", timeout_seconds=0.5)
     assert runner.run() == 1
-    assert runner.last_line == "0 passed, 5 failed, 0 skipped"
+    assert runner.last_line == "0 passed, 6 failed, 0 skipped"
     assert runner.remark["hanging"].startswith("timed out")
 
 
@@ -89,6 +89,13 @@ def test_stages_use_the_given_binary(runner, name, mode, code):
     binary.touch(mode)
     runner.stage("known", prepare=f'[ "$STRONGROOM_BIN" = "{binary}" ]')
     assert runner.run("--binary", str(binary)) == code
+
+
+def test_stages_ignore_the_users_cluster_and_reach_loopback_without_a_proxy(runner: Runner, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("VAULT_CACERT", "CURL_CA_BUNDLE", "https_proxy", "no_proxy"):
+        monkeypatch.setenv(name, "gone")
+    runner.stage("stage", "[[ ! -v VAULT_CACERT && ! -v CURL_CA_BUNDLE && $https_proxy == gone && $NO_PROXY == gone,localhost,* ]]")
+    assert runner.run() == 0
 
 
 def test_an_unknown_stage_is_refused_before_anything_runs(runner):

@@ -1,4 +1,4 @@
-"""The tiers together run every stage and every Rust test, each once; `.ci/run` adds up two of them."""
+"""The tiers together run every stage and every Rust test, each once; `.ci/run` adds up three of them."""
 
 import shutil
 import subprocess
@@ -16,34 +16,36 @@ BLACKBOX, CLUSTER = "strongroom::blackbox", "strongroom-raft::cluster"
 def test_every_stage_is_in_exactly_one_tier():
     names = [stage.name for stage in STAGES]
     assert len({*names, *GROUPS}) == len(names) + len(GROUPS)
-    assert {stage.tier for stage in STAGES} == {"default", "integration", "full"}
-    default, integration, full = ({stage.name for stage in select(STAGES, [], tier, build=True)} for tier in ("default", "integration", "full"))
+    assert {stage.tier for stage in STAGES} == {"default", "lint", "integration", "full"}
+    default, lint, integration, full = ({stage.name for stage in select(STAGES, [], tier, build=True)} for tier in ("default", "lint", "integration", "full"))
     # The integration tier repeats only the build that it depends on.
     assert default & integration == {"build"}
+    assert not lint & (default | integration)
     assert full == set(names)
-    assert full - default - integration == {stage.name for stage in STAGES if stage.tier == "full"}
+    assert full - default - lint - integration == {stage.name for stage in STAGES if stage.tier == "full"}
     assert [(name in default, name in integration) for name in GROUPS["tests"]] == [(True, False), (False, True)]
 
 
 def rust_stages(runner, tests):
     """The real Rust stages, on a workspace with the real names of packages and binaries, and empty tests."""
     files = {"Cargo.toml": '[workspace]\nresolver = "2"\nmembers = ["strongroom*"]\n'}
-    for binary, names in tests.items():
+    files["deploy/cargo"] = '#!/bin/sh\ncargo generate-lockfile -q --offline && CARGO_TARGET_DIR=$SHARED/target exec cargo "$@"\n'
+    for binary, names in {"strongroom-seal::hsm": [], **tests}.items():
         package, _, target = binary.partition("::")
         files[f"{package}/Cargo.toml"] = f'[package]\nname = "{package}"\nedition = "2021"\n'
         modules = {}
         for name in names:
             module, _, rest = name.partition("::")
             inner, _, function = rest.rpartition("::")
-            test = f"#[test] fn {function}() {{}}"
+            test = f"#[test] {'#[ignore]' * (binary == BLACKBOX)} fn {function}() {{}}"
             modules[module] = modules.get(module, "") + (f"mod {inner} {{ {test} }}" if inner else test)
         files[f"{package}/tests/{target}.rs" if target else f"{package}/src/lib.rs"] = "".join(f"mod {name} {{ {body} }}" for name, body in modules.items())
     for name, text in files.items():
         (runner.home / name).parent.mkdir(parents=True, exist_ok=True)
         (runner.home / name).write_text(text)
-    plain_cargo = 'nextest() { CARGO_TARGET_DIR=$SHARED/target test_suite nextest cargo nextest run --workspace "$@"; }'
+    (runner.home / "deploy/cargo").chmod(0o755)
     for name in ("quick", "cluster"):
-        runner.stage(name, f'. "{RUST}"; {plain_cargo}; cd "$SHARED"; run_{name}_tests', alone=True)
+        runner.stage(name, f'. "{RUST}"; cd "$SHARED"; run_{name}_tests', alone=True)
 
 
 def ran(runner, stage):
@@ -85,21 +87,22 @@ STOPS_WHEN_TOLD = """trap "echo '5 passed, 1 failed, 3 skipped'; exit 130" TERM;
 
 
 @pytest.mark.parametrize(
-    ("default", "integration", "code", "last_line"),
+    ("default", "lint", "integration", "code", "last_line"),
     [
-        (PASSES, PASSES, 0, "20 passed, 0 failed, 2 skipped"),
-        (FAILS, PASSES, 1, "15 passed, 2 failed, 1 skipped"),
-        (PASSES, FAILS, 1, "15 passed, 2 failed, 1 skipped"),
-        ("exit 2", PASSES, 2, "10 passed, 1 failed, 1 skipped"),
-        ("echo '5 passed, 1 failed, 3 skipped'; exit 130", PASSES, 130, "5 passed, 1 failed, 3 skipped"),
-        (STOPS_WHEN_TOLD, PASSES, 130, "5 passed, 1 failed, 3 skipped"),
+        (PASSES, PASSES, PASSES, 0, "30 passed, 0 failed, 3 skipped"),
+        (FAILS, PASSES, PASSES, 1, "25 passed, 2 failed, 2 skipped"),
+        (PASSES, FAILS, PASSES, 1, "25 passed, 2 failed, 2 skipped"),
+        (PASSES, PASSES, FAILS, 1, "25 passed, 2 failed, 2 skipped"),
+        ("exit 2", PASSES, PASSES, 2, "20 passed, 1 failed, 2 skipped"),
+        ("echo '5 passed, 1 failed, 3 skipped'; exit 130", PASSES, PASSES, 130, "5 passed, 1 failed, 3 skipped"),
+        (STOPS_WHEN_TOLD, PASSES, PASSES, 130, "5 passed, 1 failed, 3 skipped"),
     ],
 )
-def test_ci_runs_two_tiers_and_adds_them_up(tmp_path, default, integration, code, last_line):
+def test_ci_runs_three_tiers_and_adds_them_up(tmp_path, default, lint, integration, code, last_line):
     shutil.copytree(REPO / ".ci", tmp_path / ".ci")
     script = tmp_path / "deploy/test"
     script.parent.mkdir()
-    script.write_text(f'#!/bin/sh\necho progress\ncase "$*" in "") {default};; --integration) {integration};; esac\n')
+    script.write_text(f'#!/bin/sh\necho progress\ncase "$*" in "") {default};; --lint) {lint};; --integration) {integration};; esac\n')
     script.chmod(0o755)
     run = subprocess.run([tmp_path / ".ci/run"], capture_output=True, text=True, check=False)
     lines = run.stdout.splitlines()
