@@ -18,21 +18,30 @@ use crate::{
 
 /// Runs the checks of the estate, and panics if one fails.
 pub(crate) fn check(cluster: &Cluster, state: &Path) {
-    let status = command(cluster, "check", state).status().expect("python3");
-    assert!(status.success(), "estate check has failed");
+    run(cluster, "check", state);
 }
 
-/// Runs the checks of the estate, and returns a line for each failure and one with the counts.
+/// As [`check`], after a restore.
+pub(crate) fn check_restored(cluster: &Cluster, state: &Path) {
+    run(cluster, "check-restored", state);
+}
+
+fn run(cluster: &Cluster, action: &str, state: &Path) {
+    let status = command(cluster, action, state).status().expect("python3");
+    assert!(status.success(), "estate {action} has failed");
+}
+
+/// Runs the checks of the estate on a promoted secondary, and returns a line for each failure and
+/// one with the counts.
 pub(crate) fn report(cluster: &Cluster, state: &Path) -> String {
-    let mut check = command(cluster, "check", state);
+    let mut check = command(cluster, "check-restored", state);
     let output = check.stderr(Stdio::inherit()).output().expect("python3");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 /// Creates every kind of record. That replaces the recovery shares; returns the new ones.
 pub(crate) fn fill(cluster: &Cluster, state: &Path) -> Value {
-    let status = command(cluster, "fill", state).status().expect("python3");
-    assert!(status.success(), "estate fill has failed");
+    run(cluster, "fill", state);
     let text = fs::read(state).expect("the estate's state");
     serde_json::from_slice::<Value>(&text).expect("JSON")["recovery_keys"].take()
 }
@@ -53,12 +62,14 @@ fn command(cluster: &Cluster, action: &str, state: &Path) -> Command {
     command
 }
 
-/// Lets node 1 generate seal keys and use managed keys.
+/// Lets node 1 generate seal keys, use managed keys, and hold the requests of control groups for
+/// decades.
 pub(crate) fn configure(cluster: &mut Cluster) {
     let module = softhsm_module().display().to_string();
     cluster.configure(1, |config| {
         config.generate_key = true;
         config.extra =
             format!("kms_library \"pkcs11\" {{\n  name = \"hsm\"\n  library = \"{module}\"\n}}");
+        config.extra.push_str("\nmax_lease_ttl = \"876000h\"");
     });
 }

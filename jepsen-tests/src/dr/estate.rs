@@ -9,10 +9,11 @@ use super::{Sites, operation_token, wait_healthy};
 use crate::{Options, estate, run};
 
 /// The only checks that may fail on the promoted cluster.
-const SITE_SPECIFIC: [&str; 6] = [
+const SITE_SPECIFIC: [&str; 7] = [
     // A promotion adds a barrier key.
     "barrier_key",
-    // The key was in the deleted HSM.
+    // The keys were in the deleted HSM.
+    "managed_key_decrypts",
     "managed_key_signs",
     // Each cluster has its own.
     "sys/storage/raft/autopilot/configuration",

@@ -24,6 +24,13 @@ fn site_archives() -> Vec<PathBuf> {
     archives_in("node/tests/fixtures/sites")
 }
 
+fn site_archives_since(version: [u32; 3]) -> Vec<PathBuf> {
+    let mut archives = site_archives();
+    archives.retain(|archive| version_of(archive) >= version);
+    assert!(!archives.is_empty(), "no fixture since {version:?}");
+    archives
+}
+
 fn archives_in(dir: &str) -> Vec<PathBuf> {
     let dir = in_repository(dir);
     let mut archives: Vec<_> = std::fs::read_dir(&dir)
@@ -44,6 +51,19 @@ fn releases() -> Vec<PathBuf> {
     archives
 }
 
+/// The version in the name of a release's archive, such as `0.2.0-imported.tar.gz`.
+fn version_of(archive: &Path) -> [u32; 3] {
+    let name = archive.file_name().unwrap().to_str().unwrap();
+    let mut numbers = name.split(['.', '-']);
+    [(); 3].map(|()| numbers.next().unwrap().parse().unwrap())
+}
+
+fn is_of_newest_release(archive: &Path) -> bool {
+    releases()
+        .iter()
+        .all(|other| version_of(other) <= version_of(archive))
+}
+
 fn check_values(cluster: &Cluster, about: &Value) {
     let client = cluster.client(1);
     for (path, value) in about["values"].as_object().unwrap() {
@@ -52,6 +72,13 @@ fn check_values(cluster: &Cluster, about: &Value) {
     for path in about["deleted"].as_array().unwrap() {
         assert_eq!(read(&client, path.as_str().unwrap()), None, "{path}");
     }
+    if let Some(outage) = about.get("import_outage") {
+        assert_eq!(&import_status(cluster)["outage"], outage);
+    }
+}
+
+fn import_status(cluster: &Cluster) -> Value {
+    cluster.client(1).get("sys/import").expect(200).json()["data"].take()
 }
 
 fn restart(cluster: &mut Cluster) {
@@ -105,16 +132,28 @@ fn data_of_every_fixture_opens() {
     }
 }
 
+fn check_before_and_after_finalizing(archive: &Path) {
+    println!("{}", archive.display());
+    let (mut cluster, about) = fixture::start(Path::new(BINARY), archive);
+    fixture::check_estate(&cluster);
+    finalize_and_restart(&mut cluster, &about);
+    fixture::check_estate(&cluster);
+    check_values(&cluster, &about);
+    cluster.assert_no_panics();
+}
+
+/// Covers only the newest release, because it is in the quick tier.
 #[test]
 fn every_record_of_a_release_works_before_and_after_finalizing() {
-    for archive in releases() {
-        println!("{}", archive.display());
-        let (mut cluster, about) = fixture::start(Path::new(BINARY), &archive);
-        fixture::check_estate(&cluster);
-        finalize_and_restart(&mut cluster, &about);
-        fixture::check_estate(&cluster);
-        check_values(&cluster, &about);
-        cluster.assert_no_panics();
+    for archive in releases().iter().filter(|it| is_of_newest_release(it)) {
+        check_before_and_after_finalizing(archive);
+    }
+}
+
+#[test]
+fn every_record_of_the_older_releases_works_before_and_after_finalizing() {
+    for archive in releases().iter().filter(|it| !is_of_newest_release(it)) {
+        check_before_and_after_finalizing(archive);
     }
 }
 
@@ -127,7 +166,7 @@ fn the_snapshot_of_a_release_restores_into_a_new_cluster() {
         assert_eq!(active, highest);
 
         fixture::restore(&mut cluster, &about);
-        fixture::check_estate(&cluster);
+        fixture::check_restored_estate(&cluster);
         restart(&mut cluster);
         check_values(&cluster, &about);
         finalize_and_restart(&mut cluster, &about);
@@ -176,6 +215,41 @@ fn the_continuous_backup_of_a_release_restores_to_points_in_both_chains() {
 }
 
 #[test]
+fn the_paused_restore_of_a_release_is_activated_and_its_scheduled_snapshot_restores() {
+    for archive in &site_archives_since([0, 3, 0]) {
+        println!("{}", archive.display());
+        let mut unpacked = fixture::sites::unpack(Path::new(BINARY), archive);
+        unpacked.start_paused();
+        let (cluster, about) = (&mut unpacked.sites.primary, &unpacked.about);
+        finalize_and_restart(cluster, about);
+        assert_eq!(import_status(cluster)["state"], "paused");
+        fixture::sites::wait_encryption_count(cluster, fixture::sites::COUNTED_ENCRYPTIONS);
+        dr::as_root(cluster, "sys/import/activate", &json!({}));
+        assert_eq!(import_status(cluster)["state"], "none");
+        check_point(cluster, about, last_point(about));
+
+        fixture::sites::restore_paused(cluster);
+        check_point(cluster, about, last_point(about));
+        cluster.assert_no_panics();
+    }
+}
+
+#[test]
+fn the_promoted_site_of_a_release_keeps_the_confirmation_of_its_former_primary() {
+    for archive in &site_archives_since([0, 3, 0]) {
+        println!("{}", archive.display());
+        let mut unpacked = fixture::sites::unpack(Path::new(BINARY), archive);
+        unpacked.start_promoted();
+        let (cluster, about) = (&mut unpacked.sites.secondary, &unpacked.about);
+        finalize_and_restart(cluster, about);
+        let status = dr::wait_mode(cluster, "primary");
+        assert_eq!(status["former_primary_unconfirmed"], false);
+        check_point(cluster, about, last_point(about));
+        cluster.assert_no_panics();
+    }
+}
+
+#[test]
 fn the_dr_secondary_of_a_release_is_promoted_without_its_primary() {
     for archive in site_archives() {
         println!("{}", archive.display());
@@ -185,6 +259,11 @@ fn the_dr_secondary_of_a_release_is_promoted_without_its_primary() {
         dr::wait_status(&sites.secondary, "a promotable secondary", |status| {
             status["mode"] == "secondary" && status["promotable"] == true
         });
+        if let Some(time) = about.get("last_verified") {
+            dr::wait_status(&sites.secondary, "the stored verification", |status| {
+                status["last_verified"] == *time
+            });
+        }
         sites.promote(&dr::operation_token(&sites.secondary));
 
         let promoted = &mut sites.primary;

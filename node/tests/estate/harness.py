@@ -120,6 +120,18 @@ def spare(items, use):
     raise last
 
 
+def revoke_spare(issued):
+    """Revokes the first of the `issued` responses whose lease still exists, and returns its data."""
+    response, _ = spare(issued, lambda one: put("sys/leases/lookup", lease_id=one["lease_id"]))
+    put("sys/leases/revoke", lease_id=response["lease_id"], sync=True)
+    return response["data"]
+
+
+def rotation_failures(path):
+    """When each failing rotation of a mount first failed."""
+    return {key: pick(one, "kind name since") for key, one in get(path + "/rotation-failures", query="?list=true")["key_info"].items()}
+
+
 def moment(text):
     """Milliseconds of an RFC 3339 time."""
     if not text:

@@ -5,7 +5,7 @@ import subprocess
 import tempfile
 
 from crypto import signed_by, unpem
-from harness import LONG, MOST, YEAR, S, b64, call, case, check, eventually, fields, fill, get, mount, put, unchanged, works
+from harness import LONG, MOST, YEAR, S, b64, call, case, check, eventually, fields, fill, get, mount, put, same, unchanged, works
 
 
 def with_shares(path, nonce):
@@ -44,9 +44,14 @@ def _():
     mount("pki-hsm", "pki")
     root = put("pki-hsm/root/generate/kms", managed_key_name="signer", common_name="Estate HSM Root", ttl=f"{MOST - YEAR}s")
     S["hsm_root"] = root["certificate"]
+    put("sys/managed-keys/pkcs11/cipher", key_label="estate-cipher", mechanism="0x1087", allow_generate_key=True, any_mount=True, **hsm)
+    mount("transit-hsm", "transit")
+    put("transit-hsm/keys/cards", type="managed_key", managed_key_name="cipher")
+    S["hsm_ciphertext"] = put("transit-hsm/encrypt/cards", plaintext=b64(b"card"))["ciphertext"]
 
 
-unchanged("sys/rotate/config", "sys/rotate/recovery/backup", "sys/managed-keys/pkcs11/signer")
+unchanged("sys/rotate/config", "sys/rotate/recovery/backup", "sys/managed-keys/pkcs11/signer", "sys/managed-keys/pkcs11/cipher")
+case("managed_key_decrypts", lambda: same(put("transit-hsm/decrypt/cards", ciphertext=S["hsm_ciphertext"])["plaintext"], b64(b"card")))
 fields("barrier_key", "sys/key-status", "term install_time")
 case(
     "managed_key_signs",

@@ -2,8 +2,9 @@
 
 import json
 
-from harness import LONG, MOST, SPARE, S, call, case, check, fields, fill, get, mount, put, refused, spare, unchanged, view
+from harness import LONG, MOST, SPARE, YEAR, S, call, case, check, fields, fill, get, moment, mount, put, refused, spare, unchanged, view
 from stand_ins import Postgres, Web, address
+from tokens import new_token
 
 
 def ran(statement):
@@ -75,6 +76,24 @@ case("database_unfinished_rotation_keeps_the_password", lambda: put("db/reset/fa
 @check
 def database_failed_revocation_is_still_owed():
     assert S["stuck_lease"] in [lease["lease_id"] for lease in get("sys/leases", query="?type=irrevocable")["leases"]]
+
+
+@fill
+def _():
+    connect("scheduled-root", rotation_period=LONG)
+    token = new_token(type="batch", ttl=f"{LONG + YEAR}s")
+    S["batch_lease"] = call("GET", "db/creds/app", token=token)["lease_id"]
+    S["batch_expiry"] = put("auth/token/lookup", token=token)["expire_time"]
+
+
+fields("database_root_rotation_schedule", "db/config/scheduled-root", "rotation_period")
+
+
+@check
+def batch_token_lease_renews_until_the_token_expires():
+    put("sys/leases/renew", lease_id=S["batch_lease"], increment=MOST)
+    expiry = put("sys/leases/lookup", lease_id=S["batch_lease"])["expire_time"]
+    assert abs(moment(expiry) - moment(S["batch_expiry"])) < 60_000, expiry
 
 
 @fill

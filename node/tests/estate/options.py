@@ -1,16 +1,18 @@
-"""Optional settings of engines, auth methods and `sys` that are stored only when they are set, and console sessions."""
+"""Optional settings of engines, auth methods and `sys` that are stored only when they are set, console sessions, and seal-wrapped responses."""
 
 import os
 import secrets
 import time
 
 from acme import BASE, post
-from harness import LONG, PLAIN, Refused, S, accessor, call, case, check, fields, fill, get, mount, put, same, unchanged, view
+from harness import LONG, PLAIN, SPARE, Refused, S, accessor, call, case, check, fields, fill, get, mount, put, same, spare, unchanged, view
 from leased import connect
 from stand_ins import address
 from transit import TEXT
 
 METADATA = {"alias_metadata": {"desk": "7"}}
+# A secret in each seal wrap mode.
+SEAL_WRAPPED = ("direct-formerly/small", "direct/small", "direct-uncached/small")
 
 
 @fill
@@ -117,3 +119,16 @@ def console_session_is_open_until_it_expires() -> None:
         assert hours > 11 and error.status == 404, error
     else:
         assert hours < 13, "the session has not expired"
+
+
+@fill
+def _() -> None:
+    wrap = {"X-Vault-Wrap-TTL": f"{LONG}s"}
+    S["seal_wrapped"] = {path: [call("GET", path, headers=wrap)["wrap_info"]["token"] for _ in range(SPARE)] for path in SEAL_WRAPPED}
+
+
+@check
+def seal_wrapped_responses_unwrap() -> None:
+    for path, tokens in S["seal_wrapped"].items():
+        _, data = spare(tokens, lambda token: put("sys/wrapping/unwrap", token=token))
+        same(data, get(path))

@@ -5,10 +5,16 @@ import re
 from harness import LONG, PLAIN, YEAR, S, call, case, eventually, fields, fill, get, mount, pick, policy, put, refused, same, unchanged, view
 from logins import by_userpass
 
+# A mount for each way in which a rate limit quota groups requests.
+GROUPINGS = {"ip": "ssh/", "none": "rabbitmq/", "entity_then_ip": "aws/", "entity_then_none": "kubernetes/"}
+
 
 @fill
 def _():
     put("sys/quotas/rate-limit/transit", path="transit/", rate=5000, interval="2s")
+    for grouping, path in GROUPINGS.items():
+        secondary = {"secondary_rate": 4000.5} if grouping.startswith("entity") else {}
+        put("sys/quotas/rate-limit/" + grouping, path=path, rate=5000, group_by=grouping, **secondary)
     put("sys/policies/password/pin", policy='length = 12\nrule "charset" { charset = "0123456789" }\n')
     put("sys/config/cors", allowed_origins=["https://127.0.0.1"])
     put("sys/config/auditing/request-headers/x-ticket", hmac=True)
@@ -26,6 +32,7 @@ def in_namespace(token):
 
 
 fields("quota_rate_limit", "sys/quotas/rate-limit/transit", "path rate interval")
+unchanged(*("sys/quotas/rate-limit/" + grouping for grouping in GROUPINGS))
 case("password_policy", lambda: same(bool(re.fullmatch(r"\d{12}", get("sys/policies/password/pin/generate")["password"])), True))
 fields("settings_cors", "sys/config/cors", "enabled allowed_origins")
 view("settings_audited_header", lambda: get("sys/config/auditing/request-headers")["headers"].get("x-ticket"))

@@ -2,6 +2,9 @@
 
 Their address is part of the stored data, so `check` must listen where `fill` did. It is a random address in 127.0.0.0/8, which
 no other program uses; two checks of the same data take turns.
+
+A topic can add a mock to SERVICES. One that keeps its state in S starts every `check` as `fill` left it, so no check may replace
+a credential that a later run needs.
 """
 
 import contextlib
@@ -60,19 +63,25 @@ def tlv(tag, *parts):
     return bytes([tag]) + (bytes([size]) if size < 128 else b"\x81" + bytes([size]) if size < 256 else b"\x82" + size.to_bytes(2, "big")) + content
 
 
+def result(tag, code):
+    """An LDAP response."""
+    return tlv(tag, tlv(0x0A, bytes([code])), tlv(4), tlv(4))
+
+
 class Ldap(socketserver.BaseRequestHandler):
     """Has one user, who may bind with the password, and whom every search finds. It confirms a modification and ignores it."""
 
     def handle(self):
         while data := self.request.recv(65536):
             (message_id, _), (operation, content), *_ = der(der(data)[0][1])
-            for reply in self.replies(operation[0], content):
+            replies = self.replies(operation[0], content)
+            if not replies:
+                return
+            for reply in replies:
                 self.request.sendall(tlv(0x30, message_id, reply))
 
     def replies(self, tag, content):
-        def result(tag, code):
-            return tlv(tag, tlv(0x0A, bytes([code])), tlv(4), tlv(4))
-
+        """Without a reply, the connection is closed."""
         if tag == 0x60:
             return [result(0x61, 0 if content.endswith(S["service_password"].encode()) else 49)]
         if tag == 0x63:
@@ -109,7 +118,7 @@ class Web(http.server.BaseHTTPRequestHandler):
     def respond(self):
         sent = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         path = urllib.parse.unquote(self.path.partition("?")[0])
-        status, body = self.broker(path) if path.startswith("/api/") else self.document(path, sent)
+        status, body = self.route(path, sent)
         text = body if isinstance(body, bytes) else json.dumps(body).encode()
         self.send_response(status)
         self.send_header("Content-Length", len(text))
@@ -117,6 +126,9 @@ class Web(http.server.BaseHTTPRequestHandler):
         self.wfile.write(text)
 
     do_GET = do_POST = do_PUT = do_DELETE = respond
+
+    def route(self, path, sent):
+        return self.broker(path) if path.startswith("/api/") else self.document(path, sent)
 
     def broker(self, path):
         if self.headers["Authorization"] != "Basic " + b64(f"admin:{S['service_password']}".encode()):
