@@ -91,6 +91,7 @@ mod tests {
         assert!(check_hmac_key(14).is_ok());
         let mut tls = rustls::crypto::aws_lc_rs::default_provider();
         assert_eq!(check_mode(&tls), Ok(()));
+        assert_eq!(tls.kx_groups[0].name(), rustls::NamedGroup::X25519MLKEM768);
         tls.kx_groups
             .push(rustls::crypto::aws_lc_rs::kx_group::X25519);
         assert_eq!(check_mode(&tls).is_err(), ENABLED);

@@ -22,6 +22,8 @@ mod control_groups;
 mod credential_engines;
 mod deposed;
 mod direct_wrap;
+#[path = "../endpoints/mod.rs"]
+mod endpoints;
 mod fields;
 mod follower_writes;
 mod format0;
@@ -39,6 +41,8 @@ mod loaded_snapshot;
 mod login_rules;
 mod mounts;
 mod name_case;
+#[path = "../oracle/mod.rs"]
+mod oracle;
 mod pages;
 mod pipeline;
 mod policies;

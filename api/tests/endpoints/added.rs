@@ -4,7 +4,7 @@
 use strongroom_api::reference::equivalents;
 use strongroom_kit::AuthRequirement;
 
-use crate::{
+use super::{
     assert_none,
     call::{Endpoint, endpoints, fill, method},
 };

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::{
+use super::{
     assert_none,
     call::{Call, SECRET, endpoints},
     fixture::Fixture,

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use strongroom_api::reference::parts;
 use strongroom_kit::{Operation, Row, reference::fields};
 
-use crate::fixture::Fixture;
+use super::fixture::Fixture;
 
 /// The planted secret. It is too long for a DNS label, so it is never looked up, whatever field
 /// takes it for a host name.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use strongroom_kit::reference;
 
-use crate::{
+use super::{
     assert_none,
     call::{Endpoint, endpoints},
 };

@@ -10,12 +10,12 @@ use base64::{
 use serde_json::{Map, Value, json};
 use strongroom_api::{Certificates, reference::parts};
 
-use crate::{
+use super::{
     call::{Call, NUMBER, SECRET, endpoints},
     mocks::{AWS_USER, Mocks},
     server::send,
-    support::{Cluster, NOW_MS, State, TestNode},
 };
+use crate::support::{Cluster, NOW_MS, State, TestNode};
 
 pub(crate) struct Fixture {
     /// What is stored.

@@ -46,7 +46,7 @@ fn http(request: &MockRequest, jwks: Option<&Value>) -> MockResponse {
     let (_, target) = request.line.split_once(' ').unwrap_or_default();
     let body = match target.split('?').next().unwrap_or_default() {
         "/" if String::from_utf8_lossy(request.body.as_ref()).contains("GetSessionToken") => {
-            let secret = crate::call::SECRET;
+            let secret = super::call::SECRET;
             return MockResponse::new(
                 200,
                 format!(
@@ -75,7 +75,7 @@ fn http(request: &MockRequest, jwks: Option<&Value>) -> MockResponse {
         path if path.ends_with("/certs") => json!(jwks),
         "/x/oauth2/v2.0/token" => json!({ "access_token": "x" }),
         "/v1.0/applications(appId='x')" => json!({ "id": "x", "passwordCredentials": [] }),
-        "/v1.0/applications/x/addPassword" => json!({ "secretText": crate::call::SECRET }),
+        "/v1.0/applications/x/addPassword" => json!({ "secretText": super::call::SECRET }),
         "/user" | "/orgs/x" => json!({ "id": 1, "login": "x" }),
         "/user/orgs" => json!([{ "id": 1, "login": "x" }]),
         "/user/teams" => json!([]),
@@ -86,7 +86,7 @@ fn http(request: &MockRequest, jwks: Option<&Value>) -> MockResponse {
         } }),
         "/api/v1/namespaces/x/serviceaccounts/x/token" => json!({
             "spec": { "expirationSeconds": 600 },
-            "status": { "token": crate::call::SECRET },
+            "status": { "token": super::call::SECRET },
         }),
         // RabbitMQ has one user, its administrator.
         "/api/users/x" => json!({}),

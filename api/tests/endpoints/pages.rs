@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 use strongroom_kit::{Operation, reference};
 
-use crate::{
+use super::{
     assert_none,
     call::{Call, Endpoint, endpoints},
     fixture::Fixture,

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::{
+use super::{
     assert_none,
     call::{Call, endpoints},
     fixture::Fixture,

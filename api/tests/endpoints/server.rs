@@ -11,11 +11,8 @@ use serde_json::{Value, json};
 use strongroom_api::{Certificates, Service};
 use tempfile::NamedTempFile;
 
-use crate::{
-    call::Call,
-    fixture::Fixture,
-    support::{Cluster, TestNode, TestResponse, local_connection},
-};
+use super::{call::Call, fixture::Fixture};
+use crate::support::{Cluster, TestNode, TestResponse, local_connection};
 
 /// Sends a request over a connection whose client has shown `certificates`.
 pub(crate) async fn send(
@@ -26,7 +23,9 @@ pub(crate) async fn send(
 ) -> TestResponse {
     let service = Service::client_api(node.port(), cluster.settings());
     let connection = local_connection().with_certificates(Arc::clone(certificates));
-    let response = Box::pin(service.handle(call.encode().map(Full::new), &connection)).await;
+    let response = service
+        .handle(call.encode().map(Full::new), &connection)
+        .await;
     let (head, body) = response.into_parts();
     TestResponse {
         status: head.status,

@@ -1,6 +1,6 @@
 //! Every endpoint that needs `sudo` in Vault needs it here.
 
-use crate::{
+use super::{
     assert_none,
     call::{Call, fill},
     fixture::Fixture,

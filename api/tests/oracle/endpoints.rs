@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use strongroom_api::reference::parts;
 use strongroom_kit::{AuthRequirement, Operation};
 
-use crate::harness::{RECORD_VARIABLE, Request, Server};
+use crate::oracle::harness::{RECORD_VARIABLE, Request, Server};
 
 const RECORDING: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),

@@ -71,7 +71,7 @@ impl Server {
         let (status, body) = match &self.backend {
             Backend::Strongroom { service, .. } => {
                 let connection = ApiConnection::new(source.into(), None);
-                let response = Box::pin(service.handle(request, &connection)).await;
+                let response = service.handle(request, &connection).await;
                 let (head, body) = response.into_parts();
                 (head.status, body.collect().await.unwrap().to_bytes())
             }

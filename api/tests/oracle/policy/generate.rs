@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 
 use super::case::{Action, Case, Parameters, Policy, Rule, TEAM, Token};
-use crate::harness::Rng;
+use crate::oracle::harness::Rng;
 
 const CAPABILITIES: [&str; 7] = [
     "create", "read", "update", "patch", "delete", "list", "sudo",

@@ -10,7 +10,7 @@ mod reasons;
 mod run;
 
 use self::case::{Action, Case};
-use crate::harness::{self, Generator, Server, Verdict};
+use crate::oracle::harness::{self, Generator, Server, Verdict};
 
 struct Policies;
 

@@ -6,7 +6,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::case::{Action, Case, Token};
-use crate::harness::{Request, Server};
+use crate::oracle::harness::{Request, Server};
 
 pub(super) async fn all(server: &Server, cases: &[Case]) -> Vec<String> {
     mount(server).await;

@@ -4,7 +4,7 @@
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::harness::Rng;
+use crate::oracle::harness::Rng;
 
 const SEED: u64 = 0x746f_6b65;
 const COUNT: usize = 5200;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::cases::{Case, Revocation, Target};
-use crate::harness::Verdict;
+use crate::oracle::harness::Verdict;
 
 struct Outcome<'a>(BTreeMap<&'a str, &'a str>);
 

@@ -5,7 +5,7 @@ mod compare;
 mod run;
 
 use self::cases::Case;
-use crate::harness::{self, Generator, Server, Verdict};
+use crate::oracle::harness::{self, Generator, Server, Verdict};
 
 struct Tokens;
 

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, net::Ipv4Addr};
 use serde_json::{Value, json};
 
 use super::cases::{Case, Revocation, Target};
-use crate::harness::{Request, Response, Server};
+use crate::oracle::harness::{Request, Response, Server};
 
 const OTHER_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 

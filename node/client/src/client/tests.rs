@@ -256,6 +256,8 @@ async fn serve_tls(name: &str) -> (u16, String) {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
             if let Ok(mut stream) = acceptor.accept(stream).await {
+                let group = stream.get_ref().1.negotiated_key_exchange_group().unwrap();
+                assert_eq!(group.name(), rustls::NamedGroup::X25519MLKEM768);
                 let mut request = [0; 1024];
                 let length = stream.read(&mut request).await.unwrap();
                 let sni = stream.get_ref().1.server_name().unwrap_or("-");

@@ -19,6 +19,7 @@ use strongroom_schema::{HELP, ParsedWorkspace, WorkspaceSources, check, extract,
 const RELEASED: &[&str] = &[
     "d05ac28d8d229c2fa8d71ad69376bf6c6ce1802b15d88f264155659c9b588d58",
     "b43a2b8ed11c85696d3366d0a2975c4cef769beec24ebde815396ec6521ebe22",
+    "3f0ec6f76bf342672105f1b1580a08810553a53a4b2af6de667acd80841f5888",
 ];
 
 fn level_files() -> Vec<String> {

@@ -380,7 +380,7 @@ mod tests {
         Keyring::generate(0, &ca.certificate, &ca.key).unwrap()
     }
 
-    /// Whether `client` and `server` complete a TLS handshake.
+    /// Whether `client` and `server` complete a TLS handshake, which must be post-quantum.
     fn handshake_succeeds(client: &ClusterTls, server: &ClusterTls) -> bool {
         let name = node_dns_name(&ID, RaftId(2)).try_into().unwrap();
         let client = Arc::clone(&client.client);
@@ -400,6 +400,8 @@ mod tests {
                 return false;
             }
         }
+        let group = client.negotiated_key_exchange_group().unwrap();
+        assert_eq!(group.name(), rustls::NamedGroup::X25519MLKEM768);
         true
     }
 

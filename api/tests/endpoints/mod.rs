@@ -13,15 +13,6 @@
 //!
 //! A request has only the fields that `fixture.rs` has values for. Add some there if a new endpoint
 //! needs them to succeed. Nothing leaves this machine: every address is that of a mock on loopback.
-//!
-//! This is a program of its own because it captures the log of the whole process.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "a test may stop at the first surprise"
-)]
 
 mod added;
 mod audited;
@@ -34,9 +25,6 @@ mod seal_report;
 mod secrets;
 mod server;
 mod sudo;
-#[allow(dead_code, reason = "shared with the `api` tests, which use the rest")]
-#[path = "../api/support/mod.rs"]
-mod support;
 
 /// The rest of each line with this first word in what real Vault said about its endpoints.
 /// `deploy/record-oracle endpoints` regenerates it.

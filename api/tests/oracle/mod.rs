@@ -15,21 +15,11 @@
 //!    `compare` returns. The IDs start with that name and a hyphen.
 //! 3. Run `deploy/record-oracle NAME` and commit the recording. Do so again whenever the cases or
 //!    the outcomes' form change.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "a test may stop at the first surprise"
-)]
 
 mod endpoints;
 #[allow(dead_code, unused_imports, reason = "no generator uses all of it")]
 mod harness;
 mod policy;
-#[allow(dead_code, reason = "shared with the `api` tests, which use the rest")]
-#[path = "../api/support/mod.rs"]
-mod support;
 mod token;
 
 /// The [`harness::Generator::NAME`] of every generator.
