@@ -7,7 +7,8 @@ use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 use strongroom_api::{
     ports::LocalNode as _,
-    restore_plan::{self, SnapshotSource, SnapshotToRestore, StoredRows},
+    restore::RestoreImpact,
+    restore_plan::{self, RenewalScan, SnapshotSource, SnapshotToRestore, StoredRows},
 };
 use strongroom_cloud::aws::testing::{AwsFault, FakeAws};
 
@@ -324,4 +325,114 @@ async fn a_paused_restore_changes_no_other_system_and_cannot_be_discarded() {
     // Without an import, a discard deletes nothing.
     call(&lab, "POST sys/import/discard").await;
     assert_eq!(call(&lab, "GET kv/a").await["data"]["v"], 1);
+}
+
+/// Amends `saved` as a restore does after `seconds`, and returns the count of each kind of finding.
+async fn keep_renewals(lab: &Lab, saved: &mut Rows, is_running: bool, seconds: u64) -> Value {
+    let core = lab.nodes[0].core().unwrap();
+    let original = saved.clone();
+    let source = SnapshotSource {
+        rows: &|prefixes| stream_of(&original, &prefixes),
+        barrier: &TestBarrier(Arc::clone(&lab.cluster)),
+        seal_wrap: &TestWrap(Arc::clone(&lab.cluster)),
+        feature_level: core.storage().feature_level(),
+    };
+    let mut impact = RestoreImpact::default();
+    let current = is_running.then_some(&*core);
+    let mut scan = RenewalScan::new(source, current, NOW_MS + seconds * 1000, &mut impact);
+    let index = lab.cluster.state.lock().unwrap().index;
+    while let Some(rows) = scan.next_rows().await {
+        saved.extend(
+            rows.into_iter()
+                .map(|(key, value)| (key.to_vec(), (index, value))),
+        );
+    }
+    let findings = json!(impact);
+    let findings = findings.as_array().unwrap().iter();
+    findings
+        .map(|finding| (finding["kind"].as_str().unwrap(), finding["count"].clone()))
+        .collect()
+}
+
+#[tokio::test]
+async fn what_was_renewed_since_the_snapshot_lasts_until_its_later_expiry() {
+    add_engine();
+    let lab = Lab::new(1).await;
+    mount(&lab, "things").await;
+    let mounts = call(&lab, "GET sys/mounts").await;
+    let accessor = mounts["data"]["things/"]["accessor"].as_str().unwrap();
+    let create = async |id: &str| {
+        lab.token(json!({ "id": id, "policies": ["kv"], "ttl": 100 }))
+            .await
+    };
+    for id in ["renewed", "idle", "revoked", "reused"] {
+        create(id).await;
+    }
+    let lease = call(&lab, "GET things/thing").await;
+    call(&lab, "GET things/thing").await;
+    let mut saved = save(&lab);
+    assert_eq!(keep_renewals(&lab, &mut saved, true, 0).await, json!({}));
+
+    lab.set("auth/token/revoke", json!({ "token": "reused" }))
+        .await;
+    lab.sweep().await;
+    create("reused").await;
+    for id in ["renewed", "revoked", "reused"] {
+        lab.set("auth/token/renew", json!({ "token": id, "increment": 500 }))
+            .await;
+    }
+    lab.set("auth/token/revoke", json!({ "token": "revoked" }))
+        .await;
+    lab.set(
+        "sys/leases/renew",
+        json!({ "lease_id": lease["lease_id"], "increment": 500 }),
+    )
+    .await;
+    lab.cluster.advance_secs(200);
+
+    let want = json!({ "leases_expired": 2, "tokens_expired": 4 });
+    assert_eq!(keep_renewals(&lab, &mut saved, false, 200).await, want);
+    let want = json!({ "lease_renewals_kept": 1, "token_renewals_kept": 1 });
+    assert_eq!(keep_renewals(&lab, &mut saved, true, 200).await, want);
+    lab.cluster.state.lock().unwrap().map = saved;
+    lab.sweep().await;
+    assert_eq!(credentials_and_periodic_runs(accessor).0, 1);
+    for (id, status) in [
+        ("renewed", 200),
+        ("idle", 403),
+        ("revoked", 403),
+        ("reused", 403),
+    ] {
+        assert_eq!(lab.codes("GET kv/a", id).await, [status], "{id}");
+    }
+
+    lab.cluster.advance_secs(400);
+    lab.sweep().await;
+    assert_eq!(credentials_and_periodic_runs(accessor).0, 0);
+    assert_eq!(lab.codes("GET kv/a", "renewed").await, [403]);
+}
+
+#[tokio::test]
+async fn an_unreadable_lease_does_not_cost_the_others_their_renewals() {
+    add_engine();
+    let lab = Lab::new(1).await;
+    mount(&lab, "things").await;
+    let leases = [
+        call(&lab, "GET things/thing").await,
+        call(&lab, "GET things/thing").await,
+    ];
+    let mut saved = save(&lab);
+    for lease in leases {
+        lab.set(
+            "sys/leases/renew",
+            json!({ "lease_id": lease["lease_id"], "increment": 500 }),
+        )
+        .await;
+    }
+    let first = saved
+        .iter_mut()
+        .find(|(key, _)| key.starts_with(b"sys/lease/things/"));
+    first.unwrap().1.1 = Bytes::from_static(b"damaged");
+    let want = json!({ "renewals_unknown": 1, "lease_renewals_kept": 1 });
+    assert_eq!(keep_renewals(&lab, &mut saved, true, 0).await, want);
 }

@@ -78,6 +78,7 @@ fn no_user_is_left_behind_whoever_dies() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_request_that_has_created_nothing_revokes_nothing() {
     let database = Database::postgresql();
     database.sql("CREATE TABLE revoked (name text)");
@@ -100,4 +101,54 @@ fn a_request_that_has_created_nothing_revokes_nothing() {
         issued["data"]["username"],
         database.sql("SELECT DISTINCT name FROM revoked")
     );
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn a_restore_keeps_the_users_and_tokens_that_were_renewed_since() {
+    let database = Database::postgresql();
+    let cluster = Cluster::initialized(1, BINARY);
+    let client = cluster.client(cluster.leader());
+    configure(&client, &database);
+    let role =
+        json!({ "creation_statements": r#"CREATE ROLE "{{name}}" LOGIN"#, "default_ttl": "1h" });
+    let _ = client.put("database/roles/app", &role).expect(204);
+    // A root token, which the HSM itself encrypts.
+    let created = client
+        .put("auth/token/create", &json!({ "ttl": "1h" }))
+        .json();
+    let application = client
+        .clone()
+        .with_token(created["auth"]["client_token"].as_str().unwrap());
+    let issued = application.get("database/creds/app").expect(200).json();
+    let lease = json!({ "lease_id": issued["lease_id"], "increment": "9h" });
+    let file = cluster.dir().join("a.snap").display().to_string();
+    let snapshot = |arguments: &[&str]| {
+        let command = [&["operator", "raft", "snapshot"], arguments, &[&file]].concat();
+        cluster.strongroom(1, &command).ok().all()
+    };
+    snapshot(&["save"]);
+
+    // The renewals are written with a key that the snapshot lacks.
+    assert!(client.put("sys/rotate", &json!({})).status < 300);
+    let _ = application
+        .put("auth/token/renew-self", &json!({ "increment": "9h" }))
+        .expect(200);
+    let _ = application.put("sys/leases/renew", &lease).expect(200);
+    let expiry_times = || {
+        [
+            application.get("auth/token/lookup-self"),
+            client.put("sys/leases/lookup", &lease),
+        ]
+        .map(|response| response.expect(200).json()["data"]["expire_time"].take())
+    };
+    let renewed = expiry_times();
+    for arguments in [&["restore", "-verify-only"][..], &["restore"]] {
+        let printed = snapshot(arguments);
+        for finding in ["1 lease(s) were renewed", "1 token(s) were renewed"] {
+            assert!(printed.contains(finding), "{printed}");
+        }
+        assert_eq!(expiry_times(), renewed);
+    }
+    assert_eq!(database.users().len(), 1);
 }

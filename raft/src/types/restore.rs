@@ -36,7 +36,7 @@ pub enum RestoreStep {
         id: [u8; 16],
         /// The chunk's sequence number, starting at 0.
         seq: u64,
-        /// Opaque keys and values. Each key occurs once in the whole restore.
+        /// Opaque keys and values. If a key is repeated, its last value counts.
         rows: Vec<(Bytes, Bytes)>,
     },
     /// Replaces the whole key space with the staged pairs. The command's other operations are

@@ -19,6 +19,7 @@ pub(crate) enum ImpactKind {
     UnrelatedSnapshot,
     ComparisonIncomplete,
     ValuesNotCompared,
+    RenewalsUnknown,
     BackupDisabled,
     BackupChanged,
     PauseEnded,
@@ -30,6 +31,7 @@ pub(crate) enum ImpactKind {
     KeysLost,
     PasswordsLost,
     LeasesLost,
+    LeasesExpired,
     RevocationsLost,
     CertificatesLost,
     TransitVersionsRevived,
@@ -41,6 +43,7 @@ pub(crate) enum ImpactKind {
     LoginsRevived,
     LeasesRevived,
     TokensLost,
+    TokensExpired,
     AccessChanged,
     MountsLost,
     MountsRevived,
@@ -48,6 +51,8 @@ pub(crate) enum ImpactKind {
     SecretsRevived,
     BarrierKeyReverted,
     FeatureLevelLowered,
+    LeaseRenewalsKept,
+    TokenRenewalsKept,
     OtherChanges,
 }
 
@@ -64,6 +69,10 @@ impl ImpactKind {
             }
             Self::ValuesNotCompared => {
                 "{n} value(s) could not be read, so the restore may undo more than is listed"
+            }
+            Self::RenewalsUnknown => {
+                "some tokens or leases could not be read, so they have the snapshot's expiry, and \
+                 may expire at once"
             }
             Self::BackupDisabled => {
                 "continuous backup is turned off: write sys/storage/raft/backup/config again"
@@ -93,6 +102,10 @@ impl ImpactKind {
                 "{n} lease(s) or pending revocation(s) are lost, so their credentials may never \
                  be revoked: revoke them in their systems"
             }
+            Self::LeasesExpired => {
+                "{n} lease(s) have expired since the snapshot, and later renewals are unknown: \
+                 their credentials are revoked once the cluster is active, even if still in use"
+            }
             Self::RevocationsLost => {
                 "{n} revocation(s) of certificates, CRLs or role tags are undone: repeat them"
             }
@@ -117,6 +130,10 @@ impl ImpactKind {
                 "{n} revoked lease(s) return, although their credentials may no longer exist"
             }
             Self::TokensLost => "{n} newer token(s) stop working",
+            Self::TokensExpired => {
+                "{n} token(s) have expired since the snapshot, and later renewals are unknown: \
+                 their leases are revoked too, and their clients must log in again"
+            }
             Self::AccessChanged => "{n} change(s) to policies, entities or groups are undone",
             Self::MountsLost => "{n} mount(s) are removed with their data",
             Self::MountsRevived => "{n} disabled mount(s) return with their data",
@@ -127,6 +144,12 @@ impl ImpactKind {
             }
             Self::FeatureLevelLowered => {
                 "the feature level falls to the snapshot's: run `operator upgrade finalize`"
+            }
+            Self::LeaseRenewalsKept => {
+                "{n} lease(s) were renewed since the snapshot, and keep their later expiry"
+            }
+            Self::TokenRenewalsKept => {
+                "{n} token(s) were renewed since the snapshot, and keep their later expiry"
             }
             Self::OtherChanges => {
                 "changes to roles and other settings are not compared, and are undone too"

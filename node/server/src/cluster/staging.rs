@@ -153,8 +153,8 @@ pub(crate) async fn stage_and_commit(
     keyring: &[u8],
 ) -> Result<(), SnapshotError> {
     let steps = async {
-        stage(raft, id, candidate).await?;
-        match commit_staged(raft, id, candidate, keyring, Vec::new(), || Ok(())).await? {
+        let staged = stage(raft, id, candidate).await?;
+        match commit_staged(raft, &staged, candidate, keyring, Vec::new(), || Ok(())).await? {
             RestoreStepOutcome::Applied => Ok(()),
             RestoreStepOutcome::ConditionFailed => Err(leadership_lost()),
         }
@@ -183,41 +183,71 @@ pub(crate) async fn run_or_abort(
     }
 }
 
+/// What a restore has staged so far.
+pub(crate) struct StagedChunks {
+    id: RestoreId,
+    count: u64,
+    sum: RowSum,
+}
+
+impl StagedChunks {
+    /// Stages one more chunk, whose values replace those staged under the same keys.
+    pub(crate) async fn append(
+        &mut self,
+        raft: &Raft,
+        rows: PairChunk,
+    ) -> Result<(), SnapshotError> {
+        for (key, value) in &rows {
+            self.sum.add(key, value);
+        }
+        let step = RestoreStep::Chunk {
+            id: self.id,
+            seq: self.count,
+            rows,
+        };
+        propose_step(raft, step, Vec::new(), || Ok(())).await?;
+        self.count += 1;
+        Ok(())
+    }
+}
+
 /// Replicates the snapshot's key-value pairs, then its amendments, through the log. They stay
 /// invisible until the commit.
 pub(crate) async fn stage(
     raft: &Raft,
     id: RestoreId,
     candidate: &RestoreCandidate,
-) -> Result<(), SnapshotError> {
+) -> Result<StagedChunks, SnapshotError> {
     propose_step(raft, RestoreStep::Begin { id }, Vec::new(), || Ok(())).await?;
     tracing::info!("staging the rows of the snapshot");
-    if stage_chunks(raft, id, candidate).await? != candidate.verified_archive.rows {
+    let mut staged = StagedChunks {
+        id,
+        count: 0,
+        sum: RowSum::default(),
+    };
+    if stage_chunks(raft, &mut staged, candidate).await? != candidate.verified_archive.rows {
         return Err(unavailable("the spooled snapshot has changed".to_owned()));
     }
-    Ok(())
+    Ok(staged)
 }
 
 /// Replaces the data with the staged data, if `conditions` hold for the current data. `keyring` is
 /// wrapped, and replaces the snapshot's. `may_commit` is called right before each attempt.
 pub(crate) async fn commit_staged(
     raft: &Raft,
-    id: RestoreId,
+    staged: &StagedChunks,
     candidate: &RestoreCandidate,
     keyring: &[u8],
     conditions: Vec<Op>,
     may_commit: impl Fn() -> Result<(), SnapshotError>,
 ) -> Result<RestoreStepOutcome, SnapshotError> {
-    let mut staged = candidate.verified_archive.rows;
-    for (key, value) in &candidate.amendments {
-        staged.add(key, value);
-    }
-    let snapshot_puts = candidate.verified_archive.meta.strongroom.puts;
+    let archive = &candidate.verified_archive;
+    let amendment_count = staged.sum.rows.saturating_sub(archive.rows.rows);
     let step = RestoreStep::Commit {
-        id,
-        rows: staged.rows,
-        checksum: staged.checksum,
-        puts: snapshot_puts.saturating_add(candidate.amendments.len() as u64),
+        id: staged.id,
+        rows: staged.sum.rows,
+        checksum: staged.sum.checksum,
+        puts: archive.meta.strongroom.puts.saturating_add(amendment_count),
     };
 
     let mut puts = vec![(KEYRING, Bytes::copy_from_slice(keyring))];
@@ -238,22 +268,15 @@ pub(crate) async fn commit_staged(
 
 async fn stage_chunks(
     raft: &Raft,
-    id: RestoreId,
+    staged: &mut StagedChunks,
     candidate: &RestoreCandidate,
 ) -> Result<RowSum, SnapshotError> {
     let (sender, mut receiver) = mpsc::channel(READ_AHEAD_CHUNKS);
     let file = candidate.file.try_clone().map_err(spool_error)?;
     let amendments = candidate.amendments.clone();
     let reader_task = tokio::task::spawn_blocking(move || read_chunks(file, amendments, &sender));
-    let mut seq = 0;
     while let Some(pairs) = receiver.recv().await {
-        let step = RestoreStep::Chunk {
-            id,
-            seq,
-            rows: pairs,
-        };
-        propose_step(raft, step, Vec::new(), || Ok(())).await?;
-        seq += 1;
+        staged.append(raft, pairs).await?;
     }
     let verified = reader_task
         .await

@@ -118,6 +118,7 @@ pub(crate) async fn check_snapshot(
         checks::check_on_uninitialized_node(&shared.prover(), candidate, request.options).await?;
     let plan = Box::pin(plan::prepare(candidate, &hsm, request, None)).await?;
     report.warnings.extend(plan.warnings);
+    report.warnings.extend(plan.impact.warnings());
     if plan.lacks_audit_devices && shared.audit.borrow().devices().is_empty() {
         report.warnings.push(plan::UNAUDITED_WARNING.to_owned());
     }

@@ -6,7 +6,8 @@
 //! 3. The members prove that they can open the seal keys that the snapshot's values need
 //!    ([`checks`]).
 //! 4. The snapshot is compared with the current data and amended ([`plan`]). It is then staged:
-//!    replicated through the log, without becoming visible.
+//!    replicated through the log, without becoming visible. The renewals of its tokens and leases
+//!    are staged last.
 //! 5. Step 3 is repeated, because staging may take a long time, and the continuous backup stores
 //!    the last changes.
 //! 6. One command replaces the data of every node with the staged data.
@@ -21,8 +22,8 @@
 //!   seal configuration has changed.
 //! - The cluster keeps its members, cluster ID, CA and DR replication state. Everything else comes
 //!   from the snapshot: tokens, mounts, secrets, the seal configuration and the recovery key. Only
-//!   CRL numbers, the count of seal key encryptions and the paused state are amended, in the same
-//!   step.
+//!   CRL numbers, renewals, the count of seal key encryptions and the paused state are amended, in
+//!   the same step.
 //! - A cluster that a restore has paused stays paused through every later restore.
 //! - Memory use does not grow with the snapshot.
 
@@ -50,7 +51,7 @@ use strongroom_raft::{Raft, RaftId, RestoreEnd};
 use self::{
     backup_guard::{FLUSHES_BEFORE_COMMIT, FLUSHES_BEFORE_STAGING},
     checks::CheckedRestore,
-    plan::RunningCluster,
+    plan::{CandidateReader, RunningCluster},
     state::RestoreContext,
     upload::ReceivedUpload,
 };
@@ -59,8 +60,8 @@ use crate::{
         candidate::RestoreCandidate,
         snapshot_error::{bad_snapshot, leadership_lost, unavailable},
         staging::{
-            self, RESTORE_RETRY_DELAY, RESTORE_STEP_TIMEOUT, RestoreCoordinator, RestoreId,
-            RestoreKind, RestoreStepOutcome,
+            self, RESTORE_RETRY_DELAY, RESTORE_STEP_TIMEOUT, RestoreCoordinator, RestoreKind,
+            RestoreStepOutcome, StagedChunks,
         },
     },
     handles::{NodeClusterHandle, ServingHandle},
@@ -104,7 +105,7 @@ pub(crate) async fn restore(
     let checked = check(context, &mut candidate, request).await;
     let checked = checked.inspect_err(|error| tracing::info!(%error, "rejected a snapshot"))?;
     let raft = &context.cluster.raft;
-    let plan = {
+    let mut plan = {
         // Hold the core only within this block, because the restore replaces it.
         let core = context.serving.core();
         let cluster = RunningCluster {
@@ -115,6 +116,7 @@ pub(crate) async fn restore(
         Box::pin(plan).await?
     };
     let mut report = checked.report;
+    let reader = CandidateReader::open(&candidate, &checked.hsm).await?;
     drop(checked.hsm);
     if plan.is_snapshot_paused && !request.paused {
         Box::pin(checks::check_paused_snapshot(context, options.force)).await?;
@@ -145,8 +147,12 @@ pub(crate) async fn restore(
 
     let restores_before = raft.state().restores();
     let steps = Box::pin(async {
-        staging::stage(raft, permit.id, &candidate).await?;
-        report = commit(context, permit.id, &candidate, request).await?;
+        let mut staged = staging::stage(raft, permit.id, &candidate).await?;
+        let core = context.serving.core();
+        reader
+            .stage_renewals(raft, core, &mut staged, &mut plan.impact)
+            .await?;
+        report = commit(context, &staged, &candidate, request).await?;
         Ok(())
     });
     let result = staging::run_or_abort(raft, permit.id, steps).await;
@@ -180,7 +186,7 @@ async fn check(
 /// change in between.
 async fn commit(
     context: &RestoreContext,
-    id: RestoreId,
+    staged: &StagedChunks,
     candidate: &RestoreCandidate,
     request: RestoreRequest,
 ) -> Result<SnapshotReport, SnapshotError> {
@@ -227,7 +233,7 @@ async fn commit(
 
         let outcome = staging::commit_staged(
             raft,
-            id,
+            staged,
             candidate,
             &keyring,
             checked.conditions,

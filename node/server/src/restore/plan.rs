@@ -4,7 +4,8 @@
 //! because the restore may be needed to recover from that very failure.
 //!
 //! *Amendments* are values that the restore writes on top of the snapshot's: higher CRL numbers
-//! (the *counters*), the count of seal key encryptions, and the paused or imported state.
+//! (the *counters*), the count of seal key encryptions, the paused or imported state, and the later
+//! expiry of renewed tokens and leases.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,7 +14,7 @@ use strongroom_core::{
     core::Core,
     ports::SnapshotError,
     restore::{RestoreImpact, RestoreRequest},
-    restore_plan::{SnapshotSource, SnapshotToRestore},
+    restore_plan::{RenewalScan, SnapshotSource, SnapshotToRestore, StoredRows},
 };
 use strongroom_kit::Feature;
 use strongroom_raft::Raft;
@@ -24,7 +25,7 @@ use crate::{
     cluster::{
         candidate::RestoreCandidate,
         snapshot_error::{bad_snapshot, spool_error, unavailable},
-        staging,
+        staging::{self, StagedChunks},
     },
     keys::{
         adapters::{BarrierPort, SealWrapPort},
@@ -81,6 +82,57 @@ pub(crate) fn raise_level_for_pause(candidate: &mut RestoreCandidate) -> Result<
     Ok(())
 }
 
+/// A snapshot's file, with the keys that decrypt it.
+pub(super) struct CandidateReader {
+    rows: Box<dyn Fn(Vec<Vec<u8>>) -> StoredRows + Send + Sync>,
+    barrier: BarrierPort,
+    seal_wrap: SealWrapPort,
+    feature_level: u32,
+}
+
+impl CandidateReader {
+    /// `hsm` uses the snapshot's seal keys.
+    pub(super) async fn open(
+        candidate: &RestoreCandidate,
+        hsm: &Hsm,
+    ) -> Result<Self, SnapshotError> {
+        let keyring = candidate.bundle.open(hsm).await;
+        let keyring = keyring.map_err(|error| unavailable(format_chain(&error)))?;
+        let file = Arc::new(candidate.file.try_clone().map_err(spool_error)?);
+        Ok(Self {
+            rows: Box::new(move |prefixes| snapshot_rows(Arc::clone(&file), prefixes)),
+            barrier: BarrierPort::new(Barrier::new(keyring), Arc::default()),
+            seal_wrap: SealWrapPort::new(Arc::new(SealWrapper::new(hsm.clone()))),
+            feature_level: candidate.bundle.config.level(),
+        })
+    }
+
+    fn source(&self) -> SnapshotSource<'_> {
+        SnapshotSource {
+            rows: &*self.rows,
+            barrier: &self.barrier,
+            seal_wrap: &self.seal_wrap,
+            feature_level: self.feature_level,
+        }
+    }
+
+    /// Stages the later expiry of what `core` has renewed since the snapshot. This follows the
+    /// staging of the snapshot, because that can take longer than a TTL.
+    pub(super) async fn stage_renewals(
+        self,
+        raft: &Raft,
+        core: Option<Arc<Core>>,
+        staged: &mut StagedChunks,
+        impact: &mut RestoreImpact,
+    ) -> Result<(), SnapshotError> {
+        let mut scan = RenewalScan::new(self.source(), core.as_deref(), clock::now_ms(), impact);
+        while let Some(rows) = scan.next_rows().await {
+            staged.append(raft, rows).await?;
+        }
+        Ok(())
+    }
+}
+
 /// The result of [`prepare`].
 pub(crate) struct RestorePlan {
     pub(crate) impact: RestoreImpact,
@@ -99,19 +151,8 @@ pub(crate) async fn prepare(
     request: RestoreRequest,
     cluster: Option<RunningCluster<'_>>,
 ) -> Result<RestorePlan, SnapshotError> {
-    let keyring = candidate.bundle.open(hsm).await;
-    let keyring = keyring.map_err(|error| unavailable(format_chain(&error)))?;
-    let barrier = BarrierPort::new(Barrier::new(keyring), Arc::default());
-    let seal_wrap = SealWrapPort::new(Arc::new(SealWrapper::new(hsm.clone())));
-    let file = Arc::new(candidate.file.try_clone().map_err(spool_error)?);
-    let rows = move |prefixes| snapshot_rows(Arc::clone(&file), prefixes);
-    let source = SnapshotSource {
-        rows: &rows,
-        barrier: &barrier,
-        seal_wrap: &seal_wrap,
-        feature_level: candidate.bundle.config.level(),
-    };
-
+    let reader = CandidateReader::open(candidate, hsm).await?;
+    let source = reader.source();
     let mut plan = RestorePlan {
         impact: cluster.map_or_else(RestoreImpact::default, |_| RestoreImpact::unknown()),
         warnings: Vec::new(),
@@ -142,6 +183,11 @@ pub(crate) async fn prepare(
         let compared = snapshot.compare(core, current, request.paused, clock::now_ms(), timeout);
         plan.impact = Box::pin(compared).await;
     }
+    // Only for the report. Any other restore gets these findings from `stage_renewals`.
+    if request.options.verify_only || cluster.is_none() {
+        let mut scan = RenewalScan::new(source, core, clock::now_ms(), &mut plan.impact);
+        while scan.next_rows().await.is_some() {}
+    }
 
     let counters = snapshot.advance_counters(core, clock::now_ms()).await;
     let counters = counters
@@ -154,7 +200,8 @@ pub(crate) async fn prepare(
     }
     candidate.amendments = counters.unwrap_or_default().rows;
     let replaced = core.map(Core::storage);
-    let counts = usage::restore_amendment(replaced, &candidate.bundle.config, &barrier).await;
+    let counts =
+        usage::restore_amendment(replaced, &candidate.bundle.config, &reader.barrier).await;
     candidate.amendments.extend(counts);
     let cancellation = snapshot.cancel_ttl_extension().unwrap_or_else(|error| {
         tracing::warn!(error = %format_chain(&error), "reading a snapshot's import state failed");

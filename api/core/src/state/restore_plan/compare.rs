@@ -153,7 +153,7 @@ impl StateComparison<'_> {
         (lost, changed): (ImpactKind, ImpactKind),
     ) {
         let restored = match self.snapshot.settings.get(path) {
-            Some(stored) => self.snapshot.decrypt(path, stored).await.map(Some),
+            Some(stored) => self.snapshot.source.decrypt(path, stored).await.map(Some),
             None => Ok(None),
         };
         let kind = match (restored, self.read_current(path).await) {
@@ -262,7 +262,7 @@ impl StateComparison<'_> {
     ) -> Result<Option<ImpactKind>, SnapshotReadError> {
         match (rule.condition, pair.restored, pair.current) {
             (Condition::DeletedUnexpired(field, unit_ms), Some(restored), _) => {
-                let restored = self.snapshot.decrypt(path, restored).await?;
+                let restored = self.snapshot.source.decrypt(path, restored).await?;
                 // An empty value is not a record, but a token's entry in the lease index, which
                 // shares the folder of the leases.
                 if restored.is_empty() {
@@ -283,7 +283,7 @@ impl StateComparison<'_> {
                 }))
             }
             (Condition::Changed(fields), Some(restored), Some(current)) => {
-                let restored = self.snapshot.decrypt(path, restored).await?;
+                let restored = self.snapshot.source.decrypt(path, restored).await?;
                 let current = self.decrypt_current(path, current).await?;
                 Ok(has_changed(&restored, &current, fields)?.then_some(rule.kind))
             }

@@ -8,11 +8,13 @@
 
 mod amendments;
 mod compare;
+mod renewals;
 mod rules;
 mod snapshot;
 
 pub use self::{
     amendments::CounterAmendments,
+    renewals::RenewalScan,
     snapshot::{SnapshotReadError, SnapshotSource, SnapshotToRestore, StoredRow, StoredRows},
 };
 use super::core::Core;

@@ -187,15 +187,16 @@ impl<'a> SnapshotToRestore<'a> {
         let json = self.source.barrier.decrypt(&path, stored)?;
         record::decode(&json).map_err(|_| SnapshotReadError::Malformed)
     }
+}
 
-    /// Decrypts a value in whichever layer it has. No layer is required, because the result is only
-    /// compared with the current value.
+impl SnapshotSource<'_> {
+    /// Decrypts a value in whichever layer it has. Only a root token must have a particular one.
     pub(super) async fn decrypt(
         &self,
         path: &str,
         stored: &Bytes,
     ) -> Result<Zeroizing<Vec<u8>>, BarrierError> {
-        let seal_wrap = self.source.seal_wrap;
+        let seal_wrap = self.seal_wrap;
         let ciphertext = if strip_folder(path, ROOT_TOKENS_FOLDER).is_some() {
             seal_wrap.hsm_open(path, stored).await?
         } else if seal_wrap.wrapped_by(stored).is_none() {
@@ -205,6 +206,6 @@ impl<'a> SnapshotToRestore<'a> {
         } else {
             seal_wrap.unwrap(path, stored).await?
         };
-        self.source.barrier.decrypt(path, &ciphertext)
+        self.barrier.decrypt(path, &ciphertext)
     }
 }

@@ -1,0 +1,216 @@
+//! Carries the renewals of tokens and leases over a restore.
+//!
+//! A snapshot that is older than one TTL has only expiry times that have passed. Restoring those
+//! would revoke the credentials of every application that has kept them alive since.
+//!
+//! Invariants
+//! - Only what both the snapshot and the current data have is extended, and never beyond its
+//!   current expiry. A token keeps the snapshot's policies and other properties.
+//! - The scan cannot fail. What it could not read is part of its report.
+//!
+//! The snapshot's entry in the expiry index stays. The sweep deletes it, and revokes nothing that
+//! has not expired.
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use serde::de::DeserializeOwned;
+use strongroom_kit::record;
+use tokio::task::coop::consume_budget;
+
+use super::snapshot::{SnapshotReadError, SnapshotSource, StoredRow, StoredRows, strip_folder};
+use crate::{
+    ports::restore_impact::{ImpactKind, RestoreImpact},
+    state::{
+        core::Core,
+        leases::{self, LeaseEntry},
+        token::{self, LEASES_FOLDER, NON_ROOT_TOKENS_FOLDER, ROOT_TOKENS_FOLDER, TokenEntry},
+    },
+    storage::{Batch, Layer, Storage},
+};
+
+/// The size at which [`RenewalScan::next_rows`] returns, so that its rows fit into one log entry.
+const BATCH_BYTES: usize = 128 << 10;
+
+/// One pass over the tokens and leases of a snapshot.
+pub struct RenewalScan<'a> {
+    rows: StoredRows,
+    comparison: ExpiryComparison<'a>,
+}
+
+impl<'a> RenewalScan<'a> {
+    /// Starts a scan that adds its findings to `impact`. `current` is the cluster whose data is
+    /// replaced. Without one, no renewal is known, and the scan only counts what has expired.
+    pub fn new(
+        source: SnapshotSource<'a>,
+        current: Option<&'a Core>,
+        now_ms: u64,
+        impact: &'a mut RestoreImpact,
+    ) -> Self {
+        let folders = [LEASES_FOLDER, NON_ROOT_TOKENS_FOLDER, ROOT_TOKENS_FOLDER];
+        let prefixes = folders.iter().map(|folder| source.barrier.prefix(folder));
+        let rows = match prefixes.collect() {
+            Ok(prefixes) => (source.rows)(prefixes),
+            Err(error) => stream::iter([Err(std::io::Error::other(error))]).boxed(),
+        };
+        Self {
+            rows: rows.fuse().boxed(),
+            comparison: ExpiryComparison {
+                source,
+                current: current.map(Core::storage),
+                now_ms,
+                impact,
+            },
+        }
+    }
+
+    /// The next values to store on top of the snapshot's, or `None` at the end.
+    pub async fn next_rows(&mut self) -> Option<Vec<StoredRow>> {
+        let mut amendments = Vec::new();
+        let mut bytes = 0;
+        while bytes < BATCH_BYTES
+            && let Some(row) = self.rows.next().await
+        {
+            consume_budget().await;
+            let amended = match row {
+                Ok(row) => self.comparison.amend(&row).await,
+                Err(error) => Err(error.into()),
+            };
+            let Ok(rows) = amended else {
+                self.comparison
+                    .impact
+                    .add(ImpactKind::RenewalsUnknown, None);
+                continue;
+            };
+            for (key, value) in rows {
+                bytes += key.len() + value.len();
+                amendments.push((key, value));
+            }
+        }
+        (!amendments.is_empty()).then_some(amendments)
+    }
+}
+
+struct ExpiryComparison<'a> {
+    source: SnapshotSource<'a>,
+    current: Option<&'a Storage>,
+    now_ms: u64,
+    impact: &'a mut RestoreImpact,
+}
+
+impl ExpiryComparison<'_> {
+    /// The values that give a token or lease its current expiry, if that is the later one.
+    async fn amend(
+        &mut self,
+        (key, stored): &StoredRow,
+    ) -> Result<Vec<StoredRow>, SnapshotReadError> {
+        let path = self.source.barrier.path(key)?.unwrap_or_default();
+        match strip_folder(&path, LEASES_FOLDER) {
+            Some(id) if leases::is_secret_lease_id(id) => self.amend_lease(&path, id, stored).await,
+            // A token's entry in the lease index.
+            Some(_) => Ok(Vec::new()),
+            None => self.amend_token(&path, stored).await,
+        }
+    }
+
+    async fn amend_lease(
+        &mut self,
+        path: &str,
+        id: &str,
+        stored: &Bytes,
+    ) -> Result<Vec<StoredRow>, SnapshotReadError> {
+        let restored: LeaseEntry = self.decode(path, stored).await?;
+        let issuing_path = id.rsplit_once('/').map(|(path, _)| path);
+        let Some(storage) = self.current else {
+            if restored.is_expired(self.now_ms) {
+                self.impact.add(ImpactKind::LeasesExpired, issuing_path);
+            }
+            return Ok(Vec::new());
+        };
+        let Some(current) = leases::read(storage, id).await? else {
+            return Ok(Vec::new());
+        };
+        let current = current.entry;
+        // The snapshot may have been saved while the credential was being created.
+        let was_issued_since = restored.is_provisional && !current.is_provisional;
+        let was_renewed_since = current.expires_ms > restored.expires_ms;
+        if current.mount != restored.mount || !(was_issued_since || was_renewed_since) {
+            return Ok(Vec::new());
+        }
+
+        let mut batch = Batch::default();
+        leases::put(id, None, &current, &mut batch).map_err(|_| SnapshotReadError::Malformed)?;
+        let rows = self.encrypt(batch).await?;
+        self.impact.add(ImpactKind::LeaseRenewalsKept, issuing_path);
+        Ok(rows)
+    }
+
+    async fn amend_token(
+        &mut self,
+        path: &str,
+        stored: &Bytes,
+    ) -> Result<Vec<StoredRow>, SnapshotReadError> {
+        let Some(storage) = self.current else {
+            let restored: TokenEntry = self.decode(path, stored).await?;
+            if restored.is_expired(self.now_ms) {
+                self.impact.add(ImpactKind::TokensExpired, None);
+            }
+            return Ok(Vec::new());
+        };
+        let (_, id) = path.rsplit_once('/').ok_or(SnapshotReadError::Malformed)?;
+        let current = match token::read(storage, id).await? {
+            Some(current) if current.path == path && current.entry.renewed_ms != 0 => current.entry,
+            Some(_) | None => return Ok(Vec::new()),
+        };
+        let restored: TokenEntry = self.decode(path, stored).await?;
+        // A client-chosen ID may belong to another token by now. And the HSM must not encrypt a
+        // root token that it has not decrypted, which could be forged.
+        let is_same_token =
+            restored.accessor == current.accessor && restored.is_root() == current.is_root();
+        // The entry of a token outlasts the revocation of its parent for a moment.
+        if !is_same_token
+            || current.expires_ms <= restored.expires_ms
+            || !token::is_live(storage, &current, self.now_ms).await?
+        {
+            return Ok(Vec::new());
+        }
+
+        let renewed = TokenEntry {
+            expires_ms: current.expires_ms,
+            renewed_ms: current.renewed_ms,
+            ttl: current.ttl,
+            ..restored
+        };
+        let mut batch = Batch::default();
+        token::put(self.source.barrier, id, &renewed, &mut batch)
+            .map_err(|_| SnapshotReadError::Malformed)?;
+        let rows = self.encrypt(batch).await?;
+        self.impact.add(ImpactKind::TokenRenewalsKept, None);
+        Ok(rows)
+    }
+
+    async fn decode<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        stored: &Bytes,
+    ) -> Result<T, SnapshotReadError> {
+        let json = self.source.decrypt(path, stored).await?;
+        record::decode(&json).map_err(|_| SnapshotReadError::Malformed)
+    }
+
+    /// Encrypts the writes of `batch` with the snapshot's keys.
+    async fn encrypt(&self, batch: Batch) -> Result<Vec<StoredRow>, SnapshotReadError> {
+        let barrier = self.source.barrier;
+        let mut rows = Vec::new();
+        for (path, write) in batch.into_changes() {
+            let Some((plaintext, layer)) = write else {
+                continue;
+            };
+            let mut stored = barrier.encrypt(&path, &plaintext)?;
+            if layer == Layer::HsmSealed {
+                stored = self.source.seal_wrap.hsm_seal(&path, &stored).await?;
+            }
+            rows.push((barrier.key(&path)?.into(), stored.into()));
+        }
+        Ok(rows)
+    }
+}
