@@ -58,6 +58,7 @@ use self::{
     request::{
         cross_site,
         page_frame::{APPROVALS_URL, SEAL_URL},
+        warnings,
     },
 };
 #[doc(hidden)]
@@ -162,6 +163,7 @@ pub fn router() -> Router {
         .route("/ui/access", get(access::redirect_to_first_tab))
         .route("/ui/secrets", get(secrets::list_engines))
         .fallback(page::fallback)
+        .layer(middleware::from_fn(warnings::show_before_redirect))
         .layer(middleware::from_fn(
             cross_site::protect_from_cross_site_requests,
         ))

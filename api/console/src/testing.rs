@@ -19,6 +19,7 @@ use crate::client::{
 #[derive(Default)]
 pub(crate) struct MockConsoleApi {
     responses: Vec<(ApiMethod, String, Value)>,
+    pub(crate) header_warnings: Vec<String>,
     /// The method, path and body of each request received.
     pub(crate) requests: Mutex<Vec<(ApiMethod, String, Value)>>,
 }
@@ -92,6 +93,10 @@ impl ConsoleApi for MockConsoleApi {
         let mut key = Zeroizing::new([7; 32]);
         key[..16].copy_from_slice(salt);
         Some(key)
+    }
+
+    fn header_warnings(&self) -> Vec<String> {
+        self.header_warnings.clone()
     }
 
     fn now_ms(&self) -> u64 {

@@ -1,19 +1,20 @@
 //! Connects the web console to the core: translates the console's API calls into in-process HTTP
 //! requests.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use async_trait::async_trait;
 use axum::{Router, response::Response};
 use bytes::Bytes;
 use http::{HeaderValue, Request, header};
 use http_body_util::{BodyExt as _, Full, Limited};
+use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use strongroom_console::{ApiCall, ApiMethod, ApiResponse, ConsoleApi, SharedApi};
 use strongroom_core::http::pages::{
     CONSISTENCY, CONTROL_GROUP, ConsoleApiClient, ConsoleHooks, NAMESPACE,
 };
-use strongroom_kit::Feature;
+use strongroom_kit::{Feature, header_warning};
 use zeroize::Zeroizing;
 
 /// The characters that are percent-encoded in a path: all except the unreserved ones and the `/`
@@ -32,13 +33,34 @@ inventory::submit!(ConsoleHooks {
     router: strongroom_console::router,
     disabled_router: || Router::new().fallback(strongroom_console::disabled_page),
     attach: |client, extensions| {
-        extensions.insert::<SharedApi>(Arc::new(ConsoleApiAdapter(client)));
+        extensions.insert::<SharedApi>(Arc::new(ConsoleApiAdapter {
+            client,
+            header_warnings: Mutex::default(),
+        }));
     },
 });
 
 /// The console's way to call the API: each call becomes an HTTP request that the core executes in
 /// process, with the user's token.
-struct ConsoleApiAdapter(ConsoleApiClient);
+struct ConsoleApiAdapter {
+    client: ConsoleApiClient,
+    header_warnings: Mutex<BTreeSet<String>>,
+}
+
+impl ConsoleApiAdapter {
+    /// Executes `request`. Warnings in headers are remembered, and are also returned in place of an
+    /// empty body, for the pages that show the response.
+    async fn call(&self, request: Request<Full<Bytes>>) -> ApiResponse {
+        let response = self.client.send(request).await;
+        let warnings = header_warning::decode(response.headers().get_all(header_warning::NAME));
+        let mut response = to_api_response(response).await;
+        if response.body.is_null() && !warnings.is_empty() {
+            response.body = serde_json::json!({ "warnings": warnings });
+        }
+        self.header_warnings.lock().extend(warnings);
+        response
+    }
+}
 
 /// Returns `None` if the path has an empty, `.` or `..` segment, or if the call cannot be encoded
 /// as an HTTP request.
@@ -106,8 +128,7 @@ impl ConsoleApi for ConsoleApiAdapter {
         let Some(request) = to_http_request(&api_request) else {
             return ApiResponse::error(400, INVALID_PATH_MESSAGE);
         };
-        let response = self.0.send(request).await;
-        to_api_response(response).await
+        self.call(request).await
     }
 
     async fn request_approval(&self, api_request: ApiCall<'_>) -> ApiResponse {
@@ -115,14 +136,14 @@ impl ConsoleApi for ConsoleApiAdapter {
             return ApiResponse::error(400, INVALID_PATH_MESSAGE);
         };
         request.headers_mut().remove(&CONTROL_GROUP);
-        to_api_response(self.0.send(request).await).await
+        self.call(request).await
     }
 
     async fn download(&self, api_request: ApiCall<'_>) -> Result<Response, ApiResponse> {
         let Some(request) = to_http_request(&api_request) else {
             return Err(ApiResponse::error(400, INVALID_PATH_MESSAGE));
         };
-        let response = self.0.send(request).await;
+        let response = self.client.send(request).await;
         if response.status().is_success() {
             return Ok(response);
         }
@@ -130,19 +151,23 @@ impl ConsoleApi for ConsoleApiAdapter {
     }
 
     fn cookie_key(&self, salt: &[u8; 16]) -> Option<Zeroizing<[u8; 32]>> {
-        self.0.cookie_key(salt)
+        self.client.cookie_key(salt)
+    }
+
+    fn header_warnings(&self) -> Vec<String> {
+        self.header_warnings.lock().iter().cloned().collect()
     }
 
     fn now_ms(&self) -> u64 {
-        self.0.now_ms()
+        self.client.now_ms()
     }
 
     fn is_in_root_namespace(&self) -> bool {
-        !self.0.is_confined()
+        !self.client.is_confined()
     }
 
     fn stores_sessions(&self) -> bool {
-        self.0.is_active(Feature::ConsoleSessions)
+        self.client.is_active(Feature::ConsoleSessions)
     }
 }
 

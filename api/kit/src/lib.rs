@@ -15,6 +15,58 @@
 //! - Routing, authorization, help and documentation all read the endpoint's row in the table.
 //! - An error never quotes the value of a field that holds a secret. It may quote others, such as a
 //!   name or a key type, so audit devices hash errors.
+//!
+//! # Example
+//!
+//! An engine that stores notes, tested on a mount in memory. `CONTRIBUTING.md` says where to
+//! register an engine with the server.
+//!
+//! ```
+//! use schemars::JsonSchema;
+//! use serde::{Deserialize, Serialize};
+//! use strongroom_kit::{
+//!     Cx, Data, Endpoints, Failure, NamePath, Operation, StoredRecord, read, testing::TestMount,
+//!     write,
+//! };
+//!
+//! #[derive(Serialize, Deserialize, JsonSchema)]
+//! struct Note {
+//!     text: String,
+//! }
+//!
+//! impl StoredRecord for Note {
+//!     const FOLDER: &'static str = "note";
+//!     // Seal-wrapped in a mount that has seal wrap enabled.
+//!     const WRAPPED: bool = true;
+//! }
+//!
+//! // The fields come from the path and the body. Their comments become the endpoint's help.
+//! #[derive(Deserialize, JsonSchema)]
+//! struct WriteNoteRequest {
+//!     /// The name of the note.
+//!     name: String,
+//!     /// The text to store.
+//!     text: String,
+//! }
+//!
+//! async fn write_note(cx: Cx<'_>, request: WriteNoteRequest) -> Result<(), Failure> {
+//!     cx.store.put(&request.name, &Note { text: request.text })
+//! }
+//!
+//! async fn read_note(cx: Cx<'_>, path: NamePath) -> Result<Data<Note>, Failure> {
+//!     cx.store.get_or_not_found(&path.name).await.map(Data)
+//! }
+//!
+//! let engine = Endpoints::new("notes", "Stores notes", [
+//!     write("notes/{name}", write_note, "Creates or replaces a note"),
+//!     read("notes/{name}", read_note, "Reads a note"),
+//! ]);
+//!
+//! let mount = TestMount::new(&engine);
+//! mount.data(Operation::Write, "notes/first", r#"{"text": "hello"}"#)?;
+//! assert_eq!(mount.data(Operation::Read, "notes/first", "{}")?["text"], "hello");
+//! # Ok::<(), Failure>(())
+//! ```
 #![cfg_attr(
     test,
     allow(
@@ -48,6 +100,7 @@ pub mod future;
 pub mod glob;
 mod handlers;
 pub mod hcl;
+pub mod header_warning;
 pub mod http_client;
 #[doc(hidden)]
 pub mod jose;

@@ -10,7 +10,7 @@ use zeroize::Zeroizing;
 pub use super::json_text::{
     ZeroizingVec, object_to_json_bytes, to_json_bytes, value_to_json_bytes,
 };
-use super::{Failure, Lease, TokenSettings};
+use super::{Failure, Lease, TokenSettings, header_warning};
 
 /// How `data` is embedded in the HTTP response body. The envelope is the JSON object around it,
 /// with `request_id`, `lease_id` and so on; it has nothing to do with the envelopes of seal wrap.
@@ -85,7 +85,27 @@ impl Response {
         self
     }
 
-    /// Adds a warning for the user.
+    /// Adds a warning in a [header](header_warning), so that an empty response remains a 204. Use it
+    /// for a new warning wherever a release has responded with 204, which clients check for.
+    #[must_use]
+    pub fn with_header_warning(mut self, warning: &str) -> Self {
+        self.headers
+            .push((header_warning::NAME, header_warning::encode(warning)));
+        self
+    }
+
+    /// The warnings in the body, followed by those in headers.
+    #[must_use]
+    pub fn all_warnings(&self) -> Vec<String> {
+        let headers = self.headers.iter();
+        let headers = headers.filter(|(name, _)| *name == header_warning::NAME);
+        let mut warnings = self.warnings.clone();
+        warnings.extend(header_warning::decode(headers.map(|(_, value)| value)));
+        warnings
+    }
+
+    /// Adds a warning for the user. It is part of the body, so an empty response becomes a 200: see
+    /// [`Response::with_header_warning`].
     #[must_use]
     pub fn with_warning(mut self, warning: impl Into<String>) -> Self {
         self.warnings.push(warning.into());

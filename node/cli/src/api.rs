@@ -15,6 +15,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use strongroom_base::{environment::Environment, errors::format_chain};
 use strongroom_client::{HttpClient, HttpClientError, OutboundProxies};
+use strongroom_kit::header_warning;
 use tokio::{runtime::Runtime, sync::mpsc::Receiver};
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
@@ -546,6 +547,11 @@ fn check_status(
     url: String,
     response: http::Response<Bytes>,
 ) -> Result<(), CliRequestError> {
+    // Every response passes here, so no command can lose these warnings.
+    for warning in header_warning::decode(response.headers().get_all(header_warning::NAME)) {
+        // A failure to write to standard error cannot be reported anywhere.
+        let _ = writeln!(std::io::stderr(), "WARNING! {warning}");
+    }
     let status = response.status();
     let body = response.into_body();
     if status.is_success() {

@@ -11,11 +11,15 @@ use serde_json::{Value, json};
 
 use super::{
     CliError, CommandContext,
-    api::CliClient,
+    api::{CliClient, KnownServerError},
     options::RunCommand,
     output::{OrderedObject, OutputFormat, display_value, render_key_values},
     pgp, response,
 };
+
+/// Generates a cluster's first recovery shares. The path of `rekey` refuses that, because Vault's
+/// CLI would not print them.
+const FIRST_SHARES_PATH: &str = "sys/rotate/recovery/init";
 
 /// `operator rotate-keys`.
 #[derive(Args)]
@@ -148,6 +152,14 @@ enum RekeyPhase {
     Verification,
 }
 
+/// A client that ignores `-wrap-ttl`. New shares are returned only once, and these commands would
+/// not print the token of a wrapped response.
+fn unwrapped_api(cx: &CommandContext<'_>) -> Result<CliClient, CliError> {
+    let mut api = cx.api()?;
+    api.disable_wrapping();
+    Ok(api)
+}
+
 /// Returns the object under `data`, or the whole response if there is none.
 fn response_data(response: Option<Value>) -> Value {
     let mut response = response.unwrap_or_default();
@@ -204,7 +216,7 @@ impl RekeyArgs {
             return self.start(cx, variant);
         }
 
-        let mut api = cx.api()?;
+        let mut api = unwrapped_api(cx)?;
         if self.status {
             let status = read_status(&mut api, variant, self.phase())?;
             return print_status(cx, &status, self.phase());
@@ -257,13 +269,23 @@ impl RekeyArgs {
             "backup": self.backup,
             "require_verification": self.verify,
         });
-        let response = cx
-            .api()?
-            .call(Method::PUT, &variant.endpoint_path("init"), Some(&body))
-            .map_err(|error| {
-                error.with_context(&format!("Error initializing {}", variant.operation_verb))
-            })?;
+        let mut api = unwrapped_api(cx)?;
+        let path = variant.endpoint_path("init");
+        let mut response = api.call(Method::PUT, &path, Some(&body));
+        if let Err(error) = &response
+            && error.known_error() == Some(KnownServerError::NoRecoveryShares)
+            && self.target == RekeyTargetArg::Recovery
+            && path != FIRST_SHARES_PATH
+        {
+            response = api.call(Method::PUT, FIRST_SHARES_PATH, Some(&body));
+        }
+        let response = response.map_err(|error| {
+            error.with_context(&format!("Error initializing {}", variant.operation_verb))
+        })?;
         let response = response_data(response);
+        if response.get("complete") == Some(&Value::Bool(true)) {
+            return print_new_shares(cx, &response, variant);
+        }
 
         // The server reports n = 1 for a root key, which has no shares.
         let issues_shares =
@@ -277,9 +299,6 @@ impl RekeyArgs {
             );
         }
 
-        if response.get("complete") == Some(&Value::Bool(true)) {
-            return print_new_shares(cx, &response, variant);
-        }
         print_status(cx, &response, RekeyPhase::Authorization)
     }
 

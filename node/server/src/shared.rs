@@ -54,7 +54,7 @@ const NO_HSM_WARNING: &str =
 
 /// Shown in `sys/seal-status` after an initialization without recovery shares.
 const NO_RECOVERY_KEYS_WARNING: &str = "the cluster has no recovery keys, so lost administrator \
-    access cannot be regained: run `operator rotate-keys -target=recovery -init`";
+    access cannot be regained: run `operator rotate-keys -target=recovery -init -verify`";
 
 /// Shown in `sys/seal-status` when the configured seal differs from the cluster's.
 const MIGRATION_NEEDED_WARNING: &str = "the cluster's seal differs from the one in this node's \

@@ -3,7 +3,7 @@
 use std::fs;
 
 use serde_json::json;
-use strongroom_jepsen_tests::{Client, Cluster, Options};
+use strongroom_jepsen_tests::{Client, Cluster, Options, cli};
 
 use crate::{BINARY, recovery::crash_at};
 
@@ -68,6 +68,7 @@ fn only_administrator(cluster: &Cluster, node: usize) -> Client {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn three_equal_nodes_form_one_cluster_and_no_second_after_losing_their_disks() {
     let mut cluster = prepare(3, true);
     (1..=3).for_each(|node| consent(&cluster, node));
@@ -94,6 +95,7 @@ fn three_equal_nodes_form_one_cluster_and_no_second_after_losing_their_disks() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_new_hsm_key_allows_it_until_it_has_succeeded_once() {
     let mut cluster = prepare(1, false);
     for (correct, wrong, cause) in [
@@ -135,6 +137,7 @@ fn a_new_hsm_key_allows_it_until_it_has_succeeded_once() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_crash_at_any_step_leaves_no_half_initialized_cluster() {
     let mut cluster = prepare(1, true);
     consent(&cluster, 1);
@@ -150,6 +153,7 @@ fn a_crash_at_any_step_leaves_no_half_initialized_cluster() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_key_with_another_label_may_be_a_lost_clusters() {
     let mut cluster = prepare(1, true);
     cluster.configure(1, |config| {
@@ -162,6 +166,7 @@ fn a_key_with_another_label_may_be_a_lost_clusters() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_failed_request_quotes_no_value_of_a_source() {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), "Xyzzy\"Plugh, Frobozz").unwrap();
@@ -188,6 +193,7 @@ fn a_failed_request_quotes_no_value_of_a_source() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_first_recovery_keys_count_at_once() {
     let mut cluster = prepare(1, false);
     cluster.start_node(1);
@@ -198,4 +204,42 @@ fn the_first_recovery_keys_count_at_once() {
     assert_eq!(client.put("sys/rotate/recovery/init", &shares).status, 200);
     assert_eq!(cluster.seal_status(1)["n"], 1);
     assert!(matches!(enable().status, 200 | 204));
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn the_first_recovery_keys_are_committed_only_for_a_client_that_shows_them() {
+    let mut cluster = prepare(1, false);
+    cluster.start_node(1);
+    let client = only_administrator(&cluster, 1);
+    let policy = r#"path "*" { capabilities = ["read", "update", "delete", "sudo"] }"#;
+    let _ = client
+        .put("sys/policies/acl/admin", &json!({ "policy": policy }))
+        .expect(204);
+    let lookup = client.get("auth/token/lookup-self").json();
+    let rekey = |flags: &[&str]| {
+        let arguments = [&["operator", "rekey", "-target=recovery"], flags].concat();
+        let mut command = cluster.strongroom_command(1, &arguments);
+        command.env("STRONGROOM_TOKEN", lookup["data"]["id"].as_str().unwrap());
+        cli::run(&command, "").ok().all()
+    };
+
+    // What Vault's CLI sends.
+    let path = "sys/rekey-recovery-key/init";
+    let mut shares = json!({ "secret_shares": 5, "secret_threshold": 3 });
+    let refused = client.put(path, &shares).expect(400);
+    assert!(refused.text().contains("sys/rotate/recovery/init"));
+    shares["require_verification"] = true.into();
+    let _ = client.put(path, &shares).expect(200);
+    assert!(!rekey(&["-cancel"]).contains("WARNING"));
+    assert_eq!(cluster.seal_status(1)["n"], 0);
+
+    let printed = rekey(&["-init", "-wrap-ttl=1m"]);
+    assert!(
+        printed.contains("Key 5: ") && !printed.contains("cancel"),
+        "{printed}"
+    );
+    assert_eq!(cluster.seal_status(1)["n"], 5);
+    assert_eq!(client.delete(path).status, 204);
+    assert!(rekey(&["-cancel"]).contains("WARNING! no rekey was in progress, so nothing"));
 }

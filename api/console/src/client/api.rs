@@ -31,6 +31,10 @@ pub trait ConsoleApi: Send + Sync + 'static {
     fn cookie_key(&self, salt: &[u8; 16]) -> Option<Zeroizing<[u8; 32]>>;
     /// This node's clock, in milliseconds since the Unix epoch.
     fn now_ms(&self) -> u64;
+    /// The warnings in the headers of all responses to the current page's requests.
+    fn header_warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
     /// Whether the cluster's feature level allows sessions to be stored on the server.
     fn stores_sessions(&self) -> bool {
         false

@@ -11,3 +11,4 @@ pub(crate) mod page_frame;
 pub(crate) mod page_result;
 pub(crate) mod params;
 pub(crate) mod user;
+pub(crate) mod warnings;

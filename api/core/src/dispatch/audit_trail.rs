@@ -338,6 +338,7 @@ impl<'a> AuditTrail<'a> {
         let raw = raw_body_as_json(handler_response)?;
         let data = raw.as_ref().or(handler_response.data.as_ref());
         let error = handler_response.refusal.as_ref().map(ToString::to_string);
+        let warnings = handler_response.all_warnings();
         self.write_response(&AuditResponse {
             lease_id: &handler_response.lease_id,
             data: data.map(|data| data.as_slice()),
@@ -345,11 +346,7 @@ impl<'a> AuditTrail<'a> {
             wrapped: wrap_info,
             // Omitted because a warning quotes the names of unknown request fields, which can be
             // long.
-            warnings: if self.is_abbreviated {
-                &[]
-            } else {
-                &handler_response.warnings
-            },
+            warnings: if self.is_abbreviated { &[] } else { &warnings },
             error: error.as_deref().unwrap_or_default(),
         })
         .await

@@ -45,6 +45,8 @@ pub(crate) enum KnownServerError {
     NodeReportDenied,
     /// `revoke-orphan` does not find its token.
     NothingToOrphan,
+    /// The cluster was initialized without recovery shares, and has none yet.
+    NoRecoveryShares,
 }
 
 impl KnownServerError {
@@ -72,6 +74,8 @@ impl KnownServerError {
             Some(Self::NodeReportDenied)
         } else if message.contains("token to revoke not found") {
             Some(Self::NothingToOrphan)
+        } else if message.contains("no recovery shares yet") {
+            Some(Self::NoRecoveryShares)
         } else {
             None
         }

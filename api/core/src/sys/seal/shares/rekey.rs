@@ -64,7 +64,7 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
             read  (init,   read_status,               "Returns the progress of the current rekey").response_schema::<RekeyStatusResponse>(),
             write (init,   start_rekey,               "Starts a rekey, which replaces the key shares; with auto-unseal, paths without `recovery` replace the root key instead").not_idempotent().response_schema::<RekeyStatusResponse>()
                 .unsupported(&[UnsupportedField::ignored("nonce", "the server generates the nonce")]),
-            delete(init,   cancel_rekey,              "Cancels the current rekey"),
+            delete(init,   cancel_rekey,              "Cancels the current rekey").response_schema::<()>(),
             write (update, submit_share,              "Submits a current key share; the last required share completes the rekey and returns any new shares").not_idempotent().response_schema::<RekeyStatusResponse>(),
             read  (verify, read_verification,         "Returns the progress of the verification of the new key shares").response_schema::<RekeyVerificationResponse>(),
             write (verify, submit_verification_share, "Submits a new key share for verification; the last required share activates the new shares").not_idempotent().response_schema::<RekeyVerificationResponse>(),
@@ -276,7 +276,7 @@ struct CancelRekeyRequest {
 async fn cancel_rekey(
     cx: SysContext<'_>,
     CancelRekeyRequest { nonce }: CancelRekeyRequest,
-) -> Result<(), Failure> {
+) -> Result<Response, Failure> {
     let has_token = authorize_on_leader(cx).await?;
     let context = rekey_context(cx)?;
     let mut state = context.attempt_slot.0.lock().await;
@@ -287,8 +287,13 @@ async fn cancel_rekey(
             "invalid request: the nonce is not that of the attempt in progress",
         ));
     }
-    state.attempt = None;
-    Ok(())
+    Ok(match state.attempt.take() {
+        Some(_) => Response::default(),
+        None => Response::default().with_header_warning(&format!(
+            "no {} was in progress, so nothing was canceled; a completed one cannot be undone",
+            context.operation_name
+        )),
+    })
 }
 
 async fn start_rekey(cx: SysContext<'_>, params: StartRekeyRequest) -> Result<Response, Failure> {
@@ -306,7 +311,11 @@ async fn start_rekey(cx: SysContext<'_>, params: StartRekeyRequest) -> Result<Re
         .request
         .rights
         .is_some_and(|capabilities| capabilities.contains(Capabilities::SUDO));
-    let issues_first_shares = threshold == 0 && context.target == RekeyTarget::Shares && has_sudo;
+    // Vault's clients expect no shares in this response, and discard them. So on Vault's path, only
+    // a verification can show that anybody has received them.
+    let may_go_unseen = is_legacy_path(cx.request.path) && !params.require_verification;
+    let issues_first_shares =
+        threshold == 0 && context.target == RekeyTarget::Shares && has_sudo && !may_go_unseen;
     if !issues_first_shares {
         require_share_threshold(cx).await?;
     }
