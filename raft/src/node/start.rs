@@ -10,6 +10,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use openraft::SnapshotPolicy;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -68,8 +69,18 @@ impl Raft {
         options: RaftOptions,
         transport: Option<RaftTransport>,
     ) -> Result<Self, RaftStartError> {
-        start(stores, options, transport).await
+        start_boxed(stores, options, transport).await
     }
+}
+
+/// Boxed here, so that the crates that start a node do not each compile openraft's main loop.
+#[inline(never)]
+fn start_boxed(
+    stores: Stores,
+    options: RaftOptions,
+    transport: Option<RaftTransport>,
+) -> BoxFuture<'static, Result<Raft, RaftStartError>> {
+    Box::pin(start(stores, options, transport))
 }
 
 fn openraft_config(

@@ -21,6 +21,7 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, Version, header, request::Parts};
+use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use serde_json::{Map, Value};
 use strongroom_kit::{AuthRequirement, Operation, Placement};
@@ -367,7 +368,7 @@ impl HttpServer {
 
     /// Discards a bounded part of a body that is not needed, so that its client sees the response
     /// and keeps the connection.
-    pub(super) async fn drain_body<B: RequestBody>(&self, client: ClientAddr, body: B) {
+    pub(super) async fn drain_body(&self, client: ClientAddr, mut body: BodyStream) {
         if body.is_end_stream() {
             return;
         }
@@ -376,7 +377,6 @@ impl HttpServer {
             .limits
             .acquire_unauthenticated(client.ip(), SlotLifetime::Brief)
         {
-            let mut body = BodyStream::new(body);
             // An evicted client does not see the response.
             let _ = slot.run_until_evicted(drain(&mut body)).await;
         }
@@ -406,10 +406,10 @@ pub(super) fn must_drain_body(head: &Parts) -> bool {
 
 impl AdmissionPermit<'_> {
     /// Reads the whole body, within the limits that apply to this kind of permit.
-    pub(super) async fn read_body<B: RequestBody>(
+    pub(super) async fn read_body(
         &mut self,
         server: &HttpServer,
-        body: B,
+        body: BodyStream,
     ) -> Result<Bytes, ApiError> {
         match self {
             Self::Authenticated(permit) => {

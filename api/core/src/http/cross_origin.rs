@@ -4,12 +4,13 @@
 
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 
-use super::{ApiConnection, HttpResponseBody, RequestBody, Service};
+use super::{ApiConnection, HttpResponseBody, Service};
 use crate::{
     message::{
         error::{ApiError, HttpErrorMapping as _, Recipient},
         response::HttpResponse,
     },
+    ports::BodyStream,
     state::web::CorsConfig,
 };
 
@@ -18,9 +19,9 @@ const ALLOWED_METHODS: &str = "DELETE,GET,OPTIONS,PATCH,POST,PUT,LIST";
 const PREFLIGHT_MAX_AGE_SECS: HeaderValue = HeaderValue::from_static("300");
 
 /// Handles a request that has an `Origin` header.
-pub(super) async fn handle_cors_request<B: RequestBody>(
+pub(super) async fn handle_cors_request(
     service: &Service,
-    request: Request<B>,
+    request: Request<BodyStream>,
     connection: &ApiConnection,
 ) -> Response<HttpResponseBody> {
     let web = match service.0.node.core() {

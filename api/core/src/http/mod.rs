@@ -58,7 +58,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::{Request, Response, Version, header};
+use http_body::Body as _;
+use strongroom_kit::future::box_in_place;
 
 pub use self::{
     admit::drain,
@@ -178,6 +181,26 @@ impl Service {
         request: Request<B>,
         connection: &ApiConnection,
     ) -> Response<HttpResponseBody> {
+        self.handle_boxed(request.map(BodyStream::new), connection)
+            .await
+    }
+
+    /// Boxed here and not generic, so that the crates that await a request do not each compile the
+    /// whole pipeline again.
+    #[inline(never)]
+    fn handle_boxed<'a>(
+        &'a self,
+        request: Request<BodyStream>,
+        connection: &'a ApiConnection,
+    ) -> BoxFuture<'a, Response<HttpResponseBody>> {
+        box_in_place(|| self.handle_with_cors(request, connection))
+    }
+
+    async fn handle_with_cors(
+        &self,
+        request: Request<BodyStream>,
+        connection: &ApiConnection,
+    ) -> Response<HttpResponseBody> {
         // The console checks the origin of its forms itself.
         let is_console = pages::is_console_path(request.uri().path());
         let ignores_origin = self.0.from_follower || is_console;
@@ -193,9 +216,9 @@ impl Service {
     }
 
     /// Like [`Service::handle`], but ignores the `Origin` header.
-    async fn handle_without_cors<B: RequestBody>(
+    async fn handle_without_cors(
         &self,
-        request: Request<B>,
+        request: Request<BodyStream>,
         connection: &ApiConnection,
     ) -> Response<HttpResponseBody> {
         let server = &*self.0;
@@ -277,9 +300,9 @@ impl Service {
         response.into_http()
     }
 
-    async fn route_request<B: RequestBody>(
+    async fn route_request(
         &self,
-        request: Request<B>,
+        request: Request<BodyStream>,
         connection: &ApiConnection,
         deadline: Instant,
         shared: Arc<SharedRequestState>,
@@ -306,9 +329,7 @@ impl Service {
                     .decode_head(head, connection, deadline, Arc::clone(&shared))
                 {
                     Ok(head) if head.is_streamed() => {
-                        let body = unread_body
-                            .take()
-                            .map_or_else(BodyStream::empty, BodyStream::new);
+                        let body = unread_body.take().unwrap_or_else(BodyStream::empty);
                         return Box::pin(self.0.serve_snapshot(head, body, must_drain, connection))
                             .await;
                     }

@@ -8,6 +8,7 @@
 
 use axum::{Router, body::Body};
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::{Extensions, HeaderMap, HeaderName, Method, Request, Response, header};
 use http_body_util::Full;
 use strongroom_kit::Feature;
@@ -16,7 +17,7 @@ use zeroize::Zeroizing;
 
 pub use super::request::NAMESPACE;
 use super::{
-    ApiConnection, RequestBody, Service, admit::AdmissionPermit, client, limits::SlotLifetime,
+    ApiConnection, HttpResponseBody, Service, admit::AdmissionPermit, client, limits::SlotLifetime,
     request::REQUEST_ID,
 };
 pub use crate::message::headers::{CONSISTENCY, CONTROL_GROUP};
@@ -66,9 +67,9 @@ pub(super) fn is_console_path(path: &str) -> bool {
 }
 
 /// Serves a console page, with the headers configured in `sys/config/ui/headers`.
-pub(super) async fn serve_page<B: RequestBody>(
+pub(super) async fn serve_page(
     service: &Service,
-    request: Request<B>,
+    request: Request<BodyStream>,
     connection: &ApiConnection,
 ) -> Result<HttpResponse, ApiError> {
     let server = &*service.0;
@@ -153,11 +154,17 @@ impl ConsoleApiClient {
         request
             .headers_mut()
             .extend(self.passthrough_headers.clone());
-        let response = self
-            .service
-            .handle_without_cors(request, &self.connection)
-            .await;
+        let response = self.send_boxed(request.map(BodyStream::new)).await;
         response.map(Body::new)
+    }
+
+    /// Boxed for the same reason as [`Service::handle_boxed`].
+    #[inline(never)]
+    fn send_boxed(
+        &self,
+        request: Request<BodyStream>,
+    ) -> BoxFuture<'_, Response<HttpResponseBody>> {
+        Box::pin(self.service.handle_without_cors(request, &self.connection))
     }
 
     /// The key that encrypts the console's cookies and form state. Every node of the cluster

@@ -18,7 +18,7 @@ use serde_json::Value;
 use strongroom_kit::Placement;
 
 use super::{
-    ApiConnection, HttpServer, ListenerApiOptions, MetricsAccess, RequestBody, head::RequestHead,
+    ApiConnection, HttpServer, ListenerApiOptions, MetricsAccess, head::RequestHead,
     json_limits::skip_string, limits::SlotLifetime, timeouts::leader_wait_deadline,
 };
 use crate::{
@@ -27,6 +27,7 @@ use crate::{
         error::{ApiError, HttpErrorMapping as _, Recipient, is_unauthenticated},
         response::HttpResponse,
     },
+    ports::BodyStream,
     state::response_wrapping::is_wrapping_token,
     sys::diagnostics::metrics,
 };
@@ -37,10 +38,10 @@ const TOKEN_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl HttpServer {
     /// Like [`HttpServer::serve`], on a listener that redacts.
-    pub(super) async fn serve_redacted<B: RequestBody>(
+    pub(super) async fn serve_redacted(
         &self,
         mut head: RequestHead,
-        body: &mut Option<B>,
+        body: &mut Option<BodyStream>,
         connection: &ApiConnection,
     ) -> Result<HttpResponse, ApiError> {
         let options = &self.listener_options;

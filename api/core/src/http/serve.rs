@@ -10,7 +10,7 @@ use strongroom_kit::{
 };
 
 use super::{
-    ApiConnection, HttpServer, RequestBody,
+    ApiConnection, HttpServer,
     admit::AdmittedRequest,
     head::RequestHead,
     limits::{SlotLifetime, TOO_MANY_UNAUTHENTICATED},
@@ -27,7 +27,7 @@ use crate::{
         hsm_outage,
         response::HttpResponse,
     },
-    ports::NodeRole,
+    ports::{BodyStream, NodeRole},
     state::{core::Core, namespaces},
     sys::{
         self,
@@ -53,10 +53,10 @@ enum ReadOutcome {
 impl HttpServer {
     /// Serves a request whose body is not streamed. `body` is taken only if it is needed, so that
     /// the caller can drain it otherwise.
-    pub(super) async fn serve<B: RequestBody>(
+    pub(super) async fn serve(
         &self,
         head: RequestHead,
-        body: &mut Option<B>,
+        body: &mut Option<BodyStream>,
         connection: &ApiConnection,
     ) -> Result<HttpResponse, ApiError> {
         let mut endpoint = head.endpoint_properties(self.node.core().as_deref());
@@ -160,10 +160,10 @@ impl HttpServer {
 
     /// Reads the body if the operation has one, and returns it with the request's fields. Refreshes
     /// `endpoint` if admission has waited.
-    async fn read_body_and_fields<B: RequestBody>(
+    async fn read_body_and_fields(
         &self,
         head: &RequestHead,
-        body: &mut Option<B>,
+        body: &mut Option<BodyStream>,
         admitted: &mut AdmittedRequest<'_>,
         endpoint: &mut EndpointProperties,
     ) -> Result<(Bytes, Map<String, Value>), ApiError> {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use strongroom_kit::time::UnixMillis;
 
 use super::backoff::RetryBackoff;
@@ -44,6 +45,28 @@ impl RewrapRetries {
     /// # Errors
     /// Storage cannot be read or written.
     pub async fn step(
+        &mut self,
+        storage: &Storage,
+        now: Instant,
+        now_ms: u64,
+        deadline: Instant,
+    ) -> Result<bool, StorageError> {
+        self.step_boxed(storage, now, now_ms, deadline).await
+    }
+
+    /// Boxed here, so that the crates that await it do not compile it again.
+    #[inline(never)]
+    fn step_boxed<'a>(
+        &'a mut self,
+        storage: &'a Storage,
+        now: Instant,
+        now_ms: u64,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<bool, StorageError>> {
+        Box::pin(self.step_inner(storage, now, now_ms, deadline))
+    }
+
+    async fn step_inner(
         &mut self,
         storage: &Storage,
         now: Instant,

@@ -21,6 +21,7 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use strongroom_kit::feature::Feature;
 
@@ -115,6 +116,26 @@ impl SealWrapConverter {
     /// # Errors
     /// After any error the next step continues, on whichever node leads then.
     pub async fn step(
+        &mut self,
+        core: &Core,
+        disable_sealwrap: bool,
+        deadline: Instant,
+    ) -> Result<bool, StorageError> {
+        self.step_boxed(core, disable_sealwrap, deadline).await
+    }
+
+    /// Boxed here, so that the crates that await it do not compile it again.
+    #[inline(never)]
+    fn step_boxed<'a>(
+        &'a mut self,
+        core: &'a Core,
+        disable_sealwrap: bool,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<bool, StorageError>> {
+        Box::pin(self.step_inner(core, disable_sealwrap, deadline))
+    }
+
+    async fn step_inner(
         &mut self,
         core: &Core,
         disable_sealwrap: bool,

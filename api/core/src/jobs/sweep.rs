@@ -16,6 +16,7 @@
 
 use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
+use futures_util::future::BoxFuture;
 use metrics::{counter, describe_counter};
 
 use super::{
@@ -94,6 +95,20 @@ impl ExpirySweeper {
     /// # Errors
     /// After any error the next round does the rest, on whichever node leads then.
     pub async fn sweep(&mut self, core: &Arc<Core>, now_ms: u64) -> Result<(), ApiError> {
+        self.sweep_boxed(core, now_ms).await
+    }
+
+    /// Boxed here, so that the crates that await it do not compile it again.
+    #[inline(never)]
+    fn sweep_boxed<'a>(
+        &'a mut self,
+        core: &'a Arc<Core>,
+        now_ms: u64,
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(self.sweep_inner(core, now_ms))
+    }
+
+    async fn sweep_inner(&mut self, core: &Arc<Core>, now_ms: u64) -> Result<(), ApiError> {
         if is_secondary(core.storage()).await? {
             // Aborts the tasks: only the primary revokes leases and changes external systems.
             *self = Self::default();

@@ -75,7 +75,8 @@ async fn assert_ends_after(change: impl AsyncFnOnce(&Lab, &str)) {
     *lab.nodes[0].log.lock().unwrap() = Some(lines);
     let service = Service::client_api(lab.nodes[0].port(), lab.cluster.settings());
     let request = request("GET", "sys/monitor", &token, "").map(Full::new);
-    let mut body = Box::pin(service.handle(request, &local_connection()))
+    let mut body = service
+        .handle(request, &local_connection())
         .await
         .into_body();
 

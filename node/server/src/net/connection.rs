@@ -25,7 +25,6 @@ use hyper_util::{
 };
 use strongroom_config::HttpTimeouts;
 use strongroom_core::{ApiConnection, HttpResponseBody, Service};
-use strongroom_kit::future::box_in_place;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::watch,
@@ -174,8 +173,7 @@ async fn respond<S: AsyncRead + Unpin>(
     mut monitor: RequestMonitor<S>,
 ) -> Result<Response<MonitoredResponseBody<S>>, RequestAbortedError> {
     let ConnectionContext { listener, client } = &*connection_context;
-    // Boxed, because hyper copies the future of `respond`, and keeps room for it while idle.
-    let handling = box_in_place(|| listener.service.handle(request, client));
+    let handling = listener.service.handle(request, client);
     let response = tokio::select! {
         biased;
         aborted = poll_fn(|context| monitor.poll_aborted(context)) => return Err(aborted),

@@ -2,7 +2,7 @@
 //! everything that was acknowledged is there. Never less, never something else.
 //!
 //! Every case prints its seed when it fails:
-//! `STRONGROOM_TEST_SEED=N cargo nextest run -p strongroom-raft damage`.
+//! `STRONGROOM_TEST_SEED=N deploy/cargo nextest run --workspace --lib damage`.
 
 use std::{
     collections::BTreeMap,

@@ -85,7 +85,7 @@ async fn send(
     let is_read = matches!(request.method().as_str(), "GET" | "LIST");
 
     let client = ApiConnection::new(Ipv4Addr::LOCALHOST.into(), None);
-    let response = Box::pin(api.handle(request.map(Full::new), &client));
+    let response = api.handle(request.map(Full::new), &client);
     let response = if run.has_evaluated_sources() {
         // The API logs some errors itself, without redaction.
         response.with_subscriber(NoSubscriber::new()).await
