@@ -183,6 +183,7 @@ async fn rotates(mount: &mut Mount, database: &Database, config: &Value) {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn postgresql_users_live_as_long_as_their_leases() {
     let mut database = Database::postgresql();
     let (mut mount, config) = (mount("postgresql"), postgresql(&database));
@@ -217,6 +218,7 @@ async fn postgresql_users_live_as_long_as_their_leases() {
 }
 
 #[tokio::test]
+#[ignore = "needs MariaDB"]
 async fn mariadb_users_live_as_long_as_their_leases() {
     let mut database = Database::mariadb();
     let (mut mount, config) = (mount("mariadb"), mariadb(&database));
@@ -228,6 +230,7 @@ async fn mariadb_users_live_as_long_as_their_leases() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn redis_users_live_as_long_as_their_leases() {
     let mut database = Database::redis();
     let mount = mount("redis");
@@ -261,6 +264,7 @@ async fn redis_users_live_as_long_as_their_leases() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn connections_are_as_few_as_was_said() {
     let database = Database::postgresql();
     let (mount, mut config) = (Arc::new(mount("few")), postgresql(&database));

@@ -1,5 +1,7 @@
 # shellcheck shell=bash
 # The build and the Rust tests. Every test runs in its own process: the HSM's library keeps one state per process.
+#
+# `#[ignore]` only keeps a test out of a plain `cargo test`. The lists below decide which stage runs it.
 
 # The test binaries that start clusters.
 CLUSTER_BINARIES='binary_id(=strongroom::blackbox) or binary_id(=strongroom-raft::cluster)'
@@ -43,11 +45,25 @@ ROOT_TESTS=(
   disk::a_full_disk
   disk::tests::a_disk_without_power_keeps_what_was_synced_and_nothing_else
 )
-# Ignored functions that are not tests: child processes of other tests, and a measurement. `slow-tests` runs every other ignored one,
-# except those of `oracle`.
+# The tests of `slow-tests`, as regular expressions.
+SLOW_TESTS=(
+  autopilot::a_zones_spare_takes_over_and_the_dead_leave
+  database::no_user_is_left_behind_whoever_dies
+  disk::rocks::tests::expired_responses_leave_the_disk
+  feature_level::replacing_nodes_by_the_same_version_keeps_quorum
+  'interrupted::every_step_.*'
+  interrupted::three_nodes_start_at_once_fifty_times
+  model::longer_sequences_keep_the_invariants
+  replace::three_nodes_are_replaced_by_a_newer_version_and_back
+  'restore_memory::.*'
+)
+ORACLE_TESTS='oracle::.*::live'
+# Ignored functions that are not tests: child processes of other tests, and a measurement.
 NOT_TESTS=(
   crash::victim
+  isolation::helper_process
   keys::another_process
+  pin_change::helper_process
   snapshots::how_fast_writes_are_while_snapshots_are_built_sent_and_installed
 )
 
@@ -58,11 +74,15 @@ any_of() {
 }
 
 # The directory of a cluster whose test fails is kept; the test's output says where.
-nextest() { STRONGROOM_TEST_KEEP=${STRONGROOM_TEST_KEEP:-failed} test_suite nextest deploy/cargo nextest run --locked --workspace "$@"; }
+nextest() { STRONGROOM_TEST_KEEP=${STRONGROOM_TEST_KEEP:-failed} test_suite nextest deploy/cargo nextest run --locked --workspace --run-ignored all "$@"; }
 
 prepare_build() { need_compiler; }
-run_build() { deploy/cargo build --locked --workspace --all-targets; }
+run_build() { deploy/cargo build --locked --workspace --bins --tests; }
 
+prepare_doc_tests() { need_compiler; }
+run_doc_tests() { deploy/cargo test --locked --workspace --doc; }
+
+regular_filter() { echo "not $(any_of "${ROOT_TESTS[@]}" "${SLOW_TESTS[@]}" "$ORACLE_TESTS" "${NOT_TESTS[@]}")"; }
 quick_filter() { echo "not ($CLUSTER_BINARIES) or $(any_of "${QUICK_TESTS[@]}")"; }
 
 prepare_quick_tests() {
@@ -73,9 +93,13 @@ prepare_quick_tests() {
 }
 run_quick_tests() {
   local test
-  nextest -E "$(quick_filter)"
+  nextest -E "$(regular_filter) and ($(quick_filter))"
   for test in "${QUICK_TESTS[@]}"; do
-    grep -qE "^(passed|flaky).* $test\$" "$STAGE_REPORT" || record failed "$test is in QUICK_TESTS, but does not exist or is ignored"
+    grep -qE "^(passed|flaky).* $test\$" "$STAGE_REPORT" || record failed "$test is in QUICK_TESTS, but does not exist"
+  done
+  deploy/cargo nextest list --locked --workspace --message-format json -E 'binary(=blackbox) or binary(=hsm)' |
+    jq -r '."rust-suites"[].testcases | to_entries[] | select(.value.ignored | not) | .key' | while read -r test; do
+    record failed "$test would fail a plain cargo test; add #[ignore = \"needs SoftHSM\"]"
   done
 }
 
@@ -84,7 +108,7 @@ prepare_cluster_tests() {
   ensure_nginx
 }
 # As many at once as `AT_ONCE` in jepsen-tests/src/machine.rs admits, so no test spends its time limit waiting for a turn.
-run_cluster_tests() { nextest --test-threads $((STAGE_CORES + 1)) -E "not ($(quick_filter))"; }
+run_cluster_tests() { nextest --test-threads $((STAGE_CORES + 1)) -E "$(regular_filter) and not ($(quick_filter))"; }
 
 prepare_root_tests() {
   local test
@@ -99,12 +123,12 @@ prepare_root_tests() {
 run_root_tests() {
   local runner='"unshare", "--mount"'
   [ "$(id -u)" -eq 0 ] || runner="\"sudo\", \"-n\", \"-E\", $runner"
-  nextest --run-ignored only -E "$(any_of "${ROOT_TESTS[@]}")" --config "target.'cfg(unix)'.runner = [$runner]"
+  nextest -E "$(any_of "${ROOT_TESTS[@]}")" --config "target.'cfg(unix)'.runner = [$runner]"
   require_passed ${#ROOT_TESTS[@]}
 }
 
 prepare_slow_tests() { prepare_cluster_tests; }
-run_slow_tests() { nextest --run-ignored only -E "not $(any_of "${ROOT_TESTS[@]}" "${NOT_TESTS[@]}") and not binary(oracle)"; }
+run_slow_tests() { nextest -E "$(any_of "${SLOW_TESTS[@]}")"; }
 
 prepare_fips() {
   ensure_packages "${RUN_PACKAGES[@]}" "${FIPS_PACKAGES[@]}"
@@ -130,5 +154,5 @@ prepare_oracle() {
 run_oracle() {
   ensure_vault
   unset STRONGROOM_ORACLE_RECORD
-  nextest --run-ignored only -E 'binary(oracle)'
+  nextest -E "$(any_of "$ORACLE_TESTS")"
 }

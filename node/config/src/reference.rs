@@ -171,7 +171,7 @@ fn the_reference_tables_match_the_declared_settings() {
     assert!(
         written == page,
         "docs/reference/configuration.md differs from the declarations, starting at: {differs:?}\n\
-         regenerate it: {WRITE_DOCS_VARIABLE}=1 deploy/cargo test -p strongroom-config reference"
+         regenerate it: {WRITE_DOCS_VARIABLE}=1 deploy/cargo test --workspace --lib reference"
     );
 }
 

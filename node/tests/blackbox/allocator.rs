@@ -7,6 +7,7 @@ use strongroom_jepsen_tests::machine;
 use crate::BINARY;
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn jemalloc_applies_the_settings_of_the_source_and_then_the_environment() {
     let output = Command::new(machine::server(BINARY.as_ref()))
         .arg("version")

@@ -106,6 +106,7 @@ pub(crate) fn inspect(cluster: &Cluster, node: usize) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn nothing_readable_is_on_any_disk() {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),
@@ -299,6 +300,7 @@ fn no_core_dumps(cluster: &Cluster) {
 /// was in, or it was in nothing that matters. It never gives anything else than what was written,
 /// and never says that there is nothing.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_changed_byte_is_noticed() {
     let mut cluster = Cluster::initialized(1, BINARY);
     let client = cluster.client(1);

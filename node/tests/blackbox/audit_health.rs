@@ -78,6 +78,7 @@ fn wait_healthy(cluster: &Cluster, node: usize) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_leader_that_cannot_audit_is_replaced_and_recovers() {
     let cluster = audited();
     let leader = cluster.leader();
@@ -112,6 +113,7 @@ fn a_leader_that_cannot_audit_is_replaced_and_recovers() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_cluster_that_cannot_audit_is_repaired_through_one_node() {
     let cluster = audited();
     let leader = cluster.leader();

@@ -189,6 +189,7 @@ fn a_zones_spare_takes_over_and_the_dead_leave() {
 
 /// Three nodes that count as version 1, and three of version 2 that join them under load.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn nodes_of_a_new_version_take_over() {
     let version = |number: usize| {
         let major = if number <= 3 { 1 } else { 2 };

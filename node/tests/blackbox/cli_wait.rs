@@ -11,6 +11,7 @@ fn run(cluster: &Cluster, node: usize, line: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_rotation_is_awaited_a_wrong_label_reported_and_the_last_node_sealed() {
     let mut cluster = Cluster::initialized(3, BINARY);
     run(&cluster, 2, "operator raft autopilot state -wait -voters=3");
@@ -33,6 +34,7 @@ fn a_rotation_is_awaited_a_wrong_label_reported_and_the_last_node_sealed() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn after_an_awaited_seal_rotation_the_old_label_is_no_mistake() {
     let mut cluster = Cluster::initialized(1, BINARY);
     assert!(cluster.terminate(1).success());

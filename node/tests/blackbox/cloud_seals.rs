@@ -212,36 +212,43 @@ fn keys_change(service: Service) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn aws_faults_pass() {
     faults_pass(Service::Aws);
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn google_faults_pass() {
     faults_pass(Service::Google);
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn azure_faults_pass() {
     faults_pass(Service::Azure);
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn aws_keys_change() {
     keys_change(Service::Aws);
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn google_keys_change() {
     keys_change(Service::Google);
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn azure_keys_change() {
     keys_change(Service::Azure);
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_aws_key_is_the_same_by_alias_id_and_arn() {
     let (mut cluster, kms) = with_cloud_seal(Service::Aws, 2);
     let arn = Service::Aws.label(KEY, 1);
@@ -271,6 +278,7 @@ fn an_aws_key_is_the_same_by_alias_id_and_arn() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_hsm_and_a_cloud_seal_each_suffice() {
     let mut cluster = prepared(2);
     let kms = attach(&mut cluster, Service::Azure);
@@ -307,6 +315,7 @@ fn an_hsm_and_a_cloud_seal_each_suffice() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_cluster_migrates_to_a_cloud_seal_only_at_level_two_and_back() {
     let mut cluster = prepared(1);
     let kms = attach(&mut cluster, Service::Google);

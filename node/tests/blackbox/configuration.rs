@@ -24,6 +24,7 @@ fn serve(config: &Path) -> Output {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn good_and_bad_files() {
     let cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),
@@ -117,6 +118,7 @@ fn good_and_bad_files() {
 /// The PIN by reference and by environment, a second listener without TLS, a directory of files,
 /// JSON.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_ways_to_say_it() {
     let mut cluster = Cluster::initialized(1, BINARY);
     let pin_file = cluster.dir().join("pin");

@@ -102,6 +102,7 @@ fn head(cluster: &Cluster, line: &str, length: usize) -> String {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_idle_connection_outlasts_the_header_timeout_but_not_a_shutdown() {
     let mut cluster = node(r#"http_read_header_timeout = "2s""#);
     let idle_tls = exchange(tls(&cluster), HEALTH);
@@ -124,6 +125,7 @@ fn an_idle_connection_outlasts_the_header_timeout_but_not_a_shutdown() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_idle_timeout_closes_both_versions_of_http_but_no_open_response() {
     let cluster = node(r#"http_idle_timeout = "1s" http_read_header_timeout = "10m""#);
     let request = head(&cluster, "GET /v1/sys/monitor", 0);
@@ -145,6 +147,7 @@ fn the_idle_timeout_closes_both_versions_of_http_but_no_open_response() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_crowded_listener_closes_idle_connections_early() {
     let cluster = node(r#"http_read_header_timeout = "2s""#);
     let limit = Rlimit {
@@ -164,6 +167,7 @@ fn a_crowded_listener_closes_idle_connections_early() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn stalled_and_half_closed_requests() {
     let mut cluster = prepare();
     let mut listeners = unix_listener(&cluster.dir().join("api.sock"), "");

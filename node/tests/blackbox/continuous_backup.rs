@@ -30,6 +30,7 @@ fn backed_up(cluster: &Cluster, node: usize) -> Value {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_next_leader_continues_the_chain() {
     let mut cluster = Cluster::initialized(3, BINARY);
     cluster.mount_kv("kv", false);

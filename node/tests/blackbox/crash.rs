@@ -14,6 +14,7 @@ use strongroom_jepsen_tests::{
 use crate::BINARY;
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn kill_9_of_each_node_and_of_all_under_load() {
     let mut cluster = Cluster::initialized(3, BINARY);
     for (mount, seal_wrap) in [("plain", false), ("wrapped", true)] {
@@ -79,6 +80,7 @@ fn kill_9_of_each_node_and_of_all_under_load() {
 /// snapshot: what it has acknowledged is gone. That must not stop the leader, and the node must not
 /// go on with a vote for what it has lost.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_follower_that_is_set_back_ends_and_the_others_go_on() {
     let mut cluster = Cluster::initialized(3, BINARY);
     cluster.mount_kv("kv", false);

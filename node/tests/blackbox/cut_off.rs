@@ -170,6 +170,7 @@ fn says_how_it_is(cluster: &Cluster, node: usize) {
 /// Strangers connect to the cluster ports all the time and say nothing. When the leader dies the
 /// others need new connections to each other, and must get them.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_flood_of_silent_connections_keeps_no_node_out() {
     let mut cluster = Cluster::initialized(3, BINARY);
     cluster.mount_kv("kv", false);

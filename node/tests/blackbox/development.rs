@@ -77,6 +77,7 @@ fn strongroom(home: &Path) -> Command {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_development_server_can_be_used_at_once_and_leaves_nothing() {
     let dev = Dev::start("http", &["-dev", "-dev-kv-v1"]);
     let status = dev.run(&[], &["status", "-format=json"]).ok().json();
@@ -95,6 +96,7 @@ fn a_development_server_can_be_used_at_once_and_leaves_nothing() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_development_server_with_tls_is_verified() {
     let dev = Dev::start("https", &["-dev-tls", "-dev-no-store-token"]);
     assert!(!dev.home.path().join(".vault-token").exists());
@@ -110,6 +112,7 @@ fn a_development_server_with_tls_is_verified() {
 
 /// `/dev/full` refuses every write, as a pipe does whose reader has gone.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_log_that_takes_nothing_stops_no_node() {
     let home = tempfile::tempdir().unwrap();
     let listen = format!("127.0.0.1:{}", machine::free_port());
@@ -133,6 +136,7 @@ fn static_seal(byte: &str) -> String {
 
 /// Init, joining, seal wrap, restarts and snapshots with the key in the configuration.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn static_keys_do_what_an_hsm_does() {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),

@@ -19,6 +19,7 @@ fn diagnose(cluster: &Cluster) -> cli::Output {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_wrong_pin_is_tried_once_by_diagnose_and_server_together() {
     let mut cluster = Cluster::initialized(1, BINARY);
     let guard_file = cluster.data_dir(1).join("hsm-pin-guard");

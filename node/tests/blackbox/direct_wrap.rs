@@ -215,6 +215,7 @@ fn assert_outage_stops_only_what_needs_the_hsm(client: &Client, hsm: &Chaos) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_hsm_encrypts_every_chunk_in_process_and_in_a_helper() {
     let mut cluster = prepared(1);
     let hsm = Chaos::make(cluster.dir());
@@ -320,6 +321,7 @@ fn while_writing(
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn mounts_with_data_change_their_mode_under_writes() {
     let mut cluster = prepared(3);
     cluster.bring_up();
@@ -373,6 +375,7 @@ fn snapshot(cluster: &Cluster, action: &str, name: &str) -> strongroom_jepsen_te
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn direct_values_follow_a_new_seal_key_and_a_restore() {
     let mut cluster = prepared(1);
     cluster.bring_up();
@@ -408,6 +411,7 @@ fn direct_values_follow_a_new_seal_key_and_a_restore() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn either_of_two_hsms_opens_direct_values() {
     let mut cluster = prepared(1);
     let (second, stanza) = second_hsm(&mut cluster);
@@ -462,6 +466,7 @@ fn assert_refused(cluster: &Cluster, reason: &str) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn direct_mode_is_refused_with_the_reason() {
     let rsa = "mechanism = \"CKM_RSA_PKCS_OAEP\"\n  rsa_oaep_hash = \"sha1\"";
     let break_glass = "-break-glass-shares=2 -break-glass-threshold=2";
@@ -502,6 +507,7 @@ fn direct_mode_is_refused_with_the_reason() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn leaving_direct_mode_needs_sudo_and_a_migration_waits_for_it() {
     let mut cluster = prepared(1);
     cluster.bring_up();

@@ -302,6 +302,7 @@ fn order_syncs(cluster: &mut Cluster, nodes: &[usize]) -> PathBuf {
 /// It has no seal data file, as after an init that was cut off after its last step, and its disk
 /// hangs while it looks.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn who_does_not_know_whether_there_is_a_cluster_keeps_others_from_founding_one() {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),
@@ -333,6 +334,7 @@ fn who_does_not_know_whether_there_is_a_cluster_keeps_others_from_founding_one()
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_disk_that_hangs() {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),
@@ -393,6 +395,7 @@ fn newest_segment(cluster: &Cluster, number: usize) -> (PathBuf, u64) {
 /// All lose what they have not synced, but for some pages that had reached the disk, later ones and
 /// not earlier ones.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn power_fails_everywhere_at_once() {
     const PAGE: u64 = 4096;
     // As in `SYNCS`.
@@ -446,6 +449,7 @@ fn power_fails_everywhere_at_once() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_slow_disk_and_one_that_fails() {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),

@@ -15,6 +15,7 @@ use strongroom_jepsen_tests::{
 use crate::BINARY;
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn behind_haproxy() {
     let mut cluster = Cluster::initialized(3, BINARY);
     assert_eq!(
@@ -76,6 +77,7 @@ fn behind_haproxy() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn behind_nginx() {
     let mut cluster = Cluster::initialized(3, BINARY);
     cluster.mount_kv("kv", false);

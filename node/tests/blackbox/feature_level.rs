@@ -89,6 +89,7 @@ fn wait_for_level(cluster: &Cluster, nodes: usize, level: f64) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_level_rises_only_on_request_and_with_every_member() {
     let mut cluster = at_level_one(3);
     write(&cluster.client(1), "kv/a", "1");
@@ -166,6 +167,7 @@ fn the_level_rises_only_on_request_and_with_every_member() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_restore_brings_the_level_of_its_snapshot() {
     let mut cluster = at_level_one(3);
     let _ = snapshot(&cluster, "save", "one.snap").ok();
@@ -199,6 +201,7 @@ fn a_restore_brings_the_level_of_its_snapshot() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_new_cluster_is_at_the_highest_level_and_a_higher_one_is_refused() {
     let mut cluster = Cluster::initialized(1, BINARY);
     let now = status(&cluster, 1);
@@ -215,6 +218,7 @@ fn a_new_cluster_is_at_the_highest_level_and_a_higher_one_is_refused() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn replacing_nodes_by_a_newer_version_keeps_quorum() {
     replace_by_health_check("autopilot_upgrade_version = \"9.0.0\"");
 }

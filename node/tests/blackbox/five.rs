@@ -12,6 +12,7 @@ use strongroom_jepsen_tests::{
 use crate::BINARY;
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn two_of_five_may_die() {
     let mut cluster = Cluster::initialized(5, BINARY);
     cluster.mount_kv("kv", false);

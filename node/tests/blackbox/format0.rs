@@ -222,21 +222,25 @@ fn convert_single_node(name: &str) -> Fixture {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn data_of_43801c4_is_converted() {
     convert_single_node("43801c4");
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn data_of_520d299_is_converted() {
     convert_single_node("520d299");
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn data_of_e93d372_is_converted() {
     convert_single_node("e93d372");
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn data_of_effacab_is_converted_with_all_settings() {
     let fixture = convert_single_node("effacab");
     let client = fixture.cluster.client(1);
@@ -248,6 +252,7 @@ fn data_of_effacab_is_converted_with_all_settings() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_restore_that_is_only_in_the_log_is_kept() {
     let mut fixture = Fixture::unpack("effacab");
     let _ = fixture.convert(&[&fixture.dir.join("data-restored")]).ok();
@@ -258,6 +263,7 @@ fn a_restore_that_is_only_in_the_log_is_kept() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_snapshot_is_refused_until_it_is_converted() {
     let mut fixture = Fixture::unpack("effacab");
     let (old, new) = (fixture.dir.join("old.snap"), fixture.target());
@@ -299,6 +305,7 @@ fn a_snapshot_is_refused_until_it_is_converted() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_cluster_is_converted_from_the_newest_log_of_a_majority() {
     let mut fixture = Fixture::unpack("effacab-cluster");
     let stale = fixture.data();
@@ -337,6 +344,7 @@ fn a_cluster_is_converted_from_the_newest_log_of_a_majority() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn damage_is_an_error_that_names_the_cause() {
     let fixture = Fixture::unpack("effacab");
     let data = fixture.data();
@@ -385,6 +393,7 @@ fn damage_is_an_error_that_names_the_cause() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn wrong_sources_and_targets_are_refused() {
     let fixture = Fixture::unpack("effacab");
     let (data, target, workspace) = (fixture.data(), fixture.target(), fixture.workspace());
@@ -421,6 +430,7 @@ fn wrong_sources_and_targets_are_refused() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_refused_pin_is_not_tried_again() {
     let mut fixture = Fixture::unpack("effacab");
     let data = fixture.data();
@@ -435,6 +445,7 @@ fn a_refused_pin_is_not_tried_again() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn another_hsm_key_converts_nothing() {
     let fixture = Fixture::unpack("effacab");
     let (token, label) = (fixture.cluster.token(1), "strongroom-seal");

@@ -15,6 +15,7 @@ use strongroom_jepsen_tests::{
 use crate::BINARY;
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn writes_through_followers() {
     let mut cluster = Cluster::initialized(3, BINARY);
     let (leader, follower) = (cluster.leader(), cluster.follower());
@@ -99,6 +100,7 @@ fn writes_through_followers() {
 
 /// A follower whose leader has just died holds the request until there is a new one.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_request_in_the_middle_of_a_failover_is_slow_and_not_lost() {
     let mut cluster = Cluster::initialized(3, BINARY);
     assert_eq!(
@@ -128,6 +130,7 @@ fn a_request_in_the_middle_of_a_failover_is_slow_and_not_lost() {
 /// A leader that hangs refuses nothing and answers nothing. Whoever has asked it waits until
 /// another node leads, and not for the attempts of all the others to reach it.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn writes_do_not_queue_for_a_leader_that_hangs() {
     let cluster = Cluster::initialized(3, BINARY);
     cluster.mount_kv("kv", false);
@@ -154,6 +157,7 @@ fn writes_do_not_queue_for_a_leader_that_hangs() {
 /// Without a quorum nothing is acknowledged, nothing stale is read, and the answer comes in bounded
 /// time.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn without_a_quorum() {
     let mut cluster = Cluster::initialized(3, BINARY);
     assert_eq!(

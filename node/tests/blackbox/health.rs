@@ -31,6 +31,7 @@ fn health(client: &Client) -> Value {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn codes_in_every_state() {
     let mut cluster = Cluster::start(3, BINARY);
     not_initialized(&cluster);

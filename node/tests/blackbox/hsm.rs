@@ -15,6 +15,7 @@ use crate::BINARY;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn every_node_unseals_itself_at_every_start() {
     let mut cluster = Cluster::initialized(3, BINARY);
     assert_eq!(
@@ -43,6 +44,7 @@ fn every_node_unseals_itself_at_every_start() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_node_outlives_its_helper_and_not_the_other_way_round() {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),
@@ -91,6 +93,7 @@ fn a_node_outlives_its_helper_and_not_the_other_way_round() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_hsms_entropy_reaches_the_engines() {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),
@@ -114,6 +117,7 @@ fn the_hsms_entropy_reaches_the_engines() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_hsm_away_at_start_is_waited_for() {
     let mut cluster = Cluster::initialized(3, BINARY);
     assert_eq!(
@@ -161,6 +165,7 @@ fn an_hsm_away_at_start_is_waited_for() {
 /// What needs no HSM goes on; what needs it is refused, not held until the client gives up; and all
 /// is well when it is back.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_hsm_away_while_running() {
     let cluster = Cluster::initialized(3, BINARY);
     let leader = cluster.leader();

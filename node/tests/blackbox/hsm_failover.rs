@@ -104,6 +104,7 @@ impl Drop for StopOnDrop<'_> {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn no_request_fails_while_nodes_lose_their_hsm_in_turn() {
     let cluster = cluster();
     let haproxy = Haproxy::start(&cluster);
@@ -168,6 +169,7 @@ fn no_request_fails_while_nodes_lose_their_hsm_in_turn() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_rerouted_request_takes_one_use_and_has_one_response_record() {
     let cluster = cluster();
     let admin = cluster.client(cluster.leader());
@@ -217,6 +219,7 @@ fn a_rerouted_request_takes_one_use_and_has_one_response_record() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_uncached_root_token_works_but_never_seals_another_node() {
     let mut cluster = cluster();
     let follower = cluster.follower();
@@ -235,6 +238,7 @@ fn an_uncached_root_token_works_but_never_seals_another_node() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn without_any_hsm_requests_fail_and_leadership_stays_until_one_returns() {
     let cluster = cluster();
     let leader = cluster.leader();
@@ -265,6 +269,7 @@ fn without_any_hsm_requests_fail_and_leadership_stays_until_one_returns() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_database_user_is_created_once() {
     const CREATE: &str = r#"INSERT INTO runs VALUES ('{{name}}'); CREATE ROLE "{{name}}""#;
     let database = Database::postgresql();

@@ -47,6 +47,7 @@ fn plaintext(held: &Value) -> Vec<(&'static str, Vec<u8>)> {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn what_clients_of_vault_hold_works_after_an_import_and_a_cold_restart() {
     let fixture = in_repository("node/tests/fixtures/vault-2.0.1");
     let state = fixture.join("estate.json");

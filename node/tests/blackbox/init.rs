@@ -18,6 +18,7 @@ use strongroom_jepsen_tests::{
 use crate::BINARY;
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn parameters_shares_and_the_second_time() {
     let mut cluster = Cluster::start(1, BINARY);
     let client = cluster.anonymous(1);
@@ -99,6 +100,7 @@ fn parameters_shares_and_the_second_time() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_command_line_makes_the_key_and_others_join_with_it() {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),
@@ -171,6 +173,7 @@ fn the_command_line_makes_the_key_and_others_join_with_it() {
 
 /// A node that has not joined yet must not found a cluster of its own beside the one that is there.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_second_time_on_another_node() {
     let mut cluster = Cluster::start(3, BINARY);
     let request = json!({"recovery_shares": 1, "recovery_threshold": 1});
@@ -199,6 +202,7 @@ fn does_not_know_yet(answer: &Response) -> bool {
 /// Power goes at a random moment of init: afterwards there is a cluster that unseals itself, or
 /// nothing that hinders the next init. In both cases the HSM holds one key.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn kill_9_in_the_middle() {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),
@@ -284,6 +288,7 @@ fn kill_9_in_the_middle() {
 /// A node whose init was cut off after its last step finds that in its data only: until it has
 /// looked there it does not say, or another one would make a second cluster.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_node_that_does_not_know_yet_does_not_say_that_there_is_no_cluster() {
     let mut cluster = Cluster::initialized(1, BINARY);
     let client = cluster.anonymous(1);
@@ -310,6 +315,7 @@ fn a_node_that_does_not_know_yet_does_not_say_that_there_is_no_cluster() {
 /// Two operators, or one script on two machines: there is one cluster afterwards, or none and a
 /// clear message.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn two_nodes_at_once_never_make_two_clusters() {
     let rounds: u32 = std::env::var("STRONGROOM_TEST_ROUNDS")
         .ok()
@@ -371,6 +377,7 @@ fn two_nodes_at_once_never_make_two_clusters() {
 
 /// An init whose HSM does not fit is refused with the reason, and may be repeated when it does.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn refused_while_the_hsm_does_not_fit() {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),
@@ -414,6 +421,7 @@ fn refused_while_the_hsm_does_not_fit() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_fallback_is_a_warning_and_strict_refuses_it_without_sealing() {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),

@@ -77,6 +77,7 @@ pub(crate) fn flip_a_bit(cluster: &Cluster, node: usize) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_flipped_bit_on_the_leader_does_not_survive_an_immutable_upgrade() {
     let mut cluster = filled(3, "");
     let intact = cluster.strongroom(2, &VERIFY).ok().stdout;
@@ -108,6 +109,7 @@ fn a_flipped_bit_on_the_leader_does_not_survive_an_immutable_upgrade() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_single_node_reports_damage_and_keeps_its_data() {
     let cluster = filled(1, "scrub_interval = \"1s\"");
     for name in ["node.json", "seal.json"] {
@@ -150,6 +152,7 @@ fn a_single_node_reports_damage_and_keeps_its_data() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_node_whose_state_does_not_open_unseals_and_repairs_itself() {
     let mut cluster = filled(3, "");
     // In order, so that node 3 has the longest log.

@@ -271,6 +271,7 @@ fn request(seals: Seals, path: &str, body: &Value, point: &str) -> Site {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_migration_from_one_hsm_to_another() {
     reconfigure(
         1,
@@ -280,6 +281,7 @@ fn a_migration_from_one_hsm_to_another() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_migration_to_unseal_keys() {
     reconfigure(
         1,
@@ -289,6 +291,7 @@ fn a_migration_to_unseal_keys() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_hsm_is_lost_with_a_prepared_key() {
     let mut site = Site::new(1, Seals::BreakGlass);
     site.restart(Seals::NewLabel, "seal-found");

@@ -46,6 +46,7 @@ fn wait_voter(cluster: &Cluster, number: usize) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn through_a_follower_a_load_balancer_and_by_command() {
     let mut cluster = Cluster::initialized(3, BINARY);
     assert_eq!(
@@ -113,6 +114,7 @@ fn through_a_follower_a_load_balancer_and_by_command() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_node_with_another_key_is_refused_and_changes_nothing() {
     let mut cluster = Cluster::initialized(3, BINARY);
     let configuration = |cluster: &Cluster| {
@@ -180,6 +182,7 @@ fn a_node_with_another_key_is_refused_and_changes_nothing() {
 
 /// Anybody may ask for challenges. Whoever asks all the time keeps nobody out.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn strangers_who_ask_for_challenges_keep_nobody_out() {
     let mut cluster = Cluster::initialized(3, BINARY);
     let stop = Arc::new(AtomicBool::new(false));
@@ -209,6 +212,7 @@ fn strangers_who_ask_for_challenges_keep_nobody_out() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_wiped_node_comes_back_under_its_name() {
     let mut cluster = Cluster::initialized(3, BINARY);
     assert_eq!(

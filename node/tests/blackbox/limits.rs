@@ -34,6 +34,7 @@ fn peak_memory(pid: u32) -> usize {
 /// A body that took fifty times its size in memory when it was parsed, and was parsed for
 /// everybody.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn no_body_takes_much_more_memory_than_its_size() {
     let cluster = Cluster::initialized(1, BINARY);
     let bomb = format!("{{\"a\":[{}0]}}", "[0],".repeat((8 << 20) - 10));
@@ -64,6 +65,7 @@ fn no_body_takes_much_more_memory_than_its_size() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn no_body_takes_much_memory_before_init() {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),
@@ -87,6 +89,7 @@ fn no_body_takes_much_memory_before_init() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn every_node_shows_its_own_figures() {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),

@@ -58,6 +58,7 @@ fn applied_index(client: &Client) -> u64 {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn secrets_are_recovered_through_a_follower_until_the_leader_changes() {
     let mut cluster = Cluster::initialized(3, BINARY);
     cluster.mount_kv("kv", true);
@@ -141,6 +142,7 @@ fn secrets_are_recovered_through_a_follower_until_the_leader_changes() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_damaged_snapshot_and_that_of_another_cluster_with_the_same_seal_key_are_refused() {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),

@@ -20,6 +20,7 @@ const KEYS: [&str; 4] = ["rsa", "P256", "P384", "P521"];
 const OTHER_PIN: &str = "pin-of-the-other-token";
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn engines_sign_with_keys_that_stay_in_the_hsm() {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),
@@ -71,6 +72,7 @@ fn engines_sign_with_keys_that_stay_in_the_hsm() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_change_of_the_seals_pin_keeps_no_node_sealed() {
     let mut cluster = crate::multiseal::prepared(1);
     offer_library(&mut cluster, 1);
@@ -99,6 +101,7 @@ fn a_change_of_the_seals_pin_keeps_no_node_sealed() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_aes_key_keeps_the_limit_that_was_measured_at_registration() {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),

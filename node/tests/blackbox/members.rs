@@ -57,6 +57,7 @@ fn wait_members(cluster: &Cluster, number: usize, want: &[(usize, bool)]) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn status_and_step_down() {
     let mut cluster = with_kv(3);
     run_cases!(
@@ -134,6 +135,7 @@ fn leadership_is_handed_over_while_clients_write(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn who_is_ineligible_does_not_lead() {
     let mut cluster = with_kv(3);
     let leader = cluster.leader();
@@ -179,6 +181,7 @@ fn who_is_ineligible_does_not_lead() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn members_come_and_go() {
     let mut cluster = with_kv(5);
     write(&cluster.client(1), "kv/a", "1");
@@ -406,6 +409,7 @@ fn everybody_tells_the_same_of_the_cluster(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_node_that_is_told_to_leaves_at_its_stop_and_comes_back_anew() {
     let mut cluster = with_kv(3);
     write(&cluster.client(1), "kv/a", "1");
@@ -450,6 +454,7 @@ fn a_node_that_is_told_to_leaves_at_its_stop_and_comes_back_anew() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_node_sealed_by_request_stays_so_until_it_is_started_again() {
     let mut cluster = with_kv(3);
     let sealed = cluster.leader();

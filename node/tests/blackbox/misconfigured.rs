@@ -36,6 +36,7 @@ fn sealed_with(cluster: &mut Cluster, message: &str, change: impl FnOnce(&mut No
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn each_mistake_has_its_message() {
     let mut cluster = Cluster::initialized(1, BINARY);
     let golden = cluster.golden().clone();
@@ -67,6 +68,7 @@ fn each_mistake_has_its_message() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_file_that_is_no_module() {
     let mut cluster = Cluster::initialized(1, BINARY);
     cluster.terminate(1);
@@ -122,6 +124,7 @@ fn wrong_pin_was_tried(cluster: &Cluster) -> bool {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_wrong_pin_is_tried_once() {
     let mut cluster = Cluster::initialized(1, BINARY);
     assert!(cluster.terminate(1).success());
@@ -158,6 +161,7 @@ fn a_wrong_pin_is_tried_once() {
 /// After `seal-reset-pin-guard` the same PIN is tried once more: somebody may have put the old PIN
 /// back into the HSM.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_guard_can_be_reset() {
     let mut cluster = Cluster::initialized(1, BINARY);
     assert!(cluster.terminate(1).success());

@@ -72,6 +72,7 @@ fn assert_readable(cluster: &Cluster, names: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_second_hsm_is_added_fails_and_outlives_the_first() {
     let mut cluster = Cluster::initialized(2, BINARY);
     cluster.mount_kv("kv", true);
@@ -183,6 +184,7 @@ pub(crate) fn prepared(nodes: usize) -> Cluster {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn of_three_seals_each_is_enough_to_join_and_to_start() {
     let mut cluster = prepared(3);
     let (second, stanza) = second_hsm(&mut cluster);
@@ -221,6 +223,7 @@ fn of_three_seals_each_is_enough_to_join_and_to_start() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn seals_are_added_changed_and_removed_by_sighup() {
     let mut cluster = prepared(2);
     let (_, second) = second_hsm(&mut cluster);
@@ -275,6 +278,7 @@ fn seals_are_added_changed_and_removed_by_sighup() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn break_glass_shares_bring_a_cluster_to_a_new_hsm() {
     let mut cluster = Cluster::start(2, BINARY);
     let alone = json!({"recovery_shares": 0, "break_glass_shares": 1, "break_glass_threshold": 1});
@@ -359,6 +363,7 @@ fn break_glass_shares_bring_a_cluster_to_a_new_hsm() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_last_node_that_could_unseal_is_not_to_be_drained() {
     let mut cluster = Cluster::initialized(3, BINARY);
     // A root token needs the HSM.

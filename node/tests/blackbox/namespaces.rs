@@ -11,6 +11,7 @@ use crate::BINARY;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_namespace_lives_through_new_keys_a_deletion_and_a_restore() {
     let mut cluster = Cluster::initialized(3, BINARY);
     let node = cluster.follower();

@@ -306,6 +306,7 @@ fn eventful_cluster() -> (Cluster, History, PathBuf) {
 
 /// One history serves all steps, because it takes as long to build as they take to run.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_restore_equals_a_prefix_of_the_history_or_is_refused() {
     let (mut cluster, history, backup) = eventful_cluster();
     let flipped = damage_is_refused_and_a_point_before_it_restores(&cluster, &history, &backup);

@@ -36,6 +36,7 @@ fn qualify_command(dir: &Path, token: &Token, stanza: &str, pin: &str) -> Comman
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_recommended_stanza_initializes_a_node_and_a_wrong_pin_is_remembered() {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),
@@ -93,6 +94,7 @@ fn the_recommended_stanza_initializes_a_node_and_a_wrong_pin_is_remembered() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn sigterm_leaves_no_keys() {
     let dir = tempfile::tempdir().unwrap();
     let token = Token::make(&dir.path().join("hsm"));

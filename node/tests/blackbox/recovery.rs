@@ -98,6 +98,7 @@ fn refusal(cluster: &mut Cluster, node: usize) -> String {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_node_without_its_log_does_not_start_and_an_interrupted_join_does() {
     let mut cluster = prepare(3);
     crash_at(&mut cluster, 1, "init-identity-saved", |cluster| {
@@ -193,6 +194,7 @@ fn save_without_quorum(cluster: &mut Cluster, [stale, offline]: [&str; 2]) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn one_survivor_recovers_and_former_members_cannot_disturb_it() {
     let mut cluster = Cluster::initialized(3, BINARY);
     cluster.mount_kv("kv", true);
@@ -264,6 +266,7 @@ fn one_survivor_recovers_and_former_members_cannot_disturb_it() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_offline_snapshot_has_the_writes_that_are_only_in_the_log() {
     let mut cluster = Cluster::initialized(1, BINARY);
     cluster.mount_kv("kv", true);
@@ -304,6 +307,7 @@ fn unseal(cluster: &Cluster, nodes: &[usize]) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn all_addresses_change_while_the_logs_differ() {
     let mut cluster = prepare(3);
     for node in 1..=3 {
@@ -392,6 +396,7 @@ fn wait_refusal_by(cluster: &Cluster, node: usize) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_second_recovery_of_the_same_disk_is_fenced_from_the_first() {
     let mut cluster = Cluster::initialized(1, BINARY);
     cluster.mount_kv("kv", false);
@@ -427,6 +432,7 @@ fn a_second_recovery_of_the_same_disk_is_fenced_from_the_first() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_fork_with_more_recoveries_does_not_take_over() {
     let mut cluster = Cluster::initialized(3, BINARY);
     cluster.mount_kv("kv", false);
@@ -465,6 +471,7 @@ fn a_fork_with_more_recoveries_does_not_take_over() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_damaged_survivor_is_recovered_only_on_request() {
     let mut cluster = integrity::filled(1, "");
     assert!(cluster.terminate(1).success());

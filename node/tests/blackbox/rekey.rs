@@ -44,6 +44,7 @@ fn are_valid(cluster: &Cluster, node: usize, shares: &[String]) -> bool {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn shares_are_replaced_and_never_lost() {
     let mut cluster = Cluster::initialized(3, BINARY);
     let mut valid = cluster.recovery_keys().to_vec();

@@ -81,6 +81,7 @@ fn lose_the_node(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_restore_reports_what_it_undoes_and_crl_numbers_increase() {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),
@@ -182,6 +183,7 @@ fn a_restore_reports_what_it_undoes_and_crl_numbers_increase() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_paused_restore_writes_no_backup_until_it_is_activated() {
     let mut cluster = at_level_one(1);
     write(&cluster.client(1), "kv/a", "a value");

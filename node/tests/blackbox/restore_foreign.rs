@@ -134,6 +134,7 @@ fn assert_readable(cluster: &mut Cluster, token: &str, paths: &[String]) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn no_stored_value_is_wrapped_by_the_other_clusters_key() {
     let (mut cluster, file, foreign) = with_foreign_snapshot(3);
     let own = cluster.root_token().unwrap().to_owned();
@@ -159,6 +160,7 @@ fn no_stored_value_is_wrapped_by_the_other_clusters_key() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_snapshot_in_flight_is_not_sealed_by_the_other_clusters_key() {
     let (cluster, file, _) = with_foreign_snapshot(1);
     // More than the buffers of a connection hold.
@@ -175,6 +177,7 @@ fn a_snapshot_in_flight_is_not_sealed_by_the_other_clusters_key() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_snapshot_in_flight_is_not_sealed_by_a_key_that_it_lacks() {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),

@@ -159,6 +159,7 @@ fn rotated() -> (Cluster, Client) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn every_member_proves_the_hsm_keys_that_the_rows_need() {
     let (mut cluster, backup) = rotated();
     let during = needed_keys(&cluster, "during");
@@ -305,6 +306,7 @@ fn an_empty_node_refuses(cluster: &mut Cluster, expected: &str) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_active_key_needs_no_proof_of_an_unreachable_member_and_a_ca_rotation_is_kept() {
     let mut cluster = Cluster::initialized(3, BINARY);
     cluster.mount_kv("kv", true);
@@ -352,6 +354,7 @@ fn the_active_key_needs_no_proof_of_an_unreachable_member_and_a_ca_rotation_is_k
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn only_configured_seals_count() {
     let key = "6b".repeat(32);
     let stanza = |more: &str| {
@@ -408,6 +411,7 @@ fn only_configured_seals_count() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_restore_brings_back_unseal_keys_after_the_new_ones_were_lost() {
     let mut cluster = one_node("");
     let client = cluster.client(1);
@@ -455,6 +459,7 @@ fn a_restore_brings_back_unseal_keys_after_the_new_ones_were_lost() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_hsm_whose_key_of_the_snapshot_is_destroyed_takes_part_again() {
     let other = format!(
         "seal \"static\" {{\n  current_key_id = \"k1\"\n  current_key = \"{}\"\n  priority = 2\n}}\n",

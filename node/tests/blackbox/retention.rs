@@ -147,6 +147,7 @@ fn assert_kept(dir: &Path, files: &BTreeSet<PathBuf>) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn schedules_in_separate_directories_of_one_node() {
     let mut cluster = Cluster::initialized(1, BINARY);
     run_cases!(
@@ -221,6 +222,7 @@ fn a_schedule_keeps_the_files_of_another_also_after_that_is_deleted(cluster: &mu
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn below_level_3_schedules_with_one_location_report_it_and_delete_nothing() {
     let (_, _, status) = share_a_directory(&at_level_one(1));
     let error = status["last_snapshot_error"].as_str().unwrap();
@@ -228,11 +230,13 @@ fn below_level_3_schedules_with_one_location_report_it_and_delete_nothing() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_restored_copy_leaves_the_files_of_the_original_alone() {
     restore_a_copy(start().0);
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn at_level_1_a_restored_copy_is_recognized_by_the_files() {
     restore_a_copy(at_level_one(1));
 }
@@ -286,16 +290,19 @@ fn restore_a_lower_retain(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_schedule_keeps_the_files_from_before_a_restore_until_it_is_told_to_delete_them() {
     restore_a_lower_retain(&start().0);
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn at_level_1_a_restore_suspends_retention() {
     restore_a_lower_retain(&at_level_one(1));
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_schedule_keeps_the_files_from_before_a_quorum_recovery() {
     let (mut cluster, dir) = start();
     schedule(&cluster, "often", &dir, "1s", 2);
@@ -341,6 +348,7 @@ fn files_of_unknown_origin_are_kept_and_stop_no_other_deletion(cluster: &mut Clu
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn no_snapshot_of_replaced_data_is_deleted() {
     let mut sites = Sites::start(1, BINARY);
     let dir = sites.secondary.data_dir(1).join("replaced");
@@ -396,6 +404,7 @@ fn restore_until(cluster: &Cluster, dir: &Path, until: impl std::fmt::Display) -
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_restore_keeps_the_chains_that_it_was_read_from() {
     let (cluster, dir) = start();
     configure_backup(&cluster, &dir, 1);
@@ -427,6 +436,7 @@ fn a_restore_keeps_the_chains_that_it_was_read_from() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_restore_is_undone_with_an_idle_time_before_it() {
     let (cluster, dir) = start();
     configure_backup(&cluster, &dir, 1);
@@ -443,6 +453,7 @@ fn a_restore_is_undone_with_an_idle_time_before_it() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_quorum_recovery_keeps_the_earlier_chains() {
     let (mut cluster, dir) = start();
     configure_backup(&cluster, &dir, 1);
@@ -454,6 +465,7 @@ fn a_quorum_recovery_keeps_the_earlier_chains() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn creating_again_what_a_restore_has_removed_keeps_the_history() {
     let (cluster, dir) = start();
     let file = cluster.dir().join("unconfigured.snap");
@@ -476,6 +488,7 @@ fn creating_again_what_a_restore_has_removed_keeps_the_history() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_chain_with_a_future_name_is_reported_and_no_time_is_guessed() {
     let (cluster, dir) = start();
     configure_backup(&cluster, &dir, 10);
@@ -509,6 +522,7 @@ fn a_chain_with_a_future_name_is_reported_and_no_time_is_guessed() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_damaged_list_of_locations_stays_and_stops_no_backup() {
     let (cluster, dir) = start();
     let lists = ["snapshot-locations.json", "backup-locations.json"];
@@ -525,6 +539,7 @@ fn a_damaged_list_of_locations_stays_and_stops_no_backup() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_damaged_chain_is_reported_and_replaced_and_an_operator_can_start_another() {
     let (cluster, dir) = start();
     let path = format!("{BACKUP}/status");
@@ -567,6 +582,7 @@ fn a_damaged_chain_is_reported_and_replaced_and_an_operator_can_start_another() 
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn key_rotations_do_not_fail_a_scheduled_snapshot() {
     let (cluster, dir) = start();
     for name in ["a", "b", "c"] {
@@ -587,6 +603,7 @@ fn key_rotations_do_not_fail_a_scheduled_snapshot() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_write_after_the_directory_was_replaced_is_reported_only_once_it_can_be_restored() {
     let (cluster, dir) = start();
     configure_backup(&cluster, &dir, 2);
@@ -615,6 +632,7 @@ fn with_change_files() -> (Cluster, PathBuf, BTreeSet<PathBuf>) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_chain_that_lost_its_last_file_is_replaced_before_the_periodic_pass() {
     let (cluster, dir, _) = with_change_files();
     let bases = snapshots(&dir);
@@ -664,11 +682,13 @@ fn assert_restore_can_be_undone(damage: fn(&Path, &Path) -> std::io::Result<()>)
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_restore_waits_for_the_replacement_of_a_chain_with_a_gap() {
     assert_restore_can_be_undone(|_, changes| fs::remove_file(changes));
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_restore_waits_for_the_replacement_of_a_chain_with_an_empty_base() {
     assert_restore_can_be_undone(|base, _| fs::write(base, ""));
 }

@@ -55,6 +55,7 @@ fn term(client: &Client) -> u64 {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_barrier_key_is_replaced_under_load_and_old_ones_are_forgotten() {
     let mut cluster = Cluster::initialized(3, BINARY);
     fill(&cluster);
@@ -130,6 +131,7 @@ fn the_barrier_key_is_replaced_under_load_and_old_ones_are_forgotten() {
 /// A key is made, every node is restarted with its label, one after the other, and the old key is
 /// destroyed.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_new_hsm_key_takes_over_node_by_node() {
     let next = "strongroom-seal-new";
     let mut cluster = Cluster::initialized(3, BINARY);
@@ -211,6 +213,7 @@ fn a_new_hsm_key_takes_over_node_by_node() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_key_rotation_does_not_fail_the_move_of_a_mount() {
     let cluster = Cluster::initialized(1, BINARY);
     cluster.mount_kv("kv0", false);

@@ -31,6 +31,7 @@ fn crash_and_restart(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_count_survives_a_crash_and_the_restore_of_an_older_snapshot() {
     let mut cluster = Cluster::initialized(1, BINARY);
     assert!(wait_for_count(&cluster, 1) < 4096);

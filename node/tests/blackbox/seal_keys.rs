@@ -84,6 +84,7 @@ fn restart_with_label(cluster: &mut Cluster, label: &str) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_hsm_key_may_be_destroyed_when_nothing_needs_it() {
     let mut cluster = Cluster::initialized(3, BINARY);
     cluster.mount_kv("kv", true);
@@ -170,6 +171,7 @@ fn an_hsm_key_may_be_destroyed_when_nothing_needs_it() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_prepared_key_is_cancelled_or_given_up() {
     let mut cluster = Cluster::initialized(2, BINARY);
     // By mistake, each HSM generates a key of its own.
@@ -231,6 +233,7 @@ fn static_seal(keys: &[(&str, &str)]) -> String {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_static_key_changes_when_every_member_has_the_new_one() {
     let (old, new) = (("k1", "a1"), ("k2", "b2"));
     let mut cluster = prepared(2);
@@ -285,6 +288,7 @@ fn a_static_key_changes_when_every_member_has_the_new_one() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn background_work_fits_a_low_entry_size_and_passes_unreadable_values() {
     let mut cluster = Cluster::initialized(1, BINARY);
     cluster.mount_kv("kv", true);

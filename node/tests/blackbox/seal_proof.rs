@@ -90,6 +90,7 @@ fn restart_all(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_leader_with_another_key_loses_no_write_and_is_replaced() {
     let (mut cluster, hsms) = with_spare_key(3);
     cluster.bring_up();
@@ -118,6 +119,7 @@ fn a_leader_with_another_key_loses_no_write_and_is_replaced() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_helper_with_another_key_wraps_nothing() {
     let (mut cluster, hsms) = with_spare_key(1);
     cluster.configure(1, |config| {
@@ -157,6 +159,7 @@ fn a_helper_with_another_key_wraps_nothing() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_module_that_rejects_intact_values_is_reinitialized() {
     let (mut cluster, hsms) = with_spare_key(1);
     cluster.bring_up();
@@ -186,6 +189,7 @@ fn a_module_that_rejects_intact_values_is_reinitialized() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_failed_unseal_trial_stops_writes_although_the_canary_decrypts() {
     let (mut cluster, hsms) = with_spare_key(1);
     cluster.bring_up();
@@ -213,6 +217,7 @@ fn a_failed_unseal_trial_stops_writes_although_the_canary_decrypts() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn of_two_seals_the_wrong_one_gets_no_copy() {
     let (mut cluster, hsms) = with_spare_key(1);
     let (second, stanza) = second_hsm(&mut cluster);
@@ -240,6 +245,7 @@ fn of_two_seals_the_wrong_one_gets_no_copy() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_replaced_transit_key_stops_writes_until_the_seal_key_is_rotated() {
     let options = Options {
         binary: BINARY.into(),
@@ -289,6 +295,7 @@ fn a_replaced_transit_key_stops_writes_until_the_seal_key_is_rotated() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_managed_key_that_rejects_everything_is_reconnected() {
     let (mut cluster, hsms) = with_spare_key(1);
     cluster.configure(1, |config| {

@@ -39,6 +39,7 @@ fn restart(cluster: &mut Cluster, seal: impl Fn(&NodeConfig) -> String) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_report_shows_each_seal_and_a_value_that_one_has_not_wrapped() {
     let mut cluster = Cluster::initialized(1, BINARY);
     cluster.mount_kv("kv", true);
@@ -105,6 +106,7 @@ fn the_report_shows_each_seal_and_a_value_that_one_has_not_wrapped() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn every_node_is_asked_and_one_that_is_down_meets_no_requirement() {
     let mut cluster = Cluster::initialized(3, BINARY);
     let proved = report_with(&cluster, "-require=aes-256,non-extractable", 0);
@@ -175,6 +177,7 @@ fn with_seal(seal: impl Fn(&NodeConfig) -> String) -> Cluster {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_rsa_key_wraps_data_keys_and_is_listed_with_its_hmac_key() {
     let oaep = "mechanism = \"0x0009\"\n  rsa_oaep_hash = \"sha1\"";
     let mut cluster = with_seal(|config| config.hsm_seal(oaep));
@@ -192,6 +195,7 @@ fn an_rsa_key_wraps_data_keys_and_is_listed_with_its_hmac_key() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_seal_without_an_hsm_is_said_to_be_in_memory() {
     let mut cluster = with_seal(|_| String::new());
     // Sealed: an error, which is not the exit code of a finding.

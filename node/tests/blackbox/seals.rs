@@ -66,6 +66,7 @@ fn restart_with(cluster: &mut Cluster, seal: impl Fn(&NodeConfig) -> Option<Stri
 /// From unseal keys into an HSM, from there into a key of the configuration, and back to unseal
 /// keys.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_cluster_changes_its_seal() {
     let mut cluster = without_stanza(1);
     cluster.init();
@@ -142,6 +143,7 @@ fn a_cluster_changes_its_seal() {
 
 /// What everybody types first.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn init_and_unseal_on_the_command_line() {
     let mut cluster = without_stanza(3);
     let printed = cluster
@@ -183,6 +185,7 @@ fn init_and_unseal_on_the_command_line() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_sealed_node_takes_unseal_keys_again() {
     let mut cluster = unsealed_by_hand();
 
@@ -288,6 +291,7 @@ pub(crate) fn wait_fully_wrapped(cluster: &Cluster, version: u32) -> Value {
 
 /// The documented procedure, while the cluster serves.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn three_nodes_change_their_seal_one_by_one() {
     let mut cluster = unsealed_by_hand();
     for node in 1..=3 {
@@ -332,6 +336,7 @@ pub(crate) fn give(
 
 /// `operator rekey`: from then on the new keys unseal, and the old ones do not.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn new_unseal_keys_take_the_place_of_the_old_ones() {
     let mut cluster = unsealed_by_hand();
     let old = json!(cluster.recovery_keys());
@@ -417,6 +422,7 @@ fn new_unseal_keys_take_the_place_of_the_old_ones() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn seal_wrap_is_turned_on_later_and_suspended() {
     let mut cluster = Cluster::initialized(1, BINARY);
     cluster.mount_kv("kv", false);

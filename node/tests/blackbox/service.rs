@@ -60,6 +60,7 @@ fn run(dir: &Path, program: &str, arguments: &str) -> Output {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn systemd_a_unix_socket_and_a_log_file() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
@@ -100,6 +101,7 @@ fn systemd_a_unix_socket_and_a_log_file() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn version_1_and_self_signed_certificates() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();

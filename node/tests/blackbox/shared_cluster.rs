@@ -6,6 +6,7 @@ use strongroom_jepsen_tests::{Cluster, run_cases};
 use crate::{BINARY, bad_input, hvac, seal_report, values, walkthrough};
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn values_hvac_and_bad_input() {
     let mut cluster = Cluster::initialized(3, BINARY);
     run_cases!(
@@ -19,6 +20,7 @@ fn values_hvac_and_bad_input() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn cli_output_and_stored_responses() {
     let mut cluster = Cluster::initialized(1, BINARY);
     run_cases!(

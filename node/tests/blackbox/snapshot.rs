@@ -46,6 +46,7 @@ fn assert_values(cluster: &mut Cluster, want: &[(&str, Option<&str>)]) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn what_was_saved_on_one_node_is_restored_through_another() {
     let mut cluster = Cluster::initialized(3, BINARY);
     mount(&cluster, "plain", false);
@@ -129,6 +130,7 @@ fn inspect(cluster: &Cluster, file: &Path) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn invalid_files_and_schedules() {
     let mut cluster = Cluster::initialized(1, BINARY);
     run_cases!(
@@ -197,6 +199,7 @@ fn what_is_not_a_whole_snapshot_changes_nothing(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn another_seal_is_refused_and_forced_only_if_its_keys_open() {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),
@@ -282,6 +285,7 @@ fn another_seal_is_refused_and_forced_only_if_its_keys_open() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_leader_killed_in_the_middle_leaves_everything_as_it_was() {
     let mut cluster = Cluster::initialized(3, BINARY);
     mount(&cluster, "kv", false);
@@ -348,6 +352,7 @@ fn a_leader_killed_in_the_middle_leaves_everything_as_it_was() {
 /// HSM when its keys change. Both come right by themselves, and nobody gives anything that is
 /// neither the restored data nor newer.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_restore_finds_one_node_catching_up_and_one_without_its_hsm() {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),
@@ -446,6 +451,7 @@ fn restore_beside(cluster: &Cluster, node: usize, file: &Path) -> JoinHandle<cli
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_new_cluster_is_made_from_a_snapshot() {
     let mut cluster = Cluster::initialized(1, BINARY);
     mount(&cluster, "kv", true);

@@ -43,6 +43,7 @@ fn wait_purged(cluster: &Cluster, nodes: &[usize], index: f64) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn who_is_behind_the_purged_log_catches_up_by_snapshot() {
     let mut cluster = prepared(3);
     for node in 1..=3 {

@@ -69,6 +69,7 @@ fn stopped(nodes: usize) -> (Cluster, Chaos) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn requests_wait_for_a_node_that_unseals_itself() {
     let (mut cluster, chaos) = stopped(3);
     let client = cluster.client(1);
@@ -109,6 +110,7 @@ fn requests_wait_for_a_node_that_unseals_itself() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn nobody_waits_for_long_for_a_node_that_cannot_say_when_it_will_serve() {
     let (mut cluster, chaos) = stopped(1);
     let begin = |cluster: &mut Cluster| {
@@ -174,6 +176,7 @@ fn nobody_waits_for_long_for_a_node_that_cannot_say_when_it_will_serve() {
 
 /// HAProxy does not notice that the node was away, and sends it requests.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_node_killed_and_started_at_once_costs_nobody_a_request() {
     let mut cluster = Cluster::initialized(3, BINARY);
     cluster.mount_kv("kv", false);

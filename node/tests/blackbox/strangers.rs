@@ -25,6 +25,7 @@ use strongroom_jepsen_tests::{
 use crate::{BINARY, limits::prometheus};
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn only_nodes_come_in_at_the_cluster_port() {
     let mut cluster = Cluster::initialized(3, BINARY);
     let tls = cluster.tls().clone();
@@ -123,6 +124,7 @@ fn only_nodes_come_in_at_the_cluster_port() {
 
 /// Hundreds of connections that never say anything, at both ports of every node.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn silent_connections_keep_nobody_out() {
     let cluster = Cluster::initialized(3, BINARY);
     assert_eq!(
@@ -185,6 +187,7 @@ async fn hold_bodies(
 
 /// More bodies that never end than a node has places for requests, from somebody without a token.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn endless_bodies_keep_nobody_out() {
     let cluster = Cluster::initialized(1, BINARY);
     cluster.mount_kv("kv", false);
@@ -225,6 +228,7 @@ fn endless_bodies_keep_nobody_out() {
 
 /// What a load balancer says of its clients' addresses, in both ways that `deploy/haproxy` has.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn load_balancers_name_their_clients() {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),

@@ -6,6 +6,7 @@ use strongroom_jepsen_tests::Cluster;
 use crate::BINARY;
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_new_cluster_requires_sudo_unless_configured_otherwise() {
     let mut cluster = Cluster::initialized(1, BINARY);
     let root = cluster.client(1);

@@ -35,6 +35,7 @@ fn declare(cluster: &mut Cluster, node: usize, name: &str) -> PathBuf {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_declared_audit_device_is_changed_only_by_the_configuration() {
     let mut cluster = prepare(2);
     let files = [1, 2].map(|node| declare(&mut cluster, node, "first.audit"));
@@ -99,6 +100,7 @@ fn a_declared_audit_device_is_changed_only_by_the_configuration() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_request_is_recorded_although_the_leader_has_no_device() {
     let mut cluster = prepare(2);
     let file = declare(&mut cluster, 2, "follower.audit");
@@ -128,6 +130,7 @@ fn a_request_is_recorded_although_the_leader_has_no_device() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_node_without_caches_applies_its_lockout_stanza() {
     let mut cluster = prepare(1);
     cluster.configure(1, |config| {

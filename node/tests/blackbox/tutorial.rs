@@ -23,6 +23,7 @@ fn cell(output: &Output, name: &str) -> String {
 
 /// The harness passes the first root token to every command; here it is one that has been revoked.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn recovery_shares_replace_a_lost_root_token() {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),
@@ -147,6 +148,7 @@ fn recovery_shares_replace_a_lost_root_token() {
 
 /// Every line of the page, but for the port and the path of the module.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_tutorial_works_as_it_is_written() {
     let _turn = machine::Turn::wait();
     let page = fs::read_to_string(machine::in_repository("docs/start/hsm-tutorial.md")).unwrap();

@@ -116,6 +116,7 @@ fn last_point(about: &Value) -> usize {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn data_of_every_fixture_opens() {
     for archive in archives() {
         println!("{}", archive.display());
@@ -144,6 +145,7 @@ fn check_before_and_after_finalizing(archive: &Path) {
 
 /// Covers only the newest release, because it is in the quick tier.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn every_record_of_a_release_works_before_and_after_finalizing() {
     for archive in releases().iter().filter(|it| is_of_newest_release(it)) {
         check_before_and_after_finalizing(archive);
@@ -151,6 +153,7 @@ fn every_record_of_a_release_works_before_and_after_finalizing() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn every_record_of_the_older_releases_works_before_and_after_finalizing() {
     for archive in releases().iter().filter(|it| !is_of_newest_release(it)) {
         check_before_and_after_finalizing(archive);
@@ -158,6 +161,7 @@ fn every_record_of_the_older_releases_works_before_and_after_finalizing() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_snapshot_of_a_release_restores_into_a_new_cluster() {
     for archive in releases() {
         println!("{}", archive.display());
@@ -176,6 +180,7 @@ fn the_snapshot_of_a_release_restores_into_a_new_cluster() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_continuous_backup_of_a_release_restores_to_points_in_both_chains() {
     for archive in site_archives() {
         println!("{}", archive.display());
@@ -215,6 +220,7 @@ fn the_continuous_backup_of_a_release_restores_to_points_in_both_chains() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_paused_restore_of_a_release_is_activated_and_its_scheduled_snapshot_restores() {
     for archive in &site_archives_since([0, 3, 0]) {
         println!("{}", archive.display());
@@ -235,6 +241,7 @@ fn the_paused_restore_of_a_release_is_activated_and_its_scheduled_snapshot_resto
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_promoted_site_of_a_release_keeps_the_confirmation_of_its_former_primary() {
     for archive in &site_archives_since([0, 3, 0]) {
         println!("{}", archive.display());
@@ -250,6 +257,7 @@ fn the_promoted_site_of_a_release_keeps_the_confirmation_of_its_former_primary()
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_dr_secondary_of_a_release_is_promoted_without_its_primary() {
     for archive in site_archives() {
         println!("{}", archive.display());
@@ -277,6 +285,7 @@ fn the_dr_secondary_of_a_release_is_promoted_without_its_primary() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_sites_of_a_release_resume_replication_and_switch_over_after_finalizing() {
     for archive in site_archives() {
         println!("{}", archive.display());

@@ -15,6 +15,7 @@ const TOOLS: [(&str, Run); 2] = [
 ];
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn both_clients_on_every_node() {
     let mut cluster = Cluster::initialized(3, BINARY);
     for (name, run) in TOOLS {

@@ -8,6 +8,7 @@
 use std::{
     fmt::Display,
     fs,
+    hash::{DefaultHasher, Hasher as _},
     panic::Location,
     path::{Path, PathBuf},
     process::Command,
@@ -40,13 +41,11 @@ pub fn isolated(test: &str, body: fn(Token)) {
     // Each login syncs the PIN guard, and a busy disk can take longer than a call's deadline.
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
     let dir = dir.unwrap();
-    // `/dev/shm` may be mounted with `noexec`.
-    let libraries = tempfile::tempdir().unwrap();
     let token = Token {
         dir: dir.path().to_owned(),
     };
     token.init();
-    token.build_chaos(&libraries.path().join("chaos.so"));
+    std::os::unix::fs::symlink(chaos_library(), token.chaos()).unwrap();
     token.imitate(&serde_json::json!({}));
     let output = token
         .command(std::env::current_exe().unwrap())
@@ -56,7 +55,7 @@ pub fn isolated(test: &str, body: fn(Token)) {
         .env("CHAOS_LOG", token.dir.join("chaos.log"))
         .env(DIR, dir.path())
         .arg(test)
-        .args(["--exact", "--nocapture", "--test-threads=1"])
+        .args(["--exact", "--ignored", "--nocapture", "--test-threads=1"])
         .output()
         .unwrap();
     assert!(
@@ -66,6 +65,33 @@ pub fn isolated(test: &str, body: fn(Token)) {
         String::from_utf8_lossy(&output.stdout),
         String::from_utf8_lossy(&output.stderr)
     );
+}
+
+/// The fault-injecting module, compiled once for each version of its sources.
+fn chaos_library() -> PathBuf {
+    let mut sources = DefaultHasher::new();
+    for name in ["chaos.c", "chaos_json.h", "chaos_profile.h"] {
+        sources.write(&fs::read(in_crate("tests").join(name)).unwrap());
+    }
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    let library = dir.join(format!("chaos-{:016x}.so", sources.finish()));
+    if !library.exists() {
+        let output = tempfile::NamedTempFile::new_in(dir)
+            .unwrap()
+            .into_temp_path();
+        let status = Command::new("cc")
+            .args(["-shared", "-fPIC", "-o"])
+            .arg(&output)
+            .arg(in_crate("tests/chaos.c"))
+            .args(["-ldl", "-lpthread"])
+            .status()
+            .unwrap();
+        assert!(status.success());
+        // Another test may have been faster, and may have loaded its copy already.
+        let stored = output.persist_noclobber(&library);
+        assert!(library.exists(), "{stored:?}");
+    }
+    library
 }
 
 /// Ends a process that has loaded the module, with success, as the server ends: without exit
@@ -157,18 +183,6 @@ impl Token {
             .unwrap();
         assert!(output.status.success(), "{arguments:?}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
-    }
-
-    fn build_chaos(&self, library: &Path) {
-        let status = Command::new("cc")
-            .args(["-shared", "-fPIC", "-o"])
-            .arg(library)
-            .arg(in_crate("tests/chaos.c"))
-            .args(["-ldl", "-lpthread"])
-            .status()
-            .unwrap();
-        assert!(status.success());
-        std::os::unix::fs::symlink(library, self.chaos()).unwrap();
     }
 
     pub fn chaos(&self) -> PathBuf {

@@ -46,6 +46,7 @@ fn rebuilt(stored: &[u8], chunks: &[&[u8]]) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_hsm_processes_every_chunk_every_time() {
     isolated("the_hsm_processes_every_chunk_every_time", |token| {
         block_on(async {
@@ -76,6 +77,7 @@ fn the_hsm_processes_every_chunk_every_time() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_operation_takes_two_calls() {
     isolated("an_operation_takes_two_calls", |token| {
         block_on(async {
@@ -94,6 +96,7 @@ fn an_operation_takes_two_calls() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_backlog_of_writes_shares_few_proofs() {
     isolated("a_backlog_of_writes_shares_few_proofs", |token| {
         block_on(async {
@@ -115,6 +118,7 @@ fn a_backlog_of_writes_shares_few_proofs() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn background_work_waits_for_a_slow_seal() {
     isolated("background_work_waits_for_a_slow_seal", |token| {
         let other = Token::at(&token.dir.join("fast"));
@@ -208,6 +212,7 @@ async fn rejects_tampering(config: HsmConfig) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn gcm_rejects_tampering() {
     isolated("gcm_rejects_tampering", |token| {
         block_on(rejects_tampering(token.config()));
@@ -215,6 +220,7 @@ fn gcm_rejects_tampering() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn cbc_with_hmac_rejects_tampering() {
     isolated("cbc_with_hmac_rejects_tampering", |token| {
         block_on(rejects_tampering(HsmConfig {
@@ -225,6 +231,7 @@ fn cbc_with_hmac_rejects_tampering() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_rsa_key_is_refused() {
     isolated("an_rsa_key_is_refused", |token| {
         block_on(async {

@@ -63,6 +63,7 @@ fn without_gcm(mut device: Value) -> Value {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn small_limits_are_measured_and_respected() {
     isolated("small_limits_are_measured_and_respected", |token| {
         block_on(async {
@@ -123,6 +124,7 @@ fn small_limits_are_measured_and_respected() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_node_with_a_smaller_limit_writes_chunks_that_cannot_be_changed() {
     isolated(
         "a_node_with_a_smaller_limit_writes_chunks_that_cannot_be_changed",
@@ -153,6 +155,7 @@ fn a_node_with_a_smaller_limit_writes_chunks_that_cannot_be_changed() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn below_level_3_no_new_form_is_written() {
     isolated("below_level_3_no_new_form_is_written", |token| {
         block_on(async {
@@ -191,6 +194,7 @@ fn below_level_3_no_new_form_is_written() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_new_key_is_waited_for() {
     isolated("a_new_key_is_waited_for", |token| {
         block_on(async {
@@ -211,6 +215,7 @@ fn a_new_key_is_waited_for() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_key_that_stays_unusable_is_removed_and_selects_no_rsa() {
     isolated(
         "a_key_that_stays_unusable_is_removed_and_selects_no_rsa",
@@ -236,6 +241,7 @@ fn a_key_that_stays_unusable_is_removed_and_selects_no_rsa() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_unusable_hmac_key_gets_advice_and_only_generated_keys_are_removed() {
     isolated(
         "an_unusable_hmac_key_gets_advice_and_only_generated_keys_are_removed",
@@ -266,6 +272,7 @@ fn an_unusable_hmac_key_gets_advice_and_only_generated_keys_are_removed() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_fallback_is_reported_and_leaves_only_its_own_keys() {
     isolated(
         "a_fallback_is_reported_and_leaves_only_its_own_keys",
@@ -303,6 +310,7 @@ fn a_fallback_is_reported_and_leaves_only_its_own_keys() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_weak_key_is_reported_or_refused() {
     isolated("a_weak_key_is_reported_or_refused", |token| {
         block_on(async {
@@ -341,6 +349,7 @@ fn a_weak_key_is_reported_or_refused() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_rotation_takes_a_free_label_and_removes_keys_only_when_asked() {
     isolated(
         "a_rotation_takes_a_free_label_and_removes_keys_only_when_asked",
@@ -412,6 +421,7 @@ fn name(label: &str) -> ManagedKeyLabel {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_managed_aes_key_follows_the_iv_method_and_the_limit() {
     isolated(
         "a_managed_aes_key_follows_the_iv_method_and_the_limit",
@@ -446,6 +456,7 @@ fn a_managed_aes_key_follows_the_iv_method_and_the_limit() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_managed_key_pair_is_generated_with_a_smaller_template() {
     isolated(
         "a_managed_key_pair_is_generated_with_a_smaller_template",
@@ -467,6 +478,7 @@ fn a_managed_key_pair_is_generated_with_a_smaller_template() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_managed_key_logs_in_again_only_after_a_lost_login() {
     isolated(
         "a_managed_key_logs_in_again_only_after_a_lost_login",
@@ -496,6 +508,7 @@ fn a_managed_key_logs_in_again_only_after_a_lost_login() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_first_key_is_discarded_only_by_the_attempt_that_generated_it() {
     isolated(
         "a_first_key_is_discarded_only_by_the_attempt_that_generated_it",
@@ -537,6 +550,7 @@ fn a_first_key_is_discarded_only_by_the_attempt_that_generated_it() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_managed_ciphertext_is_rejected_only_if_wrong() {
     isolated("a_managed_ciphertext_is_rejected_only_if_wrong", |token| {
         block_on(async {
@@ -559,6 +573,7 @@ fn a_managed_ciphertext_is_rejected_only_if_wrong() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_temporary_error_does_not_widen_a_key() {
     isolated("a_temporary_error_does_not_widen_a_key", |token| {
         block_on(async {
@@ -582,6 +597,7 @@ fn a_temporary_error_does_not_widen_a_key() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_unused_key_is_removed_after_a_lost_login() {
     isolated("an_unused_key_is_removed_after_a_lost_login", |token| {
         block_on(async {

@@ -56,6 +56,7 @@ fn with_pin(token: &Token, pin: &str) -> HsmConfig {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_wrong_pin_is_tried_once_across_restarts() {
     isolated("a_wrong_pin_is_tried_once_across_restarts", |token| {
         block_on(async {
@@ -88,6 +89,7 @@ fn a_wrong_pin_is_tried_once_across_restarts() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_guard_can_be_reset_by_an_operator() {
     isolated("the_guard_can_be_reset_by_an_operator", |token| {
         block_on(async {
@@ -117,6 +119,7 @@ async fn start_often(token: &Token, pin: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn no_pin_is_tried_while_the_guard_is_unwritable() {
     isolated("no_pin_is_tried_while_the_guard_is_unwritable", |token| {
         block_on(async {
@@ -144,6 +147,7 @@ const VICTIM: &str = "STRONGROOM_SEAL_TEST_VICTIM";
 
 /// The process dies while the HSM looks at the PIN: one more login, and if that ends so, too, none.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_death_during_a_login_allows_one_more() {
     isolated("a_death_during_a_login_allows_one_more", |token| {
         if std::env::var_os(VICTIM).is_some() {
@@ -156,7 +160,11 @@ fn a_death_during_a_login_allows_one_more() {
             token.order("hang C_Login");
             let mut victim = std::process::Command::new(std::env::current_exe().unwrap())
                 .env(VICTIM, "1")
-                .args(["faults::a_death_during_a_login_allows_one_more", "--exact"])
+                .args([
+                    "faults::a_death_during_a_login_allows_one_more",
+                    "--exact",
+                    "--ignored",
+                ])
                 .stdin(Stdio::piped())
                 .stdout(Stdio::null())
                 .spawn()
@@ -190,6 +198,7 @@ fn a_death_during_a_login_allows_one_more() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_vendors_code_at_the_login_allows_one_more() {
     isolated("a_vendors_code_at_the_login_allows_one_more", |token| {
         block_on(async {
@@ -208,6 +217,7 @@ fn a_vendors_code_at_the_login_allows_one_more() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_locked_token_is_said_so_and_waited_for() {
     isolated("a_locked_token_is_said_so_and_waited_for", |token| {
         block_on(async {
@@ -230,6 +240,7 @@ fn a_locked_token_is_said_so_and_waited_for() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_bad_clock_does_not_hide_the_last_try() {
     isolated("a_bad_clock_does_not_hide_the_last_try", |token| {
         block_on(async {
@@ -248,6 +259,7 @@ fn a_bad_clock_does_not_hide_the_last_try() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn somebody_elses_wrong_pin_holds_us_back() {
     isolated("somebody_elses_wrong_pin_holds_us_back", |token| {
         let failed = std::process::Command::new("pkcs11-tool")
@@ -270,6 +282,7 @@ fn somebody_elses_wrong_pin_holds_us_back() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_empty_pin_is_refused_before_anything_is_loaded() {
     isolated(
         "an_empty_pin_is_refused_before_anything_is_loaded",
@@ -282,6 +295,7 @@ fn an_empty_pin_is_refused_before_anything_is_loaded() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn each_mistake_has_its_own_message() {
     isolated("each_mistake_has_its_own_message", |token| {
         let text = token.dir.join("text.so");
@@ -356,6 +370,7 @@ async fn assert_opens(hsm: &Hsm, blob: &[u8]) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_directory_moved_away_and_back_recovers() {
     isolated("a_directory_moved_away_and_back_recovers", |token| {
         block_on(async {
@@ -383,6 +398,7 @@ fn a_directory_moved_away_and_back_recovers() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_token_that_is_away_at_the_start_is_waited_for() {
     isolated("a_token_that_is_away_at_the_start_is_waited_for", |token| {
         block_on(async {
@@ -400,6 +416,7 @@ fn a_token_that_is_away_at_the_start_is_waited_for() {
 
 /// Another cluster's token put in the place of ours while we run is not taken.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_foreign_token_is_not_taken_at_reconnect() {
     isolated("a_foreign_token_is_not_taken_at_reconnect", |token| {
         block_on(async {
@@ -426,6 +443,7 @@ fn a_foreign_token_is_not_taken_at_reconnect() {
 
 /// A damaged blob is never taken for a broken HSM, with any mechanism.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn no_damaged_blob_opens_or_breaks_the_connection() {
     isolated("no_damaged_blob_opens_or_breaks_the_connection", |token| {
         for mechanism in [
@@ -473,6 +491,7 @@ fn no_damaged_blob_opens_or_breaks_the_connection() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn every_flip_of_a_wrapped_value_is_rejected() {
     isolated("every_flip_of_a_wrapped_value_is_rejected", |token| {
         block_on(async {
@@ -500,6 +519,7 @@ fn every_flip_of_a_wrapped_value_is_rejected() {
 /// Every code at every function that an operation uses: served at once or again soon, and never
 /// called a damaged blob.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn injected_errors_recover() {
     isolated("injected_errors_recover", |token| {
         block_on(async {
@@ -536,6 +556,7 @@ fn injected_errors_recover() {
 
 /// One stray GENERAL_ERROR or DEVICE_ERROR is neither a damaged blob nor an outage.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_stray_error_is_not_noticed() {
     isolated("a_stray_error_is_not_noticed", |token| {
         block_on(async {
@@ -559,6 +580,7 @@ fn a_stray_error_is_not_noticed() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_context_that_did_not_end_is_ended_again() {
     isolated("a_context_that_did_not_end_is_ended_again", |token| {
         block_on(async {
@@ -580,6 +602,7 @@ fn a_context_that_did_not_end_is_ended_again() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_cut_hsm_comes_back_by_itself() {
     isolated("a_cut_hsm_comes_back_by_itself", |token| {
         block_on(async {
@@ -597,6 +620,7 @@ fn a_cut_hsm_comes_back_by_itself() {
 
 /// The login is gone (as after an HSM's restart): it is renewed on the same context.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_lost_login_is_renewed() {
     isolated("a_lost_login_is_renewed", |token| {
         block_on(async {
@@ -617,6 +641,7 @@ fn a_lost_login_is_renewed() {
 
 /// A token with three sessions: the login's, one call's, one check's.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn few_sessions_are_enough() {
     isolated("few_sessions_are_enough", |token| {
         token.order("sessions 3");
@@ -648,6 +673,7 @@ fn few_sessions_are_enough() {
 
 /// A token without AES-GCM gets the next best thing.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_mechanism_follows_the_token() {
     isolated("the_mechanism_follows_the_token", |token| {
         block_on(async {
@@ -678,6 +704,7 @@ fn the_mechanism_follows_the_token() {
 
 /// Before any key is known there is no canary, and still an outage is noticed and got over.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_outage_before_init_is_noticed() {
     isolated("an_outage_before_init_is_noticed", |token| {
         block_on(async {
@@ -696,6 +723,7 @@ fn an_outage_before_init_is_noticed() {
 
 /// No text that may reach a log or a client holds the PIN.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_pin_is_in_no_text() {
     isolated("the_pin_is_in_no_text", |token| {
         let config = token.config();
@@ -712,6 +740,7 @@ fn the_pin_is_in_no_text() {
 
 /// An HSM that drops the login again and again may count the new ones: they wait.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn logins_that_are_lost_too_often_wait() {
     isolated("logins_that_are_lost_too_often_wait", |token| {
         block_on(async {
@@ -752,6 +781,7 @@ async fn impatient(token: &Token) -> (Hsm, Vec<u8>) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_hanging_call_hangs_nobody() {
     isolated("a_hanging_call_hangs_nobody", |token| {
         block_on(async {
@@ -773,6 +803,7 @@ fn a_hanging_call_hangs_nobody() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_stuck_module_is_said_so_and_recovers() {
     isolated("a_stuck_module_is_said_so_and_recovers", |token| {
         block_on(async {
@@ -791,6 +822,7 @@ fn a_stuck_module_is_said_so_and_recovers() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn too_many_callers_are_told_so() {
     isolated("too_many_callers_are_told_so", |token| {
         block_on(async {
@@ -822,6 +854,7 @@ fn too_many_callers_are_told_so() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_hang_does_not_keep_shutdown() {
     isolated("a_hang_does_not_keep_shutdown", |token| {
         block_on(async {
@@ -840,6 +873,7 @@ fn a_hang_does_not_keep_shutdown() {
 
 /// Concurrent readers of one data key ask the HSM once; writers share one data key.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn data_keys_are_shared() {
     isolated("data_keys_are_shared", |token| {
         block_on(async {

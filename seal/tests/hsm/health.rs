@@ -23,6 +23,7 @@ fn both_hosts(token: &Token) -> [HsmConfig; 2] {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_lost_session_fails_no_request() {
     isolated("a_lost_session_fails_no_request", |token| {
         block_on(async {
@@ -53,6 +54,7 @@ fn a_lost_session_fails_no_request() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_change_of_the_iv_method_fails_no_request_and_costs_no_login() {
     isolated(
         "a_change_of_the_iv_method_fails_no_request_and_costs_no_login",
@@ -75,6 +77,7 @@ fn a_change_of_the_iv_method_fails_no_request_and_costs_no_login() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_key_that_does_not_encrypt_is_reported() {
     isolated("a_key_that_does_not_encrypt_is_reported", |token| {
         block_on(async {
@@ -100,6 +103,7 @@ fn a_key_that_does_not_encrypt_is_reported() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_measurement_survives_a_change_of_the_iv_method() {
     isolated(
         "a_measurement_survives_a_change_of_the_iv_method",
@@ -119,6 +123,7 @@ fn a_measurement_survives_a_change_of_the_iv_method() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn opening_waits_for_a_reconnection() {
     isolated("opening_waits_for_a_reconnection", |token| {
         block_on(async {
@@ -167,6 +172,7 @@ fn refuse_encryption(token: &Token, code: &str) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_login_code_for_encryption_costs_one_login() {
     isolated("a_login_code_for_encryption_costs_one_login", |token| {
         // CKR_USER_NOT_LOGGED_IN.
@@ -175,6 +181,7 @@ fn a_login_code_for_encryption_costs_one_login() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_session_code_for_encryption_costs_one_login() {
     isolated("a_session_code_for_encryption_costs_one_login", |token| {
         // CKR_KEY_HANDLE_INVALID.
@@ -183,6 +190,7 @@ fn a_session_code_for_encryption_costs_one_login() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn read_only_sessions_are_not_needed() {
     isolated("read_only_sessions_are_not_needed", |token| {
         token.imitate(&json!({"read_only_sessions": false}));
@@ -196,6 +204,7 @@ fn read_only_sessions_are_not_needed() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_pin_does_not_follow_a_slot_to_another_token() {
     isolated("the_pin_does_not_follow_a_slot_to_another_token", |token| {
         let listing = token.flags();
@@ -230,6 +239,7 @@ fn the_pin_does_not_follow_a_slot_to_another_token() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_changed_mechanism_is_reported() {
     isolated("a_changed_mechanism_is_reported", |token| {
         block_on(async {
@@ -253,6 +263,7 @@ fn a_changed_mechanism_is_reported() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_value_above_a_lowered_limit_is_not_damaged() {
     isolated("a_value_above_a_lowered_limit_is_not_damaged", |token| {
         block_on(async {
@@ -283,6 +294,7 @@ fn a_value_above_a_lowered_limit_is_not_damaged() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_limit_that_falls_unnoticed_damages_no_value() {
     isolated("a_limit_that_falls_unnoticed_damages_no_value", |token| {
         block_on(async {

@@ -14,6 +14,7 @@ const AS_HELPER: &str = "as-helper";
 
 /// The helper of the other tests; does nothing by itself.
 #[test]
+#[ignore = "the process that the others start"]
 fn helper_process() {
     if std::env::args().any(|argument| argument == AS_HELPER) {
         helper::serve().unwrap();
@@ -23,9 +24,14 @@ fn helper_process() {
 pub(crate) fn helper_config() -> HsmHelperConfig {
     HsmHelperConfig {
         program: std::env::current_exe().unwrap(),
-        arguments: ["--exact", "isolation::helper_process", AS_HELPER]
-            .map(String::from)
-            .into(),
+        arguments: [
+            "--exact",
+            "--ignored",
+            "isolation::helper_process",
+            AS_HELPER,
+        ]
+        .map(String::from)
+        .into(),
         max_memory: 128 << 20,
     }
 }
@@ -71,6 +77,7 @@ async fn until_said(hsm: &Hsm, text: &str) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn every_mechanism_works_and_the_module_stays_outside() {
     isolated(
         "every_mechanism_works_and_the_module_stays_outside",
@@ -119,6 +126,7 @@ fn every_mechanism_works_and_the_module_stays_outside() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_helper_that_crashes_hangs_freezes_or_leaks_is_replaced() {
     isolated(
         "a_helper_that_crashes_hangs_freezes_or_leaks_is_replaced",
@@ -143,6 +151,7 @@ fn a_helper_that_crashes_hangs_freezes_or_leaks_is_replaced() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_new_helper_serves_nobody_before_the_canary_opens() {
     isolated(
         "a_new_helper_serves_nobody_before_the_canary_opens",
@@ -164,6 +173,7 @@ fn a_new_helper_serves_nobody_before_the_canary_opens() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn restarts_do_not_get_round_the_pin_guard() {
     isolated("restarts_do_not_get_round_the_pin_guard", |token| {
         block_on(async {
@@ -177,6 +187,7 @@ fn restarts_do_not_get_round_the_pin_guard() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_login_that_hangs_is_waited_for() {
     isolated("a_login_that_hangs_is_waited_for", |token| {
         block_on(async {
@@ -198,6 +209,7 @@ fn a_login_that_hangs_is_waited_for() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn entropy_comes_before_the_first_call_and_again() {
     isolated("entropy_comes_before_the_first_call_and_again", |token| {
         block_on(async {
@@ -225,6 +237,7 @@ fn entropy_comes_before_the_first_call_and_again() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn every_gcm_encryption_is_counted_under_its_physical_key() {
     isolated(
         "every_gcm_encryption_is_counted_under_its_physical_key",

@@ -20,6 +20,7 @@ async fn round_trip(hsm: &Hsm) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn generates_and_works_again_after_a_restart() {
     isolated("generates_and_works_again_after_a_restart", |token| {
         block_on(async {
@@ -77,6 +78,7 @@ fn generates_and_works_again_after_a_restart() {
 
 /// An init that is cut off goes on from its intent: one key, not two.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn establishing_is_idempotent() {
     isolated("establishing_is_idempotent", |token| {
         block_on(async {
@@ -104,6 +106,7 @@ fn establishing_is_idempotent() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn adopts_the_one_key_that_is_there() {
     isolated("adopts_the_one_key_that_is_there", |token| {
         token.make_aes("seal", "a1b2");
@@ -124,6 +127,7 @@ fn adopts_the_one_key_that_is_there() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn no_key_is_its_own_error() {
     isolated("no_key_is_its_own_error", |token| {
         block_on(async {
@@ -140,6 +144,7 @@ fn no_key_is_its_own_error() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn two_keys_are_refused_before_and_after_init() {
     isolated("two_keys_are_refused_before_and_after_init", |token| {
         block_on(async {
@@ -163,6 +168,7 @@ fn two_keys_are_refused_before_and_after_init() {
 
 /// Two keys of one label are no riddle to an operator who says which by id.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_id_tells_keys_of_one_label_apart() {
     isolated("an_id_tells_keys_of_one_label_apart", |token| {
         token.make_aes("seal", "01");
@@ -189,6 +195,7 @@ fn an_id_tells_keys_of_one_label_apart() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_missing_and_a_foreign_key_are_told_apart() {
     isolated("a_missing_and_a_foreign_key_are_told_apart", |token| {
         block_on(async {
@@ -228,6 +235,7 @@ fn a_missing_and_a_foreign_key_are_told_apart() {
 
 /// The operator's copies of one token hold one key: what one node wraps, another opens.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn copies_of_a_token_open_each_others_values() {
     isolated("copies_of_a_token_open_each_others_values", |token| {
         block_on(async {
@@ -259,6 +267,7 @@ fn copies_of_a_token_open_each_others_values() {
 
 /// A relabelled or re-numbered key is still the cluster's key if the canary says so.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_canary_decides_not_the_id() {
     isolated("the_canary_decides_not_the_id", |token| {
         block_on(async {
@@ -276,6 +285,7 @@ fn the_canary_decides_not_the_id() {
 /// SoftHSM may never show a key that another process has made, until C_Finalize and C_Initialize:
 /// opening does that.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_key_made_by_another_process_is_found() {
     isolated("a_key_made_by_another_process_is_found", |token| {
         block_on(async {
@@ -298,6 +308,7 @@ fn a_key_made_by_another_process_is_found() {
 /// While one process logs in, SoftHSM's token is gone for the others: starting together works all
 /// the same.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn processes_that_start_together_all_get_in() {
     isolated("processes_that_start_together_all_get_in", |token| {
         let file = token.dir.join("config.json");
@@ -346,6 +357,7 @@ fn another_process() {
 /// A key that turned up under the label after the intent was recorded is not taken for the one to
 /// be made.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_key_that_turned_up_during_init_is_not_taken() {
     isolated("a_key_that_turned_up_during_init_is_not_taken", |token| {
         block_on(async {
@@ -363,6 +375,7 @@ fn a_key_that_turned_up_during_init_is_not_taken() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_damaged_intent_is_refused() {
     isolated("a_damaged_intent_is_refused", |token| {
         block_on(async {
@@ -386,6 +399,7 @@ fn a_damaged_intent_is_refused() {
 /// SoftHSM takes only SHA-1: the message says which setting to change, and the init goes on with it
 /// changed.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_oaep_hash_that_is_not_known_can_be_corrected() {
     isolated("an_oaep_hash_that_is_not_known_can_be_corrected", |token| {
         block_on(async {
@@ -467,6 +481,7 @@ async fn suite_without_dek(token: &Token, mechanism: Mechanism, core: u8, wrap: 
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn suite_gcm() {
     isolated("suite_gcm", |token| {
         block_on(suite_without_dek(&token, Mechanism::AesGcm, 4, 1));
@@ -474,6 +489,7 @@ fn suite_gcm() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn suite_cbc_hmac() {
     isolated("suite_cbc_hmac", |token| {
         block_on(suite_without_dek(&token, Mechanism::AesCbcPadHmac, 5, 2));
@@ -483,6 +499,7 @@ fn suite_cbc_hmac() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn suite_oaep() {
     isolated("suite_oaep", |token| {
         block_on(suite_without_dek(&token, Mechanism::RsaOaep, 6, 6));
@@ -491,6 +508,7 @@ fn suite_oaep() {
 
 /// Everybody who has the public key can do what an HSM without an HMAC key does.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_public_key_makes_nothing_where_there_is_an_hmac_key() {
     isolated(
         "a_public_key_makes_nothing_where_there_is_an_hmac_key",
@@ -529,6 +547,7 @@ fn a_public_key_makes_nothing_where_there_is_an_hmac_key() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_unknown_key_version_is_named() {
     isolated("an_unknown_key_version_is_named", |token| {
         block_on(async {

@@ -18,6 +18,7 @@ const AS_HELPER: &str = "as-helper";
 
 /// The helper of the other tests; does nothing by itself.
 #[test]
+#[ignore = "the process that the others start"]
 fn helper_process() {
     if std::env::args().any(|argument| argument == AS_HELPER) {
         helper::serve().unwrap();
@@ -27,9 +28,14 @@ fn helper_process() {
 fn helper() -> HsmHelperConfig {
     HsmHelperConfig {
         program: std::env::current_exe().unwrap(),
-        arguments: ["--exact", "pin_change::helper_process", AS_HELPER]
-            .map(String::from)
-            .into(),
+        arguments: [
+            "--exact",
+            "--ignored",
+            "pin_change::helper_process",
+            AS_HELPER,
+        ]
+        .map(String::from)
+        .into(),
         max_memory: 256 << 20,
     }
 }
@@ -110,6 +116,7 @@ async fn seal_logs_in(config: HsmConfig) -> bool {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn libraries_and_seals_share_one_attempt() {
     isolated("libraries_and_seals_share_one_attempt", |token| {
         block_on(async {
@@ -127,6 +134,7 @@ fn libraries_and_seals_share_one_attempt() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn simultaneous_logins_share_one_attempt() {
     isolated("simultaneous_logins_share_one_attempt", |token| {
         block_on(async {
@@ -155,6 +163,7 @@ fn simultaneous_logins_share_one_attempt() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_login_with_the_new_pin_allows_the_old_one_no_further_attempt() {
     isolated(
         "a_login_with_the_new_pin_allows_the_old_one_no_further_attempt",
@@ -180,6 +189,7 @@ fn a_login_with_the_new_pin_allows_the_old_one_no_further_attempt() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_seal_that_keeps_the_old_pin_gets_no_attempt() {
     isolated("a_seal_that_keeps_the_old_pin_gets_no_attempt", |token| {
         block_on(async {
@@ -202,6 +212,7 @@ fn a_seal_that_keeps_the_old_pin_gets_no_attempt() {
 /// As when a reload logs in with the new PIN and then fails: the old stanza stays, and a restore's
 /// proof starts a helper with it.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_pin_that_stopped_working_stays_rejected() {
     isolated("a_pin_that_stopped_working_stays_rejected", |token| {
         block_on(async {
@@ -228,6 +239,7 @@ fn a_pin_that_stopped_working_stays_rejected() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_pin_that_was_configured_too_early_needs_no_reset() {
     isolated(
         "a_pin_that_was_configured_too_early_needs_no_reset",
@@ -243,6 +255,7 @@ fn a_pin_that_was_configured_too_early_needs_no_reset() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_helper_that_dies_in_a_login_leaves_no_lock() {
     isolated("a_helper_that_dies_in_a_login_leaves_no_lock", |token| {
         block_on(async {

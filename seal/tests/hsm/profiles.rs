@@ -25,6 +25,7 @@ macro_rules! profiles {
         const PROFILES: &[&str] = &[$($file),*];
         $(
             #[test]
+            #[ignore = "needs SoftHSM"]
             fn $test() {
                 isolated(stringify!($test), |token| check_profile(&token, $file, $page));
             }
@@ -43,6 +44,7 @@ profiles! {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn softhsm() {
     isolated("softhsm", |token| {
         let results = run(&token, &Value::Null);
@@ -54,6 +56,7 @@ fn softhsm() {
 
 /// As a FIPS level 3 Security World may be.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn nshield_without_gcm_works_with_keys_made_beforehand() {
     isolated(
         "nshield_without_gcm_works_with_keys_made_beforehand",
@@ -72,6 +75,7 @@ fn nshield_without_gcm_works_with_keys_made_beforehand() {
 
 /// Facts that a submitted report may have, and no profile here has.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn other_facts_are_imitated() {
     isolated("other_facts_are_imitated", |token| {
         for (source, limit, max_input_bytes) in [
@@ -100,6 +104,7 @@ fn other_facts_are_imitated() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_report_works_as_a_profile() {
     isolated("a_report_works_as_a_profile", |token| {
         token.imitate(&json!({
@@ -120,6 +125,7 @@ fn a_report_works_as_a_profile() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn orders_apply_on_top_of_a_profile() {
     isolated("orders_apply_on_top_of_a_profile", |token| {
         let profile = token.profile("nethsm");
@@ -144,6 +150,7 @@ fn orders_apply_on_top_of_a_profile() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn every_profile_has_a_test_and_a_row() {
     let files = fs::read_dir(in_crate("tests/profiles")).unwrap();
     let files: BTreeSet<_> = files
@@ -161,6 +168,7 @@ fn every_profile_has_a_test_and_a_row() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn every_fact_of_an_imitation_has_a_source() {
     for file in PROFILES {
         let profile = read_profile(file);
@@ -340,7 +348,7 @@ fn check_row(device: &str, evidence: &str, results: &Results) {
         return assert!(
             written.lines().any(|line| line == row),
             "docs/hsm/vendors/README.md lacks the row\n{row}\nregenerate it: \
-             {WRITE_DOCS_VARIABLE}=1 deploy/cargo test -p strongroom-seal --test hsm profiles::"
+             {WRITE_DOCS_VARIABLE}=1 deploy/cargo test --workspace --test hsm profiles:: -- --ignored"
         );
     }
 

@@ -45,6 +45,7 @@ async fn recovers(token: &Token, hsm: &Hsm, stored: &[u8]) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn nothing_is_wrapped_by_another_key() {
     isolated("nothing_is_wrapped_by_another_key", |token| {
         block_on(async {
@@ -79,6 +80,7 @@ fn nothing_is_wrapped_by_another_key() {
 
 /// The canary decrypts, as with the wrong public half of an RSA key, or after a change back.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_ciphertext_must_decrypt_before_it_is_used() {
     isolated("a_ciphertext_must_decrypt_before_it_is_used", |token| {
         block_on(async {
@@ -97,6 +99,7 @@ fn a_ciphertext_must_decrypt_before_it_is_used() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn one_session_with_another_key_loses_no_direct_value() {
     isolated(
         "one_session_with_another_key_loses_no_direct_value",
@@ -120,6 +123,7 @@ fn one_session_with_another_key_loses_no_direct_value() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_busy_hsm_is_proved_on_a_clock() {
     isolated("a_busy_hsm_is_proved_on_a_clock", |token| {
         block_on(async {
@@ -139,6 +143,7 @@ fn a_busy_hsm_is_proved_on_a_clock() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_intact_value_is_never_called_damaged() {
     isolated("an_intact_value_is_never_called_damaged", |token| {
         block_on(async {
@@ -161,6 +166,7 @@ fn an_intact_value_is_never_called_damaged() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_module_that_rejects_everything_is_reinitialized() {
     isolated(
         "a_module_that_rejects_everything_is_reinitialized",
@@ -175,6 +181,7 @@ fn a_module_that_rejects_everything_is_reinitialized() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_damaged_value_costs_a_few_calls_and_no_connection() {
     isolated(
         "a_damaged_value_costs_a_few_calls_and_no_connection",
@@ -200,6 +207,7 @@ fn a_damaged_value_costs_a_few_calls_and_no_connection() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_old_key_is_proved_by_its_own_canary() {
     isolated("an_old_key_is_proved_by_its_own_canary", |token| {
         token.make_aes("spare", "0f");

@@ -52,6 +52,7 @@ fn objects(token: &Token) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn one_login_tests_everything_and_changes_nothing() {
     isolated("one_login_tests_everything_and_changes_nothing", |token| {
         token.make_aes("payroll-key", "c0ffee01");
@@ -91,6 +92,7 @@ fn one_login_tests_everything_and_changes_nothing() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_wrong_pin_is_tried_once_in_two_runs() {
     isolated("a_wrong_pin_is_tried_once_in_two_runs", |token| {
         for _ in 0..2 {
@@ -107,6 +109,7 @@ fn a_wrong_pin_is_tried_once_in_two_runs() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_existing_key_is_tested_if_none_is_generated() {
     isolated("an_existing_key_is_tested_if_none_is_generated", |token| {
         let without_generation = || HsmConfig {
@@ -140,6 +143,7 @@ fn an_existing_key_is_tested_if_none_is_generated() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_refused_generation_is_not_a_no() {
     isolated("a_refused_generation_is_not_a_no", |token| {
         token.profile("yubihsm2");
@@ -151,6 +155,7 @@ fn a_refused_generation_is_not_a_no() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_stanza_has_the_settings_that_work() {
     isolated("the_stanza_has_the_settings_that_work", |token| {
         token.order("gcm constant");
@@ -177,6 +182,7 @@ fn the_stanza_has_the_settings_that_work() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn keys_are_removed_or_named_however_a_run_ends() {
     isolated("keys_are_removed_or_named_however_a_run_ends", |token| {
         let step = "Testing: Direct";
@@ -202,6 +208,7 @@ fn keys_are_removed_or_named_however_a_run_ends() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_ambiguous_error_gives_no_verdict() {
     isolated("an_ambiguous_error_gives_no_verdict", |token| {
         // CKR_GENERAL_ERROR.
@@ -217,6 +224,7 @@ fn an_ambiguous_error_gives_no_verdict() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_hung_module_ends_the_run() {
     isolated("a_hung_module_ends_the_run", |token| {
         token.order("hang C_GenerateKey");
@@ -230,6 +238,7 @@ fn a_hung_module_ends_the_run() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_watch_reports_each_outage() {
     isolated("a_watch_reports_each_outage", |token| {
         token.make_aes("spare", "01");
@@ -273,6 +282,7 @@ fn a_watch_reports_each_outage() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_watch_tells_a_key_search_from_a_login() {
     isolated("a_watch_tells_a_key_search_from_a_login", |token| {
         let options = quick();
@@ -298,6 +308,7 @@ fn a_watch_tells_a_key_search_from_a_login() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_failed_generation_leads_to_the_existing_key() {
     isolated("a_failed_generation_leads_to_the_existing_key", |token| {
         token.make_aes("seal", "01");
@@ -318,6 +329,7 @@ fn a_failed_generation_leads_to_the_existing_key() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn only_the_same_key_answers_a_challenge() {
     isolated("only_the_same_key_answers_a_challenge", |token| {
         block_on(async {
@@ -347,6 +359,7 @@ fn only_the_same_key_answers_a_challenge() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn keys_are_removed_after_a_lost_login() {
     isolated("keys_are_removed_after_a_lost_login", |token| {
         let options = quick();
@@ -360,6 +373,7 @@ fn keys_are_removed_after_a_lost_login() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_key_that_is_no_longer_found_is_named() {
     isolated("a_key_that_is_no_longer_found_is_named", |token| {
         let step = "Testing key generation";
@@ -378,6 +392,7 @@ fn a_key_that_is_no_longer_found_is_named() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_unusable_generated_hmac_key_is_not_a_no() {
     isolated("an_unusable_generated_hmac_key_is_not_a_no", |token| {
         let mechanisms = ["CKM_AES_CBC_PAD", "CKM_SHA256_HMAC"];

@@ -40,6 +40,7 @@ async fn works(token: &Token, order: &str, config: HsmConfig) -> SealKey {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn what_a_token_can_is_found_by_trying() {
     isolated("what_a_token_can_is_found_by_trying", |token| {
         block_on(async {
@@ -70,6 +71,7 @@ fn what_a_token_can_is_found_by_trying() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn rsa_encrypts_locally() {
     isolated("rsa_encrypts_locally", |token| {
         block_on(async {
@@ -89,6 +91,7 @@ fn rsa_encrypts_locally() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_wrong_first_choice_can_be_corrected() {
     isolated("a_wrong_first_choice_can_be_corrected", |token| {
         block_on(async {
@@ -123,6 +126,7 @@ fn a_wrong_first_choice_can_be_corrected() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_outage_chooses_no_other_mechanism() {
     isolated("an_outage_chooses_no_other_mechanism", |token| {
         block_on(async {
@@ -137,6 +141,7 @@ fn an_outage_chooses_no_other_mechanism() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_key_that_does_not_last_is_refused() {
     isolated("a_key_that_does_not_last_is_refused", |token| {
         block_on(async {
@@ -153,6 +158,7 @@ fn a_key_that_does_not_last_is_refused() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_serial_tells_tokens_apart() {
     isolated("a_serial_tells_tokens_apart", |token| {
         block_on(async {
@@ -185,6 +191,7 @@ fn a_serial_tells_tokens_apart() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_module_that_does_not_start_gets_advice() {
     isolated("a_module_that_does_not_start_gets_advice", |token| {
         block_on(async {

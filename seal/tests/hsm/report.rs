@@ -10,6 +10,7 @@ use strongroom_seal::{
 use crate::common::{TOKEN, block_on, establish, eventually, isolated};
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn generated_keys_are_adequate_and_their_values_verify() {
     isolated(
         "generated_keys_are_adequate_and_their_values_verify",
@@ -67,6 +68,7 @@ fn generated_keys_are_adequate_and_their_values_verify() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn an_adopted_key_with_the_defaults_of_pkcs11_tool_is_weak() {
     isolated(
         "an_adopted_key_with_the_defaults_of_pkcs11_tool_is_weak",
@@ -91,6 +93,7 @@ fn an_adopted_key_with_the_defaults_of_pkcs11_tool_is_weak() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_destroyed_key_is_missing() {
     isolated("a_destroyed_key_is_missing", |token| {
         block_on(async {

@@ -33,6 +33,7 @@ async fn two_clusters(token: &Token) -> (Hsm, SealConfig, SealConfig) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_queued_call_never_uses_the_foreign_key() {
     isolated("a_queued_call_never_uses_the_foreign_key", |token| {
         block_on(async {
@@ -67,6 +68,7 @@ fn a_queued_call_never_uses_the_foreign_key() {
 /// In both directions: the old data's wrapper after the restore, and the restored data's if the old
 /// keys are opened again.
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_wrapper_never_uses_the_foreign_key() {
     isolated("a_wrapper_never_uses_the_foreign_key", |token| {
         block_on(async {

@@ -70,6 +70,7 @@ async fn a_failed_request_drops_only_its_own_user(
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn postgresql_users_are_revoked() {
     let database = Database::postgresql();
     let mount = mount("postgresql-revocation");
@@ -120,6 +121,7 @@ async fn postgresql_users_are_revoked() {
 }
 
 #[tokio::test]
+#[ignore = "needs MariaDB"]
 async fn mysql_users_are_revoked_on_every_host() {
     const CREATE: &str = "CREATE USER '{{name}}'@'127.0.0.%' IDENTIFIED BY '{{password}}'; CREATE USER '{{name}}'@localhost IDENTIFIED BY '{{password}}'";
     let database = Database::mariadb();
@@ -163,6 +165,7 @@ async fn mysql_users_are_revoked_on_every_host() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn a_failed_request_leaves_an_existing_redis_user() {
     let database = Database::redis();
     let mount = mount("redis-revocation");

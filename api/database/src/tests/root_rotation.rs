@@ -21,6 +21,7 @@ async fn configure(mount: &Mount, fields: Value) {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn the_schedule_starts_at_level_3_and_can_be_suspended() {
     let mut database = Database::redis();
     let mut mount = mount("root-schedule");
@@ -90,6 +91,7 @@ async fn the_schedule_starts_at_level_3_and_can_be_suspended() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn statements_that_fail_or_do_nothing_lose_no_password() {
     let database = Database::postgresql();
     let mut mount = mount("root-statements");
@@ -122,6 +124,7 @@ async fn statements_that_fail_or_do_nothing_lose_no_password() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn a_rotation_that_an_older_version_has_left_is_finished() {
     for (level, has_reached_database) in [(2, false), (2, true), (3, false), (3, true)] {
         let database = Database::redis();

@@ -25,6 +25,7 @@ async fn rotates_at(mount: &mut Mount, time: u64) -> bool {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn a_schedule_replaces_the_period_and_its_window_is_kept() {
     let database = Database::redis();
     database.sql("ACL SETUSER app on >first +ping");
@@ -121,6 +122,7 @@ async fn a_schedule_replaces_the_period_and_its_window_is_kept() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn roles_rotate_concurrently_and_a_failure_stops_no_other() {
     /// Returns only once three rotations have started.
     const RENDEZVOUS: &str = "DO $$ BEGIN PERFORM nextval('started');
@@ -165,6 +167,7 @@ async fn roles_rotate_concurrently_and_a_failure_stops_no_other() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis"]
 async fn concurrent_creations_of_a_role_store_the_password_that_the_database_has() {
     let database = Database::redis();
     database.sql("ACL SETUSER app on >first +ping");

@@ -52,6 +52,7 @@ fn enable_tls(database: &mut Database) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn postgresql_tls_is_never_weaker_than_requested() {
     let mut database = Database::postgresql();
     let (mount, base) = (mount("postgresql-tls"), postgresql(&database));
@@ -114,6 +115,7 @@ async fn postgresql_tls_is_never_weaker_than_requested() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn postgresql_parameters_take_effect() {
     let database = Database::postgresql();
     let (mount, base) = (mount("postgresql-parameters"), postgresql(&database));
@@ -164,6 +166,7 @@ async fn postgresql_parameters_take_effect() {
 }
 
 #[tokio::test]
+#[ignore = "needs MariaDB"]
 async fn mysql_parameters_take_effect() {
     let database = Database::mariadb();
     let mount = mount("mysql-parameters");

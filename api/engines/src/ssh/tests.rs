@@ -43,6 +43,7 @@ fn look(certificate: &Value) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs ssh-keygen"]
 async fn all_kinds_of_keys_sign() {
     let mount = TestMount::new(&crate::tables::SSH);
     let keys: Vec<Value> = serde_json::from_str(KEYS).unwrap();
@@ -108,6 +109,7 @@ async fn all_kinds_of_keys_sign() {
 }
 
 #[tokio::test]
+#[ignore = "needs ssh-keygen"]
 async fn a_role_constrains_its_certificates() {
     let mut mount = TestMount::new(&crate::tables::SSH);
     mount.entity_id = "id";
@@ -463,6 +465,7 @@ fn a_second_write_to_config_ca_keeps_the_ca() {
 }
 
 #[tokio::test]
+#[ignore = "needs ssh-keygen"]
 async fn keys_and_roles_are_read_as_users_write_them() {
     let mount = TestMount::new(&crate::tables::SSH);
     let role = json!({

@@ -572,8 +572,8 @@ async fn a_challenge_that_keeps_failing_becomes_invalid() {
     );
 }
 
-/// The queue belongs to the process; nextest runs each test in its own.
 #[tokio::test]
+#[ignore = "needs a process of its own, whose queue it fills"]
 async fn a_full_queue_does_not_fail_a_challenge() {
     let table = endpoints();
     let mut setup = Setup::new(&table).await;

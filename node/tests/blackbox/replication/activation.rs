@@ -56,6 +56,7 @@ fn bound_token(primary: &Cluster, id: &str, public_key: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn only_a_valid_token_activates_a_secondary_and_no_log_contains_it() {
     let mut sites = prepare();
     for cluster in [&mut sites.primary, &mut sites.secondary] {
@@ -155,6 +156,7 @@ fn only_a_valid_token_activates_a_secondary_and_no_log_contains_it() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_shamir_secondary_needs_permission_and_keeps_its_unseal_keys() {
     let mut sites = prepare();
     sites.primary.bring_up();

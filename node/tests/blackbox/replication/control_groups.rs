@@ -53,6 +53,7 @@ fn unwrap(cluster: &Cluster, token: &str) -> Response {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_promotion_and_a_restore_void_approved_requests() {
     let mut sites = Sites::start(1, BINARY);
     sites.primary.mount_kv("kv", false);

@@ -77,6 +77,7 @@ fn assert_never_serves(former: &Cluster) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_restarted_primary_neither_serves_nor_rotates_before_its_secondary_has_called() {
     let database = Database::postgresql();
     database.sql("CREATE ROLE reports LOGIN");
@@ -143,6 +144,7 @@ fn a_restarted_primary_neither_serves_nor_rotates_before_its_secondary_has_calle
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn only_a_start_of_the_whole_cluster_fences_it() {
     let (mut sites, _) = with_unlimited_wait(3);
     (1..=3).for_each(|node| sites.secondary.kill9(node));
@@ -198,6 +200,7 @@ fn assert_missed_resume_does_not_fence_again(primary: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_primary_that_cannot_store_its_demotion_stops_and_is_drained() {
     let (sites, operator) = with_unlimited_wait(1);
     let (primary, none) = (&sites.primary, json!({}));
@@ -244,6 +247,7 @@ fn a_primary_that_cannot_store_its_demotion_stops_and_is_drained() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_quorum_recovery_does_not_overwrite_a_secondary_that_has_more() {
     let (mut sites, operator) = with_unlimited_wait(1);
     let root = sites.primary.client(1);

@@ -13,6 +13,7 @@ use super::{assert_no_panics, call, ok, rejected, replaced, status};
 use crate::BINARY;
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_primary_whose_disk_was_reverted_sends_a_full_copy() {
     let mut sites = Sites::start(1, BINARY);
     let root = sites.primary.client(1);
@@ -57,6 +58,7 @@ fn a_primary_whose_disk_was_reverted_sends_a_full_copy() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_former_primary_at_a_later_epoch_stays_unconfirmed_while_it_serves() {
     let mut sites = Sites::start(1, BINARY);
     let operator = dr::batch_token(&sites.primary);
@@ -89,6 +91,7 @@ fn a_former_primary_at_a_later_epoch_stays_unconfirmed_while_it_serves() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_promotion_does_not_rely_on_an_earlier_demotion() {
     let mut sites = Sites::start(1, BINARY);
     let (root, none) = (sites.primary.client(1), json!({}));
@@ -123,6 +126,7 @@ fn a_promotion_does_not_rely_on_an_earlier_demotion() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_secondary_that_migrates_away_from_its_hsm_gets_no_more_changes() {
     let mut sites = Sites::start(1, BINARY);
     let root = sites.primary.client(1);
@@ -166,6 +170,7 @@ fn a_secondary_that_migrates_away_from_its_hsm_gets_no_more_changes() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_follower_passes_the_report_of_a_promotion_to_its_leader() {
     let mut sites = Sites::start(3, BINARY);
     let operator = dr::batch_token(&sites.primary);

@@ -47,6 +47,7 @@ fn assert_wrong_mode(cluster: &Cluster, client: &Client, operations: [&[&str]; 2
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn each_mode_accepts_only_its_own_operations() {
     let mut sites = Sites::start(1, BINARY);
     sites.primary.mount_kv("kv", true);

@@ -78,6 +78,7 @@ fn relay(target: SocketAddr, mut before: impl FnMut() + Send + 'static) -> Socke
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_serving_primary_steps_aside_and_is_drained() {
     let (mut sites, operator) = replicating(1);
     let client = sites.secondary.anonymous(1).with_token(&operator);
@@ -121,6 +122,7 @@ fn a_serving_primary_steps_aside_and_is_drained() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_stalled_secondary_leaves_its_primary_serving() {
     let (sites, operator) = about_to_stall();
     let root = sites.primary.client(1);
@@ -135,6 +137,7 @@ fn a_stalled_secondary_leaves_its_primary_serving() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_primary_resumes_if_its_last_write_stalls_the_secondary() {
     let (sites, operator) = about_to_stall();
     let (root, log) = (sites.primary.client(1), sites.secondary.log(1));
@@ -158,6 +161,7 @@ fn a_primary_resumes_if_its_last_write_stalls_the_secondary() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_revoked_secondary_is_not_promoted_beside_its_primary() {
     let (mut sites, operator) = replicating(1);
     let root = sites.primary.client(1);
@@ -175,6 +179,7 @@ fn a_revoked_secondary_is_not_promoted_beside_its_primary() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_primary_without_a_leader_is_not_taken_for_lost() {
     let (mut sites, operator) = replicating(2);
     let leader = sites.primary.leader();
@@ -188,6 +193,7 @@ fn a_primary_without_a_leader_is_not_taken_for_lost() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_former_primary_stays_superseded_until_it_has_the_new_data() {
     let (mut sites, operator) = replicating(1);
     sites.primary.kill9(1);
@@ -227,6 +233,7 @@ fn a_former_primary_stays_superseded_until_it_has_the_new_data() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_demoted_primary_warns_of_a_secondary_that_may_have_been_promoted() {
     let (mut sites, operator) = replicating(1);
     sites.demote_and_drain();

@@ -13,6 +13,7 @@ use super::{
 };
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_promotion_is_undone_after_a_false_alarm() {
     let (mut sites, operator) = with_unlimited_wait(1);
     let (root, none) = (sites.primary.client(1), json!({}));
@@ -51,6 +52,7 @@ fn a_promotion_is_undone_after_a_false_alarm() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_former_primary_that_refuses_the_report_stays_unconfirmed_until_it_is_cleared() {
     let (sites, operator) = with_unlimited_wait(1);
     let (promoted, none) = (&sites.secondary, json!({}));
@@ -83,6 +85,7 @@ fn a_former_primary_that_refuses_the_report_stays_unconfirmed_until_it_is_cleare
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn operators_are_warned_of_what_a_secondary_has_missed() {
     let (mut sites, operator) = with_unlimited_wait(1);
     let (root, none) = (sites.primary.client(1), json!({}));
@@ -131,6 +134,7 @@ fn operators_are_warned_of_what_a_secondary_has_missed() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn scripts_for_vault_may_demote_after_the_promotion_and_use_their_own_tokens() {
     let (mut sites, operator) = with_unlimited_wait(1);
     let (root, none) = (sites.primary.client(1), json!({}));

@@ -111,6 +111,7 @@ impl Tenant {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn tokens_and_mounts_survive_the_loss_of_the_primary() {
     let mut sites = Sites::start(1, BINARY);
     let root = sites.primary.client(1);
@@ -147,6 +148,7 @@ fn tokens_and_mounts_survive_the_loss_of_the_primary() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn only_a_primary_revokes_leases_and_rotates_passwords() {
     let database = Database::postgresql();
     database.sql("CREATE ROLE reports LOGIN");

@@ -10,6 +10,7 @@ use super::{assert_no_panics, ok, prepare, without_direct_seal_wrap};
 use crate::{multiseal::second_hsm, seals::wait_fully_wrapped};
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_secondary_follows_and_is_promoted_while_one_of_its_seals_is_away() {
     let mut sites = prepare();
     let (second, stanza) = second_hsm(&mut sites.secondary);
@@ -57,6 +58,7 @@ fn a_secondary_follows_and_is_promoted_while_one_of_its_seals_is_away() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_secondary_without_direct_seal_wrap_resumes_when_the_mount_is_converted() {
     let mut sites = without_direct_seal_wrap();
     let root = sites.primary.client(1);

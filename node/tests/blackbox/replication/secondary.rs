@@ -17,6 +17,7 @@ use crate::BINARY;
 const MEMBERS: &str = "sys/storage/raft/configuration";
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_secondary_serves_only_its_operators() {
     let mut sites = Sites::start(1, BINARY);
     sites.primary.mount_kv("kv", true);

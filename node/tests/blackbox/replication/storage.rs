@@ -78,6 +78,7 @@ fn wait_one_barrier_key(client: &Client) -> u64 {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_secondary_keeps_seal_wrapping_and_its_settings_through_a_key_retirement() {
     let mut sites = Sites::start(1, BINARY);
     let root = sites.primary.client(1);
@@ -160,6 +161,7 @@ fn copy_replaced(cluster: &Cluster, known: Option<&Path>) -> PathBuf {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_full_copy_saves_what_it_replaces_and_snapshots_restore_without_replication() {
     let mut sites = Sites::start(1, BINARY);
     let (root, own_root) = (sites.primary.client(1), sites.secondary.client(1));

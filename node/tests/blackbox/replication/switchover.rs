@@ -76,6 +76,7 @@ fn assert_switched(sites: &mut Sites) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_switchover_and_the_switch_back_lose_nothing_and_need_no_full_copy() {
     let mut sites = replicating();
     let copies = |sites: &Sites| replaced(&sites.primary).len() + replaced(&sites.secondary).len();
@@ -105,6 +106,7 @@ fn a_switchover_and_the_switch_back_lose_nothing_and_need_no_full_copy() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn clusters_of_three_nodes_switch_over_but_not_through_a_load_balancer() {
     let mut sites = Sites::start(3, BINARY);
     sites.replicate();
@@ -136,6 +138,7 @@ fn clusters_of_three_nodes_switch_over_but_not_through_a_load_balancer() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn mistaken_switchovers_leave_the_primary_serving() {
     let mut sites = replicating();
     run_cases!(
@@ -165,6 +168,7 @@ fn swapped_addresses_do_not_report_success_or_delete_the_policy_of_another_run(s
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_shamir_primary_switches_over_to_an_hsm_only_with_permission() {
     let mut sites = prepare();
     sites.secondary.bring_up();
@@ -185,6 +189,7 @@ fn a_shamir_primary_switches_over_to_an_hsm_only_with_permission() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn failed_checks_are_reported_together_and_change_nothing() {
     let mut sites = replicating();
     let (primary, secondary) = (&sites.primary, &sites.secondary);
@@ -237,6 +242,7 @@ fn failed_checks_are_reported_together_and_change_nothing() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_checks_test_managed_keys_and_the_reverse_link() {
     let mut sites = prepare();
     let library = softhsm_module();
@@ -301,6 +307,7 @@ fn the_checks_test_managed_keys_and_the_reverse_link() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_second_run_finishes_an_interrupted_switchover() {
     let mut sites = replicating();
     let batch = dr::batch_token(&sites.primary);

@@ -47,6 +47,7 @@ fn init_with_break_glass(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_secondary_refuses_a_forged_token_of_a_cluster_with_other_data() {
     let mut sites = Sites::start(1, BINARY);
     let root = sites.primary.root_token().unwrap().to_owned();
@@ -95,6 +96,7 @@ fn a_secondary_refuses_a_forged_token_of_another_set_with_the_same_data(sites: &
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn restoring_the_snapshot_of_another_cluster_revokes_the_secondaries() {
     let mut sites = prepare();
     sites.bring_up();
@@ -141,6 +143,7 @@ fn restoring_the_snapshot_of_another_cluster_revokes_the_secondaries() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_secondary_with_a_break_glass_key_needs_permission_and_is_shown() {
     let mut sites = prepare();
     sites.primary.bring_up();
@@ -169,6 +172,7 @@ fn a_secondary_with_a_break_glass_key_needs_permission_and_is_shown() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn sites_with_break_glass_keys_replicate_only_within_their_set() {
     let mut sites = prepare();
     init_with_break_glass(&mut sites.primary);
@@ -192,6 +196,7 @@ fn a_break_glass_key_at_both_sites_needs_no_permission(sites: &mut Sites) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_switchover_checks_that_a_primary_with_a_break_glass_key_may_follow() {
     let mut sites = prepare();
     init_with_break_glass(&mut sites.primary);

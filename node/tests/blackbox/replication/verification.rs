@@ -44,6 +44,7 @@ fn lose_a_deletion(sites: &mut Sites) {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_secondary_detects_that_the_primary_has_reused_its_last_log_index() {
     let mut sites = Sites::start(1, BINARY);
     sites.primary.mount_kv("kv", true);
@@ -67,6 +68,7 @@ fn a_secondary_detects_that_the_primary_has_reused_its_last_log_index() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn a_comparison_fails_without_the_hsm_although_the_data_keys_are_cached() {
     let mut sites = Sites::start(1, BINARY);
     sites.replicate();
@@ -88,6 +90,7 @@ fn a_comparison_fails_without_the_hsm_although_the_data_keys_are_cached() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM"]
 fn the_sites_verify_their_data_and_a_full_copy_repairs_a_difference() {
     let mut sites = Sites::start(1, BINARY);
     let (root, none) = (sites.primary.client(1), json!({}));

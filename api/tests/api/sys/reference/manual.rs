@@ -11,7 +11,7 @@ use strongroom_kit::{
 
 /// If this variable is set, the test writes the pages before it compares them.
 const WRITE: &str = "STRONGROOM_WRITE_DOCS";
-const COMMAND: &str = "deploy/cargo test -p strongroom-api --test api sys::reference";
+const COMMAND: &str = "deploy/cargo test --workspace --test api sys::reference";
 const MARKER: &str = "<!-- Generated from the endpoint tables.";
 
 fn method(operation: Operation) -> &'static str {
