@@ -392,7 +392,9 @@ async fn what_was_renewed_since_the_snapshot_lasts_until_its_later_expiry() {
 
     let want = json!({ "leases_expired": 2, "tokens_expired": 4 });
     assert_eq!(keep_renewals(&lab, &mut saved, false, 200).await, want);
-    let want = json!({ "lease_renewals_kept": 1, "token_renewals_kept": 1 });
+    let unrelated = Lab::new(1).await;
+    assert_eq!(keep_renewals(&unrelated, &mut saved, true, 200).await, want);
+    let want = json!({ "lease_renewals_kept": 1, "token_renewals_kept": 1, "tokens_expired": 1 });
     assert_eq!(keep_renewals(&lab, &mut saved, true, 200).await, want);
     lab.cluster.state.lock().unwrap().map = saved;
     lab.sweep().await;

@@ -103,8 +103,8 @@ impl ImpactKind {
                  be revoked: revoke them in their systems"
             }
             Self::LeasesExpired => {
-                "{n} lease(s) have expired since the snapshot, and later renewals are unknown: \
-                 their credentials are revoked once the cluster is active, even if still in use"
+                "{n} lease(s) of the snapshot have expired, and this cluster knows of no renewal: \
+                 any of their credentials that are still in use are revoked once it is active"
             }
             Self::RevocationsLost => {
                 "{n} revocation(s) of certificates, CRLs or role tags are undone: repeat them"
@@ -131,8 +131,8 @@ impl ImpactKind {
             }
             Self::TokensLost => "{n} newer token(s) stop working",
             Self::TokensExpired => {
-                "{n} token(s) have expired since the snapshot, and later renewals are unknown: \
-                 their leases are revoked too, and their clients must log in again"
+                "{n} token(s) of the snapshot have expired, and this cluster knows of no renewal: \
+                 their leases are revoked too, and clients that still use them must log in again"
             }
             Self::AccessChanged => "{n} change(s) to policies, entities or groups are undone",
             Self::MountsLost => "{n} mount(s) are removed with their data",

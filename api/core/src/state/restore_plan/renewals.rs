@@ -39,7 +39,7 @@ pub struct RenewalScan<'a> {
 
 impl<'a> RenewalScan<'a> {
     /// Starts a scan that adds its findings to `impact`. `current` is the cluster whose data is
-    /// replaced. Without one, no renewal is known, and the scan only counts what has expired.
+    /// replaced, if there is one. A token or lease that it lacks is counted if it has expired.
     pub fn new(
         source: SnapshotSource<'a>,
         current: Option<&'a Core>,
@@ -118,15 +118,16 @@ impl ExpiryComparison<'_> {
         id: &str,
         stored: &Bytes,
     ) -> Result<Vec<StoredRow>, SnapshotReadError> {
-        let restored: LeaseEntry = self.decode(path, stored).await?;
+        let restored: LeaseEntry = self.read_restored(path, stored).await?;
         let issuing_path = id.rsplit_once('/').map(|(path, _)| path);
-        let Some(storage) = self.current else {
+        let current = match self.current {
+            Some(storage) => leases::read(storage, id).await?,
+            None => None,
+        };
+        let Some(current) = current else {
             if restored.is_expired(self.now_ms) {
                 self.impact.add(ImpactKind::LeasesExpired, issuing_path);
             }
-            return Ok(Vec::new());
-        };
-        let Some(current) = leases::read(storage, id).await? else {
             return Ok(Vec::new());
         };
         let current = current.entry;
@@ -149,19 +150,23 @@ impl ExpiryComparison<'_> {
         path: &str,
         stored: &Bytes,
     ) -> Result<Vec<StoredRow>, SnapshotReadError> {
-        let Some(storage) = self.current else {
-            let restored: TokenEntry = self.decode(path, stored).await?;
+        let (_, id) = path.rsplit_once('/').ok_or(SnapshotReadError::Malformed)?;
+        let current = match self.current {
+            Some(storage) => token::read(storage, id).await?,
+            None => None,
+        };
+        let (Some(storage), Some(current)) = (self.current, current) else {
+            let restored: TokenEntry = self.read_restored(path, stored).await?;
             if restored.is_expired(self.now_ms) {
                 self.impact.add(ImpactKind::TokensExpired, None);
             }
             return Ok(Vec::new());
         };
-        let (_, id) = path.rsplit_once('/').ok_or(SnapshotReadError::Malformed)?;
-        let current = match token::read(storage, id).await? {
-            Some(current) if current.path == path && current.entry.renewed_ms != 0 => current.entry,
-            Some(_) | None => return Ok(Vec::new()),
-        };
-        let restored: TokenEntry = self.decode(path, stored).await?;
+        if current.path != path || current.entry.renewed_ms == 0 {
+            return Ok(Vec::new());
+        }
+        let current = current.entry;
+        let restored: TokenEntry = self.read_restored(path, stored).await?;
         // A client-chosen ID may belong to another token by now. And the HSM must not encrypt a
         // root token that it has not decrypted, which could be forged.
         let is_same_token =
@@ -188,7 +193,7 @@ impl ExpiryComparison<'_> {
         Ok(rows)
     }
 
-    async fn decode<T: DeserializeOwned>(
+    async fn read_restored<T: DeserializeOwned>(
         &self,
         path: &str,
         stored: &Bytes,

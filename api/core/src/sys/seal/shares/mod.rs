@@ -161,7 +161,7 @@ async fn require_share_threshold(cx: SysContext<'_>) -> Result<usize, Failure> {
     match share_threshold(cx).await? {
         0 => Err(Failure::bad_request(
             "this cluster has no recovery shares yet: generate them at sys/rotate/recovery/init, \
-             which requires sudo",
+             which requires sudo: `strongroom operator rotate-keys -target=recovery -init -verify`",
         )),
         threshold => Ok(threshold),
     }
