@@ -422,7 +422,9 @@ async fn an_hsm_outage_discards_no_lease() {
     let things = LeaseFixture::new(1).await;
     let lease = things.lease(&things.lab.root).await;
     things.set_revocation_error(Some(Failure::Unavailable("no HSM".to_owned())));
+    things.lab.cluster.set_short_timeout(true);
     things.post("revoke", json!({ "lease_id": lease })).await;
+    things.lab.cluster.set_short_timeout(false);
     let delay = crate::support::IRREVOCABLE_LEASE_REMOVAL.as_secs();
     for seconds in [delay].into_iter().chain([700; 8]) {
         things.advance_secs(seconds).await;

@@ -162,6 +162,7 @@ async fn a_response_that_cannot_be_wrapped_is_returned_but_not_stored() {
     assert_eq!(create().await.code(), 200);
     set_hsm_unavailable(&lab, false);
     let applied = lab.cluster.applied();
+    lab.cluster.set_short_timeout(true);
     assert!(create().await.status.is_server_error());
     assert_eq!(lab.cluster.applied(), applied);
 }

@@ -90,9 +90,11 @@ async fn a_lease_stays_pending_until_its_engine_can_revoke_it() {
     store(&lab, &stored, &newer).await;
 
     let revoke = json!({ "lease_id": issued["lease_id"], "sync": true });
+    lab.cluster.set_short_timeout(true);
     let response = lab
         .call(0, "PUT sys/leases/revoke", &lab.root, revoke)
         .await;
+    lab.cluster.set_short_timeout(false);
     assert!(!response.status.is_success(), "{response:?}");
     lab.sweep().await;
     assert_eq!(lab.stored("sys/debt/").len(), 1);

@@ -30,7 +30,7 @@ def rust_stages(runner, tests):
     """The real Rust stages, on a workspace with the real names of packages and binaries, and empty tests."""
     files = {"Cargo.toml": '[workspace]\nresolver = "2"\nmembers = ["strongroom*"]\n'}
     files["deploy/cargo"] = '#!/bin/sh\ncargo generate-lockfile -q --offline && CARGO_TARGET_DIR=$SHARED/target exec cargo "$@"\n'
-    for binary, names in {"strongroom-seal::hsm": [], **tests}.items():
+    for binary, names in {"strongroom::hsm": [], **tests}.items():
         package, _, target = binary.partition("::")
         files[f"{package}/Cargo.toml"] = f'[package]\nname = "{package}"\nedition = "2021"\n'
         modules = {}

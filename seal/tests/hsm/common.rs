@@ -279,7 +279,9 @@ impl Token {
 
 /// Returns the path of a file in the `seal` crate.
 pub fn in_crate(path: &str) -> PathBuf {
-    Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").unwrap()).join(path)
+    Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").unwrap())
+        .join("../../seal")
+        .join(path)
 }
 
 /// Reads `profiles/NAME.json`.

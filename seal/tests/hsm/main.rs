@@ -1,5 +1,4 @@
-//! Tests against SoftHSM. They share one binary, because this crate is optimized in test builds
-//! too.
+//! Tests against SoftHSM. `node/bin/Cargo.toml` declares their binary.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

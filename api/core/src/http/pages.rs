@@ -6,6 +6,8 @@
 //! - A form's body has the limits of an unauthenticated request, because the session is not checked
 //!   before it is read.
 
+use std::sync::OnceLock;
+
 use axum::{Router, body::Body};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -54,8 +56,9 @@ fn console() -> Option<&'static ConsoleHooks> {
 
 /// The router for everything outside the API.
 pub(super) fn router(is_enabled: bool) -> Router {
+    static ENABLED: OnceLock<Router> = OnceLock::new();
     match console() {
-        Some(console) if is_enabled => (console.router)(),
+        Some(console) if is_enabled => ENABLED.get_or_init(console.router).clone(),
         Some(console) => (console.disabled_router)(),
         None => Router::new(),
     }
