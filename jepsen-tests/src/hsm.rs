@@ -288,6 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs SoftHSM"]
     fn tests_that_race_for_a_prepared_token_get_the_same_and_the_next_one_differs() {
         let dir = tempfile::tempdir().unwrap();
         let slots = |prepared: &str, copy: &str| {
@@ -306,6 +307,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs SoftHSM"]
     fn a_copy_holds_the_golden_token_and_an_outage_hides_it() {
         let dir = tempfile::tempdir().unwrap();
         let golden = Token::make(&dir.path().join("golden"));

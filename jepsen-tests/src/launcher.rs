@@ -86,6 +86,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "launcher: certificates: Error: openssl failed")]
+    #[ignore = "needs Python"]
     fn a_failure_names_the_function_and_the_cause() {
         let dir = tempfile::tempdir().unwrap();
         let arguments = json!({"directory": dir.path(), "addresses": ["not-an-address"]});

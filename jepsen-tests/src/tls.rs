@@ -70,6 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs Python"]
     fn a_node_with_a_shifted_clock_accepts_the_certificate_for_every_address() {
         let dir = tempfile::tempdir().unwrap();
         let tls = Tls::make(dir.path(), &[[192, 0, 2, 1].into()]);

@@ -110,6 +110,7 @@ fn one_safety_buffer_covers_revoked_certificates_unless_they_have_their_own() {
 }
 
 #[test]
+#[ignore = "needs a process of its own, from whose first poll the backoff counts"]
 fn the_startup_backoff_reads_back_and_delays_tidy() {
     let table = endpoints();
     let mut mount = mount_of(&table);
