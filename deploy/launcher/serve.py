@@ -54,11 +54,11 @@ def server_command(program: str, config: str, tokens: str, conf: str) -> Setting
 
 
 def haproxy_command(directory: str, template: str, port: int, tls: str, addresses: list[str]) -> Settings:
-    """Copies `template` into `directory`. It lists three nodes, and each further node gets a copy of the third line."""
+    """Copies `template` into `directory`. A node beyond its slots gets a copy of the third one."""
     config, text = Path(directory, template), launcher.HAPROXY_CONFIG.with_name(template).read_text()
     third = [line for line in text.splitlines() if "STRONGROOM_NODE_3" in line][-1]
-    lines = [third.replace("NODE_3", f"NODE_{n}").replace("node-3", f"node-{n}") for n in range(3, len(addresses) + 1)]
-    config.write_text(text.replace(third, "\n".join(lines)))
+    lines = [third.replace("NODE_3", f"NODE_{n}").replace("node-3", f"node-{n}") for n in range(1, len(addresses) + 1) if f"NODE_{n}}}" not in text]
+    config.write_text(text + "".join(f"{line}\n" for line in lines))
     process = launcher.haproxy(config, port, Path(tls), addresses, Path(directory, "haproxy.log"))
     return {"argv": process.argv, "env": process.env, "log": process.log}
 
