@@ -72,6 +72,7 @@ STAGES = (
     # Alone, because it adds network interfaces, and Chromium then aborts its requests (ERR_NETWORK_CHANGED).
     Stage("faults", FAULTS, "every workload under kills, pauses, partitions and power loss", BUILD, tier="integration", alone=True),
     Stage("dr", FAULTS, "switchovers, promotions and point-in-time restores under faults; needs root", BUILD, tier="integration", alone=True),
+    Stage("autoscaler", FAULTS, "replaces the nodes of two DR sites by health checks and signals alone", BUILD, tier="integration", alone=True),
     Stage("upgrade", FAULTS, "a short upgrade from the previous release, with a backup and a DR secondary", ONE_BASELINE, tier="integration", alone=True),
     Stage("upgrade-full", FAULTS, "upgrades from every release, by replacement too, and either DR site first", ALL_BASELINES, tier="full", alone=True),
     Stage("previous-blackbox", PREVIOUS, "the previous release's black-box tests, unchanged, against this server", BASELINE_TESTS, tier="full", alone=True),
@@ -80,6 +81,7 @@ STAGES = (
     Stage("planted", FAULTS, "bugs that the checkers must find; needs root", BUILD, tier="full", alone=True),
     Stage("operator-full", FAULTS, "more such sequences, and the workload must fail with each safeguard off", BUILD, tier="full", alone=True),
     Stage("dr-full", FAULTS, "more seeds, with the faults in both directions of replication; needs root", BUILD, tier="full", alone=True),
+    Stage("autoscaler-full", FAULTS, "30 seeds, half of them behind a slow load balancer without retries", BUILD, tier="full", alone=True),
     Stage("slow-tests", RUST, "slow Rust tests, such as a crash at every step of a seal change", BUILD, tier="full", alone=True),
     Stage("fips", RUST, "the FIPS build: Clippy, known answers, and clusters shared with the default build", BUILD, tier="full", alone=True),
     Stage("docs", CLIENTS, 'the commands in docs/; needs root; PAGES="secrets/ssh" selects pages', BUILD, tier="full"),

@@ -19,9 +19,13 @@ pub const STATUS: &str = "sys/storage/raft/backup/status";
 /// # Panics
 /// If `dir` exists, or the backup does not start.
 pub fn enable(cluster: &Cluster, dir: &Path) {
+    enable_with_interval(cluster, dir, "1s");
+}
+
+pub(crate) fn enable_with_interval(cluster: &Cluster, dir: &Path, interval: &str) {
     fs::create_dir(dir).expect("backup directory");
     let body =
-        json!({"storage_type": "local", "interval": "1s", "retain": 1000, "path_prefix": dir});
+        json!({"storage_type": "local", "interval": interval, "retain": 1000, "path_prefix": dir});
     as_root(cluster, CONFIG, &body);
     let _ = catch_up(cluster);
 }

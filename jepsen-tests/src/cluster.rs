@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 mod ask;
+mod health;
 
 pub use self::ask::{assert_stored, read, write, write_all};
 pub use crate::config::NodeConfig;
@@ -63,6 +64,7 @@ struct Node {
     /// Overrides the cluster's server binary for this node.
     binary: Option<PathBuf>,
     process: Option<Process>,
+    health_monitor: Option<health::HealthMonitor>,
 }
 
 impl Node {
@@ -99,6 +101,7 @@ pub struct Cluster {
     network: Option<Arc<Network>>,
     /// The number of nodes in a shared network that belong to the preceding cluster.
     offset: usize,
+    monitors_health: bool,
     dir: Option<TempDir>,
     _turn: Arc<Turn>,
 }
@@ -168,6 +171,7 @@ impl Cluster {
             built_binary: options.binary.clone(),
             network,
             offset,
+            monitors_health: false,
             dir: Some(dir),
             _turn: turn,
         };
@@ -282,6 +286,7 @@ impl Cluster {
             token,
             binary: None,
             process: None,
+            health_monitor: None,
         });
         self.configure(number, |_| ());
         number
@@ -349,6 +354,7 @@ impl Cluster {
             &mut command,
             &node.log(),
         ));
+        self.update_health_monitors();
     }
 
     /// Sends SIGKILL and restores the node's copy of the HSM token; see [`crate::hsm`].
@@ -372,6 +378,11 @@ impl Cluster {
         if node.token.is_destroyed() {
             node.token.restore_from(&golden);
         }
+    }
+
+    /// Sends SIGTERM and does not wait.
+    pub fn request_stop(&self, number: usize) {
+        self.process(number).signal(Signal::TERM);
     }
 
     /// Sends SIGTERM and waits until the node has exited.
@@ -545,6 +556,7 @@ impl Cluster {
                 .to_owned(),
         };
         self.init = Some(init.clone());
+        self.update_health_monitors();
         init
     }
 

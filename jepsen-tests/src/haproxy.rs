@@ -1,7 +1,9 @@
 //! HAProxy in front of a cluster, with the configuration that `deploy/` ships.
 
 use std::{
+    fs,
     net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
     time::Duration,
 };
 
@@ -21,6 +23,7 @@ use crate::{
 pub struct Haproxy {
     process: Process,
     addr: SocketAddr,
+    log: PathBuf,
 }
 
 impl Haproxy {
@@ -34,7 +37,7 @@ impl Haproxy {
     /// it.
     #[must_use]
     pub fn start_passthrough(cluster: &Cluster) -> Self {
-        Self::spawn(cluster, "haproxy-passthrough.cfg").when_ready(cluster)
+        Self::spawn(cluster, "haproxy-passthrough.cfg", None).when_ready(cluster)
     }
 
     fn when_ready(self, cluster: &Cluster) -> Self {
@@ -56,10 +59,18 @@ impl Haproxy {
     /// Starts HAProxy without waiting for the nodes to serve.
     #[must_use]
     pub fn start_without_waiting(cluster: &Cluster) -> Self {
-        Self::spawn(cluster, "haproxy.cfg")
+        Self::spawn(cluster, "haproxy.cfg", None)
     }
 
-    fn spawn(cluster: &Cluster, configuration: &str) -> Self {
+    /// As [`Haproxy::start_without_waiting`], with the configuration `text`. It may use the
+    /// variables of the shipped file, and must end in a section `nodes` that has no servers.
+    pub(crate) fn start_custom(cluster: &Cluster, text: &str) -> Self {
+        let server = |node| format!("    server node-{node} {}\n", cluster.api_socket(node));
+        let servers: String = (1..=cluster.len()).map(server).collect();
+        Self::spawn(cluster, "haproxy.cfg", Some(format!("{text}{servers}")))
+    }
+
+    fn spawn(cluster: &Cluster, configuration: &str, custom: Option<String>) -> Self {
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
         let nodes = (1..=cluster.len()).map(|number| cluster.api_socket(number));
         let arguments = json!({
@@ -69,11 +80,23 @@ impl Haproxy {
             "tls": cluster.tls().dir(),
             "addresses": nodes.collect::<Vec<_>>(),
         });
-        let haproxy = launcher::call("haproxy_command", &arguments);
+        let mut haproxy = launcher::call("haproxy_command", &arguments);
+        if let Some(text) = custom {
+            let file = cluster.dir().join("custom-haproxy.cfg");
+            fs::write(&file, text).expect("HAProxy's configuration");
+            haproxy["argv"] = json!([haproxy["argv"][0], "-db", "-f", file]);
+        }
         let mut command = launcher::command(&haproxy, cli::clean);
         let log = launcher::text(&haproxy["log"]).into();
         let process = Process::start("haproxy", &mut command, &log);
-        Self { process, addr }
+        Self { process, addr, log }
+    }
+
+    /// Whether HAProxy considers `node` healthy, as it does until its first check.
+    pub(crate) fn routes_to(&self, node: usize) -> bool {
+        let log = fs::read_to_string(&self.log).expect("HAProxy's log");
+        let last = |state: &str| log.rfind(&format!("nodes/node-{node} is {state}"));
+        last("UP") >= last("DOWN")
     }
 
     /// The address to which clients connect.
@@ -120,7 +143,8 @@ mod tests {
             let limited = servers
                 .clone()
                 .filter(|line| line.clone().any(|word| word == "tcp-ut"));
-            assert_eq!((servers.count(), limited.count()), (3, 3), "{file}");
+            let count = servers.count();
+            assert!(count >= 3 && limited.count() == count, "{file}");
         }
     }
 }

@@ -23,6 +23,7 @@
     reason = "linked into tests only, where a surprise must end the test at the place where it happened"
 )]
 
+pub mod autoscaler;
 pub mod backup;
 pub mod bit_flip;
 pub mod cases;

@@ -1,11 +1,11 @@
 # shellcheck shell=bash
 # Stages that check consistency: under faults, across upgrades and in the simulation. Nothing here is ever retried.
 
-# jepsen ARGUMENT…: the report is kept beside the log. Disks are mounted in a namespace of the run's own, so no stage beside it holds on
-# to them, and they go away after Ctrl-C.
+# jepsen ARGUMENT…: the report is kept beside the log, in the subfolder $REPORT if that is set. Disks are mounted in a namespace of the
+# run's own, so no stage beside it holds on to them, and they go away after Ctrl-C.
 jepsen() {
-  local command=(env STRONGROOM_TEST_BIN="$STRONGROOM_BIN" "$CARGO_TARGET_DIR/debug/jepsen-tests" "$@" --out "$STAGE_FILES")
-  mkdir "$STAGE_FILES"
+  local command=(env STRONGROOM_TEST_BIN="$STRONGROOM_BIN" "$CARGO_TARGET_DIR/debug/jepsen-tests" "$@" --out "$STAGE_FILES/${REPORT:-}")
+  mkdir -p "$STAGE_FILES"
   if has_loop_devices; then
     trap 'as_root chown -R "$(id -u)" "$STAGE_FILES"' EXIT
     command=(as_root unshare --mount "${command[@]}")
@@ -25,6 +25,8 @@ prepare_faults() {
 }
 run_faults() {
   if has_loop_devices; then
+    # With this seed, the first partition cuts the leader and one follower off from the other three.
+    REPORT=five-nodes jepsen run --nodes 5 --workload register --nemesis partition --time 0 --seed 0 --rate 20
     check_workloads kill,pause,partition,power 50
   else
     record skipped 'partitions and power loss: they need root, namespaces and loop devices'
@@ -39,8 +41,29 @@ prepare_faults_full() {
 # All but the two rolling faults, which take long and have tests of their own.
 run_faults_full() { check_workloads kill,pause,stop,wipe,partition,hsm,clock,rotate,disk-full,sync,bit-flip,power 100; }
 
+autoscaler() { STRONGROOM_TEST_BIN=$STRONGROOM_BIN "$CARGO_TARGET_DIR/debug/jepsen-tests" autoscaler "$@"; }
+
+prepare_autoscaler() { ensure_packages "${RUN_PACKAGES[@]}"; }
+run_autoscaler() { summarized autoscaler --seed 0 --changes replace-all,roll-back-late; }
+
+prepare_autoscaler_full() { prepare_autoscaler; }
+run_autoscaler_full() {
+  autoscaler --seed 0 --changes replace-all --short-log
+  summarized autoscaler --seed 1 --seeds 30
+}
+
+# Only the debug build can disable the vote transfer. The files of the failed run are deleted with $WORK.
+fails_without_vote_transfer() {
+  local STRONGROOM_BIN=$CARGO_TARGET_DIR/debug/strongroom
+  TMPDIR=$WORK autoscaler --disable-safeguard vote-transfer --changes replace-all --no-secondary | tee "$WORK/output" || true
+  grep -q '^VIOLATION: .*a request failed' "$WORK/output" || die 'without the vote transfer, the autoscaler workload must report a failed request'
+}
+
 prepare_planted() { prepare_faults_full; }
-run_planted() { jepsen planted; }
+run_planted() {
+  fails_without_vote_transfer
+  jepsen planted
+}
 
 operator() { STRONGROOM_TEST_BIN=$STRONGROOM_BIN "$CARGO_TARGET_DIR/debug/jepsen-tests" operator "$@"; }
 

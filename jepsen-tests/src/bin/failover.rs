@@ -101,6 +101,7 @@ fn start(in_namespaces: bool) -> Cluster {
     };
     let network = |nodes| in_namespaces.then(|| Network::up(nodes));
     let mut cluster = Cluster::prepare_in(&options, network);
+    cluster.monitor_health();
     cluster.bring_up();
     cluster
 }
@@ -187,6 +188,10 @@ fn failover(times: usize) -> ExitCode {
 
     let mut requests = load.stop();
     cluster.assert_no_panics();
+    if let Err(why) = cluster.check_health_rule() {
+        println!("VIOLATION: {why}");
+        return ExitCode::from(1);
+    }
 
     if direct {
         requests.retain(|request| {

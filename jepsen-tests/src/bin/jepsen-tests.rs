@@ -3,7 +3,7 @@
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::Parser;
-use strongroom_jepsen_tests::{dr, operator, run, suite};
+use strongroom_jepsen_tests::{autoscaler, dr, operator, run, suite};
 
 /// Breaks a real cluster while clients use it, and checks what they saw.
 ///
@@ -18,6 +18,8 @@ enum Command {
     Operator(operator::Plan),
     /// Runs two sites with DR replication and continuous backup under faults (needs root)
     Dr(dr::proof::Plan),
+    /// Replaces nodes by health checks and signals alone, and checks that no request fails
+    Autoscaler(autoscaler::Plan),
     /// Tests the checkers: each must find the bugs that are planted for it (needs root)
     Planted {
         /// Directory for the reports [default: a new one among the temporary files]
@@ -31,6 +33,7 @@ fn main() -> ExitCode {
         Ok(Command::Run(plan)) => suite::run(&plan).exit_code(),
         Ok(Command::Operator(plan)) => operator::run(&plan),
         Ok(Command::Dr(plan)) => dr::proof::run(&plan),
+        Ok(Command::Autoscaler(plan)) => autoscaler::run(&plan),
         Ok(Command::Planted { out }) => ExitCode::from(u8::from(!suite::all_are_found(out))),
         // Clap would exit with 2, which is a verdict here.
         Err(error) if error.use_stderr() => {

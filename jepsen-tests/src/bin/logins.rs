@@ -59,6 +59,7 @@ fn text(answer: &Value, pointer: &str) -> String {
 
 fn logins(kills: u64) -> ExitCode {
     let mut cluster = Cluster::initialized(3, &run::server().display().to_string());
+    cluster.monitor_health();
     let root = cluster.client(1);
     let _ = root
         .put("sys/auth/approle", &json!({ "type": "approle" }))
@@ -105,6 +106,10 @@ fn logins(kills: u64) -> ExitCode {
     }
 
     cluster.assert_no_panics();
+    if let Err(why) = cluster.check_health_rule() {
+        println!("VIOLATION: {why}");
+        return ExitCode::from(1);
+    }
     judge(&cluster, &all, before)
 }
 

@@ -105,6 +105,7 @@ pub(super) fn heal(cluster: &Cluster) {
         0 => Err("none".to_owned()),
         _ => Ok(()),
     });
+    cluster.wait_health_rule_tested();
     cluster.network().heal();
 }
 

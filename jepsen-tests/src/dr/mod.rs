@@ -22,7 +22,7 @@ use std::{
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 use serde_json::{Value, json};
 
-use crate::{Cluster, Options, Response, network::Network};
+use crate::{Cluster, Options, Response, logs, network::Network};
 
 /// For what takes a few seconds on an idle machine.
 pub const TIMEOUT: Duration = Duration::from_secs(120);
@@ -79,6 +79,39 @@ impl Sites {
             scope.spawn(|| self.secondary.bring_up());
             self.primary.bring_up();
         });
+    }
+
+    /// [`Cluster::monitor_health`] at both sites.
+    pub(crate) fn monitor_health(&mut self) {
+        self.primary.monitor_health();
+        self.secondary.monitor_health();
+    }
+
+    /// Fails if a node has panicked, or has kept passing its health check without serving.
+    pub(crate) fn check_nodes(&self) -> Result<(), String> {
+        for (role, cluster) in [("primary", &self.primary), ("secondary", &self.secondary)] {
+            let mut panics = (1..=cluster.len()).flat_map(|node| logs::panics(&cluster.log(node)));
+            if let Some(line) = panics.next() {
+                return Err(format!("a node has panicked: {line}"));
+            }
+            let health = cluster.check_health_rule();
+            health.map_err(|why| format!("{role}: {why}"))?;
+        }
+        Ok(())
+    }
+
+    /// Prints the end of each log, and leaves the directories in place.
+    pub(crate) fn keep_files(&mut self) {
+        for (role, cluster) in [
+            ("primary", &mut self.primary),
+            ("secondary", &mut self.secondary),
+        ] {
+            for node in (1..=cluster.len()).filter(|node| cluster.log(*node).exists()) {
+                let log = logs::tail(&cluster.log(node), 15);
+                println!("---- {role}, node {node} ----\n{log}");
+            }
+            println!("the {role}'s files are in {}", cluster.keep().display());
+        }
     }
 
     /// Enables replication on both sites, and waits until the secondary has caught up.
@@ -250,7 +283,12 @@ fn call(
 }
 
 /// The body of a successful GET.
-fn get(cluster: &Cluster, node: usize, token: Option<&str>, path: &str) -> Result<Value, String> {
+pub(crate) fn get(
+    cluster: &Cluster,
+    node: usize,
+    token: Option<&str>,
+    path: &str,
+) -> Result<Value, String> {
     let response = call(cluster, node, token, "GET", path, None)?;
     match response.status {
         200 => Ok(response.json()),

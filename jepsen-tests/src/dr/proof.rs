@@ -26,7 +26,7 @@ use super::{
     prefix::{History, State},
     wait_healthy, wait_status,
 };
-use crate::{Cluster, Options, logs, network::Network, run};
+use crate::{Cluster, Options, network::Network, run};
 
 const NODES: usize = 3;
 const BACKUP: &str = "sys/storage/raft/backup";
@@ -90,7 +90,7 @@ pub fn run(plan: &Plan) -> ExitCode {
     for seed in plan.seed..plan.seed.saturating_add(plan.seeds) {
         let mut proof = Proof::set_up(seed);
         let result = panic::catch_unwind(AssertUnwindSafe(|| proof.run(plan)));
-        let (verdict, why, code) = match (proof.check_logs(), result) {
+        let (verdict, why, code) = match (proof.sites.check_nodes(), result) {
             (Err(why), _) | (Ok(()), Ok(Err(why))) => ("VIOLATION", why, 1),
             (Ok(()), Err(_)) => ("UNKNOWN", "a step did not finish".to_owned(), 2),
             (Ok(()), Ok(Ok(()))) => {
@@ -101,7 +101,7 @@ pub fn run(plan: &Plan) -> ExitCode {
                 continue;
             }
         };
-        proof.keep_files();
+        proof.sites.keep_files();
         println!("{verdict}: seed {seed}: {why}");
         return ExitCode::from(code);
     }
@@ -137,6 +137,7 @@ impl Proof {
                 cluster.configure(node, |config| config.storage_extra.clone_from(&storage));
             }
         }
+        sites.monitor_health();
         sites.bring_up();
         load::mount(&sites.primary);
         Self {
@@ -387,30 +388,6 @@ impl Proof {
         match history.check(&state, window) {
             Ok(()) => Ok(state),
             Err(why) => Err(format!("{when}, at node {node}: {why}")),
-        }
-    }
-
-    fn check_logs(&self) -> Checked {
-        for cluster in [&self.sites.primary, &self.sites.secondary] {
-            for node in 1..=NODES {
-                if let Some(line) = logs::panics(&cluster.log(node)).first() {
-                    return Err(format!("a node has panicked: {line}"));
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn keep_files(&mut self) {
-        for (role, cluster) in [
-            ("primary", &mut self.sites.primary),
-            ("secondary", &mut self.sites.secondary),
-        ] {
-            for node in 1..=NODES {
-                let log = logs::tail(&cluster.log(node), 15);
-                println!("---- {role}, node {node} ----\n{log}");
-            }
-            println!("the {role}'s files are in {}", cluster.keep().display());
         }
     }
 

@@ -33,7 +33,7 @@ use self::{
     procedures::{Operator, Procedure},
     site::Site,
 };
-use crate::logs;
+use crate::{Cluster, logs};
 
 /// What to run.
 #[derive(Clone, Debug, clap::Args)]
@@ -94,7 +94,12 @@ pub fn run(plan: &Plan) -> ExitCode {
     for seed in plan.seed..plan.seed.saturating_add(plan.seeds) {
         let started = Instant::now();
         let mut operator = Operator::new(Site::start(plan.disable_safeguard.as_deref()), seed);
-        if let Err(failure) = sequence(plan, seed, &mut operator) {
+        let outcome = sequence(plan, seed, &mut operator);
+        let clusters = [&operator.site.cluster, &operator.site.second];
+        let health = clusters
+            .into_iter()
+            .try_for_each(Cluster::check_health_rule);
+        if let Err(failure) = health.map_err(Failure::Violation).and(outcome) {
             return report(seed, &failure, &mut operator.site);
         }
         println!("seed {seed}: valid, {:.0?}", started.elapsed());

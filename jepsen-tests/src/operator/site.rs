@@ -103,6 +103,8 @@ impl Site {
                 config.environment.push(cloud.variable());
             });
         }
+        cluster.monitor_health();
+        second.monitor_health();
         cluster.bring_up();
 
         Self {

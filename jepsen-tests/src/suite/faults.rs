@@ -5,6 +5,7 @@
 //! - Data is destroyed on one node at a time, and only in a healthy cluster, because Raft
 //!   guarantees no more.
 //! - A fault that leaves a quorum lasts until clients have been served despite it.
+//! - Every fault lasts until each node has served a read or failed its health check.
 
 use std::{
     collections::BTreeMap,
@@ -143,6 +144,7 @@ impl<'a> Nemesis<'a> {
         if window.quorum {
             self.wait_for_service();
         }
+        self.bed.cluster.wait_health_rule_tested();
 
         self.bed.heal();
         window.end = self.clock.now();

@@ -85,6 +85,9 @@ impl Report {
             ))
         };
 
+        if let Err(why) = bed.cluster.check_health_rule() {
+            note(Anomaly::FalselyHealthy, why);
+        }
         for crash in &bed.crashes {
             note(Anomaly::Crash, crash.clone());
         }

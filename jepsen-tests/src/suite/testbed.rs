@@ -142,6 +142,7 @@ impl Testbed {
     }
 
     fn bring_up(&mut self) {
+        self.cluster.monitor_health();
         self.cluster.start_node(1);
         self.cluster.init();
         self.put(

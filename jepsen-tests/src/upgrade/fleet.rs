@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    fmt, fs,
+    fmt,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -89,6 +89,7 @@ impl Fleet {
             key_made_before: true,
         };
         let mut sites = Sites::prepare(&options, |_| None);
+        sites.monitor_health();
         let cluster = &mut sites.primary;
         for node in 1..=MACHINES {
             cluster.configure(node, |config| STORAGE.clone_into(&mut config.storage_extra));
@@ -204,9 +205,7 @@ impl Fleet {
     fn wait_balanced(&self, node: usize, is_up: bool) {
         let what = format!("HAProxy to see node {node} go up or down");
         wait_for(&what, TIMEOUT, || {
-            let log = fs::read_to_string(self.sites.primary.dir().join("haproxy.log")).ok()?;
-            let last = |state: &str| log.rfind(&format!("nodes/node-{node} is {state}"));
-            ((last("UP") >= last("DOWN")) == is_up).then_some(())
+            (self.haproxy.routes_to(node) == is_up).then_some(())
         });
     }
 

@@ -73,8 +73,8 @@ enum Method {
     EmptyDisk,
 }
 
-/// Executes `plan`. The exit code is 0 if it passes, 1 if a request failed or a history is not
-/// linearizable, and 2 if the checkers are inconclusive.
+/// Executes `plan`. The exit code is 0 if it passes, 1 if a request failed or a rule is violated,
+/// and 2 if the checkers are inconclusive.
 ///
 /// # Panics
 /// If the cluster does not reach a state that the plan needs, or the old build is not rejected
@@ -355,8 +355,11 @@ impl Upgrade {
         });
 
         let copies = self.audit_recovery();
-        self.fleet.sites.primary.assert_no_panics();
-        self.fleet.sites.secondary.assert_no_panics();
+        if let Err(why) = self.fleet.sites.check_nodes() {
+            self.fleet.sites.keep_files();
+            println!("VIOLATION: {why}");
+            return ExitCode::from(1);
+        }
         let senders = &self.snapshot_senders;
         assert_eq!(
             senders.len(),

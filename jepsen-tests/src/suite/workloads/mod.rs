@@ -72,6 +72,8 @@ pub(super) enum Anomaly {
     Phantom,
     Resurrected,
     Leaked,
+    /// A node kept passing its health check, but served no read.
+    FalselyHealthy,
     Crash,
     Panic,
     /// The check found no violation, but could not prove that there is none.
@@ -87,6 +89,7 @@ impl fmt::Display for Anomaly {
             Self::Phantom => "phantom",
             Self::Resurrected => "valid after revocation",
             Self::Leaked => "leaked",
+            Self::FalselyHealthy => "healthy without serving",
             Self::Crash => "crash",
             Self::Panic => "panic",
             Self::Undecided => "undecided",
