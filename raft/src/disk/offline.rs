@@ -123,7 +123,7 @@ impl OfflineState {
         let is_voter = |id: &u64| membership.voter_ids().any(|voter| voter == *id);
         let members = membership
             .nodes()
-            .map(|(id, info)| (info.clone(), is_voter(id)));
+            .map(|(id, member)| (member.info.clone(), is_voter(id)));
         (
             members.collect(),
             membership.log_id().map_or(0, |id| id.index),

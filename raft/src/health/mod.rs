@@ -39,6 +39,7 @@ impl From<ReportedHealth> for HealthReply {
             max_level: health.max_level,
             recorded_level: health.recorded_level,
             damaged: health.damaged,
+            stopping_while_damaged: health.stopping && health.damaged,
         }
     }
 }
@@ -49,7 +50,7 @@ impl From<HealthReply> for ReportedHealth {
             free_space: FreeSpace::from_u32(reply.free_space),
             median_sync_us: Some(reply.median_sync_us).filter(|time| *time != 0),
             in_flight_sync_us: reply.in_flight_sync_us,
-            stopping: reply.stopping && !reply.damaged,
+            stopping: reply.stopping && (!reply.damaged || reply.stopping_while_damaged),
             min_level: reply.min_level,
             max_level: reply.max_level,
             recorded_level: reply.recorded_level,

@@ -197,9 +197,9 @@ pub(crate) struct ReportedHealth {
 }
 
 impl ReportedHealth {
-    /// Whether it may start an election. On a full disk a new leader's first entry would not fit.
-    pub(crate) fn may_campaign(&self) -> bool {
-        !self.stopping && self.free_space != FreeSpace::Critical
+    /// Whether a quorum can rely on it.
+    pub(crate) fn is_available(&self) -> bool {
+        !self.stopping && !self.damaged && self.free_space != FreeSpace::Critical
     }
 
     /// Whether a sync has been in flight for [`HUNG_SYNC_THRESHOLD`] or longer.

@@ -193,21 +193,24 @@ impl IntegrityMonitor {
     fn participants(&self) -> Vec<VerificationParticipant> {
         self.cluster.metrics(|metrics| {
             let membership = &metrics.membership_config;
-            let participant =
-                |(id, info): (&u64, &crate::types::PeerInfo)| VerificationParticipant {
-                    result: MemberVerification {
-                        raft_id: *id,
-                        name: info.name.clone(),
-                        voter: membership.voter_ids().any(|voter| voter == *id),
-                        status: VerifyStatus::Incomplete,
-                        detail: "it did not finish before the deadline".to_owned(),
-                        digest: None,
-                        scrubbed_bytes: 0,
-                    },
-                    phase: ParticipantPhase::Running,
-                    last_response: Instant::now(),
-                };
-            membership.nodes().map(participant).collect()
+            let participant = |(id, info): (&u64, &crate::types::Member)| VerificationParticipant {
+                result: MemberVerification {
+                    raft_id: *id,
+                    name: info.name.clone(),
+                    voter: membership.voter_ids().any(|voter| voter == *id),
+                    status: VerifyStatus::Incomplete,
+                    detail: "it did not finish before the deadline".to_owned(),
+                    digest: None,
+                    scrubbed_bytes: 0,
+                },
+                phase: ParticipantPhase::Running,
+                last_response: Instant::now(),
+            };
+            let members = membership.nodes();
+            members
+                .filter(|(id, _)| !self.cluster.has_left(metrics, **id))
+                .map(participant)
+                .collect()
         })
     }
 

@@ -5,7 +5,7 @@
 //!
 //! Invariants
 //! - The members' health history does not outlive this node's leadership. The settings, the
-//!   transfer cooldown, the last reports of damage and an operator's choice of this leader do.
+//!   transfer cooldown and an operator's choice of this leader do.
 //! - Tracking of each member restarts with each election: openraft's replication metrics exist only
 //!   on the leader.
 
@@ -14,13 +14,14 @@ use std::{collections::BTreeMap, time::Duration};
 use parking_lot::Mutex;
 
 use crate::{
+    health::vitals::ReportedHealth,
     members::plan::{
         AutopilotUpgradeStatus, AutopilotView, MemberProgress, RaftAutopilotSettings, majority,
         upgrade_status,
     },
     net::role::RaftTimeouts,
-    process::runtime::Instant,
-    types::{LogId, OpenraftMetrics, PeerInfo, elapsed_since},
+    process::{now_ms, runtime::Instant},
+    types::{LogId, Member, OpenraftMetrics, PeerInfo, elapsed_since},
 };
 
 /// Pause between leadership transfers that autopilot initiates.
@@ -95,7 +96,7 @@ struct AutopilotTrackerState {
     /// `None` while this node does not lead.
     leadership: Option<Leadership>,
     health: BTreeMap<u64, HealthSince>,
-    damaged_members: Vec<u64>,
+    reports: BTreeMap<u64, ReportedHealth>,
     no_transfer_before: Option<Instant>,
     operator_choice_until: Option<Instant>,
     settings: Option<RaftAutopilotSettings>,
@@ -111,9 +112,12 @@ impl AutopilotTracker {
         self.0.lock().settings = Some(settings);
     }
 
-    /// Sets the members that report damaged storage.
-    pub(crate) fn set_damaged(&self, members: Vec<u64>) {
-        self.0.lock().damaged_members = members;
+    /// Sets the responses to a poll of the members. One that was stopping and no longer responds
+    /// keeps its last report.
+    pub(crate) fn set_reports(&self, reports: impl Iterator<Item = (u64, ReportedHealth)>) {
+        let mut state = self.0.lock();
+        state.reports.retain(|_, report| report.stopping);
+        state.reports.extend(reports);
     }
 
     /// Records that an operator chose this node as the leader.
@@ -140,6 +144,7 @@ impl AutopilotTracker {
         if !metrics.state.is_leader() {
             state.leadership = None;
             state.health.clear();
+            state.reports.clear();
             return None;
         }
 
@@ -149,6 +154,7 @@ impl AutopilotTracker {
             Some(leadership) if leadership.term == term => leadership.since,
             Some(_) | None => {
                 state.health.clear();
+                state.reports.clear();
                 state.leadership = Some(Leadership { term, since: now });
                 now
             }
@@ -160,6 +166,7 @@ impl AutopilotTracker {
             membership: metrics.membership_config.membership().clone(),
             progress: member_progress(metrics),
             last_log_index: metrics.last_log_index.unwrap_or(0),
+            now_ms: now_ms(),
             max_ack_age: timing.election_max,
             time_as_leader: leader_age,
             default_settings: RaftAutopilotSettings::default(),
@@ -177,10 +184,12 @@ impl AutopilotTracker {
 impl AutopilotTrackerState {
     /// Updates each member's health, and writes into `view` how long it has been unchanged.
     fn update_health(&mut self, view: &mut AutopilotView, now: Instant) {
-        let members: Vec<u64> = view.membership.nodes().map(|(id, _)| *id).collect();
+        let members: Vec<u64> = view.members().collect();
         self.health.retain(|id, _| members.contains(id));
+        self.reports.retain(|id, _| members.contains(id));
         for id in members {
-            let healthy = is_healthy(view, id) && !self.damaged_members.contains(&id);
+            let report = self.reports.get(&id).copied();
+            let healthy = is_healthy(view, id) && !report.is_some_and(|report| report.damaged);
             let recorded = self.health.entry(id).or_insert(HealthSince {
                 healthy,
                 since: now,
@@ -193,6 +202,7 @@ impl AutopilotTrackerState {
             }
 
             let progress = view.progress.entry(id).or_default();
+            progress.health = report;
             let since = Some(now.duration_since(recorded.since));
             if healthy {
                 progress.healthy_for = since;
@@ -212,6 +222,7 @@ fn is_healthy(view: &AutopilotView, id: u64) -> bool {
     let settings = view.settings();
     let ack_age = view.progress.get(&id).and_then(|progress| progress.ack_age);
     ack_age.is_some_and(|age| age <= settings.last_contact_threshold)
+        && !view.has_left(id)
         && view.lag(id) <= settings.max_trailing_logs
 }
 
@@ -248,7 +259,7 @@ impl AutopilotTracker {
         let configs = view.membership.get_joint_config();
         let state = self.0.lock();
 
-        let server = |(id, info): (&u64, &PeerInfo)| {
+        let server = |(id, member): (&u64, &Member)| {
             let is_leader = *id == view.leader;
             let last = if is_leader {
                 Some(LogId::new(metrics.vote.leader_id, view.last_log_index))
@@ -258,7 +269,7 @@ impl AutopilotTracker {
             let health = state.health.get(id);
             ServerHealth {
                 raft_id: *id,
-                info: info.clone(),
+                info: member.info.clone(),
                 voter: configs.iter().all(|voters| voters.contains(id)),
                 leader: is_leader,
                 alive: view.time_since_contact(*id) <= view.settings().last_contact_threshold,

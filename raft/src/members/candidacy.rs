@@ -6,9 +6,9 @@
 //! members. `net` records any refusal that reports this node's removal.
 //!
 //! Invariants
-//! - A node that is outdated, damaged or ineligible to lead waits longer before it campaigns, and
-//!   then does, so that a cluster of only such nodes still elects a leader. A node does not
-//!   campaign at all while it is stopping, its disk is critically full, or it has voted after a
+//! - A node that is stopping, outdated, damaged or ineligible to lead waits longer before it
+//!   campaigns, and then does, so that a cluster of only such nodes still elects a leader. A node
+//!   does not campaign at all while its disk is critically full, or it has voted after a
 //!   quorum recovery but has not received the new membership yet.
 //! - Only a leader whose quorum has recently responded reports that a node was removed, and it must
 //!   do so for some time without the node hearing from any leader in between (`removal_reason` in
@@ -24,6 +24,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use crate::{
+    health::vitals::FreeSpace,
     members::{MembershipManager, plan::has_newer_version},
     net::{PeerCall, role::RaftTimeouts},
     process::runtime::Instant,
@@ -33,6 +34,9 @@ use crate::{
 /// Election timeouts that a node waits if a voter of a newer version could lead; other nodes
 /// campaign after one to two election timeouts.
 const OUTDATED_ELECTION_TIMEOUTS: u32 = 4;
+/// Election timeouts that a stopping node waits. If all voters are stopping, one must lead to
+/// transfer their votes.
+const STOPPING_ELECTION_TIMEOUTS: u32 = 3;
 /// Election timeouts that a damaged node waits, so that any healthy voter comes first. It does not
 /// wait forever, because it may have the longest log.
 const DAMAGED_ELECTION_TIMEOUTS: u32 = 6;
@@ -65,7 +69,7 @@ pub(crate) fn base_campaign_delay(
     }
 }
 
-/// [`base_campaign_delay`], prolonged while this node is damaged.
+/// [`base_campaign_delay`], prolonged while this node is damaged or stopping.
 fn campaign_delay(members: &MembershipManager) -> Duration {
     let own_id = members.cluster.raft_id;
     let timing = members.cluster.timing;
@@ -74,6 +78,9 @@ fn campaign_delay(members: &MembershipManager) -> Duration {
         let delay = base_campaign_delay(membership, own_id, timing);
         if members.vitals.health().damaged && membership.voter_ids().any(|id| id != own_id) {
             return delay + timing.election_max * DAMAGED_ELECTION_TIMEOUTS;
+        }
+        if members.vitals.health().stopping {
+            return delay.max(timing.election_max * STOPPING_ELECTION_TIMEOUTS);
         }
         delay
     })
@@ -85,7 +92,9 @@ pub(crate) fn may_campaign_immediately(members: &MembershipManager) -> bool {
 }
 
 fn is_fit_to_campaign(members: &MembershipManager) -> bool {
-    members.vitals.health().may_campaign() && !members.cluster.log.awaits_recovered_membership()
+    // On a full disk, a new leader's first entry would not fit.
+    members.vitals.free_space() != FreeSpace::Critical
+        && !members.cluster.log.awaits_recovered_membership()
 }
 
 /// Enables and disables elections, and probes for removal, until cancelled.
@@ -122,17 +131,15 @@ pub(crate) async fn run(members: MembershipManager) {
     }
 }
 
-/// Sends a request to every other member: `CurrentVote`, the query for its vote, which has no
+/// Sends a request to every other known node: `CurrentVote`, the query for its vote, which has no
 /// effect. A leader that knows that this node was removed reports it in the handshake, and the
 /// dialer records that.
 async fn probe_membership(members: &MembershipManager) {
     let Some(links) = &members.cluster.links else {
         return;
     };
-    let others: Vec<u64> = members.cluster.metrics(|metrics| {
-        let nodes = metrics.membership_config.nodes().map(|(id, _)| *id);
-        nodes.filter(|id| *id != members.cluster.raft_id).collect()
-    });
+    let mut others = links.dialer.directory.known_nodes();
+    others.remove(&members.cluster.raft_id);
     let timeout = members.cluster.timing.election_max;
     let probes = others.into_iter().map(|id| {
         let link = links.control_link(id);
@@ -162,7 +169,8 @@ mod tests {
             ..PeerInfo::default()
         };
         let seconds = |nodes: &[PeerInfo]| {
-            let nodes: BTreeMap<u64, PeerInfo> = (1..).zip(nodes.iter().cloned()).collect();
+            let nodes: BTreeMap<u64, _> =
+                (1..).zip(nodes.iter().cloned().map(Into::into)).collect();
             let voters: BTreeSet<u64> = nodes.keys().copied().collect();
             let membership = Membership::new(vec![voters], nodes).unwrap();
             base_campaign_delay(&membership, 1, timing).as_secs()

@@ -7,8 +7,11 @@ pub(crate) mod plan;
 pub(crate) mod reconcile;
 mod record;
 pub(crate) mod transfer;
+mod vote_transfer;
 
 use std::sync::Arc;
+
+use tokio::sync::Notify;
 
 use self::{autopilot::AutopilotTracker, plan::AutopilotView};
 use crate::{health::vitals::RaftVitals, net::cluster::ClusterHandle};
@@ -20,6 +23,10 @@ pub(crate) struct MembershipManager {
     pub(crate) vitals: Arc<RaftVitals>,
     /// Autopilot's state between polls.
     pub(crate) tracker: Arc<AutopilotTracker>,
+    /// Makes the leader poll the members' health now.
+    pub(crate) poll_wakeup: Arc<Notify>,
+    /// Makes autopilot execute its next action now.
+    pub(crate) autopilot_wakeup: Arc<Notify>,
 }
 
 impl MembershipManager {

@@ -25,16 +25,19 @@ use crate::{
     members::{
         MembershipManager,
         autopilot::TransferAttempt,
-        plan::{AutopilotAction, AutopilotView, TransferTarget, plan},
+        plan::{AutopilotAction, AutopilotView, StopChange, TransferTarget, plan},
         transfer::transfer_leadership,
     },
     net::role::RaftRole,
-    process::runtime::Instant,
+    process::{fail::is_safeguard_disabled, runtime::Instant},
     types::{
-        LogId, PeerInfo, TypeConfig,
+        LogId, Member, PeerInfo, TypeConfig,
         error::{MembershipError, TransferError, error_chain},
     },
 };
+
+/// The name by which a test switches the vote transfer off.
+pub(super) const VOTE_TRANSFER_SAFEGUARD: &str = "vote-transfer";
 
 /// How often autopilot polls the cluster and changes it. The defaults are short, so that a node
 /// that is ready does not wait.
@@ -69,23 +72,22 @@ pub(crate) async fn run_autopilot(
         let interval = intervals
             .update
             .unwrap_or(members.cluster.timing.heartbeat * 2);
-        tokio::time::sleep(interval).await;
-        let Some((action, membership_log_id)) = next_action(&members) else {
+        let _ = tokio::time::timeout(interval, members.autopilot_wakeup.notified()).await;
+        let Some((action, view, membership_log_id)) = next_action(&members) else {
             continue;
         };
 
-        // A half-done change is finished without waiting for the interval.
         let is_too_soon = |since: Instant| {
             intervals
                 .reconcile
                 .is_some_and(|min_interval| since.elapsed() < min_interval)
         };
-        if action != AutopilotAction::FinishJointConsensus && last_change.is_some_and(is_too_soon) {
+        if !action.is_urgent() && last_change.is_some_and(is_too_soon) {
             continue;
         }
 
         last_change = Some(Instant::now());
-        let result = execute_action(&members, &role, action, membership_log_id).await;
+        let result = execute_action(&members, &role, action, &view, membership_log_id).await;
         let failure = result.err().map(|error| error_chain(&error));
         // A failure that repeats is logged once.
         if let Some(reason) = &failure
@@ -97,27 +99,35 @@ pub(crate) async fn run_autopilot(
     }
 }
 
-/// While this node is the leader, polls the members for damaged storage and reports it to
-/// autopilot. Runs until cancelled.
-pub(crate) async fn poll_member_damage(members: MembershipManager) {
+/// While this node is the leader, polls the members' health for autopilot. Runs until cancelled.
+pub(crate) async fn poll_members(members: MembershipManager) {
     let cluster = &members.cluster;
+    let transfers_votes = !is_safeguard_disabled(VOTE_TRANSFER_SAFEGUARD);
     loop {
-        tokio::time::sleep(cluster.timing.election_max).await;
-        let view = members.view();
-        let nodes = view.iter().flat_map(|view| view.membership.nodes());
-        let member_ids: Vec<u64> = nodes.map(|(id, _)| *id).collect();
-        let queries = member_ids.into_iter().map(async |id| {
-            let health = if id == cluster.raft_id {
+        // A node of version 0.3.0 or older does not wake the leader, and exits after 1.5 seconds.
+        let _ =
+            tokio::time::timeout(cluster.timing.election_min, members.poll_wakeup.notified()).await;
+        let Some(view) = members.view() else {
+            continue;
+        };
+        let responsive: Vec<u64> = view
+            .members()
+            .filter(|id| view.is_responsive(*id))
+            .collect();
+        let queries = responsive.into_iter().map(async |id| {
+            let mut health = if id == cluster.raft_id {
                 members.vitals.health()
             } else {
                 fetch_health(cluster, id, cluster.timing.election_max).await?
             };
-            health.damaged.then_some(id)
+            health.stopping &= transfers_votes;
+            Some((id, health))
         });
-        let damaged = futures_util::future::join_all(queries).await;
-        members
-            .tracker
-            .set_damaged(damaged.into_iter().flatten().collect());
+        let reports = futures_util::future::join_all(queries).await;
+        members.tracker.set_reports(reports.into_iter().flatten());
+        if next_action(&members).is_some_and(|(action, ..)| action.is_urgent()) {
+            members.autopilot_wakeup.notify_one();
+        }
     }
 }
 
@@ -125,6 +135,7 @@ async fn execute_action(
     members: &MembershipManager,
     role: &watch::Receiver<RaftRole>,
     action: AutopilotAction,
+    view: &AutopilotView,
     membership_log_id: Option<LogId>,
 ) -> Result<(), AutopilotActionError> {
     if let AutopilotAction::Transfer(to) = action {
@@ -134,7 +145,7 @@ async fn execute_action(
     let MembershipChange {
         change,
         former_voters,
-    } = to_membership_change(action);
+    } = to_membership_change(action, view);
     change_membership_with_timeout(members, change, former_voters, membership_log_id)
         .await
         .map_err(AutopilotActionError::Membership)
@@ -176,7 +187,7 @@ async fn transfer_to_preferred_leader(
 
 async fn change_membership_with_timeout(
     members: &MembershipManager,
-    change: ChangeMembers<u64, PeerInfo>,
+    change: ChangeMembers<u64, Member>,
     former_voters: FormerVoters,
     membership_log_id: Option<LogId>,
 ) -> Result<(), MembershipError> {
@@ -192,7 +203,7 @@ async fn change_membership_with_timeout(
 
 /// The view and the log ID of its membership; `None` if this node is not the leader, or a change is
 /// in progress.
-fn view_of_committed_membership(
+pub(super) fn view_of_committed_membership(
     members: &MembershipManager,
 ) -> Option<(AutopilotView, Option<LogId>)> {
     members.cluster.metrics(|metrics| {
@@ -205,9 +216,11 @@ fn view_of_committed_membership(
     })
 }
 
-fn next_action(members: &MembershipManager) -> Option<(AutopilotAction, Option<LogId>)> {
+fn next_action(
+    members: &MembershipManager,
+) -> Option<(AutopilotAction, AutopilotView, Option<LogId>)> {
     let (view, membership_log_id) = view_of_committed_membership(members)?;
-    Some((plan(&view)?, membership_log_id))
+    Some((plan(&view)?, view, membership_log_id))
 }
 
 /// What a membership change does with the voters that lose their vote.
@@ -219,11 +232,11 @@ pub(crate) enum FormerVoters {
 
 /// An [`AutopilotAction`] in openraft's form.
 struct MembershipChange {
-    change: ChangeMembers<u64, PeerInfo>,
+    change: ChangeMembers<u64, Member>,
     former_voters: FormerVoters,
 }
 
-fn to_membership_change(action: AutopilotAction) -> MembershipChange {
+fn to_membership_change(action: AutopilotAction, view: &AutopilotView) -> MembershipChange {
     let set = |ids: Vec<u64>| ids.into_iter().collect::<BTreeSet<u64>>();
     match action {
         // An empty change moves openraft from the joint configuration to the new set of voters. A
@@ -234,6 +247,19 @@ fn to_membership_change(action: AutopilotAction) -> MembershipChange {
             change: ChangeMembers::AddVoterIds(BTreeSet::new()),
             former_voters: FormerVoters::KeepAsLearners,
         },
+        AutopilotAction::RecordStops(StopChange { voters, stops }) => {
+            let records = stops.into_iter().filter_map(|(id, stop)| {
+                let info = view.peer_info(id)?.clone();
+                Some((id, Member { info, stop }))
+            });
+            MembershipChange {
+                change: ChangeMembers::Batch(vec![
+                    ChangeMembers::SetNodes(records.collect()),
+                    ChangeMembers::ReplaceAllVoters(voters),
+                ]),
+                former_voters: FormerVoters::KeepAsLearners,
+            }
+        }
         AutopilotAction::DropLearner(id) | AutopilotAction::RemoveDead { id, voter: false } => {
             MembershipChange {
                 change: ChangeMembers::RemoveNodes(set(vec![id])),
@@ -269,7 +295,7 @@ fn to_membership_change(action: AutopilotAction) -> MembershipChange {
 /// fails unless that is the latest membership.
 pub(crate) async fn change_membership(
     members: &MembershipManager,
-    change: ChangeMembers<u64, PeerInfo>,
+    change: ChangeMembers<u64, Member>,
     former_voters: FormerVoters,
     membership_log_id: Option<LogId>,
 ) -> Result<(), MembershipError> {
@@ -331,9 +357,11 @@ fn matching_members(view: &AutopilotView, predicate: impl Fn(u64, &PeerInfo) -> 
 /// Removes the matching members, voters or not. Leader only.
 ///
 /// # Errors
-/// `Quorum` if the remaining voters would have no quorum; `IsLeader`.
+/// `Quorum` if the remaining voters would have no quorum; `Refused` if, with `keep_min_voters`,
+/// fewer than three or `min_quorum` would remain; `IsLeader`.
 pub(crate) async fn remove_members(
     members: &MembershipManager,
+    keep_min_voters: bool,
     predicate: impl Fn(u64, &PeerInfo) -> bool,
 ) -> Result<(), MembershipError> {
     retry_on_committed_membership(members, |view, membership_log_id| {
@@ -352,6 +380,15 @@ pub(crate) async fn remove_members(
             let voters = view.voters();
             let (voters, learners): (BTreeSet<u64>, BTreeSet<u64>) =
                 ids.into_iter().partition(|id| voters.contains(id));
+            let min_voters = view.min_voters();
+            if keep_min_voters
+                && !voters.is_empty()
+                && view.voters().len() - voters.len() < min_voters
+            {
+                return Err(MembershipError::Refused(format!(
+                    "fewer than {min_voters} voters would remain"
+                )));
+            }
             tracing::info!(?voters, ?learners, "removing members");
             let batch = ChangeMembers::Batch(vec![
                 ChangeMembers::RemoveNodes(learners),
@@ -380,8 +417,8 @@ pub(crate) async fn set_non_voter(
         let id = matching_members(&view, |_, info| info.name == name).pop();
         async move {
             let id = id.ok_or_else(|| MembershipError::Unknown(name.to_owned()))?;
-            let info = view.peer_info(id).cloned().unwrap_or_default();
-            if info.non_voter == non_voter {
+            let mut member = view.membership.get_node(&id).cloned().unwrap_or_default();
+            if member.non_voter == non_voter {
                 // An earlier attempt of this call has set the mark, and autopilot has completed
                 // that change.
                 if proposed.load(Ordering::Relaxed) {
@@ -402,8 +439,8 @@ pub(crate) async fn set_non_voter(
                 }
             }
 
-            let marked = PeerInfo { non_voter, ..info };
-            let mut batch = vec![ChangeMembers::SetNodes(BTreeMap::from([(id, marked)]))];
+            member.info.non_voter = non_voter;
+            let mut batch = vec![ChangeMembers::SetNodes(BTreeMap::from([(id, member)]))];
             if non_voter {
                 batch.push(ChangeMembers::RemoveVoters(BTreeSet::from([id])));
             }
@@ -439,7 +476,7 @@ pub(crate) async fn add_node(
         let added = members
             .cluster
             .openraft_handle
-            .add_learner(id, info.clone(), false)
+            .add_learner(id, info.clone().into(), false)
             .await;
         match added.map_err(membership_error) {
             Ok(_) => return Ok(id),

@@ -5,12 +5,13 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
+    health::fetch_health,
     members::{
         MembershipManager,
         reconcile::{self, FormerVoters},
     },
     net::{PeerCall, PeerCallError, PeerReply},
-    types::{PeerInfo, error::MembershipError, proto::PeerProto},
+    types::{Member, PeerInfo, error::MembershipError, proto::PeerProto},
 };
 
 impl MembershipManager {
@@ -76,7 +77,10 @@ impl MembershipManager {
     }
 
     pub(crate) async fn handle_leave(&self, from: u64) -> PeerReply {
-        match reconcile::remove_members(self, |id, _| id == from).await {
+        // Nodes that leave as they stop must not shrink a cluster that is stopped in turn.
+        let health = fetch_health(&self.cluster, from, self.cluster.timing.election_min).await;
+        let keep_min_voters = health.is_none_or(|health| health.stopping);
+        match reconcile::remove_members(self, keep_min_voters, |id, _| id == from).await {
             Ok(()) => PeerReply::Done(true),
             Err(MembershipError::NotLeader { .. }) => PeerReply::NotLeader(true),
             Err(error) => PeerReply::Failed(error.to_string()),
@@ -125,11 +129,12 @@ impl MembershipManager {
 
             let recorded = recorded.ok_or(MembershipError::NotMember(id))?;
             let info = change(&recorded)?;
-            if recorded == info {
+            if recorded.info == info {
                 return Ok(());
             }
 
-            let change = openraft::ChangeMembers::SetNodes(BTreeMap::from([(id, info)]));
+            let member = Member { info, ..recorded };
+            let change = openraft::ChangeMembers::SetNodes(BTreeMap::from([(id, member)]));
             let former_voters = FormerVoters::KeepAsLearners;
             match reconcile::change_membership(self, change, former_voters, membership_log_id).await
             {
@@ -150,7 +155,7 @@ impl MembershipManager {
                     non_voter: recorded.non_voter,
                     ..info.clone()
                 };
-                *recorded == info
+                recorded.info == info
             })
         })
     }

@@ -10,6 +10,7 @@ use std::{
 };
 
 use openraft::async_runtime::WatchReceiver as _;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::{
@@ -34,8 +35,16 @@ pub(crate) struct ClusterHandle {
     /// The newest leader that has sent a message. Openraft knows it too, except while it waits for
     /// the disk to save its vote.
     newest_leader: Arc<watch::Sender<LeaderId>>,
+    confirmation: Arc<Mutex<QuorumConfirmation>>,
     read_count: Arc<AtomicU64>,
     started: Instant,
+}
+
+/// The results of asking the leader to confirm its quorum. Its heartbeats do not prove one.
+#[derive(Default)]
+struct QuorumConfirmation {
+    has_succeeded: bool,
+    failing_since: Option<Instant>,
 }
 
 /// After this many election timeouts without a leader, the cause is not an election but a
@@ -61,6 +70,7 @@ impl ClusterHandle {
                 term: 0,
                 node_id: 0,
             })),
+            confirmation: Arc::default(),
             read_count: Arc::default(),
             started: Instant::now(),
         }
@@ -87,6 +97,7 @@ impl ClusterHandle {
             let is_newer = *newest < leader;
             if is_newer {
                 *newest = leader;
+                self.confirmation.lock().failing_since = None;
             }
             is_newer
         });
@@ -112,9 +123,9 @@ impl ClusterHandle {
         self.last_leader_contact().elapsed()
     }
 
-    /// Whether, within [`LEADERLESS_ELECTION_TIMEOUTS`], a leader has contacted this node or, if
-    /// this node is the leader, its quorum has responded. Startup and this node's own election
-    /// count as contact.
+    /// Whether, within [`LEADERLESS_ELECTION_TIMEOUTS`], a leader has contacted this node and
+    /// confirmed its quorum or, if this node is the leader, its quorum has responded. Startup and
+    /// an election count as both.
     pub(crate) fn has_leader(&self) -> bool {
         let max_silence = self.timing.election_max * LEADERLESS_ELECTION_TIMEOUTS;
         let quorum_ack_age = self.metrics(|metrics| {
@@ -128,7 +139,52 @@ impl ClusterHandle {
             let acked = metrics.last_quorum_acked.as_ref();
             Some(acked.map(elapsed_since).unwrap_or_default())
         });
-        quorum_ack_age.unwrap_or_else(|| self.time_since_leader_contact()) < max_silence
+        match quorum_ack_age {
+            Some(age) => age < max_silence,
+            None => self.time_since_leader_contact() < max_silence && !self.is_unconfirmed(),
+        }
+    }
+
+    fn is_unconfirmed(&self) -> bool {
+        // The last success was an election timeout before the first failure.
+        let limit = self.timing.election_max * (LEADERLESS_ELECTION_TIMEOUTS - 1);
+        let failing_since = self.confirmation.lock().failing_since;
+        failing_since.is_some_and(|since| since.elapsed() >= limit)
+    }
+
+    /// Records whether the leader has just confirmed its quorum.
+    pub(crate) fn record_confirmation(&self, is_confirmed: bool) {
+        let mut confirmation = self.confirmation.lock();
+        if is_confirmed {
+            confirmation.has_succeeded = true;
+            confirmation.failing_since = None;
+        } else {
+            confirmation.failing_since.get_or_insert_with(Instant::now);
+        }
+    }
+
+    /// As [`Self::has_leader`], but startup does not count, nor does leading without a commit.
+    pub(crate) fn has_confirmed_leader(&self) -> bool {
+        let has_succeeded = self.confirmation.lock().has_succeeded;
+        (has_succeeded || self.is_leading()) && self.has_leader() && !self.is_unconfirmed()
+    }
+
+    /// Whether member `id` has stopped gracefully. Only the leader can tell that it still responds.
+    pub(crate) fn has_stopped(&self, metrics: &OpenraftMetrics, id: u64) -> bool {
+        let member = metrics.membership_config.get_node(&id);
+        let acked = metrics.heartbeat.as_ref().and_then(|acks| *acks.get(&id)?);
+        id != self.raft_id
+            && member.is_some_and(|member| member.stop.is_some())
+            && acked.is_none_or(|acked| elapsed_since(&acked) > self.timing.election_max)
+    }
+
+    /// Whether member `id` has stopped gracefully, and has no vote.
+    pub(crate) fn has_left(&self, metrics: &OpenraftMetrics, id: u64) -> bool {
+        self.has_stopped(metrics, id)
+            && metrics
+                .membership_config
+                .voter_ids()
+                .all(|voter| voter != id)
     }
 
     /// The reason that a peer gave for this node's removal from the cluster, if the removal is

@@ -17,11 +17,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    append::AckedIndex,
-    control::ControlLink,
-    peer::{Dialer, PeerDirectory},
-    role::RaftRole,
-    wire::ConnectionPurpose,
+    append::AckedIndex, control::ControlLink, directory::PeerDirectory, peer::Dialer,
+    role::RaftRole, wire::ConnectionPurpose,
 };
 use crate::{
     disk::state::snapshot::{SnapshotCounters, increment},

@@ -8,6 +8,8 @@
 mod append;
 pub(crate) mod cluster;
 mod control;
+mod directory;
+mod divergence;
 mod epoch_check;
 mod error;
 mod frame;
@@ -27,9 +29,10 @@ mod wire;
 
 pub(crate) use self::{
     control::PeerCallError,
+    directory::PeerDirectory,
     links::PeerLinks,
     network::PeerClientFactory,
-    peer::{Dialer, PeerDirectory, TcpProbeResult},
+    peer::{Dialer, TcpProbeResult},
     recovery::{InquiryError, RecoveryPort, members_digest},
     server::{ClusterPortHandler, ClusterPortServer},
     snapshot::SnapshotReceiver,

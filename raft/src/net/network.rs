@@ -34,7 +34,7 @@ use super::{
 use crate::{
     disk::{log::LogStore, state::SnapshotDir},
     types::{
-        AppendRequest, AppendResult, PeerInfo, RpcError, TypeConfig, Vote,
+        AppendRequest, AppendResult, Member, RpcError, TypeConfig, Vote,
         error::error_chain,
         ids::{LogIndex, RaftId},
     },
@@ -62,19 +62,19 @@ enum PeerChannel {
 impl RaftNetworkFactory<TypeConfig> for PeerClientFactory {
     type Network = RaftPeerClient;
 
-    async fn new_client(&mut self, target: u64, node: &PeerInfo) -> RaftPeerClient {
+    async fn new_client(&mut self, target: u64, node: &Member) -> RaftPeerClient {
         let acked = self.0.as_ref().map(|links| links.acked(target));
         let channel = AppendChannel::new(acked.unwrap_or_default());
         self.client(target, node, PeerChannel::Append(Box::new(channel)))
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, node: &PeerInfo) -> RaftPeerClient {
+    async fn new_heartbeat_client(&mut self, target: u64, node: &Member) -> RaftPeerClient {
         self.client(target, node, PeerChannel::Heartbeat)
     }
 }
 
 impl PeerClientFactory {
-    fn client(&self, id: u64, info: &PeerInfo, channel: PeerChannel) -> RaftPeerClient {
+    fn client(&self, id: u64, info: &Member, channel: PeerChannel) -> RaftPeerClient {
         if let Some(links) = &self.0 {
             links.dialer.directory.add_pending(id, info);
         }

@@ -1,4 +1,4 @@
-//! Peer identity and dialing: names in certificates, addresses of members, outgoing connections.
+//! Peer identity and dialing: names in certificates, and outgoing connections.
 //!
 //! Invariants
 //! - Node N's certificate names `n<N>.<cluster id in hex>.strongroom`. The dialing side requires
@@ -9,7 +9,7 @@
 //! - Every step of establishing a connection has a timeout.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::HashMap,
     future::poll_fn,
     io,
     pin::Pin,
@@ -17,7 +17,6 @@ use std::{
     time::Duration,
 };
 
-use arc_swap::ArcSwap;
 use futures_sink::Sink;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
@@ -29,6 +28,7 @@ use tokio_util::codec::Framed;
 use x509_parser::{extensions::GeneralName, prelude::FromDer};
 
 use super::{
+    directory::PeerDirectory,
     frame::{Frame, FrameCodec, FrameKind},
     read_ahead::ReadAhead,
     wire::{ConnectionPurpose, Hello, HelloReply, PROTOCOL},
@@ -40,7 +40,7 @@ use crate::{
     },
     net::error::PeerError,
     process::runtime::{Instant, Tcp, TcpStream},
-    types::{PeerInfo, epoch::Epoch, error::DialError},
+    types::{epoch::Epoch, error::DialError},
 };
 
 /// ALPN name of this crate's protocol; the number is the version of framing and handshake.
@@ -81,48 +81,6 @@ pub(crate) fn certificate_identity(certificate: &CertificateDer<'_>) -> Option<(
     identities.next().is_none().then_some(identity)
 }
 
-/// The members' addresses, from the newest membership that this node knows.
-#[derive(Default)]
-pub(crate) struct PeerDirectory {
-    members: ArcSwap<BTreeMap<u64, PeerInfo>>,
-    /// Members that openraft already dials although `members` does not have them yet.
-    pending_members: Mutex<BTreeMap<u64, PeerInfo>>,
-}
-
-impl PeerDirectory {
-    pub(crate) fn replace(&self, members: BTreeMap<u64, PeerInfo>) {
-        self.pending_members
-            .lock()
-            .retain(|id, _| !members.contains_key(id));
-        self.members.store(Arc::new(members));
-    }
-
-    pub(crate) fn add_pending(&self, id: u64, info: &PeerInfo) {
-        if !self.members.load().contains_key(&id) {
-            self.pending_members.lock().insert(id, info.clone());
-        }
-    }
-
-    pub(crate) fn contains(&self, id: u64) -> bool {
-        self.members.load().contains_key(&id)
-    }
-
-    pub(crate) fn api_addr(&self, id: u64) -> Option<String> {
-        let members = self.members.load();
-        members.get(&id).map(|info| info.api_addr.clone())
-    }
-
-    fn address(&self, id: u64) -> Option<String> {
-        if let Some(info) = self.members.load().get(&id) {
-            return Some(info.cluster_addr.clone());
-        }
-        self.pending_members
-            .lock()
-            .get(&id)
-            .map(|info| info.cluster_addr.clone())
-    }
-}
-
 /// Reports from leaders that this node was removed from the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RemovalNotices {
@@ -158,6 +116,8 @@ pub(crate) struct Dialer {
     removal_notices: Mutex<Option<RemovalNotices>>,
     /// The source of this node's epoch; `None` before Raft runs.
     log: Option<LogStore>,
+    /// This node's `cluster_addr`; empty before Raft runs.
+    own_address: String,
     /// See [`Dialer::recovery_exclusion_reason`].
     recovery_exclusion_reason: OnceLock<String>,
 }
@@ -178,12 +138,14 @@ impl Dialer {
             step_timeout,
             removal_notices: Mutex::default(),
             log: None,
+            own_address: String::new(),
             recovery_exclusion_reason: OnceLock::new(),
         }
     }
 
-    /// Sets the log of a node that runs Raft.
-    pub(crate) fn with_log(mut self, log: LogStore) -> Self {
+    /// Sets the log and the address of a node that runs Raft.
+    pub(crate) fn for_running_node(mut self, log: LogStore, own_address: String) -> Self {
+        self.own_address = own_address;
         self.log = Some(log);
         self
     }
@@ -277,6 +239,22 @@ impl Dialer {
             .directory
             .address(id)
             .ok_or(DialError::UnknownMember(id))?;
+        self.connect_tls_at(id, addr, alpn).await
+    }
+
+    /// Dials node `id` at `address` from now on, if its certificate is presented there.
+    pub(crate) async fn discover(&self, id: u64, address: &str) -> Result<(), DialError> {
+        self.connect_tls_at(id, address.to_owned(), ALPN).await?;
+        self.directory.set_discovered(id, address);
+        Ok(())
+    }
+
+    async fn connect_tls_at(
+        &self,
+        id: u64,
+        addr: String,
+        alpn: &'static str,
+    ) -> Result<PeerStream, DialError> {
         let connect_error = |source| DialError::Connect {
             id,
             addr: addr.clone(),
@@ -315,6 +293,7 @@ impl Dialer {
         let hello = Hello {
             purpose: purpose.to_u32(),
             epoch: Some(epoch.0),
+            cluster_addr: self.own_address.clone(),
             ..new_hello(identity, id)
         };
         let (connection, hello_reply) = self.handshake(id, &hello).await?;

@@ -18,10 +18,11 @@ use tokio_util::codec::Framed;
 
 use super::{
     cluster::ClusterHandle,
+    directory::PeerDirectory,
     error::PeerError,
     frame::{FrameCodec, FrameKind},
     handshakes::{HandshakeLimiter, HandshakePermit},
-    peer::{Dialer, PeerDirectory, certificate_identity, message_frame, new_hello, send_frame},
+    peer::{Dialer, certificate_identity, message_frame, new_hello, send_frame},
     read_ahead::ReadAhead,
     wire::{Hello, HelloReply, PeerRecoveryReport},
 };

@@ -41,13 +41,14 @@ use tokio::{
 use tokio_util::{codec::Framed, sync::CancellationToken};
 
 use super::{
-    epoch_check,
+    directory::PeerDirectory,
+    divergence, epoch_check,
     frame::{FLAG_SESSION_START, Frame, FrameCodec, FrameKind},
     guest::{self, SharedGuestProtocol},
     handshakes::{HandshakeLimiter, HandshakePermit},
     peer::{
-        ALPN, PeerConnection, PeerDirectory, PeerStream, buffer_frame, certificate_identity, flush,
-        message_frame, send_frame,
+        ALPN, PeerConnection, PeerStream, buffer_frame, certificate_identity, flush, message_frame,
+        send_frame,
     },
     recovery::running_node_recovery_report,
     snapshot::SnapshotReceiver,
@@ -57,7 +58,10 @@ use super::{
     },
 };
 use crate::{
-    disk::{identity::RaftIdentity, state::OpenraftHandle},
+    disk::{
+        identity::RaftIdentity,
+        state::{OpenraftHandle, RaftState},
+    },
     net::{cluster::ClusterHandle, error::PeerError},
     process::{
         runtime::{Instant, TcpListener, TcpStream},
@@ -321,7 +325,10 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         let Rejection { reason, is_removed } = match self.check_epoch(&hello, from) {
             Some(rejection) => rejection,
             None => match self.validate_hello(&hello, from) {
-                Ok(purpose) => return Ok(Some(purpose)),
+                Ok(purpose) => {
+                    self.directory.set_discovered(from, &hello.cluster_addr);
+                    return Ok(Some(purpose));
+                }
                 Err(error) => Rejection {
                     reason: error.to_string(),
                     is_removed: self.is_known_removed(from),
@@ -461,7 +468,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
                         return Err(io::Error::other(PeerError::DiskFull));
                     }
 
-                    submit_append(&self.cluster, &mut session, frame)?;
+                    submit_append(&self.cluster, &self.snapshot_receiver.state, &mut session, frame)?;
                 }
                 (seq, result) = next_append_result(&mut session) => {
                     let (reply, should_continue) = match &result {
@@ -675,6 +682,7 @@ impl AppendServerSession {
 /// Passes an append frame to the current session, or to a new one if the frame starts one.
 fn submit_append(
     cluster: &ClusterHandle,
+    state: &RaftState,
     session: &mut Option<AppendServerSession>,
     frame: Frame,
 ) -> io::Result<()> {
@@ -688,6 +696,10 @@ fn submit_append(
             "contiguous entries",
         )));
     }
+
+    let entries = request.entries.iter().map(|entry| entry.log_id);
+    let log_ids = entries.chain(request.prev_log_id);
+    divergence::check(&cluster.log, state, request.vote.leader_id, log_ids)?;
 
     cluster.record_contact_from(request.vote.leader_id);
     if frame.flags & FLAG_SESSION_START != 0 {

@@ -95,6 +95,9 @@ pub(crate) struct Hello {
     /// In an inquiry: the sender's last committed entry.
     #[prost(message, optional, tag = "8")]
     pub(crate) committed: Option<LogIdProto>,
+    /// The sender's current `cluster_addr`. Absent in an inquiry, and before version 0.4.0.
+    #[prost(string, tag = "9")]
+    pub(crate) cluster_addr: String,
 }
 
 /// Response to a [`Hello`].
@@ -268,7 +271,10 @@ impl From<&AppendResult> for AppendReply {
 /// Request on a control connection.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct PeerCallMessage {
-    #[prost(oneof = "PeerCall", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
+    #[prost(
+        oneof = "PeerCall",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+    )]
     pub(crate) call: Option<PeerCall>,
 }
 
@@ -314,6 +320,10 @@ pub(crate) enum PeerCall {
     /// Polls an integrity check, or ends it.
     #[prost(message, tag = "13")]
     PollCheck(PollIntegrityCheckCall),
+    /// Asks the leader whether the caller, which is stopping, may exit. The reply is `Done`, or
+    /// `Failed` while its vote is still being transferred.
+    #[prost(bool, tag = "14")]
+    TransferVote(bool),
 }
 
 /// Response on a control connection.
@@ -386,6 +396,9 @@ pub(crate) struct HealthReply {
     /// The node has found damage in its data, and has not repaired it yet.
     #[prost(bool, tag = "8")]
     pub(crate) damaged: bool,
+    /// The node is both damaged and about to shut down.
+    #[prost(bool, tag = "9")]
+    pub(crate) stopping_while_damaged: bool,
 }
 
 /// Starts an integrity check: the node computes the digest of its state as of a command that is yet

@@ -45,6 +45,7 @@ impl ClusterPortHandler for PeerCallHandler {
             PeerCall::Health(_) => PeerReply::Health(members.vitals.health().into()),
             PeerCall::Announce(info) => members.handle_announce(from, info).await,
             PeerCall::Leave(_) => members.handle_leave(from).await,
+            PeerCall::TransferVote(_) => members.handle_transfer_vote(from),
             PeerCall::ChosenByOperator(_) => {
                 members.tracker.mark_chosen_by_operator();
                 PeerReply::Done(true)

@@ -19,6 +19,7 @@ mod integrity;
 mod restore;
 mod role_tracker;
 pub(crate) mod start;
+mod stops;
 pub(crate) mod survey;
 
 use std::{
@@ -62,7 +63,7 @@ use crate::{
     process::{now, runtime::spawn_blocking, tasks::TaskSupervisor},
     reads::{ReadIndexProvider, batcher::ReadIndexError, local::LocalStateReader},
     types::{
-        OpenraftMetrics, PeerInfo,
+        Member, OpenraftMetrics, PeerInfo,
         command::{Applied, Command},
         elapsed_since,
         error::{
@@ -205,7 +206,10 @@ impl Raft {
     /// # Errors
     /// `NotPristine` if the node is already part of a cluster.
     pub async fn initialize(&self) -> Result<(), InitializeError> {
-        let own_member = (self.0.options.identity.raft_id, self.0.options.me.clone());
+        let own_member = (
+            self.0.options.identity.raft_id,
+            self.0.options.me.clone().into(),
+        );
         match self
             .0
             .cluster
@@ -486,6 +490,22 @@ impl Raft {
         self.0.cluster.has_leader()
     }
 
+    /// As [`Raft::has_leader`], but `false` from startup until a leader has confirmed its quorum.
+    #[must_use]
+    pub fn has_confirmed_leader(&self) -> bool {
+        self.0.cluster.has_confirmed_leader()
+    }
+
+    /// Dials node `raft_id` at `cluster_addr` until the membership records another address. The
+    /// address may come from an untrusted source.
+    ///
+    /// # Errors
+    /// If that node's certificate is not presented there; nothing changes then.
+    pub async fn discover(&self, raft_id: u64, cluster_addr: &str) -> Result<(), DialError> {
+        let dialer = self.0.dialer.as_ref().ok_or(DialError::NoNetwork)?;
+        dialer.discover(raft_id, cluster_addr).await
+    }
+
     /// The recorded `api_addr` of member `raft_id`. Cheap.
     #[must_use]
     pub fn api_addr(&self, raft_id: u64) -> Option<String> {
@@ -616,7 +636,8 @@ impl Raft {
         if !members.iter().any(|member| member.info.name == name) {
             return Err(MembershipError::Unknown(name.to_owned()));
         }
-        let removing = reconcile::remove_members(&self.0.members, |_, info| info.name == name);
+        let removing =
+            reconcile::remove_members(&self.0.members, false, |_, info| info.name == name);
         self.with_membership_timeout(removing).await
     }
 
@@ -634,8 +655,9 @@ impl Raft {
     /// Asks the leader to remove this node. Fails while this node is the leader.
     ///
     /// # Errors
-    /// `Refused`, with the leader's reason, if the remaining voters would have no quorum or the
-    /// leader could not commit the change. `NotLeader` and `NoQuorum` may be retried.
+    /// `Refused`, with the leader's reason, if the remaining voters would have no quorum, the
+    /// leader could not commit the change, or this node is stopping and fewer than three voters or
+    /// `min_quorum` would remain. `NotLeader` and `NoQuorum` may be retried.
     pub async fn leave(&self) -> Result<(), MembershipError> {
         self.with_membership_timeout(self.0.members.leave()).await
     }
@@ -704,13 +726,6 @@ impl Raft {
         }
     }
 
-    /// Prepares for [`Raft::shutdown`]: from now on this node accepts no leadership transfer and, a
-    /// heartbeat later, starts no election. It still votes and replicates; a leader stays one until
-    /// [`Raft::transfer_leader`]. Cannot be undone.
-    pub fn prepare_to_stop(&self) {
-        self.0.members.vitals.set_stopping();
-    }
-
     /// Stops the node and closes its stores, so that they can be opened again. Calling it again
     /// does nothing.
     pub async fn shutdown(&self) {
@@ -759,12 +774,12 @@ fn member_statuses(metrics: &OpenraftMetrics, timing: RaftTimeouts) -> Vec<RaftM
     let leader = known_leader(metrics, timing);
     let membership = &metrics.membership_config;
     let configs = membership.get_joint_config();
-    let member = |(id, info): (&u64, &PeerInfo)| {
+    let member = |(id, member): (&u64, &Member)| {
         let acks = metrics.heartbeat.as_ref();
         let matched = metrics.replication.as_ref();
         RaftMemberStatus {
             raft_id: *id,
-            info: info.clone(),
+            info: member.info.clone(),
             voter: configs.iter().all(|voters| voters.contains(id)),
             leader: leader == Some(*id),
             last_ack: if *id == metrics.id {

@@ -115,7 +115,7 @@ impl RoleTracker {
             let members: BTreeMap<u64, PeerInfo> = metrics
                 .membership_config
                 .nodes()
-                .map(|(id, info)| (*id, info.clone()))
+                .map(|(id, member)| (*id, member.info.clone()))
                 .collect();
             (role, members)
         };

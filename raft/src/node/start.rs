@@ -159,7 +159,7 @@ async fn start(
         );
         Arc::new(PeerLinks::new(
             raft_id,
-            Arc::new(dialer.with_log(stores.log.clone())),
+            Arc::new(dialer.for_running_node(stores.log.clone(), options.me.cluster_addr.clone())),
             timing.election_max,
             tasks.closing.clone(),
             Arc::clone(&stores.state.counters),
@@ -241,6 +241,8 @@ impl RaftInner {
             cluster: cluster.clone(),
             vitals: Arc::default(),
             tracker: Arc::default(),
+            poll_wakeup: Arc::default(),
+            autopilot_wakeup: Arc::default(),
         };
         let writes = Arc::new(CommandProposer::new(
             cluster.clone(),
@@ -299,16 +301,13 @@ fn start_role_tracker(
     node.tasks.spawn_critical("role", role_tracker.run());
 }
 
-/// Spawns autopilot, its poll for damaged members, and the task that decides whether this node
+/// Spawns autopilot, its poll of the members, and the task that decides whether this node
 /// campaigns.
 fn spawn_membership_tasks(node: &RaftInner) {
     let RaftInner { members, tasks, .. } = node;
     let autopilot = reconcile::run_autopilot(members.clone(), node.role.clone(), node.options.pace);
     tasks.spawn_critical("autopilot", autopilot);
-    tasks.spawn_critical(
-        "members' damage",
-        reconcile::poll_member_damage(members.clone()),
-    );
+    tasks.spawn_critical("members' health", reconcile::poll_members(members.clone()));
     tasks.spawn_critical("standing for election", candidacy::run(members.clone()));
 }
 

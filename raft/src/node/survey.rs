@@ -28,7 +28,7 @@ impl From<ReportedHealth> for MemberReport {
         Self {
             levels: health.min_level.max(1)..=health.max_level.max(1),
             recorded_level: health.recorded_level.max(1),
-            is_available: health.may_campaign() && !health.damaged,
+            is_available: health.is_available(),
         }
     }
 }

@@ -31,9 +31,11 @@ pub(crate) fn now() -> std::time::Instant {
     runtime::Instant::now().into_std()
 }
 
-/// Wall time in milliseconds since the Unix epoch, for display only: no replicated data depends on
-/// it.
-#[expect(clippy::disallowed_methods, reason = "shown in the status only")]
+/// Wall time in milliseconds since the Unix epoch. Apply must not use it.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the one wall clock of this crate"
+)]
 pub(crate) fn now_ms() -> u64 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)

@@ -149,6 +149,11 @@ impl LeadershipConfirmer {
         self.0.log.vote().as_ref().map(VoteProto::from)
     }
 
+    /// Whether this node is the leader, and has applied an entry of its own term.
+    pub(crate) fn is_established(&self) -> bool {
+        self.claim().is_some()
+    }
+
     /// The read index, if the `vote` of another node `id` and this node's own are a quorum for this
     /// leader. `id` must have sent `vote` after the reader arrived.
     pub(crate) fn confirm_with_vote(&self, id: u64, vote: LeaderId) -> Option<u64> {

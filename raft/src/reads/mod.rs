@@ -88,6 +88,9 @@ impl ReadIndexProvider {
             tasks,
         );
 
+        let watching = watch_quorum(cluster.clone(), confirmer.clone());
+        tasks.spawn_critical("quorum confirmation", watching);
+
         Self {
             cluster,
             confirmer,
@@ -112,7 +115,8 @@ impl ReadIndexProvider {
         if let Some(index) = self.confirmer.confirm_with_vote(from, vote) {
             return PeerReply::ReadIndex(index);
         }
-        if !self.cluster.is_leading() {
+        // A leader that cannot commit its first entry has only an index that nobody can reach.
+        if !self.cluster.is_leading() || !self.confirmer.is_established() {
             return PeerReply::NotLeader(true);
         }
         match self.leader_reads.read().await {
@@ -129,6 +133,36 @@ impl ReadIndexProvider {
             Some(vote) => PeerReply::CurrentVote(vote),
             None => PeerReply::Failed("the node has not voted yet".to_owned()),
         }
+    }
+}
+
+/// Requests a read index from the leader once per election timeout, so that an idle node, too,
+/// knows whether it could serve a read. Runs until cancelled.
+async fn watch_quorum(cluster: ClusterHandle, confirmer: LeadershipConfirmer) {
+    let timing = cluster.timing;
+    let mut newest_leader = cluster.newest_leader();
+    loop {
+        let leader = *newest_leader.borrow_and_update();
+        let is_confirmed = match &cluster.links {
+            _ if cluster.is_leading() => cluster.leader().is_some() && confirmer.is_established(),
+            Some(links) if leader.term > 0 => {
+                let call = PeerCall::ReadIndex(confirmer.vote().unwrap_or_default());
+                let link = links.control_link(leader.node_id);
+                matches!(
+                    link.call(call, timing.election_max).await,
+                    Ok(PeerReply::ReadIndex(_))
+                )
+            }
+            Some(_) | None => false,
+        };
+        cluster.record_confirmation(is_confirmed);
+        let pause = if is_confirmed {
+            timing.election_max
+        } else {
+            timing.heartbeat
+        };
+        // A new leader ends the pause early.
+        let _ = tokio::time::timeout(pause, newest_leader.changed()).await;
     }
 }
 

@@ -259,11 +259,15 @@ fn new_membership(
             name: node.peer.name.clone(),
             cluster_addr: node.peer.address.clone(),
             non_voter: !node.peer.is_voter,
-            ..old_membership.get_node(&id).cloned().unwrap_or_default()
+            ..old_membership
+                .get_node(&id)
+                .cloned()
+                .unwrap_or_default()
+                .info
         };
-        Some((id, info))
+        Some((id, info.into()))
     };
-    let nodes: BTreeMap<u64, PeerInfo> = listed.iter().filter_map(member).collect();
+    let nodes: BTreeMap<_, _> = listed.iter().filter_map(member).collect();
     Membership::new(vec![voters], nodes)
 }
 
@@ -293,7 +297,9 @@ mod tests {
     /// The step of node 1 in a cluster of `members` voters, if nodes 1, 2, … are listed with these
     /// reports. A node without one is down.
     fn step(members: u64, reports: &[Option<PeerRecoveryReport>]) -> String {
-        let nodes: BTreeMap<_, _> = (1..=members).map(|id| (id, PeerInfo::default())).collect();
+        let nodes: BTreeMap<_, _> = (1..=members)
+            .map(|id| (id, PeerInfo::default().into()))
+            .collect();
         let old_membership = Membership::new(vec![(1..=members).collect()], nodes).unwrap();
         let listed = reports.iter().zip(1..).map(|(report, id)| ListedPeer {
             peer: PeersFileEntry {

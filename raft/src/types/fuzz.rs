@@ -24,7 +24,7 @@ pub(crate) fn sample_membership() -> Membership {
         cluster_addr: "n:8201".to_owned(),
         ..PeerInfo::default()
     };
-    let nodes = BTreeMap::from([1, 2, 3].map(|id| (id, node.clone())));
+    let nodes = BTreeMap::from([1, 2, 3].map(|id| (id, node.clone().into())));
     Membership::new(vec![BTreeSet::from([1]), BTreeSet::from([1, 2])], nodes).unwrap()
 }
 

@@ -53,6 +53,40 @@ pub struct PeerInfo {
     pub redundancy_zone: String,
 }
 
+/// A member's entry in the membership: what it has announced, and what the leader has recorded.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Member {
+    pub(crate) info: PeerInfo,
+    /// Set from the start of a graceful stop until the leader sees the member run again.
+    pub(crate) stop: Option<GracefulStop>,
+}
+
+impl From<PeerInfo> for Member {
+    fn from(info: PeerInfo) -> Self {
+        Self { info, stop: None }
+    }
+}
+
+impl std::ops::Deref for Member {
+    type Target = PeerInfo;
+
+    fn deref(&self) -> &PeerInfo {
+        &self.info
+    }
+}
+
+/// The record of a member's graceful stop. A leader of version 0.3.0 or older drops it, after which
+/// the member counts as failed.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(crate) struct GracefulStop {
+    /// The leader's time, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "1")]
+    pub(crate) at_ms: u64,
+    /// The member gave up a vote that no learner took, and regains it when it returns.
+    #[prost(bool, tag = "2")]
+    pub(crate) regains_vote: bool,
+}
+
 /// openraft's type parameters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TypeConfig;
@@ -61,7 +95,7 @@ impl RaftTypeConfig for TypeConfig {
     type D = EncodedCommand;
     type R = Applied;
     type NodeId = u64;
-    type Node = PeerInfo;
+    type Node = Member;
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
@@ -88,7 +122,7 @@ pub(crate) type LogId = openraft::alias::LogIdOf<TypeConfig>;
 pub(crate) type Vote = openraft::alias::VoteOf<TypeConfig>;
 pub(crate) type RaftEntry = openraft::alias::EntryOf<TypeConfig>;
 pub(crate) type RaftPayload = openraft::alias::PayloadOf<TypeConfig>;
-pub(crate) type Membership = openraft::Membership<u64, PeerInfo>;
+pub(crate) type Membership = openraft::Membership<u64, Member>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type OpenraftMetrics = openraft::RaftMetrics<TypeConfig>;
 pub(crate) type Fatal = openraft::errors::Fatal<TypeConfig>;

@@ -15,7 +15,7 @@ use openraft::EntryPayload;
 use prost::Message;
 
 use crate::types::{
-    LeaderId, LogId, Membership, PeerInfo, RaftEntry, StoredMembership, Vote,
+    GracefulStop, LeaderId, LogId, Member, Membership, PeerInfo, RaftEntry, StoredMembership, Vote,
     command::EncodedCommand,
 };
 
@@ -180,6 +180,8 @@ struct MemberProto {
     id: u64,
     #[prost(message, optional, tag = "2")]
     info: Option<PeerProto>,
+    #[prost(message, optional, tag = "3")]
+    stop: Option<GracefulStop>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -197,9 +199,10 @@ impl From<&Membership> for MembershipProto {
         let configs = membership.get_joint_config().iter().map(|ids| VotersProto {
             ids: ids.iter().copied().collect(),
         });
-        let nodes = membership.nodes().map(|(id, info)| MemberProto {
+        let nodes = membership.nodes().map(|(id, member)| MemberProto {
             id: *id,
-            info: Some(info.clone().into()),
+            info: Some(member.info.clone().into()),
+            stop: member.stop,
         });
         Self {
             configs: configs.collect(),
@@ -217,10 +220,13 @@ impl TryFrom<MembershipProto> for Membership {
             .into_iter()
             .map(|voters| voters.ids.into_iter().collect())
             .collect();
-        let nodes: BTreeMap<u64, PeerInfo> = proto
+        let nodes: BTreeMap<u64, Member> = proto
             .nodes
             .into_iter()
-            .map(|member| (member.id, member.info.unwrap_or_default().into()))
+            .map(|MemberProto { id, info, stop }| {
+                let info = info.unwrap_or_default().into();
+                (id, Member { info, stop })
+            })
             .collect();
         if configs.is_empty() && nodes.is_empty() {
             // The membership of a node that has none yet; openraft's constructor refuses it.
@@ -331,11 +337,23 @@ pub(crate) mod tests {
         (ids(), proptest::option::of(ids()), any_info()).prop_map(|(old, new, info)| {
             let mut configs = vec![old.clone()];
             configs.extend(new.clone());
-            let nodes: BTreeMap<u64, PeerInfo> = old
+            let nodes: BTreeMap<u64, Member> = old
                 .into_iter()
                 .chain(new.into_iter().flatten())
                 .chain([99])
-                .map(|id| (id, info.clone()))
+                .map(|id| {
+                    let stop = (id % 2 == 1).then_some(GracefulStop {
+                        at_ms: id,
+                        regains_vote: true,
+                    });
+                    (
+                        id,
+                        Member {
+                            info: info.clone(),
+                            stop,
+                        },
+                    )
+                })
                 .collect();
             Membership::new(configs, nodes).unwrap()
         })

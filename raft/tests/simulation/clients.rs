@@ -199,21 +199,22 @@ impl Clients {
     }
 }
 
-async fn catch_up(raft: &Raft) -> Option<()> {
+pub(crate) async fn catch_up(raft: &Raft) -> Option<()> {
     let deadline = in_ms(300);
     let index = raft.read_index(deadline).await.ok()?;
     raft.wait_applied(index, deadline).await.ok()
 }
 
-/// The members, if each can read and all have applied the same entries.
+/// The running members, if each can read and all have applied the same entries.
 async fn converged(cluster: &Cluster) -> Option<Vec<Raft>> {
     let status = cluster.leader()?.raft.status();
     let mut members = Vec::new();
     for node in cluster.nodes() {
-        if status
-            .members
-            .iter()
-            .any(|member| member.raft_id == node.identity.raft_id)
+        if node.is_up()
+            && status
+                .members
+                .iter()
+                .any(|member| member.raft_id == node.identity.raft_id)
         {
             catch_up(&node.raft).await?;
             members.push(node.raft);

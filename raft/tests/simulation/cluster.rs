@@ -10,8 +10,8 @@ use std::{
 };
 
 use strongroom_raft::{
-    AutopilotIntervals, PeerInfo, Raft, RaftIdentity, RaftOptions, RaftTransport, SnapshotOptions,
-    Stores,
+    AutopilotIntervals, PeerInfo, Raft, RaftAutopilotSettings, RaftIdentity, RaftOptions,
+    RaftTransport, SnapshotOptions, Stores,
     simulated::{Process, TcpListener, choose, delay, seeded},
 };
 use tokio::sync::watch;
@@ -82,11 +82,15 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
+/// A name may end in `@VERSION`.
 fn info(name: &str, address: SocketAddr) -> PeerInfo {
     PeerInfo {
         name: name.to_owned(),
         cluster_addr: address.to_string(),
-        version: "0.1.0".to_owned(),
+        version: name
+            .split_once('@')
+            .map_or("0.1.0", |(_, version)| version)
+            .to_owned(),
         ..PeerInfo::default()
     }
 }
@@ -202,6 +206,7 @@ impl Cluster {
             Raft::start(stores, options, Some(transport)).await.unwrap()
         });
         let raft = process.enter(starting).await;
+        raft.set_autopilot(RaftAutopilotSettings::default());
         let node = Node {
             raft,
             process,

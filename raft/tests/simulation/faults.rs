@@ -98,7 +98,7 @@ async fn transfer(node: &Node) {
     tracing::info!(?result, "transfer");
 }
 
-fn partition(cluster: &Cluster, side: impl Fn(&Node) -> bool) {
+pub(crate) fn partition(cluster: &Cluster, side: impl Fn(&Node) -> bool) {
     let (left, right): (Vec<_>, Vec<_>) = cluster.nodes().into_iter().partition(side);
     for one in &left {
         for other in &right {

@@ -8,6 +8,7 @@
     clippy::panic
 )]
 
+mod autoscaler;
 #[path = "../cluster/ca.rs"]
 mod ca;
 mod clients;
@@ -109,11 +110,20 @@ fn schedule(seed: u64, bug: Option<Bug>) -> Result<u64, String> {
 
 #[test]
 fn schedules_keep_every_invariant() {
+    run_seeds(24, |seed| schedule(seed, None));
+}
+
+#[test]
+fn autoscaler_schedules_keep_the_quorum() {
+    run_seeds(12, |seed| simulate(seed, autoscaler::run));
+}
+
+fn run_seeds(default_count: u64, schedule: impl Fn(u64) -> Result<u64, String>) {
     let setting = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
     let first: u64 = setting("SIMULATION_FIRST", 0);
     let mut failures = Vec::new();
-    for seed in first..first + setting("SIMULATION_COUNT", 24) {
-        match schedule(seed, None) {
+    for seed in first..first + setting("SIMULATION_COUNT", default_count) {
+        match schedule(seed) {
             Ok(fingerprint) => println!("seed {seed}: {fingerprint:016x}"),
             Err(why) => failures.push(format!("`deploy/simulate {seed}` {why}")),
         }

@@ -258,16 +258,19 @@ impl LogStore {
     }
 
     /// Records that the leader has shown entry `index` to be missing, although this node had
-    /// acknowledged it. Nothing more is written, the node exits, and it refuses to start on this
-    /// data again: its vote could elect a leader that lacks committed entries.
+    /// acknowledged it. Its vote could elect a leader that lacks committed entries.
     pub(crate) fn mark_entries_lost(&self, index: u64) {
+        self.mark_unusable(&format!(
+            "this node acknowledged entry {index} to the leader but no longer has it: its disk was \
+             rolled back to an older state, or loses synced writes"
+        ));
+    }
+
+    /// Nothing more is written, the node exits, and it refuses to start on this data again.
+    pub(crate) fn mark_unusable(&self, reason: &str) {
         if self.0.flusher.check_not_failed().is_err() {
             return;
         }
-        let reason = format!(
-            "this node acknowledged entry {index} to the leader but no longer has it: its disk was \
-             rolled back to an older state, or loses synced writes"
-        );
         // Without the marker file, the next start detects the loss again only while the same leader
         // is in office.
         if let Err(error) = write_atomically(

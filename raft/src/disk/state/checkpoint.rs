@@ -82,7 +82,7 @@ impl Checkpoint {
         let voters: Vec<u64> = membership.voter_ids().collect();
         let members = membership
             .nodes()
-            .map(|(id, info)| (info.clone(), voters.contains(id)));
+            .map(|(id, member)| (member.info.clone(), voters.contains(id)));
         (
             members.collect(),
             membership.log_id().map_or(0, |id| id.index),

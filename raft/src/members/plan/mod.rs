@@ -9,7 +9,7 @@
 //!
 //! Rules, in order
 //! 1. A joint configuration (the first of the two steps of a membership change) is completed, such
-//!    as one that a former leader left behind.
+//!    as one that a former leader left behind. Then stopping voters lose their votes ([`stops`]).
 //! 2. If several nodes have the same name, the highest Raft ID is the current one: an older learner
 //!    with that name is dropped. So is a silent one whose host and address a newer node has.
 //! 3. A voter that is marked as a non-voter is demoted.
@@ -20,14 +20,14 @@
 //!    even if it is a non-voter. Each redundancy zone has one voter ([`zones`]). While one of three
 //!    or more voters is silent, a learner replaces that voter instead of becoming an additional
 //!    one.
-//! 6. Dead nodes are removed, if the operator has enabled that. If the number of voters is even and
-//!    above the minimum, a silent one is demoted.
+//! 6. Members that left long ago are removed, and dead ones if the operator has enabled that. If
+//!    the number of voters is even and above the minimum, a silent one is demoted.
 //! 7. Leadership is transferred to a preferred node, if there is one ([`transfer_target`]).
 //!
 //! Invariants (property-tested)
 //! - The same view gives the same action, and executing the actions ends in a state that needs no
 //!   further action.
-//! - The leader is never removed, though an upgrade migration demotes it. After every action a
+//! - The leader is never removed, though it may be demoted. After every action a
 //!   majority of the voters is responsive, if it was before.
 //! - A voter is removed as dead only if at least `min_quorum` voters remain.
 //! - A node that never responded to this leader is dead only after the leader has observed it for
@@ -36,6 +36,7 @@
 //! Source: the structure, and the rule that a recently elected leader does not wait for stability,
 //! are from hashicorp/raft-autopilot.
 
+mod stops;
 #[cfg(test)]
 mod tests;
 mod transfer_target;
@@ -49,12 +50,16 @@ use std::{
 
 pub use self::upgrade::AutopilotUpgradeStatus;
 pub(crate) use self::{
+    stops::{StopChange, may_exit},
     transfer_target::{
         TransferElection, TransferTarget, check_transfer_result, choose_transfer_target,
     },
     upgrade::{has_newer_version, upgrade_status},
 };
-use crate::types::{Membership, PeerInfo, error::MembershipError};
+use crate::{
+    health::vitals::ReportedHealth,
+    types::{GracefulStop, Membership, PeerInfo, error::MembershipError},
+};
 
 /// A learner this many entries behind, or fewer, has caught up.
 pub(crate) const MAX_CAUGHT_UP_LAG_ENTRIES: u64 = 100;
@@ -106,6 +111,8 @@ pub(crate) struct MemberProgress {
     pub(crate) healthy_for: Option<Duration>,
     /// How long the member has been observed as unhealthy.
     pub(crate) unhealthy_for: Option<Duration>,
+    /// The member's response to the latest poll, or its last one if it was stopping then.
+    pub(crate) health: Option<ReportedHealth>,
 }
 
 /// The leader's view of the cluster: the input of [`plan`].
@@ -115,6 +122,8 @@ pub(crate) struct AutopilotView {
     pub(crate) membership: Membership,
     pub(crate) progress: BTreeMap<u64, MemberProgress>,
     pub(crate) last_log_index: u64,
+    /// Wall time in milliseconds since the Unix epoch.
+    pub(crate) now_ms: u64,
     /// A member that responded within this time is responsive.
     pub(crate) max_ack_age: Duration,
     /// How long this node has been the leader.
@@ -137,6 +146,8 @@ pub(crate) struct AutopilotView {
 pub(crate) enum AutopilotAction {
     /// Complete a membership change: leave the joint configuration for the new set of voters.
     FinishJointConsensus,
+    /// Record that members stop or have returned, and move their votes.
+    RecordStops(StopChange),
     /// Remove a learner that a newer node has replaced.
     DropLearner(u64),
     /// Promote a learner and remove the voters that it replaces.
@@ -151,17 +162,26 @@ pub(crate) enum AutopilotAction {
     Transfer(u64),
 }
 
+impl AutopilotAction {
+    /// Whether the action must not wait for the operator's intervals.
+    pub(crate) fn is_urgent(&self) -> bool {
+        matches!(self, Self::FinishJointConsensus | Self::RecordStops(_))
+    }
+}
+
 /// The next action, if any.
 pub(crate) fn plan(view: &AutopilotView) -> Option<AutopilotAction> {
     if view.membership.get_joint_config().len() > 1 {
         return Some(AutopilotAction::FinishJointConsensus);
     }
-    view.replaced_learner()
-        .map(AutopilotAction::DropLearner)
+    stops::plan_stop_change(view)
+        .map(AutopilotAction::RecordStops)
+        .or_else(|| view.replaced_learner().map(AutopilotAction::DropLearner))
         .or_else(|| view.demote_voter_marked_non_voter())
         .or_else(|| upgrade::plan_upgrade_migration(view))
         .or_else(|| view.plan_promotion())
         .or_else(|| zones::demote_surplus_voter(view))
+        .or_else(|| stops::plan_removal(view))
         .or_else(|| view.plan_dead_server_removal())
         .or_else(|| view.demote_extra_silent_voter())
         .or_else(|| transfer_target::preferred_leader(view).map(AutopilotAction::Transfer))
@@ -183,7 +203,31 @@ impl AutopilotView {
     }
 
     pub(crate) fn peer_info(&self, id: u64) -> Option<&PeerInfo> {
-        self.membership.get_node(&id)
+        self.membership.get_node(&id).map(|member| &member.info)
+    }
+
+    pub(crate) fn members(&self) -> impl Iterator<Item = u64> + '_ {
+        self.membership.nodes().map(|(id, _)| *id)
+    }
+
+    fn stop(&self, id: u64) -> Option<GracefulStop> {
+        self.membership.get_node(&id)?.stop
+    }
+
+    /// Whether `id` has begun a graceful stop, and has not been seen running since.
+    fn is_stopping(&self, id: u64) -> bool {
+        let health = self.progress(id).health;
+        health.map_or_else(|| self.stop(id).is_some(), |health| health.stopping)
+    }
+
+    /// Whether `id` has stopped gracefully, and has no vote.
+    pub(crate) fn has_left(&self, id: u64) -> bool {
+        self.stop(id).is_some() && !self.is_responsive(id) && !self.voters().contains(&id)
+    }
+
+    /// Whether `id` is responsive, and is not about to stop.
+    fn stays_responsive(&self, id: u64) -> bool {
+        self.is_responsive(id) && !self.is_stopping(id)
     }
 
     fn progress(&self, id: u64) -> MemberProgress {
@@ -222,7 +266,7 @@ impl AutopilotView {
     }
 
     fn has_caught_up(&self, id: u64) -> bool {
-        self.is_responsive(id)
+        self.stays_responsive(id)
             && self.progress(id).matched_index.is_some()
             && self.lag(id) <= MAX_CAUGHT_UP_LAG_ENTRIES
     }
@@ -247,20 +291,28 @@ impl AutopilotView {
                 || self.has_been_healthy_for(id, stabilization_time))
     }
 
-    /// Whether a majority of `voters` is responsive.
+    /// Whether a majority of `voters` is responsive, without those that are stopping.
     pub(crate) fn has_responsive_majority(&self, voters: &BTreeSet<u64>) -> bool {
-        let responsive = voters.iter().filter(|id| self.is_responsive(**id)).count();
+        let responsive = voters
+            .iter()
+            .filter(|id| self.stays_responsive(**id))
+            .count();
         !voters.is_empty() && responsive >= majority(voters.len())
     }
 
     fn replaced_learner(&self) -> Option<u64> {
         self.learners().find(|id| {
             let learner_name = self.peer_info(*id).map(|info| &info.name);
+            // Its record is needed until the node with its name has regained the vote.
+            let holds_dropped_vote = self.stop(*id).is_some_and(|stop| stop.regains_vote);
             *id != self.leader
                 && self.membership.nodes().any(|(other, info)| {
                     other > id
-                        && (Some(&info.name) == learner_name
-                            || self.has_taken_place_of(*other, *id))
+                        && if Some(&info.name) == learner_name {
+                            !holds_dropped_vote
+                        } else {
+                            self.has_taken_place_of(*other, *id)
+                        }
                 })
         })
     }
@@ -372,7 +424,7 @@ impl AutopilotView {
 
     /// The number of voters that the cluster should have at least: `min_quorum`, but no fewer than
     /// three.
-    fn min_voters(&self) -> usize {
+    pub(crate) fn min_voters(&self) -> usize {
         let min_quorum = usize::try_from(self.settings().min_quorum).unwrap_or(usize::MAX);
         min_quorum.max(MIN_REDUNDANT_VOTERS)
     }
@@ -443,7 +495,7 @@ impl AutopilotView {
         }
         let responsive = remaining
             .iter()
-            .filter(|id| self.is_responsive(**id))
+            .filter(|id| self.stays_responsive(**id))
             .count();
         Err(MembershipError::Quorum(format!(
             "it would leave {} voters, of which {responsive} are reachable: fewer than the {} \

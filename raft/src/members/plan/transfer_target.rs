@@ -134,7 +134,8 @@ fn caught_up_voters(view: &AutopilotView) -> impl Iterator<Item = (u64, &PeerInf
 /// A voter that should be the leader instead of this node: because this node is not a voter or is
 /// marked ineligible, or because that voter has a newer version.
 pub(super) fn preferred_leader(view: &AutopilotView) -> Option<u64> {
-    if !view.may_transfer_leadership {
+    // A stopping leader transfers leadership itself, after its vote.
+    if !view.may_transfer_leadership || view.is_stopping(view.leader) {
         return None;
     }
     let own_info = view.peer_info(view.leader)?;

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use semver::Version;
 
-use super::{AutopilotAction, AutopilotView, MIN_REDUNDANT_VOTERS, voters_without};
+use super::{AutopilotAction, AutopilotView, voters_without};
 use crate::types::PeerInfo;
 
 /// A node's configured `upgrade_version` or, without one, its software version. A version that does
@@ -56,6 +56,7 @@ pub(crate) fn upgrade_status(view: &AutopilotView) -> AutopilotUpgradeStatus {
     let target = view
         .membership
         .nodes()
+        .filter(|(id, _)| !view.has_left(**id))
         .filter_map(|(_, member)| effective_version(member))
         .max();
     let voters = view.voters();
@@ -74,7 +75,8 @@ pub(crate) fn upgrade_status(view: &AutopilotView) -> AutopilotUpgradeStatus {
         list.push(*id);
     }
 
-    let is_awaiting_vote = |id: &u64| view.peer_info(*id).is_some_and(|info| !info.non_voter);
+    let is_awaiting_vote =
+        |id: &u64| !view.has_left(*id) && view.peer_info(*id).is_some_and(|info| !info.non_voter);
     let leader_is_old = version(view.leader) != target;
     upgrade.status = if view.settings().disable_upgrade_migration {
         "disabled"
@@ -149,7 +151,7 @@ pub(super) fn plan_upgrade_migration(view: &AutopilotView) -> Option<AutopilotAc
     let can_migrate = !old_voters.is_empty()
         && !promote.is_empty()
         && new_voters.len() >= old_voters.len()
-        && new_voters.len() >= voters.len().min(MIN_REDUNDANT_VOTERS)
+        && new_voters.len() >= voters.len().min(view.min_voters())
         && view.has_responsive_majority(&new_voters);
     if !can_migrate {
         return None;

@@ -59,10 +59,10 @@ pub(super) fn plan_promotion(view: &AutopilotView, id: u64) -> Option<AutopilotA
 }
 
 /// Demotes a voter whose zone has another, responsive voter, unless that would leave fewer than
-/// three voters.
+/// three voters, or `min_quorum`.
 pub(super) fn demote_surplus_voter(view: &AutopilotView) -> Option<AutopilotAction> {
     let voters = view.voters();
-    if voters.len() <= MIN_REDUNDANT_VOTERS {
+    if voters.len() <= view.min_voters() {
         return None;
     }
 

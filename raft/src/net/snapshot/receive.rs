@@ -232,6 +232,13 @@ impl SnapshotReceiver {
         offer: SnapshotOffer,
         permit: Arc<OwnedSemaphorePermit>,
     ) -> Result<Vote, SnapshotReceiveError> {
+        let leader = offer.vote.leader_id;
+        crate::net::divergence::check(
+            &self.cluster.log,
+            &self.state,
+            leader,
+            offer.meta.last_log_id,
+        )?;
         let received = self.fetch_and_prepare(stream, &offer, permit).await?;
         let snapshot = OpenraftSnapshot {
             meta: offer.meta,

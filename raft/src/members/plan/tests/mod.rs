@@ -1,11 +1,13 @@
 //! Tables of what is done when, and properties over random clusters.
 
+mod stops;
+
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
 use super::{upgrade::effective_version, *};
-use crate::types::PeerInfo;
+use crate::types::{Member, PeerInfo};
 
 const FRESH: Duration = Duration::from_secs(1);
 const LONG: Duration = Duration::from_secs(100_000);
@@ -80,9 +82,9 @@ impl Node {
 /// Led by node 1 for long, with the default settings.
 fn view(configs: &[&[u64]], nodes: &[Node]) -> AutopilotView {
     let configs = configs.iter().map(|ids| ids.iter().copied().collect());
-    let infos: BTreeMap<u64, PeerInfo> = nodes
+    let infos: BTreeMap<u64, Member> = nodes
         .iter()
-        .map(|node| (node.id, node.info.clone()))
+        .map(|node| (node.id, node.info.clone().into()))
         .collect();
     let progress = nodes
         .iter()
@@ -92,6 +94,7 @@ fn view(configs: &[&[u64]], nodes: &[Node]) -> AutopilotView {
                 ack_age: node.ack_age,
                 healthy_for: node.healthy_for,
                 unhealthy_for: None,
+                health: Some(ReportedHealth::default()),
             };
             (node.id, progress)
         })
@@ -101,6 +104,7 @@ fn view(configs: &[&[u64]], nodes: &[Node]) -> AutopilotView {
         membership: Membership::new(configs.collect(), infos).unwrap(),
         progress,
         last_log_index: 1000,
+        now_ms: 0,
         max_ack_age: FRESH,
         time_as_leader: LONG,
         default_settings: RaftAutopilotSettings::default(),
@@ -476,7 +480,7 @@ fn replacing_voters_one_at_a_time_keeps_quorum() {
                 .nodes()
                 .map(|(id, info)| (*id, info.clone()))
                 .collect();
-            infos.insert(new.id, new.info);
+            infos.insert(new.id, new.info.into());
             now.membership = Membership::new(vec![now.voters()], infos).unwrap();
             now.progress.insert(new.id, now.progress(1));
             for _ in 0..20 {
@@ -798,7 +802,7 @@ fn any_view() -> impl Strategy<Value = AutopilotView> {
 /// What the action leaves behind, as the executor would have it.
 fn carried_out(view: &AutopilotView, action: &AutopilotAction) -> AutopilotView {
     let mut voters = view.voters();
-    let mut nodes: BTreeMap<u64, PeerInfo> = view
+    let mut nodes: BTreeMap<u64, Member> = view
         .membership
         .nodes()
         .map(|(id, info)| (*id, info.clone()))
@@ -814,6 +818,12 @@ fn carried_out(view: &AutopilotView, action: &AutopilotAction) -> AutopilotView 
     };
     match action {
         AutopilotAction::FinishJointConsensus => {}
+        AutopilotAction::RecordStops(change) => {
+            voters.clone_from(&change.voters);
+            for (id, stop) in &change.stops {
+                nodes.get_mut(id).unwrap().stop = *stop;
+            }
+        }
         AutopilotAction::DropLearner(id) | AutopilotAction::RemoveDead { id, .. } => {
             drop_all(&[*id], &mut voters, false);
         }
@@ -834,6 +844,7 @@ fn carried_out(view: &AutopilotView, action: &AutopilotAction) -> AutopilotView 
                 ack_age: Some(Duration::ZERO),
                 healthy_for: Some(LONG),
                 unhealthy_for: None,
+                health: old.health,
             };
             after.leader = *to;
         }
