@@ -29,6 +29,7 @@ SETS = {
     "hsm": {
         "tls": {"secretName": "certificate"},
         "seal": {"pkcs11": {"config": HSM, "secretName": "hsm"}},
+        "shutdownDelaySeconds": 30,
         "trustedProxies": ["10.0.0.0/8"],
         "extraVolumes": [{"name": "library", "emptyDir": {}}],
         "extraVolumeMounts": [{"name": "library", "mountPath": "/usr/lib/hsm"}],
@@ -52,6 +53,7 @@ SETS["self-init"] = SETS["hsm"] | {"selfInit": SETS["self-init"]["selfInit"] | {
 # What is missing must be said, not rendered.
 REFUSED = {
     "a new cluster without initialize blocks": SETS["hsm"] | {"selfInit": {"newCluster": True}},
+    "a shutdown delay above an hour": SETS["hsm"] | {"shutdownDelaySeconds": 3601},
     "without a certificate": {"seal": {"type": "static", "static": {"secretName": "key"}}},
     "without a seal": {"tls": {"secretName": "certificate"}},
     "with a seal that there is not": {"tls": {"secretName": "certificate"}, "seal": {"type": "shamir"}},
@@ -118,7 +120,16 @@ def check_self_init() -> None:
         assert installed["StatefulSet"] in manifests
 
 
+def check_shutdown_delay() -> None:
+    """The grace period covers the delay. Version 0.3.0 refuses the setting, so it is absent by default."""
+    for name, settings, grace_period in [("hsm", ['"30s"'], 120), ("trial", [], 92)]:
+        by_kind = {manifest["kind"]: manifest for manifest in render(SETS[name])}
+        assert re.findall(r"shutdown_delay = (.*)", by_kind["ConfigMap"]["data"]["strongroom.hcl"]) == settings
+        assert by_kind["StatefulSet"]["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] == grace_period
+
+
 def main(directory):
+    check_shutdown_delay()
     check_self_init()
     check_scaling()
     for name, values in SETS.items():

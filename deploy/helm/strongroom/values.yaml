@@ -56,6 +56,11 @@ extraConfig: ""
 # Addresses of the load balancers and ingresses whose X-Forwarded-For header is trusted.
 trustedProxies: []
 
+# How long a stopping pod keeps serving after its health check fails. Set it to the time that a load balancer or ingress needs to
+# notice: see docs/operations/load-balancing.md. The pod's grace period is 90 seconds longer.
+# 0: the server's default of 1.5 seconds. An image of version 0.3.0 accepts no other value.
+shutdownDelaySeconds: 0
+
 storage:
   size: 10Gi
   # Empty: the default storage class. Sync latency limits write throughput, so use local SSDs or fast network volumes.

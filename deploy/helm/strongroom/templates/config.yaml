@@ -11,6 +11,9 @@ data:
     {{- end }}
     disable_mlock = {{ not .Values.lockMemory }}
     log_format    = "json"
+    {{- with .Values.shutdownDelaySeconds }}
+    shutdown_delay = "{{ int . }}s"
+    {{- end }}
 
     listener "tcp" {
       address         = "[::]:8200"

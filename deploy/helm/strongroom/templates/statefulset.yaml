@@ -32,8 +32,8 @@ spec:
     spec:
       serviceAccountName: {{ $name }}
       automountServiceAccountToken: true
-      # Time to transfer leadership, finish requests in flight and flush.
-      terminationGracePeriodSeconds: 60
+      # The shutdown delay, and time to transfer the vote and leadership, finish requests in flight and flush.
+      terminationGracePeriodSeconds: {{ add (.Values.shutdownDelaySeconds | default 2) 90 }}
       {{- include "strongroom.podSettings" . | trim | nindent 6 }}
       affinity:
         podAntiAffinity:

@@ -10,6 +10,9 @@ strongroom_hsm_key_label: strongroom-seal
 strongroom_hsm_generate_key: false
 strongroom_listen: 0.0.0.0
 strongroom_load_balancers: []
+# How long a stopping node keeps serving after its health check fails, such as "30s". Empty: the server's default.
+# Version 0.3.0 refuses the setting.
+strongroom_shutdown_delay: ""
 strongroom_ui: true
 # HCL to append to the configuration.
 strongroom_extra_config: ""
