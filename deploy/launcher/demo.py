@@ -1,14 +1,18 @@
 """The cluster commands of deploy/try-it: demo.py SCRIPT BINARY COMMAND [ARGUMENT]."""
 
+import contextlib
 import json
 import os
 import shlex
 import shutil
 import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from launcher import HAPROXY_CONFIG, UNSEALED, Cluster, Error, PortInUse, Site, Timeout, haproxy, make_certificates, run, wait_for
+from launcher import HAPROXY_CONFIG, UNSEALED, Cluster, Error, Node, PortInUse, Site, Timeout, haproxy, listens, make_certificates, run, wait_for
+from traffic import CLIENTS, Traffic
 
 SCRIPT, BINARY, COMMAND, ARGUMENT, *_ = (*sys.argv[1:], "")
 DATA_HOME = Path(os.environ.get("XDG_DATA_HOME") or Path.home() / ".local/share")
@@ -19,6 +23,7 @@ MARKER = HOME / "strongroom-demo"
 DR_TOKEN = HOME / "dr-token"
 CA = HOME / "tls/ca.pem"
 DR = "sys/replication/dr"
+UPGRADE_MOUNT = "try-it-upgrade"
 STATES = {0: "not running", 474: "no leader", 501: "not initialized", 503: "sealed or stopping"} | dict.fromkeys(UNSEALED, "unsealed")
 
 
@@ -48,11 +53,52 @@ class DemoSite(Site):
         super().__init__(BINARY, HOME, PORT, numbers, suffix)
         self.name, self.numbers, self.url = name, numbers, f"https://127.0.0.1:{port}"
         self.complete, self.keys = HOME / f"complete{suffix}", HOME / f"init{suffix}.json"
-        self.balancer = haproxy(HOME / "haproxy.cfg", port, CA.parent, [node.host_port for node in self.nodes], HOME / f"haproxy{suffix}.log")
+        slots = [node.host_port for generation in (1, 2) for node in self.generation(generation).nodes]
+        self.balancer = haproxy(HOME / "haproxy.cfg", port, CA.parent, slots, HOME / f"haproxy{suffix}.log")
         self.balancer.pid_file = HOME / f"haproxy{suffix}.pid"
-        for node in self.nodes:
+        # The current generation, followed by the previous one until that has been replaced.
+        self.generations = HOME / f"generations{suffix}"
+        self.load_generations()
+
+    def generation(self, number: int) -> Site:
+        site = Site(BINARY, HOME, PORT, self.numbers, self.suffix, number)
+        for node in site.nodes:
             node.pid_file = node.home / "pid"
-        self.processes = [self.balancer, *self.nodes]
+        return site
+
+    def load_generations(self) -> None:
+        self.current, *previous = map(int, self.generations.read_text().split()) if self.generations.exists() else [1]
+        site = self.generation(self.current)
+        self.nodes, self.hsms = site.nodes, site.hsms
+        self.old = self.generation(previous[0]) if previous else None
+        self.processes = [self.balancer, *self.nodes, *(self.old.nodes if self.old else [])]
+
+    def add_generation(self) -> None:
+        new = self.generation(self.current + 1)
+        for port in (node.port + offset for node in new.nodes for offset in (0, 1)):
+            if listens(port):
+                raise PortInUse(f"port {port} on 127.0.0.1 is in use")
+        for hsm, old in zip(new.hsms, self.hsms, strict=True):
+            hsm.copy_from(old if old.tokens.is_dir() else self.golden)
+        new.configure([*self.nodes, *new.nodes], {}, enable_response_header_raft_node_id=True)
+        write_atomically(self.generations, f"{self.current + 1} {self.current}\n")
+        self.load_generations()
+
+    def retire_old_generation(self) -> None:
+        """Stops its nodes at once, and deletes them if the others still serve."""
+        if not (old := self.old):
+            return
+        say("sending SIGTERM to the three old nodes at once")
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(Node.stop, old.nodes))
+        # A health check notices a lost quorum only after some seconds. A secondary accepts no root token.
+        if self.dr().get("mode") != "secondary" and not self.dr().get("fenced"):
+            self.wait_ready()
+        say("deleting the old nodes")
+        write_atomically(self.generations, f"{self.current}\n")
+        self.old = None
+        for number, node, hsm in zip(self.numbers, old.nodes, old.hsms, strict=True):
+            run(["rm", "-rf", node.home, hsm.tokens, hsm.conf, HOME / f"hsm/away-{number}"])
 
     def require_complete(self) -> None:
         require(A.complete.exists(), f"no demo cluster in {HOME}; run {SCRIPT} first")
@@ -72,9 +118,15 @@ class DemoSite(Site):
             shutil.rmtree(hsm.tokens)
             hsm.copy_from(self.golden)
 
-    def bring_up(self) -> None:
+    def start(self) -> None:
         for index in range(len(self.nodes)):
             self.repair(index)
+        super().start()
+
+    def bring_up(self) -> None:
+        if self.old:
+            say("completing an interrupted upgrade")
+            self.old.start()
         self.start()
         if not self.keys.exists():
             first = self.nodes[0].url
@@ -85,6 +137,7 @@ class DemoSite(Site):
         self.api.token = json.loads(self.keys.read_text())["root_token"]
         say("waiting for all three nodes to join, unseal and become voters")
         self.wait_unsealed()
+        self.retire_old_generation()
         # Replication starts only after all nodes vote, and a secondary accepts no root token.
         if not DR_TOKEN.exists() and self.dr().get("mode") not in ("primary", "secondary"):
             self.wait_ready()
@@ -100,6 +153,8 @@ class DemoSite(Site):
             if code in UNSEALED and (dr := self.dr(index)).get("state"):
                 state += f", DR {dr['mode']} ({dr['state']})"
             lines.append(f"node {self.numbers[index]}   pid {node.live_pid() or '-':<8} {node.url}   {state}")
+        if self.old:
+            lines.append(f"An upgrade has not yet deleted the old nodes. If it was interrupted, run {SCRIPT} to complete it.")
         return "\n".join([*lines, f"HAProxy  pid {self.balancer.live_pid() or '-':<8} {self.url}"])
 
 
@@ -182,7 +237,8 @@ def up(has_dr: bool) -> None:
         if not site.complete.exists():
             site.create()
             site.complete.touch()
-        say(f"starting site {site.name}" if has_dr else "starting three nodes")
+        if not all(node.live_pid() for node in site.nodes):
+            say(f"starting site {site.name}" if has_dr else "starting three nodes")
         site.bring_up()
     if has_dr:
         settle()
@@ -190,8 +246,61 @@ def up(has_dr: bool) -> None:
             replicate()
     enable_secret_mount()
     write_env()
-    tour = Path(__file__).with_name("tour-dr.txt" if has_dr else "tour.txt").read_text()
-    print("\n" + tour.format(script=SCRIPT, home=HOME, url=A.url, ports=" ".join(str(node.port) for node in A.nodes), status=status()), end="")
+
+
+def print_tour() -> None:
+    tour = Path(__file__).with_name("tour-dr.txt" if B.complete.exists() else "tour.txt").read_text()
+    ports = " ".join(str(node.port) for node in A.nodes)
+    print("\n" + tour.format(script=SCRIPT, home=HOME, url=A.url, ports=ports, node_2=A.nodes[1].home, status=status()), end="")
+
+
+def replace_nodes(site: DemoSite, traffic: Traffic) -> None:
+    """As an autoscaling group would: it sends the cluster no command, and reads the votes only to show them."""
+    began, shown = time.monotonic(), ""
+
+    def show_votes() -> None:
+        nonlocal shown
+        with contextlib.suppress(OSError):
+            servers = site.api.call("GET", f"{site.url}/v1/sys/storage/raft/configuration")["data"]["config"]["servers"]
+            votes = ", ".join(server["node_id"] + (" (leader)" if server["leader"] else "") for server in servers if server["voter"])
+            if votes != shown:
+                note(f"{time.monotonic() - began:4.1f} s  voters: {votes}")
+            shown = votes
+
+    def wait_for_requests() -> None:
+        count = len(traffic.durations) + 200
+        wait_for("the clients' requests", 90, lambda: len(traffic.durations) >= count)
+
+    say(f"{CLIENTS} clients write and read seal-wrapped secrets through HAProxy, and never retry")
+    with traffic.running(show_votes):
+        wait_for_requests()
+        site.add_generation()
+        say("starting three new nodes, and waiting until they pass HAProxy's health check")
+        site.start()
+        wait_for("HAProxy to use the new nodes", 90, lambda: all(node.pid and node.name in traffic.responders for node in site.nodes))
+        site.retire_old_generation()
+        wait_for_requests()
+
+
+def upgrade() -> None:
+    if (pid := A.balancer.live_pid()) and b"STRONGROOM_NODE_4=" not in Path(f"/proc/{pid}/environ").read_bytes():
+        say("restarting the demo, because an earlier version started it")
+        stop(keep=True)
+    up(B.complete.exists())
+    site = B if B.complete.exists() and B.dr().get("mode") == "primary" else A
+    site.api.token = A.api.token
+    site.balancer.wait_until("see a healthy node", lambda: site.api.healthy(site.url))
+    if f"{UPGRADE_MOUNT}/" not in site.call("GET", "sys/mounts")["data"]:
+        site.call("POST", f"sys/mounts/{UPGRADE_MOUNT}", {"type": "kv", "seal_wrap": True})
+    traffic = Traffic(site.api, site.balancer.port, UPGRADE_MOUNT)
+    try:
+        replace_nodes(site, traffic)
+    finally:
+        print(f"\n{traffic.summary()}\n", flush=True)
+        write_env()
+    site.call("DELETE", f"sys/mounts/{UPGRADE_MOUNT}")
+    print(f"{status()}\n\nThe demo keeps running on the new nodes, until {SCRIPT} stop. To use it:\n\n    source '{HOME}/env'")
+    require(not traffic.failures, "\n".join(["requests failed, starting with:", *traffic.failures[:5]]))
 
 
 def stop(keep: bool) -> None:
@@ -249,6 +358,10 @@ def main() -> None:
     match COMMAND:
         case "up" | "dr":
             up(COMMAND == "dr" or B.complete.exists())
+            print_tour()
+        case "upgrade":
+            require(not ARGUMENT, f"upgrade accepts no argument (try {SCRIPT} --help)")
+            upgrade()
         case "status":
             print(status())
         case "stop":
@@ -265,7 +378,7 @@ def main() -> None:
 
 def advice(error: Exception) -> str:
     if isinstance(error, PortInUse):
-        return "; set STRONGROOM_DEMO_PORT to the first of 32 free ports, or of 71 for two sites"
+        return "; set STRONGROOM_DEMO_PORT to the first of 34 free ports, or of 71 for two sites"
     if isinstance(error, Timeout):
         logs = "\n".join(node.tail(8) for node in (*A.nodes, *B.nodes)).strip()
         return f"\n{logs}\n(logs: {HOME}/node-*/log, {HOME}/haproxy*.log; {SCRIPT} stop stops the cluster)"

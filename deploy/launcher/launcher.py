@@ -397,29 +397,38 @@ class Site(Cluster):
     """Strongroom nodes that auto-unseal with one HSM key. Node N listens on `port + 10 * N`.
 
     The demo restarts directories of earlier releases, so the file names must not change. Sites
-    in one directory share its `tls`, and differ in `numbers` and `suffix`.
+    in one directory share its `tls`, and differ in `numbers` and `suffix`. Each `generation` of a
+    site replaces the one before: it has other names, and an even one listens two ports higher.
     """
 
-    def __init__(self, program: str | Path, home: Path, port: int, numbers: Sequence[int] = (1, 2, 3), suffix: str = "") -> None:
+    TOKEN_LABEL, KEY_LABEL = "strongroom-demo", "strongroom-seal"
+
+    def __init__(self, program: str | Path, home: Path, port: int, numbers: Sequence[int] = (1, 2, 3), suffix: str = "", generation: int = 1) -> None:
         self.suffix, self.pin = suffix, home / f"hsm/pin{suffix}"
         self.golden = SoftHsm(home / f"hsm/golden{suffix}", home / f"hsm/golden{suffix}.conf")
-        self.hsms = [SoftHsm(home / f"hsm/tokens-{n}", home / f"hsm/node-{n}.conf") for n in numbers]
+        tag = f"-gen{generation}" if generation > 1 else ""
+        port += 0 if generation % 2 else 2
+        self.hsms = [SoftHsm(home / f"hsm/tokens-{n}{tag}", home / f"hsm/node-{n}{tag}.conf") for n in numbers]
         nodes = zip(numbers, self.hsms, strict=True)
-        super().__init__([Node(program, home / f"node-{n}", port + 10 * n, home / "tls", os.environ | hsm.env) for n, hsm in nodes])
+        super().__init__([Node(program, home / f"node-{n}{tag}", port + 10 * n, home / "tls", os.environ | hsm.env) for n, hsm in nodes])
 
     def create(self, **more_seal_settings: object) -> None:
         """Writes the tokens and the configuration, replacing those of an interrupted attempt."""
         for hsm in (self.golden, *self.hsms):
             shutil.rmtree(hsm.tokens, ignore_errors=True)
         pin = os.urandom(8).hex()
-        seal = {"lib": SOFTHSM, "token_label": "strongroom-demo", "pin": f"file://{self.pin}", "key_label": "strongroom-seal"}
-        self.golden.create(seal["token_label"], pin, seal["key_label"])
+        self.golden.create(self.TOKEN_LABEL, pin, self.KEY_LABEL)
         self.pin.touch(0o600)
         self.pin.write_text(pin)
+        for hsm in self.hsms:
+            hsm.copy_from(self.golden)
+        self.configure(self.nodes, more_seal_settings)
+
+    def configure(self, peers: Sequence[Node], more_seal_settings: Settings, **more: object) -> None:
+        seal = {"lib": SOFTHSM, "token_label": self.TOKEN_LABEL, "pin": f"file://{self.pin}", "key_label": self.KEY_LABEL, **more_seal_settings}
         may_lock = os.geteuid() == 0 or resource.getrlimit(resource.RLIMIT_MEMLOCK)[0] == resource.RLIM_INFINITY
-        settings = {"cluster_name": f"strongroom-demo{self.suffix}", "disable_mlock": not may_lock, "ui": True, "seal": {"pkcs11": seal | more_seal_settings}}
+        settings = {"cluster_name": f"strongroom-demo{self.suffix}", "disable_mlock": not may_lock, "ui": True, **more, "seal": {"pkcs11": seal}}
         # A DR secondary may have no valid token, so recovery keys must work without one.
         listener = {"x_forwarded_for_authorized_addrs": "127.0.0.1", "disable_unauthed_generate_root_endpoints": False}
-        for node, hsm in zip(self.nodes, self.hsms, strict=True):
-            hsm.copy_from(self.golden)
-            node.configure(self.nodes, None, listener, **settings)
+        for node in self.nodes:
+            node.configure(peers, None, listener, **settings)

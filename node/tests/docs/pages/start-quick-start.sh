@@ -1,6 +1,11 @@
 in_clone
 refused password=mine 'permission denied'
-before 'try-it dr'
+
+# The rest of the page runs on the new nodes.
+enter 'try-it upgrade'; prints node-3-gen2
+[ ! -e "$DEMO/node-1" ]
+succeeds 'strongroom kv get -mount=kv shop/db'; prints example
+succeeds 'deploy/try-it stop-node 2 && deploy/try-it start-node 2'
 
 # OpenBao's CLI can log in too.
 strongroom auth enable -path=people userpass
@@ -38,6 +43,9 @@ for COMMAND in "${PRINTED[@]}"; do
     wait_for curl -fsS "$VAULT_ADDR/v1/sys/health?standbyok=true"
     succeeds 'strongroom kv get dr-demo/app'
     prints correct-horse
+    # A second upgrade, of a DR primary, reuses the addresses of the first nodes.
+    succeeds 'deploy/try-it upgrade'; prints node-3-gen3
+    wait_for shows 'DR secondary (stream-wals)'
   fi
   # An election at either site interrupts replication, and a follower can apply a promotion late.
   case $COMMAND in
