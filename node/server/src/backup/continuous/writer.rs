@@ -4,6 +4,7 @@
 //! - A chain is extended until it reaches the next chain's base, also by the next writer. Otherwise
 //!   the gap is reported. Base uploads, and verification with retention, run in separate tasks that
 //!   end with the writer.
+//! - A chain is extended to each Raft snapshot at once, whatever the `interval`.
 //! - A chain that ends before the index in the recorded status is not continued: its missing
 //!   changes may need a destroyed seal key. If no status is recorded, no chain is continued.
 //! - While a restore is staged, change files are written even without changes, with the current
@@ -180,7 +181,8 @@ impl ChainWriter {
             if is_current && let Some(core) = self.backup.serving.core() {
                 let is_awaited =
                     self.backup.flush.is_awaited() && self.maintainer.damage_error().is_none();
-                if self.change_attempts.is_due() || (is_awaited && self.change_attempts.errors == 0)
+                let is_urgent = is_awaited || self.is_behind_raft_snapshot();
+                if self.change_attempts.is_due() || (is_urgent && self.change_attempts.errors == 0)
                 {
                     let began = Instant::now();
                     let applied = self.backup.cluster.applied();
@@ -209,6 +211,13 @@ impl ChainWriter {
                 tokio::time::sleep(TICK).await;
             }
         }
+    }
+
+    /// A node that starts from this node's Raft snapshot has no log before it. As the next leader,
+    /// it could not extend a chain that ends earlier.
+    fn is_behind_raft_snapshot(&self) -> bool {
+        let index = LogIndex(self.backup.cluster.raft.snapshot_stats().last_index);
+        self.tail.as_ref().is_some_and(|tail| tail.through < index)
     }
 
     /// Finds the chain to continue.
@@ -326,6 +335,7 @@ impl ChainWriter {
             self.status.last_write_ms = clock::now_ms();
         }
         Box::pin(self.check_local_files()).await?;
+        let is_behind_snapshot = self.is_behind_raft_snapshot();
         let Some(tail) = &mut self.tail else {
             return Ok(UploadBacklog::Drained);
         };
@@ -377,7 +387,7 @@ impl ChainWriter {
         // Before the next chain takes over, a last file is written even without a data change.
         // Otherwise a restore could not tell an idle period before the next base from a gap.
         let is_closing = self.next.is_some();
-        let is_required = has_data_change || is_behind || is_closing;
+        let is_required = has_data_change || is_behind || is_closing || is_behind_snapshot;
         let is_restoring = self.backup.cluster.raft.state().staged_restore().is_some();
         if through == tail.through || !(is_required || is_restoring) {
             // The chain has all data changes up to the next base, so the next chain can begin.
