@@ -129,8 +129,6 @@ impl<'a> Group<'a> {
     }
 
     fn stop(&mut self, instances: &[Instance], gap: Duration) -> Checked {
-        let voters = self.wait("the membership", |group| group.voters())?;
-        require(voters.len() >= MIN_NODES, format!("only {voters:?} vote"))?;
         self.wait("three other nodes to pass their health check", |group| {
             let healthy = group.running.iter().filter(|(instance, slot)| {
                 !instances.contains(instance) && group.check_health(**slot).is_ok()
@@ -147,15 +145,21 @@ impl<'a> Group<'a> {
         Ok(())
     }
 
-    /// Waits until only `instances` vote. At least three must.
+    /// Waits until at least three of `instances` vote, and no other node. Fewer may be listed in
+    /// the middle of a membership change.
     fn wait_for_votes(&mut self, instances: &[Instance]) -> Checked {
         let names: Vec<_> = instances.iter().copied().map(node_id).collect();
-        let voters = self.wait(&format!("only {names:?} to vote"), |group| {
-            let voters = group.voters()?;
-            let have_moved = voters.iter().all(|voter| names.contains(voter));
-            require(have_moved, format!("{voters:?} do")).map(|()| voters)
-        })?;
-        require(voters.len() >= MIN_NODES, format!("only {voters:?} vote"))
+        self.wait(
+            &format!("three or more voters, all among {names:?}"),
+            |group| {
+                let voters = group.voters()?;
+                let have_moved = voters.iter().all(|voter| names.contains(voter));
+                require(
+                    have_moved && voters.len() >= MIN_NODES,
+                    format!("{voters:?} vote"),
+                )
+            },
+        )
     }
 
     fn voters(&self) -> Checked<Vec<String>> {
