@@ -322,6 +322,45 @@ impl SealConfig {
         parts.flat_map(|part| self.physical_keys(part)).collect()
     }
 
+    /// Returns the keys that came before the active ones, without HMAC keys and unseal keys.
+    /// `history` adds keys outside an HSM that this configuration no longer names.
+    #[must_use]
+    pub fn retired_keys(&self, history: &[PhysicalKeyName]) -> Vec<PhysicalKeyName> {
+        // A later version is prepared or was abandoned, so it has never been active.
+        let active_version = self.active().map_or(0, |key| key.version);
+        let mut keys = history.to_vec();
+        for part in self.parts().filter(|part| part.version <= active_version) {
+            keys.push(physical_key_name(part, self.rekeys()));
+            keys.extend(self.former_keys(part));
+        }
+        let active = self.active_keys();
+        keys.retain(|key| {
+            let is_same =
+                |other: &PhysicalKeyName| other.seal == key.seal && other.is_same_key(key);
+            !key.is_unseal_key() && !active.iter().any(is_same)
+        });
+        keys
+    }
+
+    /// Returns one of the [retired keys](Self::retired_keys) that an enabled stanza may select
+    /// instead of an active key.
+    #[must_use]
+    pub fn configured_retired_key(
+        &self,
+        configured: &[ConfiguredKey],
+        history: &[PhysicalKeyName],
+    ) -> Option<PhysicalKeyName> {
+        let is_active = |stanza: &ConfiguredKey| {
+            self.active_parts()
+                .any(|part| stanza.is_satisfied_by(part, self))
+        };
+        self.retired_keys(history).into_iter().find(|key| {
+            enabled(configured).any(|stanza| {
+                stanza.key.seal == key.seal && stanza.may_select(key) && !is_active(stanza)
+            })
+        })
+    }
+
     /// Whether the active key has exactly the seals and keys that a node has `configured`.
     #[must_use]
     pub fn is_as_configured(&self, configured: &[ConfiguredKey]) -> bool {

@@ -94,9 +94,11 @@ pub(crate) enum OperatorCommand {
     Rekey(WithServer<WithFormat<OperatorRekeyCommand>>),
     /// Replace nodes with new ones without downtime.
     ///
-    /// Starts the new nodes, then stops and removes each old node once its successor is a voter and
-    /// has proved that it can unseal. The command stops at the first problem; run it again to
-    /// resume. -address must be a load balancer, or a node that is not being replaced.
+    /// Checks the token's capabilities and starts the new nodes. Then stops and removes each old
+    /// node once its successor has proved that it can unseal, responds through -address, and has a
+    /// vote or can take one over. The command stops at the first problem; run it again to resume,
+    /// or reverse the pairs to roll back. -address must be a load balancer, or a node that is not
+    /// being replaced.
     #[command(
         after_help = "Example:\n  $ strongroom operator replace -start='./up $NODE' -stop='./down $NODE' a1=b1 a2=b2 a3=b3"
     )]

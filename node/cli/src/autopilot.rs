@@ -13,7 +13,7 @@ use super::{
     options::{DrTokenArgs, RunCommand, WithFormat, WithServer, flags_to_body},
     output::{OrderedObject, OutputFormat, display_value, render_key_values},
     response,
-    wait::{WaitArgs, autopilot_settled},
+    wait::{WaitArgs, autopilot_settled, has_left},
 };
 
 const CONFIGURATION_PATH: &str = "sys/storage/raft/autopilot/configuration";
@@ -35,7 +35,8 @@ pub enum AutopilotCommand {
     /// Print the health of each node and the cluster's failure tolerance.
     ///
     /// The state comes from the leader, whichever node receives the request. -wait returns when all
-    /// nodes are healthy, and those that have joined are promoted.
+    /// nodes are healthy, and those that have joined are promoted. It ignores nodes with the status
+    /// "left", which have stopped gracefully and have no vote.
     State(WithServer<WithFormat<AutopilotStateCommand>>),
 }
 
@@ -210,6 +211,38 @@ impl RunCommand for AutopilotStateCommand {
     }
 }
 
+/// The keys of a redundancy zone in the API, and in the structured output of Vault's CLI.
+const ZONE_KEYS: &[(&str, &str)] = &[
+    ("servers", "Servers"),
+    ("voters", "Voters"),
+    ("failure_tolerance", "FailureTolerance"),
+];
+
+/// The keys of the upgrade's state in the API, and in the structured output of Vault's CLI.
+const UPGRADE_KEYS: &[(&str, &str)] = &[
+    ("status", "Status"),
+    ("target_version", "TargetVersion"),
+    ("target_version_voters", "TargetVersionVoters"),
+    ("target_version_non_voters", "TargetVersionNonVoters"),
+    ("target_version_read_replicas", "TargetVersionReadReplicas"),
+    ("other_version_voters", "OtherVersionVoters"),
+    ("other_version_non_voters", "OtherVersionNonVoters"),
+    ("other_version_read_replicas", "OtherVersionReadReplicas"),
+    ("redundancy_zones", "RedundancyZones"),
+];
+
+/// Copies each field to its key in Vault's CLI. The API's keys stay, because version 0.3.0 printed
+/// them.
+fn add_vault_keys(object: &mut Value, keys: &[(&str, &str)]) {
+    let Some(fields) = object.as_object_mut() else {
+        return;
+    };
+    for (api_key, vault_key) in keys {
+        let value = fields.get(*api_key).cloned().unwrap_or_default();
+        fields.insert((*vault_key).to_owned(), value);
+    }
+}
+
 fn structured_state(state: &Value) -> OrderedObject {
     let field = |name: &str| state.get(name).cloned().unwrap_or_default();
     let mut servers = OrderedObject::default();
@@ -221,10 +254,10 @@ fn structured_state(state: &Value) -> OrderedObject {
     {
         let mut server_fields = OrderedObject::default();
         for names in SERVER_FIELDS {
-            if !names.output_name.is_empty()
-                && let Some(value) = server.get(names.api_name)
-            {
-                server_fields.push(names.output_name, value.clone());
+            if !names.output_name.is_empty() {
+                // The API omits only empty strings.
+                let value = server.get(names.api_name).cloned();
+                server_fields.push(names.output_name, value.unwrap_or_else(|| "".into()));
             }
         }
         servers.push_ordered(name, server_fields);
@@ -237,8 +270,14 @@ fn structured_state(state: &Value) -> OrderedObject {
     fields.push("Leader", field("leader"));
     fields.push("Voters", field("voters"));
     fields.push("NonVoters", field("non_voters"));
-    fields.push("RedundancyZones", field("redundancy_zones"));
-    fields.push("Upgrade", field("upgrade_info"));
+    let mut zones = field("redundancy_zones");
+    for (_, zone) in zones.as_object_mut().into_iter().flatten() {
+        add_vault_keys(zone, ZONE_KEYS);
+    }
+    fields.push("RedundancyZones", zones);
+    let mut upgrade = field("upgrade_info");
+    add_vault_keys(&mut upgrade, UPGRADE_KEYS);
+    fields.push("Upgrade", upgrade);
     fields.push(
         "OptimisticFailureTolerance",
         field("optimistic_failure_tolerance"),
@@ -279,7 +318,13 @@ fn render_state(state: &Value) -> String {
             line(0, heading, "");
         }
         for name in names {
-            line(3, &name, "");
+            let server = state.get("servers").and_then(|servers| servers.get(&name));
+            let suffix = if server.is_some_and(has_left) {
+                " (left)"
+            } else {
+                ""
+            };
+            line(3, &format!("{name}{suffix}"), "");
         }
     }
     let optimistic = field("optimistic_failure_tolerance");
@@ -345,4 +390,42 @@ fn render_state(state: &Value) -> String {
         }
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn nested_keys_have_the_spellings_of_vaults_cli_and_of_the_api() {
+        let state = json!({
+            "servers": { "a": {} },
+            "redundancy_zones": { "eu_1": { "failure_tolerance": 1 } },
+            "upgrade_info": { "status": "idle", "other_version_non_voters": ["a"] },
+        });
+        let output = serde_json::to_value(structured_state(&state)).unwrap();
+        for (pointer, expected) in [
+            ("/Upgrade/Status", json!("idle")),
+            ("/Upgrade/status", json!("idle")),
+            ("/Upgrade/OtherVersionNonVoters", json!(["a"])),
+            ("/RedundancyZones/eu_1/FailureTolerance", json!(1)),
+            ("/RedundancyZones/eu_1/failure_tolerance", json!(1)),
+            ("/Servers/a/RedundancyZone", json!("")),
+        ] {
+            assert_eq!(output.pointer(pointer), Some(&expected), "{pointer}");
+        }
+    }
+
+    #[test]
+    fn a_node_that_has_left_is_marked_and_not_waited_for() {
+        for (status, is_left) in [("left", true), ("failed", false)] {
+            let state =
+                json!({ "non_voters": ["a"], "servers": { "a": { "node_status": status } } });
+            assert_eq!(render_state(&state).contains("a (left)"), is_left);
+            let settled = autopilot_settled(&state, 0, std::time::Duration::ZERO);
+            assert_eq!(settled == crate::wait::JobState::Done, is_left);
+        }
+    }
 }

@@ -37,6 +37,12 @@ pub(crate) enum SealKeyCommand {
     /// will start again.
     #[command(after_help = "Example:\n  $ strongroom operator seal cancel")]
     Cancel(WithServer<seal_keys::SealCancelCommand>),
+    /// Return to the retired seal key that every node is configured for.
+    ///
+    /// Nodes that join with a retired key in their configuration, as from an old image, do not make
+    /// it active without this command. Do not return to a key that may have leaked.
+    #[command(after_help = "Example:\n  $ strongroom operator seal revert")]
+    Revert(WithServer<seal_keys::SealRevertCommand>),
     /// List the seal keys, and whether each may be destroyed.
     #[command(after_help = "Example:\n  $ strongroom operator seal keys")]
     Keys(WithServer<WithFormat<seal_keys::SealKeysListCommand>>),
@@ -61,6 +67,7 @@ impl RunCommand for OperatorSealCommand {
         match self.subcommand {
             Some(SealKeyCommand::Rotate(command)) => return command.run(cx),
             Some(SealKeyCommand::Cancel(command)) => return command.run(cx),
+            Some(SealKeyCommand::Revert(command)) => return command.run(cx),
             Some(SealKeyCommand::Keys(command)) => return command.run(cx),
             Some(SealKeyCommand::MayDestroy(command)) => return command.run(cx),
             Some(SealKeyCommand::Report(command)) => return command.run(cx),

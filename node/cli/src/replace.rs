@@ -6,33 +6,41 @@
 //! the cluster) one by one.
 //!
 //! Invariants
+//! - No node is started or stopped with a token that could not finish the replacement.
 //! - A node is stopped only when its successor has just passed `sys/nodes/NODE/restart-check` (with
-//!   auto-unseal, that proves that it can unseal), and every node that is not being replaced is
-//!   healthy. The successor must also be a voter, unless the old node is a permanent non-voter
-//!   (`read-replica` in the autopilot state).
+//!   auto-unseal, that proves that it can unseal), the cluster will stay reachable ([`routing`]),
+//!   and it will lose no vote ([`members`]).
 //! - The cluster's membership is the only record of progress, so the same command resumes an
 //!   interrupted run.
 
+mod capabilities;
+mod error;
+mod members;
+mod routing;
+
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     process::Command,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
-use clap::Args;
-use http::Method;
-use serde::Deserialize;
-use serde_json::json;
+use clap::{Args, ValueEnum};
+use http::{Method, StatusCode};
+use serde_json::{Value, json};
 
+use self::{capabilities::REMOVE_PEER_PATH, error::StepError, members::ClusterMembers};
 use super::{
     CliError, CommandContext,
-    api::{CliClient, CliRequestError},
+    api::{CliClient, KnownServerError},
     options::RunCommand,
     wait::{WaitProgress, poll},
 };
-use crate::flag_values::parse_key_value;
+use crate::{flag_values::parse_key_value, json_fields::items};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long autopilot gets to move a vote that the replacement can also do without. This is twice
+/// the default stabilization time.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// `operator replace`.
 #[derive(Args)]
@@ -47,73 +55,91 @@ pub struct OperatorReplaceCommand {
     /// How long to wait for the cluster at each step.
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = crate::flag_values::parse_duration)]
     wait: Duration,
+    /// Omit a check: "address" for a load balancer that sends all of a client's requests to one
+    /// node, or "capabilities" if the old nodes remove themselves; can be repeated.
+    #[arg(long, value_name = "CHECK", hide_possible_values = true)]
+    skip_check: Vec<OptionalCheck>,
     /// The node_id of a node to replace, and the node_id of its replacement.
     #[arg(value_name = "OLD=NEW", required = true, value_parser = parse_key_value)]
     pairs: Vec<(String, String)>,
 }
 
-/// A member's entry in the autopilot state.
-#[derive(Deserialize)]
-struct ReplacementMemberState {
-    healthy: bool,
-    status: String,
-    node_type: String,
-}
-
-type ReplacementMemberMap = BTreeMap<String, ReplacementMemberState>;
-
-/// Why a step cannot be completed yet.
-#[derive(Debug, thiserror::Error)]
-enum StepError {
-    #[error(transparent)]
-    Request(#[from] CliRequestError),
-    #[error(transparent)]
-    Response(#[from] serde_json::Error),
-    /// The cluster is not in the state that the step requires.
-    #[error("{0}")]
-    NotReady(String),
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum OptionalCheck {
+    Address,
+    Capabilities,
 }
 
 impl RunCommand for OperatorReplaceCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let api = &mut cx.api()?;
-        let initial_members =
-            read_members(api).map_err(|error| CliError::Remote(error.to_string()))?;
-        self.validate_pairs(&initial_members)
-            .map_err(CliError::Local)?;
+        let initial =
+            ClusterMembers::read(api).map_err(|error| CliError::Remote(error.to_string()))?;
+        self.validate_pairs(&initial).map_err(CliError::Local)?;
+        // From here on, each step is retried as a whole.
+        api.disable_retries();
+        let mut remaining = self.pairs.clone();
+        remaining.retain(|(old, _)| initial.contains(old));
+        if !self.skip_check.contains(&OptionalCheck::Capabilities) {
+            self.wait_until(cx, || capabilities::check(api, &remaining))?;
+        }
 
         for (_, new) in &self.pairs {
-            if !initial_members
-                .get(new)
-                .is_some_and(|member| member.healthy)
-            {
+            if !initial.is_healthy(new) {
                 cx.print(&format!("Starting {new}\n"))?;
                 run_shell_command(&self.start, new)?;
             }
-            self.wait_until(cx, || check_restart(api, new))?;
+            self.wait_until(cx, || check_successor(api, new))?;
         }
 
-        for (old, new) in self
-            .pairs
-            .iter()
-            .filter(|(old, _)| initial_members.contains_key(old))
-        {
-            self.wait_until(cx, || {
-                self.check_can_retire(&read_members(api)?, old, new)
-                    .and_then(|()| check_restart(api, new))
+        let started_at = Instant::now();
+        let mut warnings = BTreeSet::new();
+        let checks_address = self.inspect_successors(cx, api, &mut warnings)?;
+        let mut probe = api.try_clone()?;
+        // A node never forwards a stale read to the leader.
+        probe.allow_stale_reads();
+        while !remaining.is_empty() {
+            let (old, new, is_voter) = self.wait_until(cx, || {
+                if checks_address {
+                    routing::check(&mut probe, &ClusterMembers::read(api)?, &remaining)?;
+                }
+                let members = ClusterMembers::read(api)?;
+                let awaits_promotion = started_at.elapsed() < self.vote_timeout();
+                let (old, new) = members.next_to_retire(&remaining, awaits_promotion)?;
+                check_successor(api, new)?;
+                Ok((old.clone(), new.clone(), members.is_voter(new)))
             })?;
-            cx.print(&format!(
-                "Retiring {old}: {new} has taken over and can unseal\n"
-            ))?;
-            run_shell_command(&self.stop, old)?;
-            self.wait_until(cx, || remove_peer(api, old))?;
+            // Nodes up to version 0.3.0 show their warnings only to their own clients.
+            for _ in 0..2 * self.pairs.len() {
+                let status = api
+                    .get("sys/seal-status")
+                    .ok()
+                    .flatten()
+                    .unwrap_or_default();
+                for warning in items(&status, "/warnings").filter_map(Value::as_str) {
+                    if warnings.insert(warning.to_owned()) {
+                        cx.print_stderr(&format!(
+                            "WARNING! A node at {}: {warning}",
+                            api.address()
+                        ));
+                    }
+                }
+            }
+            let state = if is_voter {
+                "has taken over"
+            } else {
+                "is ready"
+            };
+            cx.print(&format!("Retiring {old}: {new} {state} and can unseal\n"))?;
+            self.retire(cx, api, &old)?;
+            remaining.retain(|(name, _)| *name != old);
         }
         cx.print("Success! All nodes are replaced.\n")
     }
 }
 
 impl OperatorReplaceCommand {
-    fn validate_pairs(&self, members: &ReplacementMemberMap) -> Result<(), String> {
+    fn validate_pairs(&self, members: &ClusterMembers) -> Result<(), String> {
         let mut seen = BTreeSet::new();
         for (old, new) in &self.pairs {
             if new.is_empty() || !seen.insert(old) || !seen.insert(new) {
@@ -121,7 +147,7 @@ impl OperatorReplaceCommand {
                     "{old}={new}: both node names are required, and each node can appear only once"
                 ));
             }
-            if !members.contains_key(old) && !members.contains_key(new) {
+            if !members.contains(old) && !members.contains(new) {
                 return Err(format!(
                     "neither {old} nor {new} is a member of the cluster"
                 ));
@@ -130,45 +156,81 @@ impl OperatorReplaceCommand {
         Ok(())
     }
 
-    /// Checks that `old` may be stopped and removed. Whether `new` can unseal is checked
-    /// separately.
-    fn check_can_retire(
-        &self,
-        members: &ReplacementMemberMap,
-        old: &str,
-        new: &str,
-    ) -> Result<(), StepError> {
-        let is_staying = |name: &String| self.pairs.iter().all(|(old, _)| old != name);
-        if let Some((name, _)) = members
-            .iter()
-            .find(|(name, member)| is_staying(name) && !member.healthy)
-        {
-            return Err(StepError::NotReady(format!("{name} is not healthy")));
-        }
-
-        let successor_is_voter = members
-            .get(new)
-            .is_some_and(|new| new.status != "non-voter");
-        let is_permanent_non_voter = members
-            .get(old)
-            .is_some_and(|old| old.node_type == "read-replica");
-        if successor_is_voter || is_permanent_non_voter {
-            return Ok(());
-        }
-        Err(StepError::NotReady(format!(
-            "{new} is not a voter yet; see \"operator raft autopilot state\""
-        )))
+    fn vote_timeout(&self) -> Duration {
+        VOTE_TIMEOUT.min(self.wait / 2)
     }
 
-    /// Retries `step` until it succeeds or `-wait` has elapsed.
-    fn wait_until(
+    /// Prints the new nodes' warnings, and adds them to `printed`. Returns whether `-address` is to
+    /// be checked, which needs the same capability.
+    fn inspect_successors(
         &self,
         cx: &mut CommandContext<'_>,
-        mut step: impl FnMut() -> Result<(), StepError>,
+        api: &mut CliClient,
+        printed: &mut BTreeSet<String>,
+    ) -> Result<bool, CliError> {
+        for (_, new) in &self.pairs {
+            let path = format!("sys/nodes/{new}");
+            let report = self.wait_until(cx, || match api.get(&path) {
+                Err(error) if error.status() == Some(StatusCode::FORBIDDEN) => Ok(None),
+                outcome => Ok(outcome?),
+            })?;
+            let Some(report) = report else {
+                cx.print_stderr(&format!(
+                    "WARNING! The token may not read {path}, so it is not checked that the new \
+                     nodes respond through -address."
+                ));
+                return Ok(false);
+            };
+            for warning in items(&report, "/data/seal_warnings").filter_map(Value::as_str) {
+                cx.print_stderr(&format!("WARNING! {new}: {warning}"));
+                printed.insert(warning.to_owned());
+            }
+        }
+        Ok(!self.skip_check.contains(&OptionalCheck::Address))
+    }
+
+    fn retire(
+        &self,
+        cx: &mut CommandContext<'_>,
+        api: &mut CliClient,
+        old: &str,
     ) -> Result<(), CliError> {
+        run_shell_command(&self.stop, old)?;
+        let stopped_at = Instant::now();
+        self.wait_until(cx, || {
+            let members = ClusterMembers::read(api)?;
+            // The command may have killed the node, or returned before it has exited.
+            let can_take_vote = |(_, new): &(String, String)| members.can_transfer_vote(old, new);
+            if self.pairs.iter().any(can_take_vote) && stopped_at.elapsed() < self.vote_timeout() {
+                return Err(StepError::NotReady(format!("{old} is still a voter")));
+            }
+            // The node may have removed itself, or the response to an earlier removal was lost.
+            if members.contains(old) {
+                api.call(
+                    Method::PUT,
+                    REMOVE_PEER_PATH,
+                    Some(&json!({ "server_id": old })),
+                )?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Retries `step` until it succeeds, is denied, or `-wait` has elapsed.
+    fn wait_until<T>(
+        &self,
+        cx: &mut CommandContext<'_>,
+        mut step: impl FnMut() -> Result<T, StepError>,
+    ) -> Result<T, CliError> {
         let mut progress = WaitProgress::default();
-        let attempt = || step().inspect_err(|error| progress.report(cx.err, &error.to_string()));
-        poll(self.wait, POLL_INTERVAL, |_| false, attempt)
+        let attempt = || {
+            step().inspect_err(|error| {
+                if !error.is_final() {
+                    progress.report(cx.err, &error.to_string());
+                }
+            })
+        };
+        poll(self.wait, POLL_INTERVAL, StepError::is_final, attempt)
             .map_err(|error| CliError::Remote(stopped_message(&error.to_string())))
     }
 }
@@ -195,44 +257,30 @@ fn run_shell_command(command: &str, node: &str) -> Result<(), CliError> {
     ))))
 }
 
-fn read_members(api: &mut CliClient) -> Result<ReplacementMemberMap, StepError> {
-    let state = api.get("sys/storage/raft/autopilot/state")?;
-    let servers = state
-        .as_ref()
-        .and_then(|state| state.pointer("/data/servers"));
-    let no_members = || StepError::NotReady("the server returned no members".to_owned());
-    Ok(ReplacementMemberMap::deserialize(
-        servers.ok_or_else(no_members)?,
-    )?)
-}
-
 /// Fails unless `node` has joined and passes its restart check. A node that is unsealed manually
 /// passes without proving that it can unseal.
-fn check_restart(api: &mut CliClient, node: &str) -> Result<(), StepError> {
-    if !read_members(api)?.contains_key(node) {
-        return Err(StepError::NotReady(format!(
-            "{node} has not joined; check its log"
-        )));
+fn check_successor(api: &mut CliClient, node: &str) -> Result<(), StepError> {
+    let not_ready = |state: &str| Err(StepError::NotReady(format!("{node} {state}")));
+    if !ClusterMembers::read(api)?.contains(node) {
+        return not_ready("has not joined yet; if that lasts, check its log");
     }
-    let checked = api.call(
-        Method::GET,
-        &format!("sys/nodes/{node}/restart-check"),
-        None,
-    )?;
-    checked
-        .map(drop)
-        .ok_or_else(|| StepError::NotReady(format!("{node} was not checked")))
-}
-
-fn remove_peer(api: &mut CliClient, node: &str) -> Result<(), StepError> {
-    // The node may have left by itself, or the response to an earlier removal was lost.
-    if !read_members(api)?.contains_key(node) {
-        return Ok(());
+    match api.get(&format!("sys/nodes/{node}/restart-check")) {
+        Ok(Some(_)) => Ok(()),
+        Ok(None) => not_ready("was not checked"),
+        Err(error) if error.status() == Some(StatusCode::BAD_REQUEST) => {
+            // That is all the more reason to replace the others.
+            if error.known_error() == Some(KnownServerError::OnlyNodeThatCouldUnseal) {
+                return Ok(());
+            }
+            if error.known_error() == Some(KnownServerError::NoUnsealTrial) {
+                return not_ready("has joined, but does not serve requests yet");
+            }
+            // Nobody intends to restart the node.
+            let reasons = error
+                .summary()
+                .replace(&format!("do not restart {node} now: "), "");
+            not_ready(&format!("is not ready, because if it restarted, {reasons}"))
+        }
+        Err(error) => Err(error.into()),
     }
-    api.call(
-        Method::PUT,
-        "sys/storage/raft/remove-peer",
-        Some(&json!({ "server_id": node })),
-    )?;
-    Ok(())
 }

@@ -1,4 +1,4 @@
-//! The `operator seal keys`, `may-destroy` and `cancel` commands.
+//! The `operator seal keys`, `may-destroy`, `cancel` and `revert` commands.
 
 use clap::Args;
 use http::Method;
@@ -141,6 +141,22 @@ impl RunCommand for SealCancelCommand {
             .unwrap_or_default();
         response::print_warnings(cx, &response);
         cx.print("Success! Canceled the seal key rotation (if one was pending).\n")
+    }
+}
+
+/// `operator seal revert`.
+#[derive(Args)]
+pub(crate) struct SealRevertCommand {}
+
+impl RunCommand for SealRevertCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        cx.api()?
+            .call(Method::PUT, "sys/rotate/seal/revert", None)
+            .map_err(|error| error.with_context("Error returning to the retired seal key"))?;
+        cx.print(
+            "Success! The cluster is returning to the retired key. \
+             See: strongroom read -wait sys/sealwrap/rewrap\n",
+        )
     }
 }
 

@@ -1,5 +1,5 @@
-//! `operator replace`: all machines are exchanged behind HAProxy, half way back and forth again,
-//! and no request fails.
+//! `operator replace` stops no node before its checks pass, and no request fails while it replaces
+//! nodes or rolls back.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -11,16 +11,29 @@ use strongroom_jepsen_tests::{
     openloop::OpenLoop,
 };
 
-use crate::{BINARY, autopilot::members};
+use crate::{BINARY, autopilot::members, seals::wait_fully_wrapped};
 
-/// Runs the command, starting and stopping the nodes that it asks for; stopping node `stuck` fails.
-/// Gives whether it succeeded.
+/// Runs the command with the root token. Returns whether it succeeded.
 fn replace(
     cluster: &mut Cluster,
     haproxy: &Haproxy,
     pairs: &[(usize, usize)],
     stuck: Option<usize>,
 ) -> bool {
+    let token = cluster.root_token().unwrap().to_owned();
+    run(cluster, (&haproxy.url(), &token), "60s", pairs, stuck).0
+}
+
+/// Runs the command, starting and stopping the nodes that it asks for; stopping node `stuck` fails.
+/// Returns whether it succeeded, and its standard error.
+fn run(
+    cluster: &mut Cluster,
+    (address, token): (&str, &str),
+    wait: &str,
+    pairs: &[(usize, usize)],
+    stuck: Option<usize>,
+) -> (bool, String) {
+    let log = cluster.dir().join("replace.stderr");
     let ask = |what| {
         format!(
             "touch {what}-$NODE; for i in $(seq 600); do test -e {what}-$NODE || break; sleep 0.1; done"
@@ -29,13 +42,14 @@ fn replace(
     let mut command = cli::clean(&machine::server(Path::new(BINARY)));
     command
         .current_dir(cluster.dir())
-        .env("VAULT_ADDR", haproxy.url())
+        .env("VAULT_ADDR", address)
+        .stderr(fs::File::create(&log).unwrap())
         .env("VAULT_CACERT", &cluster.tls().ca_file)
-        .env("VAULT_TOKEN", cluster.root_token().unwrap())
+        .env("VAULT_TOKEN", token)
         .args([
             "operator",
             "replace",
-            "-wait=60s",
+            &format!("-wait={wait}"),
             &format!("-start={}", ask("start")),
         ])
         .arg(format!(
@@ -61,14 +75,23 @@ fn replace(
             }
             let stop = cluster.dir().join(format!("stop-node-{old}"));
             if stop.exists() {
-                assert!(members(cluster, new).contains(&(new, true)));
+                assert!(
+                    members(cluster, new)
+                        .iter()
+                        .filter(|(_, is_voter)| *is_voter)
+                        .count()
+                        >= 3
+                );
                 assert!(cluster.terminate(old).success());
                 fs::remove_file(stop).unwrap();
             }
         }
         child.try_wait().unwrap()
     });
-    child.wait().unwrap().success()
+    let stderr = fs::read_to_string(log).unwrap();
+    println!("{stderr}");
+    assert!(!stderr.contains("do not restart"));
+    (child.wait().unwrap().success(), stderr)
 }
 
 #[test]
@@ -113,12 +136,10 @@ fn three_nodes_are_replaced_by_a_newer_version_and_back() {
         [(2, false), (3, false), (4, true), (5, true), (6, true)]
     );
     // Back from half way; that is cut off too, and goes on.
-    autopilot(json!({"disable_upgrade_migration": true}));
     let back = forth.map(|(old, new)| (new, old));
     assert!(!replace(&mut cluster, &haproxy, &back, Some(5)));
     assert!(replace(&mut cluster, &haproxy, &back, None));
     assert_eq!(members(&cluster, 1), [(1, true), (2, true), (3, true)]);
-    autopilot(json!({"disable_upgrade_migration": false}));
     assert!(replace(&mut cluster, &haproxy, &forth, None));
     assert_eq!(members(&cluster, 4), [(4, true), (5, true), (6, true)]);
 
@@ -129,5 +150,68 @@ fn three_nodes_are_replaced_by_a_newer_version_and_back() {
         .filter_map(|request| Some((request.due - requests[0].due, request.failed.as_ref()?)))
         .collect();
     assert!(failed.is_empty() && requests.len() > 100, "{failed:?}");
+    cluster.assert_no_panics();
+}
+
+/// A token without the default policy, which can read what the command needs, and has `rules`.
+fn operator_token(cluster: &Cluster, rules: &str) -> String {
+    let policy = format!(
+        r#"path "sys/storage/raft/autopilot/state" {{ capabilities = ["read"] }}
+        path "sys/nodes/*" {{ capabilities = ["read"] }}
+        {rules}"#
+    );
+    let client = cluster.client(1);
+    let _ = client
+        .put("sys/policies/acl/replace", &json!({"policy": policy}))
+        .expect(204);
+    let request = json!({"policies": ["replace"], "no_default_policy": true});
+    let issued = client.put("auth/token/create", &request).expect(200).json();
+    issued["auth"]["client_token"].as_str().unwrap().to_owned()
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn no_node_is_stopped_before_the_checks_pass() {
+    let mut cluster = Cluster::initialized(3, BINARY);
+    cluster.golden().make_key("next", "0b");
+    for node in 1..=3 {
+        cluster.kill9(node);
+        cluster.configure(node, |config| config.key_label = "next".to_owned());
+    }
+    cluster.start_all();
+    cluster.wait_all();
+    wait_fully_wrapped(&cluster, 2);
+    // The load balancer lacks the new node, which has the retired key's label.
+    let haproxy = Haproxy::start(&cluster);
+    let pairs = [(3, cluster.add_node())];
+
+    let token = operator_token(&cluster, "");
+    let (is_done, stderr) = run(
+        &mut cluster,
+        (&haproxy.url(), &token),
+        "1h",
+        &pairs,
+        Some(3),
+    );
+    assert!(!is_done && stderr.contains("update capability on sys/storage/raft/remove-peer"));
+    assert!(!cluster.runs(4));
+
+    let token = operator_token(
+        &cluster,
+        r#"path "sys/storage/raft/remove-peer" {
+            capabilities = ["update"]
+            allowed_parameters = { server_id = ["node-3"] }
+        }"#,
+    );
+    cluster.start_node(4);
+    cluster.wait_all();
+    let (is_done, stderr) = run(&mut cluster, (&haproxy.url(), &token), "3s", &pairs, None);
+    assert!(!is_done && stderr.contains("but node-4 does not"));
+    assert!(cluster.runs(3));
+
+    let staying = cluster.url(1);
+    let (is_done, stderr) = run(&mut cluster, (&staying, &token), "60s", &pairs, None);
+    assert!(is_done && stderr.contains("WARNING! node-4: this node is configured for a seal key"));
+    assert_eq!(members(&cluster, 1), [(1, true), (2, true), (4, true)]);
     cluster.assert_no_panics();
 }

@@ -4,8 +4,10 @@ use std::{fs, time::Duration};
 
 use serde_json::{Value, json};
 use strongroom_jepsen_tests::{
-    Cluster,
+    Cluster, Options,
     cluster::{read, write},
+    config::NodeConfig,
+    dr::{self, Sites},
     hsm::KEY_LABEL,
     machine::wait_for,
 };
@@ -381,4 +383,160 @@ fn background_work_fits_a_low_entry_size_and_passes_unreadable_values() {
     assert_eq!(read(&cluster.client(1), "kv/3"), Some(large));
     let _ = cluster.client(1).delete("sys/mounts/plain").expect(204);
     cluster.assert_no_panics();
+}
+
+/// Replaces the only member by a new node whose configuration `image` has changed.
+fn replace_only_node(cluster: &mut Cluster, image: impl FnOnce(&mut NodeConfig)) -> usize {
+    let (old, new) = (cluster.len(), cluster.add_node());
+    cluster.configure(new, image);
+    cluster.start_node(new);
+    wait_for("two voters", TIMEOUT, || {
+        let servers = cluster.servers(new).into_iter();
+        (servers.filter(|server| server["voter"] == true).count() == 2).then_some(())
+    });
+    let body = json!({"server_id": cluster.name(old)});
+    wait_for("the old node to be removed", TIMEOUT, || {
+        let _ = cluster
+            .client(new)
+            .put("sys/storage/raft/remove-peer", &body);
+        (cluster.servers(new).len() == 1).then_some(())
+    });
+    cluster.kill9(old);
+    new
+}
+
+/// Waits until the leader has declined to return from `active` to its configured key.
+fn assert_keeps_key(cluster: &Cluster, node: usize, active: &str) {
+    wait_waiting(cluster, node, "is configured for the retired key");
+    let refused = cluster.client(node).put("sys/rotate/seal", &json!({}));
+    assert!(refused.expect(400).text().contains("previous seal key"));
+    cluster.wait_warning(node, "but a retired one");
+    wait_key(cluster, node, active, "active", &["active"]);
+}
+
+const REVERT: &[&str] = &["operator", "seal", "revert"];
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn nodes_from_an_old_image_do_not_reactivate_a_retired_key() {
+    let mut cluster = Cluster::initialized(1, BINARY);
+    cluster.golden().make_key("next", "0b");
+    restart_with_label(&mut cluster, "next");
+    wait_fully_wrapped(&cluster, 2);
+
+    for _ in 0..2 {
+        let node = replace_only_node(&mut cluster, |_| {});
+        assert_keeps_key(&cluster, node, "next");
+    }
+    cluster.kill9(3);
+    cluster.start_node(3);
+    assert_keeps_key(&cluster, 3, "next");
+
+    let _ = cluster.strongroom(3, REVERT).ok();
+    wait_fully_wrapped(&cluster, 3);
+    wait_retired(&cluster, 3, "next", &[]);
+    let _ = cluster.strongroom(3, REVERT).expect(2);
+    cluster.assert_no_panics();
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn an_old_image_does_not_bring_back_a_static_key_a_key_id_or_a_removed_seal() {
+    let (k1, k2) = (("k1", "a1"), ("k2", "b2"));
+    for case in ["static", "key_id", "seal"] {
+        let mut cluster = prepared(1);
+        cluster.golden().make_key("same", "0b");
+        cluster.golden().make_key("same", "0c");
+        cluster.token(1).restore_from(cluster.golden());
+        let stanzas = |config: &mut NodeConfig, is_old: bool| {
+            config.key_label = "same".to_owned();
+            let hsm = |id| config.hsm_seal(&format!("priority = 1\nkey_id = \"{id}\""));
+            config.seal = Some(match (case, is_old) {
+                ("static", true) => static_seal(&[k1, k2]),
+                ("static", false) => static_seal(&[k2, k1]),
+                ("key_id", true) => hsm("0x0b"),
+                (_, true) => {
+                    let second = static_seal(&[k1]).replace('}', "priority = 2\n}");
+                    format!("enable_multiseal = true\n{}\n{second}", hsm("0x0c"))
+                }
+                (_, false) => hsm("0x0c"),
+            });
+        };
+        let versions = if case == "static" { [1, 1] } else { [2, 3] };
+        cluster.configure(1, |config| stanzas(config, true));
+        cluster.bring_up();
+        cluster.kill9(1);
+        cluster.configure(1, |config| stanzas(config, false));
+        cluster.start_node(1);
+        wait_fully_wrapped(&cluster, versions[0]);
+
+        let node = replace_only_node(&mut cluster, |config| stanzas(config, true));
+        wait_waiting(&cluster, node, "is configured for the retired key");
+        cluster.wait_warning(node, "but a retired one");
+        let _ = cluster
+            .client(node)
+            .put("sys/rotate/seal", &json!({}))
+            .expect(400);
+        let _ = cluster.strongroom(node, REVERT).ok();
+        wait_fully_wrapped(&cluster, versions[1]);
+        cluster.assert_no_panics();
+    }
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn a_member_that_has_left_delays_no_rotation_but_keeps_the_old_key() {
+    let mut cluster = Cluster::initialized(1, BINARY);
+    cluster.golden().make_key("next", "0b");
+    let replica = cluster.add_node();
+    cluster.configure(replica, |config| {
+        config.storage_extra = "retry_join_as_non_voter = true".to_owned()
+    });
+    cluster.start_node(replica);
+    cluster.wait_unsealed(replica);
+    assert!(cluster.terminate(replica).success());
+
+    cluster.kill9(1);
+    for node in [1, replica] {
+        cluster.configure(node, |config| config.key_label = "next".to_owned());
+    }
+    cluster.start_node(1);
+    wait_fully_wrapped(&cluster, 2);
+    wait_retired(&cluster, 1, KEY_LABEL, &["node_unreachable"]);
+
+    cluster.start_node(replica);
+    wait_retired(&cluster, 1, KEY_LABEL, &[]);
+    cluster.assert_no_panics();
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn a_dr_secondary_returns_to_a_retired_key_only_on_request() {
+    let options = Options {
+        binary: BINARY.into(),
+        nodes: 1,
+        key_made_before: true,
+    };
+    let mut sites = Sites::prepare(&options, |_| None);
+    sites.bring_up();
+    let token = dr::batch_token(&sites.primary);
+    let policy = json!({"policy": r#"path "sys/*" { capabilities = ["read", "update", "sudo"] }"#});
+    let primary = sites.primary.client(1);
+    let _ = primary
+        .put("sys/policies/acl/dr-operator", &policy)
+        .expect(204);
+    sites.replicate();
+    let secondary = &mut sites.secondary;
+    secondary.keep_init(&json!({"recovery_keys": ["unused"], "root_token": token}));
+    secondary.golden().make_key("next", "0b");
+    secondary.kill9(1);
+    secondary.configure(1, |config| config.key_label = "next".to_owned());
+    secondary.start_node(1);
+    wait_key(secondary, 1, "next", "active", &["active"]);
+
+    let node = replace_only_node(secondary, |_| {});
+    assert_keeps_key(secondary, node, "next");
+    let _ = secondary.strongroom(node, REVERT).ok();
+    wait_key(secondary, node, KEY_LABEL, "active", &["active"]);
+    secondary.assert_no_panics();
 }

@@ -9,7 +9,7 @@ use strongroom_jepsen_tests::{
     chaos::Chaos,
     cluster::{read, write},
     hsm::{KEY_LABEL, PIN, TOKEN_LABEL},
-    machine::wait_for,
+    machine::{softhsm_module, wait_for},
 };
 
 use crate::{
@@ -328,4 +328,63 @@ fn a_managed_key_that_rejects_everything_is_reconnected() {
     hsms[0].order("");
     let altered = json!({"ciphertext": ciphertext, "associated_data": "Yg=="});
     let _ = client.put("transit/decrypt/k", &altered).expect(400);
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn the_restart_check_tests_the_login_and_the_key_search() {
+    for isolation in ["", "isolation = \"process\""] {
+        let mut cluster = prepared(1);
+        let pin_file = cluster.dir().join("pin");
+        std::fs::write(&pin_file, PIN).unwrap();
+        cluster.configure(1, |config| {
+            config.pin = format!("file://{}", pin_file.display());
+            config.seal = Some(config.hsm_seal(isolation));
+        });
+        cluster.bring_up();
+        fill(&cluster.client(1));
+        let check_says = |cluster: &Cluster, status: u16, text: &str| {
+            wait_for(&format!("the check to say {text:?}"), TIMEOUT, || {
+                let response = cluster.client(1).get("sys/nodes/node-1/restart-check");
+                (response.status == status && response.text().contains(text)).then_some(())
+            });
+            // The check leaves the connection alone.
+            write(&cluster.client(1), "direct-uncached/a", text);
+            assert_eq!(cluster.health(1), 200);
+        };
+        let log_in = |pin: &str| {
+            let mut tool = std::process::Command::new("pkcs11-tool");
+            tool.arg("--module")
+                .arg(softhsm_module())
+                .args(["--token-label", TOKEN_LABEL, "--login", "--pin", pin, "-O"])
+                .env("SOFTHSM2_CONF", cluster.token(1).conf());
+            tool.output().unwrap().status.success()
+        };
+
+        assert!(!log_in("mistyped"));
+        check_says(&cluster, 400, "a wrong PIN was entered on this token");
+        // A login would have cleared the flag.
+        assert!(cluster.token(1).describe_slots().contains("count low"));
+        let config = format!("-config={}", cluster.config_file(1).display());
+        let _ = cluster
+            .strongroom(1, &["operator", "seal-reset-pin-guard", &config])
+            .ok();
+        check_says(&cluster, 200, "safe");
+
+        for (pin, text) in [("other", "has changed"), ("", "is empty")] {
+            std::fs::write(&pin_file, pin).unwrap();
+            check_says(&cluster, 400, text);
+        }
+        std::fs::remove_file(&pin_file).unwrap();
+        check_says(&cluster, 400, "cannot be read");
+        std::fs::write(&pin_file, PIN).unwrap();
+        cluster.configure(1, |config| {
+            config.extra = "setting_of_the_next_version = 1".to_owned()
+        });
+        check_says(&cluster, 200, "safe");
+
+        cluster.token(1).make_key(KEY_LABEL, "0d");
+        check_says(&cluster, 400, "remove the others");
+        cluster.assert_no_panics();
+    }
 }

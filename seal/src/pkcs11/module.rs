@@ -289,6 +289,13 @@ impl Pkcs11Module {
         }
     }
 
+    pub(crate) async fn check_restart(&self, config: SealConfig) -> Result<(), HsmError> {
+        match &self.host {
+            ModuleHost::InProcess(local) => local.check_restart(config).await,
+            ModuleHost::Helper(helper) => helper.check_restart(&config).await,
+        }
+    }
+
     /// Returns the versions of the keys that were found.
     pub(crate) fn found_versions(&self) -> Vec<u32> {
         if let Some(unpinned_view) = &self.unpinned_view {

@@ -1,8 +1,11 @@
 //! The keys that this node's configuration names, and which recorded keys its seals can use.
 
+use futures_util::FutureExt as _;
+
 use super::{
     backend::{SealBackend, SealKeyLocation},
     handle::Hsm,
+    race,
 };
 use crate::{
     config::{SealConfig, SealKey},
@@ -65,6 +68,28 @@ impl Hsm {
         let backend = self.backend_for(part)?;
         backend.prove(part).await?;
         backend.require_encryption(part)
+    }
+
+    /// Checks that some seal could open the active key of `config` after a restart. For an HSM, the
+    /// module must still exist, the PIN guard must allow a login, and a new search must find the
+    /// key. Never logs in, so it cannot detect that the token has another PIN by now.
+    ///
+    /// # Errors
+    /// What would keep each seal from opening its part of the key.
+    pub async fn check_restart(&self, config: &SealConfig) -> Result<(), HsmError> {
+        let mut checks = Vec::new();
+        for part in config.active_parts() {
+            let check = async move {
+                let backend = self.backend_for(part)?;
+                let Some(module) = backend.module() else {
+                    return backend.prove(part).await;
+                };
+                let seal_keys = config.filter_parts(|other| backend.owns(other));
+                module.check_restart(seal_keys).await
+            };
+            checks.push((part.seal_name(), check.boxed()));
+        }
+        race::first_success(checks).await
     }
 
     /// Whether this node has none of the keys that decrypt `stored`, as opposed to having an

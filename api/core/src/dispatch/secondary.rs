@@ -63,6 +63,7 @@ const OPERATOR_PATTERNS: &[&str] = &[
     "rotate/cluster-ca",
     "rotate/root",
     "rotate/seal",
+    "rotate/seal/revert",
     "seal",
     "sealwrap/keys",
     "sealwrap/report",

@@ -36,7 +36,7 @@ const SERVED: &str = "
     POST replication/dr/primary/demote, POST replication/dr/secondary/disable, POST replication/dr/secondary/operation-token/*,
     LIST replication/dr/secondary/operation-token/accessors, POST managed-keys/pkcs11/{name}/test/*,
     POST replication/dr/secondary/reindex, POST replication/dr/secondary/recover, POST replication/dr/secondary/merkle-check,
-    POST rotate/cluster-ca, POST rotate/root, POST rotate/seal, DELETE rotate/seal,
+    POST rotate/cluster-ca, POST rotate/root, POST rotate/seal, DELETE rotate/seal, POST rotate/seal/revert,
     GET sealwrap/keys, GET sealwrap/rewrap, POST sealwrap/rewrap,
     POST storage/raft/join, POST storage/raft/bootstrap/*, POST storage/raft/remove-peer, POST storage/raft/promote, POST storage/raft/demote,
     GET storage/raft/configuration, POST storage/raft/configuration, GET storage/raft/autopilot/*, POST storage/raft/autopilot/configuration,

@@ -47,6 +47,10 @@ pub(crate) enum KnownServerError {
     NothingToOrphan,
     /// The cluster was initialized without recovery shares, and has none yet.
     NoRecoveryShares,
+    /// The only objection of `restart-check` is that no other voter could auto-unseal.
+    OnlyNodeThatCouldUnseal,
+    /// `restart-check` got no result from the node, as while that is starting.
+    NoUnsealTrial,
 }
 
 impl KnownServerError {
@@ -76,6 +80,10 @@ impl KnownServerError {
             Some(Self::NothingToOrphan)
         } else if message.contains("no recovery shares yet") {
             Some(Self::NoRecoveryShares)
+        } else if message.ends_with("it is the last node that could auto-unseal") {
+            Some(Self::OnlyNodeThatCouldUnseal)
+        } else if message.contains("cannot determine whether it could auto-unseal") {
+            Some(Self::NoUnsealTrial)
         } else {
             None
         }

@@ -129,7 +129,12 @@ pub(super) fn sites_compared(status: &Value, before: &Value) -> JobState {
     }
 }
 
-/// Done when all nodes are healthy, and those that are to vote do so.
+/// Whether a server in the autopilot state has stopped gracefully, and has no vote.
+pub(crate) fn has_left(server: &Value) -> bool {
+    text(server, "/node_status") == "left"
+}
+
+/// Done when all nodes that have not left are healthy, and those that are to vote do so.
 pub(crate) fn autopilot_settled(state: &Value, min_voters: usize, waited: Duration) -> JobState {
     // In an automated upgrade, the nodes of one version remain non-voters.
     let is_upgrading = !matches!(
@@ -139,6 +144,9 @@ pub(crate) fn autopilot_settled(state: &Value, min_voters: usize, waited: Durati
     let mut obstacles = Vec::new();
     let servers = state.get("servers").and_then(Value::as_object);
     for (name, server) in servers.into_iter().flatten() {
+        if has_left(server) {
+            continue;
+        }
         let awaits_promotion =
             text(server, "/status") == "non-voter" && text(server, "/node_type") == "voter";
         // A node that has just stopped counts as healthy until the last contact threshold.

@@ -9,7 +9,7 @@ mod jobs;
 mod polling;
 
 pub(crate) use self::{
-    conditions::{autopilot_settled, nodes_upgraded, storage_verified},
+    conditions::{autopilot_settled, has_left, nodes_upgraded, storage_verified},
     jobs::BackgroundJob,
     polling::{JobState, WaitArgs, WaitProgress, poll},
 };

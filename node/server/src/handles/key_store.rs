@@ -49,7 +49,17 @@ impl KeyStore {
     /// so a misspelled label would otherwise go unnoticed.
     pub(crate) fn key_mismatch_warning(&self) -> Option<&'static str> {
         let config = &self.bundle.load().config;
-        let is_expected = config.is_as_configured(&self.hsm.configured_keys())
+        let configured = self.hsm.configured_keys();
+        if config.configured_retired_key(&configured, &[]).is_some()
+            && !self.hsm.is_migration(config)
+        {
+            return Some(
+                "this node is configured for a seal key that is not the active one, but a retired \
+                 one; unless you are returning to it, correct the seal stanza, also in the node's \
+                 image. `strongroom operator seal keys` shows the active key",
+            );
+        }
+        let is_expected = config.is_as_configured(&configured)
             || self.hsm.has_other_seals(config)
             || self.hsm.is_migration(config);
         (!is_expected).then_some(

@@ -179,7 +179,7 @@ impl PhysicalKeyInventory {
 
         // Stanzas come last: a stanza protects every key with its label, whichever member reported
         // that key.
-        for MemberKeyReport { name, report } in members {
+        for MemberKeyReport { name, report, .. } in members {
             for stanza in report.iter().flat_map(|report| &report.configured) {
                 inventory.add_stanza(&view.config, name, stanza);
             }
@@ -318,7 +318,7 @@ impl PhysicalKeyInventory {
         &mut self,
         view: &ClusterKeyView,
         counts: &ValueCounts,
-        MemberKeyReport { name, report }: &MemberKeyReport,
+        MemberKeyReport { name, report, .. }: &MemberKeyReport,
     ) {
         match report {
             Ok(report) => {

@@ -6,6 +6,7 @@
 //!   the seal key with it.
 //! - The cluster returns to an earlier key only when every member is configured for it, because
 //!   nodes with old and new configurations take turns leading during a rollout.
+//!   [`retired_key`](super::retired_key) must also allow it.
 //! - A prepared key or an intent is abandoned only on request, or when every member has reported
 //!   that it is configured for another key.
 
@@ -77,7 +78,7 @@ pub(super) async fn plan_next_step(
         ..KeyReportQuery::default()
     };
 
-    let objection = |MemberKeyReport { name, report }: MemberKeyReport| match report {
+    let objection = |MemberKeyReport { name, report, .. }: MemberKeyReport| match report {
         Ok(report) if !have_same_seals(&configured, &report.configured) => Some(format!(
             "{name}, which is configured for {}",
             format_configured_labels(&report.configured)
@@ -133,7 +134,7 @@ pub(super) async fn members_failing_proof(reporter: &KeyReporter, next: &SealKey
         ..KeyReportQuery::default()
     };
     let members = collect_reports(reporter, &query).await.into_iter();
-    let failing = members.filter_map(|MemberKeyReport { name, report }| {
+    let failing = members.filter_map(|MemberKeyReport { name, report, .. }| {
         let reason = report.ok()?.proof_error?;
         Some(format!("{name} ({reason})"))
     });
@@ -197,7 +198,7 @@ async fn try_cancel(rotation: &SealKeyRotation) -> Result<Vec<String>, CoreParam
     }
 
     let members = rotation.reporter.collect_basic_reports().await;
-    warnings.extend(members.iter().filter_map(|MemberKeyReport { name, report }| {
+    warnings.extend(members.iter().filter_map(|MemberKeyReport { name, report, .. }| {
         let configured = &report.as_ref().ok()?.configured;
         if config.is_as_configured(configured) {
             return None;

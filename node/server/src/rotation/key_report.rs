@@ -4,8 +4,10 @@
 //! Invariants
 //! - A report is built after it was requested and is never written to storage, so none describes an
 //!   earlier configuration of a node.
-//! - The collected reports have an entry for every member, with the reason if its report is
-//!   missing.
+//! - The collected reports have an entry for every member that was asked, with the reason if its
+//!   report is missing.
+//! - A member that has left delays no key change, but counts in deciding whether a key may be
+//!   destroyed: it can return, and needs the keys of its `seal.json` and its snapshots.
 
 use std::{
     sync::Arc,
@@ -117,6 +119,7 @@ pub(super) struct KeyReportDetails {
 
 /// One member's report, or the reason why it is missing.
 pub(super) struct MemberKeyReport {
+    pub(super) raft_id: RaftId,
     pub(super) name: String,
     pub(super) report: Result<KeyReport, MemberCallError>,
 }
@@ -133,13 +136,18 @@ impl KeyReportQuery {
     }
 }
 
-/// Requests a report from all members in parallel, including this node.
+/// Requests a report from the members in parallel, including this node. Those that have left are
+/// asked only for [`KeyReportDetails`].
 pub(super) async fn collect_reports(
     reporter: &KeyReporter,
     query: &KeyReportQuery,
 ) -> Vec<MemberKeyReport> {
     let deadline = Instant::now() + query.timeout();
-    let members = reporter.cluster.raft.status().members.into_iter();
+    let raft = &reporter.cluster.raft;
+    let members = match query.details_at_index {
+        Some(_) => raft.status().members.into_iter(),
+        None => raft.present_members().into_iter(),
+    };
     join_all(members.map(|member| request_report(reporter, member, query, deadline))).await
 }
 
@@ -163,6 +171,7 @@ async fn request_report(
         .await
     };
     MemberKeyReport {
+        raft_id,
         name: member.info.name,
         report,
     }

@@ -2,7 +2,7 @@
 //! `fully_wrapped` only then, and only once all values are rewrapped.
 //!
 //! Invariant: a change counts as finished only if every member has just reported that its
-//! configuration and its `seal.json` use the active keys.
+//! configuration and its `seal.json` use the active keys. Members that have left are ignored.
 //!
 //! An *intent* is a seal key that is about to be created; a *prepared* key exists, but is not
 //! active yet. A *basic report* names the keys that a member's configuration and its `seal.json`
@@ -114,7 +114,7 @@ fn describe_unconfirmed_members(
     members: &[MemberKeyReport],
     config: &SealConfig,
 ) -> Option<String> {
-    let objection = |MemberKeyReport { name, report }: &MemberKeyReport| match report {
+    let objection = |MemberKeyReport { name, report, .. }: &MemberKeyReport| match report {
         Ok(report) if config.is_as_configured(&report.configured) => None,
         Ok(report) => Some(format!(
             "{name} is configured for {}",
@@ -163,8 +163,12 @@ pub(crate) async fn nodes_with_old_unseal_keys(
     serving: &ServingHandle,
     deadline: Instant,
 ) -> Vec<String> {
+    let present = key_store.raft.present_members().into_iter();
+    let mut behind: Vec<_> = present.map(|member| member.info.name).collect();
+    // Members that have left are not waited for, but need the earlier keys if they return.
     let members = key_store.raft.status().members.into_iter();
-    let mut behind: Vec<_> = members.map(|member| member.info.name).collect();
+    let mut left: Vec<_> = members.map(|member| member.info.name).collect();
+    left.retain(|name| !behind.contains(name));
     let timeout = MEMBER_STORE_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()) / 2);
     let wait_for_members = async {
         while !behind.is_empty() {
@@ -181,5 +185,5 @@ pub(crate) async fn nodes_with_old_unseal_keys(
             "it is not known which nodes have the new unseal keys"
         );
     }
-    behind
+    [behind, left].concat()
 }

@@ -131,6 +131,7 @@ async fn load_key_record(storage: &Storage, path: &str) -> Result<MemberKeyRecor
 }
 
 /// Returns the names of the members whose record fails `is_satisfied` or is from another restore.
+/// Members that have left are ignored.
 pub(super) async fn members_not_matching(
     key_store: &KeyStore,
     active_core: &ActiveCore,
@@ -138,7 +139,7 @@ pub(super) async fn members_not_matching(
 ) -> Result<Vec<String>, StorageError> {
     let restores = key_store.bundle.load().restores;
     let mut not_matching = Vec::new();
-    for member in key_store.raft.status().members {
+    for member in key_store.raft.present_members() {
         let path = format!("{MEMBER_KEYS_FOLDER}/{}", member.raft_id);
         let record = load_key_record(active_core.core.storage(), &path).await?;
         if record.restores != restores || !is_satisfied(&record) {

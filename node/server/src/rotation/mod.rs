@@ -20,6 +20,7 @@ pub(crate) mod key_report;
 pub(crate) mod key_status;
 mod member_keys;
 pub(crate) mod recovery;
+pub(crate) mod retired_key;
 pub(crate) mod seal_key;
 pub(crate) mod state;
 pub(crate) mod unreadable_value;

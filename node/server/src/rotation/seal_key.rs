@@ -21,7 +21,8 @@
 //! Invariants
 //! - A seal is added or removed only when all members are configured alike, because nodes with old
 //!   and new configurations take turns leading during a rollout.
-//! - Nothing is wrapped with a key until every member has recorded that its HSM has it.
+//! - Nothing is wrapped with a key until every member has recorded that its HSM has it, except
+//!   those that have left, which have no vote.
 //! - Old keys stay in the seal configuration, and decrypt old values and snapshots for as long as
 //!   the HSM has them. A key is deleted only if this node has just generated it, and the log has
 //!   recorded that it is not used.
@@ -57,6 +58,7 @@ use super::{
     member_keys::{
         UnsealKeyState, load_recovery_key_as_unseal_key, members_not_matching, publish_key_record,
     },
+    retired_key,
     state::SealKeyRotation,
 };
 use crate::{
@@ -106,13 +108,17 @@ pub(crate) async fn run(rotation: Arc<SealKeyRotation>) {
             continue;
         };
 
-        let published = publish_key_record(
-            &rotation.host,
-            &rotation.cluster,
-            &rotation.key_store,
-            &active_core,
-            &mut last_key_search,
-        )
+        let published = async {
+            retired_key::confirm_active_keys(&rotation, active_core.core.storage()).await?;
+            publish_key_record(
+                &rotation.host,
+                &rotation.cluster,
+                &rotation.key_store,
+                &active_core,
+                &mut last_key_search,
+            )
+            .await
+        }
         .await;
         let is_leader = rotation.cluster.raft.watch().borrow().is_ready_leader;
         let outcome = match published {
@@ -205,6 +211,17 @@ async fn run_next_step(
         return abandon(&rotation.cluster.raft, &parameters, &config, intent).await;
     }
     if let Some(reason) = seal_change_blocker(rotation, active_core, &config, &seals).await? {
+        return Ok(Some(reason));
+    }
+
+    // An intent names its HSM key, but a key outside an HSM comes from this node's configuration.
+    let storage = active_core.core.storage();
+    if let Some(retired) = retired_key::find_configured(rotation, storage, &config).await?
+        && (intent.is_none() || !retired.is_in_hsm())
+        && let Some(reason) =
+            retired_key::return_blocker(rotation, storage, &config, &retired).await?
+    {
+        wrap_keyring_with_all_seals(&rotation.key_store, &parameters).await?;
         return Ok(Some(reason));
     }
 
@@ -624,9 +641,18 @@ pub(crate) async fn request_rotation(
                 that migration already creates a new seal key";
             return Err(ClusterError::Refused(reason.to_owned()));
         }
-        if is_configured_for_former_key(&config, &rotation.host.hsm.configured_keys()) {
+        let active_core = rotation
+            .serving
+            .active_core()
+            .ok_or(ClusterError::NotLeader)?;
+        let retired = retired_key::find_configured(rotation, active_core.core.storage(), &config)
+            .await
+            .map_err(|error| ClusterError::Unavailable(format_chain(&error)))?;
+        if retired.is_some()
+            || is_configured_for_former_key(&config, &rotation.host.hsm.configured_keys())
+        {
             let reason = "the leader is configured with a previous seal key; configure the active \
-                one, or wait until the cluster has changed back";
+                one, or wait until the cluster has changed back (`operator seal revert`)";
             return Err(ClusterError::Refused(reason.to_owned()));
         }
 

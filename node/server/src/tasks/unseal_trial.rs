@@ -10,6 +10,7 @@
 //! seal-wrapping values until a trial passes.
 //!
 //! The login is not covered: while a session stays open, the PIN is not tested again.
+//! `sys/nodes/NODE/restart-check` tests more, on request.
 
 use std::{
     sync::Arc,

@@ -259,6 +259,11 @@ impl IsolatedModule {
         Ok(*inspection)
     }
 
+    pub(crate) async fn check_restart(&self, config: &SealConfig) -> Result<(), HsmError> {
+        let request = HelperRequest::CheckRestart(ModuleKeyRecords::from_config(config));
+        self.send_request(1, request).await.map(drop)
+    }
+
     pub(crate) async fn reinitialize_on_next_open(&self) -> Result<(), HsmError> {
         self.send_request(1, HelperRequest::ReinitializeOnNextOpen)
             .await

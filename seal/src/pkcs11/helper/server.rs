@@ -187,6 +187,10 @@ async fn handle_request(
             let inspection = module.inspect_key(keys.into_config(), version).await?;
             HelperResponse::Inspection(Box::new(inspection))
         }
+        HelperRequest::CheckRestart(keys) => {
+            module.check_restart(keys.into_config()).await?;
+            HelperResponse::Done
+        }
         HelperRequest::ReinitializeOnNextOpen => {
             module.reinitialize_on_next_open();
             HelperResponse::Done

@@ -86,6 +86,8 @@ pub(super) enum HelperRequest {
         keys: ModuleKeyRecords,
         version: u32,
     },
+    /// See [`Hsm::check_restart`](crate::hsm::Hsm::check_restart).
+    CheckRestart(ModuleKeyRecords),
     /// Locates a key that is not pinned, and checks its canary.
     Find {
         keys: ModuleKeyRecords,

@@ -1,7 +1,10 @@
 //! A logged-in PKCS#11 context (the library's state from C_Initialize to C_Finalize) with the
 //! cluster's keys.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::{
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard},
+};
 
 use cryptoki::{
     context::Pkcs11, error::Error as Pkcs11Error, object::ObjectHandle, session::Session,
@@ -28,6 +31,8 @@ pub(crate) struct HsmConnection {
     /// Incremented for each C_Initialize. Sessions of an older context are invalid.
     pub(crate) context_id: u64,
     pub(crate) pkcs11: Pkcs11,
+    /// The resolved path that the module was loaded from.
+    pub(crate) lib: PathBuf,
     /// See [`single_part`].
     pub(crate) single_part: Option<SinglePartFunctions>,
     pub(crate) slot: Slot,

@@ -215,7 +215,8 @@ pub fn reset(path: &Path) -> io::Result<bool> {
 }
 
 /// Checks that a seal's guard at `path`, which belongs to another process, would allow a login.
-/// Used before logging in for a managed key that has the seal's token and PIN.
+/// Used before a restart, and before logging in for a managed key that has the seal's token and
+/// PIN.
 pub(crate) fn check_seal_pin_guard(
     path: &Path,
     token: &str,

@@ -133,6 +133,34 @@ pub(crate) fn log_in(
     Ok(session)
 }
 
+/// Fails if a seal's [`log_in`] would not try `pin` in a new process. Sends no PIN to the token.
+pub(crate) fn check_login_allowed(
+    pkcs11: &Pkcs11,
+    lib: &Path,
+    slot: Slot,
+    config: &HsmConfig,
+    pin: &SecretString,
+) -> Result<(), HsmError> {
+    let info = token_info(pkcs11, lib, slot).map_err(|error| into_hsm_error(error.into()))?;
+    slot_record::check(config, trim_padding(info.label()))?;
+
+    let token = token_name(&info);
+    let mut guard = PinGuard::new(config.pin_guard.clone());
+    let rejected = lock_rejected_pins(config, &token);
+    let rejected = rejected.map_err(|error| guard.map_lock_error(&error))?;
+    let was_rejected = rejected.contains(pin);
+    if was_rejected.map_err(|error| guard.map_lock_error(&error))? {
+        return Err(guard.already_rejected_error(false));
+    }
+
+    let flags = if config.ignore_pin_flags {
+        PinFlags::Good
+    } else {
+        PinFlags::from_token_info(&info)
+    };
+    guard::check_seal_pin_guard(&config.pin_guard, &token, pin, flags)
+}
+
 /// Opens a read-write session, or a read-only one if the token is write-protected.
 fn open_session(pkcs11: &Pkcs11, slot: Slot) -> Result<Session, HsmError> {
     match pkcs11.open_rw_session_no_drop(slot) {

@@ -24,8 +24,8 @@ use crate::{
     capabilities::KeyCapabilities,
     config::{KeyOrigin, SealConfig, SealKey},
     error::{
-        HsmError, HsmFault, Pkcs11ErrorClass, SealHealth, classify, is_length_refused,
-        shutting_down, unavailable,
+        HsmError, HsmFault, Pkcs11ErrorClass, SealHealth, classify, into_hsm_error,
+        is_length_refused, shutting_down, unavailable,
     },
     pkcs11::{
         config::HsmConfig,
@@ -41,9 +41,11 @@ use crate::{
             provision::{self, KEYGEN_DEADLINE_FACTOR, SealKeySpec},
             trial,
         },
+        login::{library, session::check_login_allowed},
     },
     report::KeyInspection,
     secret::{SecretBytes, SecretString},
+    sync::lock,
 };
 
 /// Maximum number of jobs that wait for a worker.
@@ -277,6 +279,25 @@ impl InProcessModule {
             attributes::inspect(conn, session, &config, version, &hsm_config)
         })
         .await
+    }
+
+    pub(crate) async fn check_restart(&self, config: SealConfig) -> Result<(), HsmError> {
+        let shared = Arc::clone(&self.shared);
+        let check = move |conn: &HsmConnection| {
+            library::checked_path(&shared.config.lib)?;
+            {
+                let pin = lock(&shared.pin);
+                let pin = pin.as_ref().ok_or_else(shutting_down)?;
+                check_login_allowed(&conn.pkcs11, &conn.lib, conn.slot, &shared.config, pin)?;
+            }
+            if let Some(key) = config.active() {
+                find::resolve_key(conn, &config, key, &shared.config).map_err(into_hsm_error)?;
+            }
+            Ok(())
+        };
+        // The worker must not handle a failure as a fault. It would give up a working connection
+        // just when no new one can be made.
+        self.call(1, None, move |conn, _| Ok(check(conn))).await?
     }
 
     pub(crate) async fn run_managed(

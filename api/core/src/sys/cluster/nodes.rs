@@ -61,20 +61,52 @@ fn local_report(cx: SysContext<'_>, vitals: NodeVitals) -> NodeHealthResponse {
     }))
 }
 
+#[derive(Deserialize, JsonSchema)]
+struct ReadNodeRequest {
+    /// The `node_id` of the node.
+    name: String,
+    /// Whether to return `served_by`, which shows where a load balancer has sent the request.
+    #[serde(default)]
+    served_by: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ReadNodeResponse {
+    #[serde(flatten)]
+    report: NodeHealthResponse,
+    /// The warnings in the node's `sys/seal-status`, if it has any.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    seal_warnings: Vec<String>,
+    /// The `node_id` of the node that served the request, if `served_by` was set.
+    // Only on request, because an older node would relay it as part of the report.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    served_by: Option<String>,
+}
+
 async fn read_node(
     cx: SysContext<'_>,
-    params: NodeNamePath,
-) -> Result<Data<NodeHealthResponse>, Failure> {
+    params: ReadNodeRequest,
+) -> Result<Data<ReadNodeResponse>, Failure> {
     let vitals = cx.engine.node.health().vitals();
+    let served_by = params.served_by.then(|| vitals.name.clone());
     if vitals.name == params.name {
-        return Ok(Data(local_report(cx, vitals)));
+        return Ok(Data(ReadNodeResponse {
+            report: local_report(cx, vitals),
+            seal_warnings: cx.engine.node.seal_status().warnings,
+            served_by,
+        }));
     }
     let (members, _) = cx.engine.node.cluster().members();
     if !members.iter().any(|member| member.name == params.name) {
         return Err(Failure::NotFound);
     }
     match fetch_node_report(cx, &params.name, "", HEALTH_REPORT_TIMEOUT).await {
-        Ok(report) => Ok(Data(NodeHealthResponse::Relayed(report))),
+        Ok(report) => Ok(Data(ReadNodeResponse {
+            report: NodeHealthResponse::Relayed(report),
+            // The report includes them.
+            seal_warnings: Vec::new(),
+            served_by,
+        })),
         Err(error) => Err(Failure::Unavailable(error.to_string())),
     }
 }
@@ -83,7 +115,8 @@ async fn read_all_nodes(cx: SysContext<'_>, (): ()) -> Result<Data<NodesHealthRe
     let own_vitals = cx.engine.node.health().vitals();
     let (members, _) = cx.engine.node.cluster().members();
     let names = members.into_iter().map(|member| member.name);
-    let others = names.filter(|name| *name != own_vitals.name);
+    let others =
+        names.filter(|name| *name != own_vitals.name && !cx.engine.node.cluster().has_left(name));
     let reports = others.map(async |name| {
         let report = fetch_node_report(cx, &name, "", HEALTH_REPORT_TIMEOUT).await;
         let report = report.map_or_else(
@@ -92,7 +125,13 @@ async fn read_all_nodes(cx: SysContext<'_>, (): ()) -> Result<Data<NodesHealthRe
                     error: error.to_string(),
                 })
             },
-            NodeHealthResponse::Relayed,
+            |mut report| {
+                // This node's own entry has no warnings either.
+                if let Some(fields) = report.as_object_mut() {
+                    fields.remove("seal_warnings");
+                }
+                NodeHealthResponse::Relayed(report)
+            },
         );
         (name, report)
     });

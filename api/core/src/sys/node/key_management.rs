@@ -98,6 +98,12 @@ pub trait NodeKeyManagement: Send + Sync {
         let reason = "this node cannot query the other nodes";
         Err(ClusterError::Refused(reason.to_owned()))
     }
+    /// Allows the change back to the retired seal key that every member is configured for. Succeeds
+    /// only on the leader.
+    async fn revert_seal_key(&self) -> Result<(), ClusterError> {
+        let reason = "this node cannot return to a retired seal key";
+        Err(ClusterError::Refused(reason.to_owned()))
+    }
     /// Cancels a seal key change whose new key is not active yet, and returns warnings. Succeeds
     /// only on the leader.
     async fn cancel_seal_key_change(&self) -> Result<Vec<String>, ClusterError> {

@@ -44,6 +44,8 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
             .vault_equivalents("rotate/", &[(Write, "rotate")]),
         delete("rotate/seal",          cancel_seal_key_change, "Cancels a seal key change whose new key is not active yet").runs_on(Leader).sudo()
             .vault_equivalents("rotate/", &[(Write, "rotate")]),
+        write("rotate/seal/revert",    revert_seal_key,        "Starts a change back to the retired seal key that every node is configured for").runs_on(Leader).sudo()
+            .vault_equivalents("rotate/", &[(Write, "rotate")]),
         write("rotate/cluster-ca",     rotate_cluster_ca,      "Rotates the CA that authenticates nodes to each other").runs_on(Leader).sudo()
             .vault_equivalents("rotate/c", &[(Write, "rotate")]),
         read ("sealwrap/rewrap",       read_rewrap_status,     "Returns the progress of the rewrap and the status of the seal and barrier keys").runs_on(Leader).sudo(),
@@ -138,6 +140,12 @@ async fn rotate_seal_key(cx: SysContext<'_>, _: UntypedParams) -> Result<Respons
     };
     response.warnings = not_active_reason.into_iter().chain(key_warnings).collect();
     Ok(response)
+}
+
+async fn revert_seal_key(cx: SysContext<'_>, _: UntypedParams) -> Result<(), Failure> {
+    cx.engine.node.key_management().revert_seal_key().await?;
+    cx.engine.mark_changed_outside_command();
+    Ok(())
 }
 
 async fn cancel_seal_key_change(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
