@@ -86,7 +86,13 @@ impl Haproxy {
             fs::write(&file, text).expect("HAProxy's configuration");
             haproxy["argv"] = json!([haproxy["argv"][0], "-db", "-f", file]);
         }
-        let mut command = launcher::command(&haproxy, cli::clean);
+        // If HAProxy waits for the CPU behind the nodes, all its checks time out together. Without
+        // the permission to raise the priority, `nice` only warns.
+        let mut command = launcher::command(&haproxy, |program| {
+            let mut nice = cli::clean("nice".as_ref());
+            nice.args(["-n", "-10"]).arg(program);
+            nice
+        });
         let log = launcher::text(&haproxy["log"]).into();
         let process = Process::start("haproxy", &mut command, &log);
         Self { process, addr, log }
