@@ -67,7 +67,7 @@ pub struct AutopilotServerResponse {
     pub name: String,
     /// `host:port` of the cluster port.
     pub address: String,
-    /// `alive` or `failed`.
+    /// `alive`, `failed`, or `left` for a node that has stopped gracefully and has no vote.
     pub node_status: String,
     /// The time since the node last responded, as a duration string.
     pub last_contact: String,

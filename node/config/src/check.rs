@@ -69,6 +69,9 @@ settings! {
     /// [Discard a lease](../concepts/leases.md#failed-revocations) that still cannot be revoked
     /// this long after its end; at least `48h`. Use the same value on all nodes
     REMOVE_IRREVOCABLE_LEASE_AFTER = Setting::with_default_text("remove_irrevocable_lease_after", "never");
+    /// How long a stopping node keeps serving after its health check fails, so that the
+    /// [load balancer](../operations/load-balancing.md) can remove it; at most `1h`
+    SHUTDOWN_DELAY = Setting::with_default_text("shutdown_delay", "`1.5s`, or none on a cluster's only node");
     /// File to write the process ID to at startup
     PID_FILE = Setting::with_default_text("pid_file", "none");
     /// Serve the [web console](../operations/console.md) at `/ui`
@@ -105,6 +108,7 @@ pub(super) fn build_config(
 
     let cluster_name = top.take_string(CLUSTER_NAME, report).map(|name| name.value);
     let cpu_pool_threads = take_cpu_pool_threads(&mut top, report);
+    let shutdown_delay = take_shutdown_delay(&mut top, report);
     let cache_size = take_cache_size(&mut top, report);
     let levels = "trace, debug, info, warn or error";
     let log_level = take_enum(&mut top, LOG_LEVEL, levels, LogLevel::parse, report);
@@ -157,6 +161,7 @@ pub(super) fn build_config(
         log_level,
         cache_size,
         cpu_pool_threads,
+        shutdown_delay,
         log_format,
         log_file,
         service_registration,
@@ -174,6 +179,17 @@ pub(super) fn build_config(
         cluster_cipher_suites,
         telemetry,
     })
+}
+
+fn take_shutdown_delay(top: &mut ConfigSection, report: &mut ConfigReport) -> Option<Duration> {
+    let configured = top.take_duration(SHUTDOWN_DELAY, report)?;
+    if configured.value > Duration::from_secs(3600) {
+        report.add_error(
+            &configured.origin,
+            format!("{} must be at most 1h", SHUTDOWN_DELAY.key),
+        );
+    }
+    Some(configured.value)
 }
 
 fn take_cpu_pool_threads(top: &mut ConfigSection, report: &mut ConfigReport) -> Option<usize> {

@@ -1,6 +1,6 @@
 //! The complete server configuration.
 
-use std::{net::SocketAddr, path::PathBuf};
+use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use crate::{
     InitializePlan, InvalidPlanError, ListenerConfig, LogFormat, LogLevel, NamedSealSettings,
@@ -55,6 +55,8 @@ pub struct ServerConfig {
     /// The number of threads that each kind of CPU-intensive work may use at a time. If `None`, it
     /// is derived from the number of processors.
     pub cpu_pool_threads: Option<usize>,
+    /// How long a stopping node serves after its health check fails, if that is configured.
+    pub shutdown_delay: Option<Duration>,
     /// Format of the log lines.
     pub log_format: LogFormat,
     /// `log_file` and its rotation.

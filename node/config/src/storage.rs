@@ -45,8 +45,8 @@ settings! {
     /// Avoid leadership while another voter can lead: the node is never the target of a transfer,
     /// waits 10 election timeouts before it campaigns, and transfers leadership if elected
     LEADER_INELIGIBLE: bool = Setting::new("leader_ineligible", false);
-    /// [Leave the cluster](../operations/membership.md) at every graceful shutdown, and rejoin at
-    /// the next start
+    /// [Leave the cluster](../operations/membership.md) at a graceful shutdown, if three voters and
+    /// `min_quorum` remain, and rejoin at the next start
     LEAVE_ON_SHUTDOWN: bool = Setting::new("leave_on_shutdown", false);
     /// Version, such as `1.2.3`, that this node reports for automated upgrades
     AUTOPILOT_UPGRADE_VERSION = Setting::with_default_text("autopilot_upgrade_version", "the server's version");

@@ -3,7 +3,7 @@
 //! Startup order, after the caller has read the configuration: harden the process, start connecting
 //! to the HSM in the background, open the client port (so that health checks get a response from
 //! the start), then proceed according to the data directory (see [`lifecycle`]). Shutdown order:
-//! transfer leadership, drain clients, stop Raft, close the HSM.
+//! transfer the vote and leadership, drain clients, stop Raft, close the HSM.
 
 use std::{io, panic::AssertUnwindSafe, process::ExitCode, sync::Arc, time::Duration};
 
@@ -139,7 +139,11 @@ async fn serve(
     let certificates = start_tcp_listeners(&shared, &mut listener_tasks, &stop_listeners).await?;
     start_unix_listeners(&shared, &mut listener_tasks, &stop_listeners).await?;
 
-    let signals = watch_signals(stop.clone(), certificates, Arc::clone(&shared));
+    let signals = watch_signals(
+        shared.stop_requested.clone(),
+        certificates,
+        Arc::clone(&shared),
+    );
     let signal_task = tokio::spawn(signals.instrument(task_span("signals")));
     let reload_task =
         tokio::spawn(reload::run(Arc::clone(&shared)).instrument(task_span("seal reload")));
@@ -151,20 +155,18 @@ async fn serve(
         // A listener exits only when `stop_listeners` is cancelled, below.
         Some(_) = listener_tasks.join_next() => Err(FatalError::Task("a listener")),
         error = development::prepare(&shared, development) => Err(error),
+        never = stop::stop_when_requested(&shared) => match never {},
         never = self_init::trigger::watch(&shared) => match never {},
     };
 
     stop.cancel();
     reload_task.abort();
-    systemd::notify_stopping().await;
     let drain_timeout = match &outcome {
-        Ok(()) => {
-            stop::prepare_shutdown(&shared).await;
-            DRAIN_TIMEOUT
-        }
+        Ok(()) => DRAIN_TIMEOUT,
         Err(error) => {
             // Log it now, because a hung disk can block the rest of the shutdown.
             tracing::error!(error = %format_chain(error), "fatal error; the node is stopping");
+            systemd::notify_stopping(None).await;
             FATAL_DRAIN_TIMEOUT
         }
     };
@@ -177,6 +179,13 @@ async fn serve(
     });
     if drained.await.is_err() {
         tracing::warn!("some requests did not finish before the shutdown timeout and were aborted");
+    }
+
+    if outcome.is_ok()
+        && config.storage.leave_on_shutdown
+        && let Some(unsealed) = shared.unsealed()
+    {
+        leave::leave(&unsealed.raft, dir).await;
     }
 
     // No request is left that could use a key.
@@ -244,6 +253,7 @@ async fn start_tcp_listeners(
                 listener.api_options.clone(),
                 node_api_options(&shared.config),
             ),
+            shared.stop_requested.clone(),
             stop.clone(),
         ));
     }
@@ -279,6 +289,7 @@ async fn start_unix_listeners(
                 listener.http.api_options.clone(),
                 node_api_options(&shared.config),
             ),
+            shared.stop_requested.clone(),
             stop.clone(),
         ));
     }

@@ -175,10 +175,14 @@ pub(crate) struct SharedNodeState {
     pub(crate) is_private: bool,
     /// Whether this process has joined a cluster, as opposed to having started as a member.
     pub(crate) has_joined: AtomicBool,
-    /// Set after a stop was requested, if the cluster has other voters: the node still serves, but
-    /// fails its health check, so that clients go elsewhere.
-    pub(crate) shutting_down: AtomicBool,
-    /// Cancelled when a stop is requested or the node cannot continue.
+    /// Whether a `retry_join` target has offered this process a cluster to join.
+    pub(crate) has_found_cluster: AtomicBool,
+    /// Why this node has no leader, for `sys/seal-status`.
+    pub(crate) leaderless_warning: ArcSwapOption<String>,
+    /// Cancelled by a signal, or with `stop`. Until `stop`, the node still serves, but fails its
+    /// health check, so that clients go elsewhere.
+    pub(crate) stop_requested: CancellationToken,
+    /// Cancelled when the cluster is prepared for a requested stop, or the node cannot continue.
     pub(crate) stop: CancellationToken,
     /// See [`STARTUP_HOLD_TIMEOUT`].
     pub(crate) started_at: Instant,
@@ -210,7 +214,9 @@ impl SharedNodeState {
             self_init_status: ArcSwapOption::empty(),
             is_private: false,
             has_joined: AtomicBool::new(false),
-            shutting_down: AtomicBool::new(false),
+            has_found_cluster: AtomicBool::new(false),
+            leaderless_warning: ArcSwapOption::empty(),
+            stop_requested: stop.child_token(),
             stop: stop.clone(),
             started_at: Instant::now(),
             core_changed: Arc::default(),
@@ -420,6 +426,9 @@ impl SharedNodeState {
             warnings.extend(core.storage().barrier().status().warning);
         }
         if let NodePhase::Unsealed(unsealed) = phase {
+            if !unsealed.raft.has_confirmed_leader() {
+                warnings.extend(self.leaderless_warning.load().as_deref().cloned());
+            }
             let bundle = unsealed.key_store.bundle.load();
             if unsealed.key_store.share_config().shares == 0 {
                 warnings.push(NO_RECOVERY_KEYS_WARNING.to_owned());

@@ -1,7 +1,7 @@
-//! Seals or stops a running node: leadership is transferred first, the HSM is closed last.
+//! Seals or stops a running node: its duties are transferred first, the HSM is closed last.
 
 use std::{
-    sync::atomic::Ordering,
+    convert::Infallible,
     time::{Duration, Instant},
 };
 
@@ -9,14 +9,20 @@ use strongroom_base::errors::format_chain;
 use strongroom_raft::{NextLeader, Raft};
 
 use crate::{
-    cluster::leave, shared::SharedNodeState, tasks::seal_key_usage, unsealed_node::UnsealedNode,
+    process::systemd, shared::SharedNodeState, tasks::seal_key_usage, unsealed_node::UnsealedNode,
 };
 
 /// Closing the stores takes longer than this only on a hung disk.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long requests are still accepted after the health check starts to fail: two checks of a load
 /// balancer that polls every half second, plus a margin.
-const LOAD_BALANCER_GRACE: Duration = Duration::from_millis(1500);
+const DEFAULT_SHUTDOWN_DELAY: Duration = Duration::from_millis(1500);
+/// How long a stopping node waits for the transfer of its vote. This allows for an election.
+const VOTE_TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long it waits again after the shutdown delay.
+const FINAL_VOTE_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The sum of all other timeouts of a stop.
+const MAX_TIME_AFTER_DELAY: Duration = Duration::from_secs(90);
 /// Time a planned leadership transfer may take at shutdown.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Shown in `sys/seal-status` after `operator seal`.
@@ -52,32 +58,56 @@ pub(crate) async fn shut_down_raft(unsealed: &UnsealedNode) {
     }
 }
 
-/// Prepares the rest of the cluster for this node's shutdown: fails the health check, transfers
-/// leadership, and keeps serving until every load balancer has noticed. A node without other voters
-/// skips these steps.
-pub(crate) async fn prepare_shutdown(shared: &SharedNodeState) {
-    let Some(unsealed) = shared.unsealed() else {
+/// Waits for a stop request, prepares the cluster and the load balancer for it, and then stops the
+/// node. All its tasks run until then, since it still serves.
+pub(crate) async fn stop_when_requested(shared: &SharedNodeState) -> Infallible {
+    shared.stop_requested.cancelled().await;
+    let configured_delay = shared.config.shutdown_delay;
+    systemd::notify_stopping(configured_delay.map(|delay| delay + MAX_TIME_AFTER_DELAY)).await;
+
+    let serving = shared
+        .unsealed()
+        .filter(|unsealed| unsealed.core().is_some());
+    let delay = serving.and_then(|unsealed| {
+        configured_delay.or_else(|| has_other_members(&unsealed).then_some(DEFAULT_SHUTDOWN_DELAY))
+    });
+    let delay = tokio::time::sleep(delay.unwrap_or_default());
+    transfer_duties(shared, VOTE_TRANSFER_TIMEOUT).await;
+    delay.await;
+    // Meanwhile other nodes may have begun to stop, or this one may have been elected.
+    transfer_duties(shared, FINAL_VOTE_TRANSFER_TIMEOUT).await;
+
+    shared.stop.cancel();
+    std::future::pending().await
+}
+
+/// The vote moves first, because all other voters may be stopping too, and unable to lead.
+async fn transfer_duties(shared: &SharedNodeState, timeout: Duration) {
+    let Some(unsealed) = shared
+        .unsealed()
+        .filter(|unsealed| has_other_members(unsealed))
+    else {
         return;
     };
-    unsealed.raft.prepare_to_stop();
-    if !has_other_voters(&unsealed) || unsealed.core().is_none() {
-        return;
+    if unsealed
+        .raft
+        .transfer_vote(Instant::now() + timeout)
+        .await
+        .is_err()
+    {
+        tracing::warn!(
+            "a membership change failed: no leader transferred this node's vote within {} seconds; \
+             keep its data until the cluster is healthy",
+            timeout.as_secs()
+        );
     }
-
-    shared.shutting_down.store(true, Ordering::Relaxed);
-    let grace_period = tokio::time::sleep(LOAD_BALANCER_GRACE);
-    let was_leader = unsealed.raft.role().is_ready_leader;
-    transfer_leadership(&unsealed.raft).await;
-    grace_period.await;
-    if !was_leader {
-        // The node may have won an election that began before the signal.
+    if has_other_voters(&unsealed) {
         transfer_leadership(&unsealed.raft).await;
     }
+}
 
-    let storage = &shared.config.storage;
-    if storage.leave_on_shutdown && !unsealed.raft.watch().borrow().is_ready_leader {
-        leave::leave(&unsealed.raft, &storage.path).await;
-    }
+fn has_other_members(unsealed: &UnsealedNode) -> bool {
+    unsealed.raft.status().members.len() > 1
 }
 
 /// Whether another node could lead.

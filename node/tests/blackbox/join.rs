@@ -251,3 +251,29 @@ fn a_wiped_node_comes_back_under_its_name() {
         );
     }
 }
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn a_node_whose_api_addr_is_its_join_target_refuses_init_and_names_its_missing_key() {
+    let mut cluster = Cluster::initialized(1, BINARY);
+    let (new, absent) = (cluster.add_node(), cluster.add_node());
+    let targets = vec![cluster.url(1), cluster.url(absent)];
+    cluster.configure(new, |config| {
+        config.environment = vec![("VAULT_API_ADDR".to_owned(), targets[0].clone())];
+        config.retry_join = targets;
+    });
+    cluster.token(new).remove_key(KEY_LABEL);
+    cluster.start_node(new);
+    let warning = cluster.wait_warning(new, "joining:");
+    assert!(warning.contains(KEY_LABEL), "{warning}");
+
+    cluster.kill9(1);
+    let refused = cluster.strongroom(new, &["operator", "init"]).expect(2);
+    assert!(refused.all().contains("already initialized"));
+
+    cluster.start_node(1);
+    assert!(cluster.terminate(new).success());
+    cluster.token(new).restore_from(cluster.golden());
+    cluster.start_node(new);
+    wait_voter(&cluster, new);
+}

@@ -72,6 +72,7 @@ mod shared_cluster;
 mod snapshot;
 mod snapshots;
 mod starting;
+mod stopping;
 mod strangers;
 mod strict_policies;
 mod top_level_settings;

@@ -410,47 +410,45 @@ fn everybody_tells_the_same_of_the_cluster(cluster: &mut Cluster) {
 
 #[test]
 #[ignore = "needs SoftHSM"]
-fn a_node_that_is_told_to_leaves_at_its_stop_and_comes_back_anew() {
-    let mut cluster = with_kv(3);
+fn leave_on_shutdown_keeps_three_voters_and_the_node_founds_no_cluster() {
+    let mut cluster = with_kv(4);
     write(&cluster.client(1), "kv/a", "1");
-    let leader = cluster.leader();
-    cluster.configure(leader, |config| {
-        config.storage_extra = "  leave_on_shutdown = true".to_owned();
-    });
-    assert!(cluster.terminate(leader).success());
-    cluster.start_node(leader);
+    cluster.terminate_all();
+    for node in 1..=4 {
+        cluster.configure(node, |config| {
+            config.storage_extra = "  leave_on_shutdown = true".to_owned();
+        });
+        cluster.start_node(node);
+    }
     cluster.wait_all();
-    // The second stop is the one that knows the setting.
-    let body = json!({"to": name(leader)});
-    // A node that has just come back may not be connected yet: another one leads then, and the
-    // answer is 503.
-    wait_for("the node leads again", PATIENCE, || {
-        if cluster.leader() == leader {
-            return Some(());
-        }
-        // 400: it leads by now.
-        let status = cluster.client(1).put("sys/step-down", &body).status;
-        assert!(matches!(status, 204 | 400 | 503), "{status}");
-        None
-    });
-    let other = cluster.follower();
-    assert!(cluster.terminate(leader).success());
-    let rest: Vec<(usize, bool)> = (1..=3)
-        .filter(|n| *n != leader)
+    let leaver = cluster.leader();
+    let rest: Vec<_> = (1..=4)
+        .filter(|n| *n != leaver)
         .map(|n| (n, true))
         .collect();
-    wait_members(&cluster, other, &rest);
-    write(&cluster.client(other), "kv/a", "2");
-    cluster.start_node(leader);
+    assert!(cluster.terminate(leaver).success());
+    wait_members(&cluster, rest[0].0, &rest);
+    for (node, _) in &rest {
+        assert!(cluster.terminate(*node).success());
+    }
+
+    let archives = |cluster: &Cluster, node| {
+        let entries = fs::read_dir(cluster.data_dir(node)).unwrap();
+        let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        names.filter(|name| name.starts_with("removed-")).count()
+    };
+    cluster.start_node(leaver);
+    let refused = cluster.strongroom(leaver, &["operator", "init"]).expect(2);
+    assert!(refused.all().contains("has left a cluster"));
+    assert_eq!(archives(&cluster, leaver), 0);
+
+    for (node, _) in &rest[..2] {
+        cluster.start_node(*node);
+    }
     cluster.wait_all();
-    assert_eq!(read(&cluster.client(leader), "kv/a").as_deref(), Some("2"));
-    let aside: Vec<String> = fs::read_dir(cluster.data_dir(leader))
-        .unwrap()
-        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-        .filter(|name| name.starts_with("removed-"))
-        .collect();
-    assert_eq!(aside.len(), 1, "{aside:?}");
-    cluster.assert_logs_clean(&[STARTING, NODES_AWAY]);
+    assert_eq!(read(&cluster.client(leaver), "kv/a").as_deref(), Some("1"));
+    assert_eq!(archives(&cluster, leaver), 1);
+    assert_eq!(archives(&cluster, rest[0].0), 0);
 }
 
 #[test]

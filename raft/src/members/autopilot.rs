@@ -270,7 +270,7 @@ impl AutopilotTracker {
             ServerHealth {
                 raft_id: *id,
                 info: member.info.clone(),
-                voter: configs.iter().all(|voters| voters.contains(id)),
+                voter: configs.first().is_some_and(|voters| voters.contains(id)),
                 leader: is_leader,
                 alive: view.time_since_contact(*id) <= view.settings().last_contact_threshold,
                 healthy: health.is_some_and(|health| health.healthy),

@@ -62,7 +62,9 @@ impl MembershipManager {
         let cluster = &self.cluster;
         let others: Vec<u64> = cluster.metrics(|metrics| {
             let members = metrics.membership_config.nodes().map(|(id, _)| *id);
-            members.filter(|id| *id != cluster.raft_id).collect()
+            members
+                .filter(|id| *id != cluster.raft_id && !cluster.has_left(metrics, *id))
+                .collect()
         });
         let query = |id| fetch_health(cluster, id, cluster.timing.election_max);
         let reports = join_all(others.into_iter().map(query)).await;

@@ -24,6 +24,8 @@ pub(crate) struct PeerDirectory {
     pending_members: Mutex<BTreeMap<u64, PeerInfo>>,
     /// Authenticated addresses that `members` does not have.
     discovered: Mutex<BTreeMap<u64, String>>,
+    /// The members that have stopped gracefully, and have no vote.
+    pub(crate) left: ArcSwap<BTreeSet<u64>>,
 }
 
 impl PeerDirectory {

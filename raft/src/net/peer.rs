@@ -46,6 +46,10 @@ use crate::{
 /// ALPN name of this crate's protocol; the number is the version of framing and handshake.
 pub const ALPN: &str = "strongroom-raft/1";
 
+/// A member that has left stays listed for a day. Without this pause, every heartbeat would cost a
+/// DNS query, or a TLS handshake with the node that now has its address.
+const LEFT_MEMBER_REDIAL_DELAY: Duration = Duration::from_secs(1);
+
 /// A framed connection after the handshake.
 pub(crate) type PeerConnection = Framed<PeerStream, FrameCodec>;
 
@@ -239,7 +243,11 @@ impl Dialer {
             .directory
             .address(id)
             .ok_or(DialError::UnknownMember(id))?;
-        self.connect_tls_at(id, addr, alpn).await
+        let connected = self.connect_tls_at(id, addr, alpn).await;
+        if connected.is_err() && self.directory.left.load().contains(&id) {
+            tokio::time::sleep(LEFT_MEMBER_REDIAL_DELAY).await;
+        }
+        connected
     }
 
     /// Dials node `id` at `address` from now on, if its certificate is presented there.

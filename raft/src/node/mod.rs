@@ -113,7 +113,7 @@ pub struct RaftMemberStatus {
     pub raft_id: u64,
     /// The member's record in the membership.
     pub info: PeerInfo,
-    /// Whether the member is a voter. During a change, whether it is one both before and after.
+    /// Whether the member is a voter. During a change, whether it was one before.
     pub voter: bool,
     /// Whether the member is the leader.
     pub leader: bool,
@@ -780,7 +780,7 @@ fn member_statuses(metrics: &OpenraftMetrics, timing: RaftTimeouts) -> Vec<RaftM
         RaftMemberStatus {
             raft_id: *id,
             info: member.info.clone(),
-            voter: configs.iter().all(|voters| voters.contains(id)),
+            voter: configs.first().is_some_and(|voters| voters.contains(id)),
             leader: leader == Some(*id),
             last_ack: if *id == metrics.id {
                 None

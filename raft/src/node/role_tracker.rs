@@ -117,6 +117,15 @@ impl RoleTracker {
                 .nodes()
                 .map(|(id, member)| (*id, member.info.clone()))
                 .collect();
+            let membership = metrics.membership_config.membership();
+            let has_stopped = |id: &u64| {
+                membership
+                    .get_node(id)
+                    .is_some_and(|member| member.stop.is_some())
+            };
+            self.directory.left.store(Arc::new(
+                membership.learner_ids().filter(has_stopped).collect(),
+            ));
             (role, members)
         };
 

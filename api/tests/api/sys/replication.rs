@@ -38,7 +38,7 @@ const SERVED: &str = "
     POST replication/dr/secondary/reindex, POST replication/dr/secondary/recover, POST replication/dr/secondary/merkle-check,
     POST rotate/cluster-ca, POST rotate/root, POST rotate/seal, DELETE rotate/seal, POST rotate/seal/revert,
     GET sealwrap/keys, GET sealwrap/rewrap, POST sealwrap/rewrap,
-    POST storage/raft/join, POST storage/raft/bootstrap/*, POST storage/raft/remove-peer, POST storage/raft/promote, POST storage/raft/demote,
+    POST storage/raft/join, GET storage/raft/bootstrap/*, POST storage/raft/bootstrap/*, POST storage/raft/remove-peer, POST storage/raft/promote, POST storage/raft/demote,
     GET storage/raft/configuration, POST storage/raft/configuration, GET storage/raft/autopilot/*, POST storage/raft/autopilot/configuration,
     GET storage/raft/feature-level, POST storage/raft/feature-level, POST storage/raft/verify, GET storage/raft/snapshot,
     GET storage/raft/snapshot-auto/*, LIST storage/raft/snapshot-auto/*, POST storage/raft/snapshot-auto/*, DELETE storage/raft/snapshot-auto/*,

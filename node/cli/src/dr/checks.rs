@@ -251,7 +251,10 @@ impl SwitchoverChecks {
         ]
         .map(read);
         for (id, server) in members(autopilot.as_ref(), "servers") {
-            if flag(server, "/healthy") != Some(true) {
+            let has_left = server
+                .get("node_status")
+                .is_some_and(|status| status == "left");
+            if flag(server, "/healthy") != Some(true) && !has_left {
                 self.problems.push(format!(
                     "autopilot reports that the {role}'s node {id:?} is not healthy"
                 ));

@@ -12,7 +12,7 @@
 //! - The cluster's state does not change before the leader has verified the answer; a node whose
 //!   HSM holds another key is rejected.
 //! - The joiner stores nothing of the cluster before it has verified the grant. Before that it only
-//!   removes the remains of an interrupted init.
+//!   removes the remains of an interrupted init, and archives the data of a former membership.
 //! - The join takes effect on the joiner when it writes `node.json`, the last step; everything
 //!   before that can be repeated.
 //! - `join_gate.rs` issues the challenges and verifies the answers.
@@ -33,7 +33,7 @@ use strongroom_seal::{
     secret::{SecretBytes, random_array},
 };
 
-use super::join_gate;
+use super::{join_gate, leave};
 use crate::{
     keys::bundle::SealBundle,
     process::{files, hostname},
@@ -46,6 +46,9 @@ const MEMBER_ALIVE_WINDOW: Duration = Duration::from_secs(60);
 const NEW_LEADER_GRACE: Duration = Duration::from_secs(60);
 /// Written by `raft`. Its presence marks the directory as a cluster member's.
 const IDENTITY_FILE: &str = "node.json";
+/// How often a target that reports no cluster is asked again. It may be a load balancer that also
+/// sends requests to uninitialized nodes.
+const LOAD_BALANCER_SAMPLES: usize = 8;
 /// The maximum length of `node_id`, the upgrade version and the redundancy zone.
 const MAX_NAME_BYTES: usize = 256;
 
@@ -57,7 +60,11 @@ pub(crate) async fn admit_learner(
     cluster_id: &[u8; 16],
     request: &JoinAnswerRequest,
 ) -> Result<JoinGrant, JoinError> {
-    ensure_name_unused(&raft.status(), request)?;
+    let mut status = raft.status();
+    status
+        .members
+        .retain(|member| !raft.has_stopped(member.raft_id));
+    ensure_name_unused(&status, request)?;
     let longest = request
         .upgrade_version
         .len()
@@ -202,20 +209,26 @@ pub(crate) struct DecryptedChallenge {
     secret: SecretBytes,
 }
 
-/// Step 1 on the joiner: fetches a challenge from `target` and decrypts it with the HSM. Stores
-/// nothing of the cluster, and may be cancelled at any time.
+/// Step 1 on the joiner: fetches a challenge from `target`.
 pub(crate) async fn fetch_challenge(
+    config: &ServerConfig,
+    target: &JoinTarget,
+) -> Result<JoinChallenge, JoinError> {
+    let request = ChallengeRequest {
+        server_id: config.storage.node_id.clone(),
+    };
+    send_join_request(target, "challenge", Some(&request)).await
+}
+
+/// Decrypts the challenge of `target` with the HSM. Stores nothing of the cluster, and may be
+/// cancelled at any time.
+pub(crate) async fn decrypt_challenge(
     config: &ServerConfig,
     hsm: &Hsm,
     target: JoinTarget,
+    challenge: JoinChallenge,
     non_voter: bool,
 ) -> Result<ChallengeOutcome, JoinError> {
-    let node_id = config.storage.node_id.clone();
-    let request = ChallengeRequest {
-        server_id: node_id.clone(),
-    };
-    let challenge: JoinChallenge = send_join_request(&target, "challenge", &request).await?;
-
     let seal_config =
         SealConfig::from_json(challenge.seal_config.to_string().as_bytes()).map_err(|error| {
             JoinError::Failed(format!(
@@ -239,7 +252,7 @@ pub(crate) async fn fetch_challenge(
 
     let salt = random_array::<16>().map_err(|error| JoinError::Failed(format_chain(&error)))?;
     let mut answer = JoinAnswerRequest {
-        server_id: node_id,
+        server_id: config.storage.node_id.clone(),
         answer: String::new(),
         nonce: challenge.nonce,
         salt: hex::encode(salt),
@@ -274,10 +287,11 @@ pub(crate) async fn complete_join(
     } = challenge;
     let failed = |error: &dyn std::error::Error| JoinError::Failed(format_chain(error));
 
+    leave::archive_old_data(dir).map_err(|e| failed(&e))?;
     // Do this before the leader assigns an ID: stores that an interrupted init has left belong to
     // another identity, and would not open afterwards.
     discard_incomplete_init(dir).map_err(|e| failed(&e))?;
-    let grant: JoinGrant = send_join_request(&target, "answer", &answer).await?;
+    let grant: JoinGrant = send_join_request(&target, "answer", Some(&answer)).await?;
     if !join_gate::is_grant_authentic(&secret, &answer.answer, &grant) {
         return Err(JoinError::Failed(format!(
             "the response from {} is not from the leader that issued the challenge",
@@ -348,9 +362,22 @@ pub(crate) enum PeerInitState {
 
 /// Queries whether `target` belongs to a cluster.
 pub(crate) async fn query_init_state(target: &JoinTarget) -> PeerInitState {
-    try_query_init_state(target)
-        .await
-        .unwrap_or(PeerInitState::Unreachable)
+    let Some(state) = try_query_init_state(target).await else {
+        return PeerInitState::Unreachable;
+    };
+    if matches!(
+        state,
+        PeerInitState::Uninitialized | PeerInitState::Initializing(_)
+    ) {
+        let queries = (0..LOAD_BALANCER_SAMPLES).map(|_| try_query_init_state(target));
+        if futures_util::future::join_all(queries)
+            .await
+            .contains(&Some(PeerInitState::Initialized))
+        {
+            return PeerInitState::Initialized;
+        }
+    }
+    state
 }
 
 async fn try_query_init_state(target: &JoinTarget) -> Option<PeerInitState> {
@@ -379,19 +406,29 @@ async fn try_query_init_state(target: &JoinTarget) -> Option<PeerInitState> {
 
 /// Sends one request of the exchange, and parses the response's `data`. The text of an error
 /// response is passed on.
-async fn send_join_request<Request: serde::Serialize, Response: serde::de::DeserializeOwned>(
+pub(crate) async fn send_join_request<
+    Request: serde::Serialize,
+    Response: serde::de::DeserializeOwned,
+>(
     target: &JoinTarget,
     step: &str,
-    body: &Request,
+    body: Option<&Request>,
 ) -> Result<Response, JoinError> {
     let url = format!("{}/v1/sys/storage/raft/bootstrap/{step}", target.address);
     let unavailable =
         |reason: String| JoinError::Unavailable(format!("{}: {reason}", target.address));
-    let body = serde_json::to_vec(body).map_err(|error| unavailable(error.to_string()))?;
+    let body = body
+        .map(serde_json::to_vec)
+        .transpose()
+        .map_err(|error| unavailable(error.to_string()))?;
     let response = strongroom_client::send_once(
-        http::Method::PUT,
+        if body.is_some() {
+            http::Method::PUT
+        } else {
+            http::Method::GET
+        },
         &url,
-        Some(body.into()),
+        body.map(Into::into),
         &target.tls,
         Duration::from_secs(10),
     )

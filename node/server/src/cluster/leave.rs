@@ -2,7 +2,9 @@
 //! start.
 //!
 //! Invariants
-//! - A node leaves only if the others keep a quorum; if not, it stops as a member.
+//! - A node leaves only if the others keep a quorum, three voters and `min_quorum`; if not, it
+//!   stops as a member.
+//! - The old data stays in place until the node has found a cluster to join.
 //! - The marker file `left` is written after the cluster has removed the node, and deleted after
 //!   the old data is archived. After a crash during archiving, the next start archives the
 //!   remaining files in another folder.
@@ -32,13 +34,29 @@ const MEMBERSHIP_FILES: [&str; 7] = [
     "seal.json",
     "node.json",
 ];
+const ARCHIVE_PREFIX: &str = "removed-";
+const MIN_REMAINING_VOTERS: usize = 3;
 /// How long to retry, because a leader change may be in progress.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Requests the removal of this node, which is no longer the leader. Returns `false` if it remains
-/// a member.
-pub(crate) async fn leave(raft: &Raft, dir: &Path) -> bool {
+/// Requests the removal of this node, which is no longer the leader.
+pub(crate) async fn leave(raft: &Raft, dir: &Path) {
+    // A leader of version 0.3.0 or older does not check this.
+    let status = raft.status();
+    let other_voters = status
+        .members
+        .iter()
+        .filter(|member| member.voter && member.raft_id != status.raft_id);
+    let is_voter = status
+        .members
+        .iter()
+        .any(|member| member.voter && member.raft_id == status.raft_id);
+    if is_voter && other_voters.count() < MIN_REMAINING_VOTERS {
+        tracing::info!("this node stays a member, because the cluster needs its vote");
+        return;
+    }
+
     let deadline = Instant::now() + LEAVE_TIMEOUT;
     loop {
         match raft.leave().await {
@@ -53,7 +71,7 @@ pub(crate) async fn leave(raft: &Raft, dir: &Path) -> bool {
                     "this node is stopping without leaving the cluster: {}",
                     format_chain(&error)
                 );
-                return false;
+                return;
             }
         }
     }
@@ -63,7 +81,6 @@ pub(crate) async fn leave(raft: &Raft, dir: &Path) -> bool {
         tracing::error!(%error, "the node has left the cluster, but could not record that on disk");
     }
     tracing::info!("this node has left the cluster");
-    true
 }
 
 /// Whether the node left the cluster at its last shutdown.
@@ -71,9 +88,26 @@ pub(crate) fn has_left(dir: &Path) -> io::Result<bool> {
     dir.join(LEFT_MARKER_FILE).try_exists()
 }
 
-/// Moves the data of a former membership to a new folder, so that the node can join again.
+/// Whether the directory holds the data of a former membership, archived or not.
+pub(crate) fn was_member(dir: &Path) -> io::Result<bool> {
+    for entry in std::fs::read_dir(dir)? {
+        if entry?
+            .file_name()
+            .to_string_lossy()
+            .starts_with(ARCHIVE_PREFIX)
+        {
+            return Ok(true);
+        }
+    }
+    has_left(dir)
+}
+
+/// If the node has left, moves its data to a new folder, so that it can join again.
 pub(crate) fn archive_old_data(dir: &Path) -> io::Result<()> {
-    let archive_dir = dir.join(format!("removed-{}", clock::now_ms()));
+    if !has_left(dir)? {
+        return Ok(());
+    }
+    let archive_dir = dir.join(format!("{ARCHIVE_PREFIX}{}", clock::now_ms()));
     std::fs::create_dir(&archive_dir)?;
     for name in MEMBERSHIP_FILES {
         match std::fs::rename(dir.join(name), archive_dir.join(name)) {
@@ -88,8 +122,8 @@ pub(crate) fn archive_old_data(dir: &Path) -> io::Result<()> {
     files::sync_dir(dir)?;
     tracing::info!(
         path = %archive_dir.display(),
-        "this node left the cluster at its last shutdown and is rejoining; its previous data is \
-         obsolete and was moved aside"
+        "this node left the cluster at its last shutdown and is rejoining; its previous data was \
+         moved aside"
     );
     Ok(())
 }

@@ -20,7 +20,6 @@ pub(crate) mod core_parameters;
 pub(crate) mod encryption_counter;
 pub(crate) mod kms;
 pub(crate) mod replication;
-pub(crate) mod restart_check;
 pub(crate) mod seals;
 pub(crate) mod snapshot_keys;
 pub(crate) mod transit;

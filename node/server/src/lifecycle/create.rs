@@ -4,7 +4,7 @@
 //! means that the seal lacks operators' unseal keys.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
@@ -24,6 +24,7 @@ use crate::{
         candidate::RestoreCandidate,
         init::{self, BootstrapNode},
         join::{self, PeerInitState},
+        leave,
     },
     keys::bundle::SealBundle,
     restore::{checks, plan},
@@ -52,6 +53,7 @@ pub(crate) async fn initialize(
         let allowed = shared.seals.borrow().require_feature_level(level);
         allowed.map_err(InitError::BadRequest)?;
     }
+    ensure_no_former_cluster(shared)?;
     init::await_entropy(&shared.config, &shared.hsm).await?;
 
     let populate = async |bootstrap_node: &BootstrapNode| {
@@ -79,6 +81,22 @@ pub(crate) async fn initialize(
         Err(_) => shared.hsm.clear_operator_keys(),
     }
     created
+}
+
+/// Fails if this node knows of a cluster, which may only be unreachable for now.
+pub(super) fn ensure_no_former_cluster(shared: &SharedNodeState) -> Result<(), InitError> {
+    if shared.has_found_cluster.load(Ordering::Relaxed) {
+        return Err(InitError::AlreadyInitialized);
+    }
+    match leave::was_member(&shared.config.storage.path) {
+        Ok(false) => Ok(()),
+        Ok(true) => Err(InitError::BadRequest(format!(
+            "{}: this node has left a cluster, and is waiting to rejoin it; to create another \
+             cluster, start it with an empty data directory",
+            InitError::AlreadyInitialized
+        ))),
+        Err(error) => Err(InitError::Failed(format_chain(&error))),
+    }
 }
 
 /// Runs the checks of [`restore`], and adds to `candidate` the values that the restore amends, such
@@ -169,6 +187,8 @@ async fn create_cluster<T, E>(
         .map_err(&map_error)?;
 
     let dir = &shared.config.storage.path;
+    leave::archive_old_data(dir)
+        .map_err(|error| map_error(InitError::Failed(format_chain(&error))))?;
     let bootstrap_node = init::bootstrap(&shared.config, dir)
         .await
         .map_err(&map_error)?;

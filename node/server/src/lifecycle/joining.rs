@@ -3,6 +3,8 @@
 //! A *challenge* is a secret that the cluster's seal has encrypted; decrypting it authenticates
 //! this node.
 
+use std::sync::atomic::Ordering;
+
 use strongroom_base::errors::format_chain;
 use strongroom_config::RetryJoin;
 use strongroom_core::ports::{JoinError, JoinRequest};
@@ -62,34 +64,40 @@ pub(crate) async fn try_each_join_target(
         return std::future::pending().await;
     }
     tokio::time::sleep(jittered(JOIN_RETRY_DELAY)).await;
-    let mut last_error = None;
+    let mut seal_error = None;
+    let mut reasons = Vec::new();
     for RetryTarget { stanza, non_voter } in targets {
-        match first_challenge(shared, stanza, *non_voter).await {
-            Ok(outcome) => return Ok(outcome),
-            Err(error) => last_error = Some(error),
+        let resolved = join::resolve_targets(stanza).await;
+        reasons.extend(resolved.as_ref().err().map(ToString::to_string));
+        for target in resolved.unwrap_or_default() {
+            let challenge = match join::fetch_challenge(&shared.config, &target).await {
+                Ok(challenge) => challenge,
+                Err(error) => {
+                    reasons.push(error.to_string());
+                    continue;
+                }
+            };
+            shared.has_found_cluster.store(true, Ordering::Relaxed);
+            match join::decrypt_challenge(
+                &shared.config,
+                &shared.hsm,
+                target,
+                challenge,
+                *non_voter,
+            )
+            .await
+            {
+                Ok(outcome) => return Ok(outcome),
+                Err(error) => seal_error = Some(error),
+            }
         }
     }
-    Err(last_error.unwrap_or_else(|| JoinError::Failed("no node to join".to_owned())))
-}
-
-/// Tries the nodes of one stanza. The error has every node's reason, because the last one alone may
-/// come from this node itself.
-async fn first_challenge(
-    shared: &SharedNodeState,
-    stanza: &RetryJoin,
-    non_voter: bool,
-) -> Result<ChallengeOutcome, JoinError> {
-    let mut errors = Vec::new();
-    for target in join::resolve_targets(stanza).await? {
-        match join::fetch_challenge(&shared.config, &shared.hsm, target, non_voter).await {
-            Ok(outcome) => return Ok(outcome),
-            Err(error) => errors.push(error),
-        }
+    if reasons.is_empty() {
+        reasons.push("auto_join found no nodes".to_owned());
     }
-    let combined = errors
-        .into_iter()
-        .reduce(|combined, next| JoinError::Unavailable(format!("{combined}; {next}")));
-    Err(combined.unwrap_or_else(|| JoinError::Unavailable("auto_join found no nodes".to_owned())))
+    // Once a cluster has responded, the other targets are not the obstacle. Otherwise any of them
+    // may have the telling reason.
+    Err(seal_error.unwrap_or_else(|| JoinError::Unavailable(reasons.join("; "))))
 }
 
 /// Handles a join request from the API. With `retry`, the target is added to `retry_targets` and
@@ -137,8 +145,19 @@ pub(crate) async fn handle_join_request(
         )));
     }
 
-    let outcome =
-        join::fetch_challenge(&shared.config, &shared.hsm, target.clone(), non_voter).await;
+    let outcome = match join::fetch_challenge(&shared.config, &target).await {
+        Ok(challenge) => {
+            join::decrypt_challenge(
+                &shared.config,
+                &shared.hsm,
+                target.clone(),
+                challenge,
+                non_voter,
+            )
+            .await
+        }
+        Err(error) => Err(error),
+    };
     let joined = match outcome {
         Ok(ChallengeOutcome::Decrypted(challenge)) => {
             join::complete_join(*challenge, &shared.hsm, &shared.config.storage.path).await
@@ -198,15 +217,13 @@ fn target_from_request(request: JoinRequest) -> Result<JoinTarget, JoinError> {
     })
 }
 
+/// The `retry_join` stanzas. One that equals `api_addr` is included: both may be a load balancer.
 pub(crate) fn configured_targets(shared: &SharedNodeState) -> Result<Vec<RetryJoin>, FatalError> {
-    let api_addr = &shared.config.api_addr;
     shared
         .config
         .storage
         .retry_join
         .iter()
-        // A configuration that all nodes share also names this node.
-        .filter(|stanza| !stanza.target.matches_url(api_addr))
         .map(|stanza| {
             let tls = stanza.validated_tls_settings().map_err(|error| {
                 let dir = &shared.config.storage.path;

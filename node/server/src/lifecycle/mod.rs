@@ -27,6 +27,7 @@ mod critical;
 pub(crate) mod development;
 pub(crate) mod joining;
 mod recovery;
+mod rediscovery;
 pub(crate) mod self_init;
 pub(crate) mod stage;
 pub(crate) mod startup;
@@ -127,7 +128,6 @@ async fn load_initial_stage(
     self_init::markers::discard_unfinished(dir)?;
     if leave::has_left(dir)? {
         if shared.config.storage.leave_on_shutdown {
-            leave::archive_old_data(dir)?;
             return Ok(LifecycleStage::Uninitialized);
         }
         tracing::warn!(
@@ -445,6 +445,7 @@ async fn run_unsealed(
             &running.key_store,
             &running.serving,
         ) => Err(FatalError::FeatureLevel(error)),
+        never = Box::pin(rediscovery::run(shared, &running.raft)) => match never {},
         name = tasks.panicked() => Err(FatalError::Task(name)),
         reason = running.raft.wait_for_removal() => {
             shut_down_raft(&running).await;

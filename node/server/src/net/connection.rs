@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use http::{Request, Response};
+use http::{HeaderValue, Request, Response, header::CONNECTION};
 use hyper::{
     body::{Body, Frame, Incoming, SizeHint},
     service::service_fn,
@@ -30,6 +30,7 @@ use tokio::{
     sync::watch,
     time::{Sleep, sleep},
 };
+use tokio_util::sync::CancellationToken;
 
 use super::{
     activity::{ActiveRequestGuard, ConnectionActivity, ConnectionPhase, HttpProtocol},
@@ -47,6 +48,8 @@ pub(super) struct ListenerContext {
     pub(super) timeouts: HttpTimeouts,
     /// Every connection holds a receiver, so their number is that of the open connections.
     pub(super) shutdown_sender: watch::Sender<()>,
+    /// Cancelled at the start of the shutdown delay.
+    pub(super) stop_requested: CancellationToken,
     /// Returns the number of connections above which idle ones are closed early.
     pub(super) idle_close_threshold: fn() -> usize,
 }
@@ -174,11 +177,18 @@ async fn respond<S: AsyncRead + Unpin>(
 ) -> Result<Response<MonitoredResponseBody<S>>, RequestAbortedError> {
     let ConnectionContext { listener, client } = &*connection_context;
     let handling = listener.service.handle(request, client);
-    let response = tokio::select! {
+    let mut response = tokio::select! {
         biased;
         aborted = poll_fn(|context| monitor.poll_aborted(context)) => return Err(aborted),
         response = handling => response,
     };
+    // A TCP load balancer moves only new connections, and closing an idle HTTP/1.1 connection
+    // later would race with its next request.
+    if monitor.stream.is_some() && listener.stop_requested.is_cancelled() {
+        response
+            .headers_mut()
+            .insert(CONNECTION, HeaderValue::from_static("close"));
+    }
     // Many requests finish together, because they wait for the same ReadIndex or commit. Yielding
     // lets the whole group build its responses before any is sent: the code for building, and then
     // for sending, stays in the CPU caches, and a client on this machine is woken less often.

@@ -80,6 +80,7 @@ pub(crate) async fn serve(
     config: ListenerConfig,
     tls: Option<Arc<ReloadableTls>>,
     service: Service,
+    stop_requested: CancellationToken,
     stop: CancellationToken,
 ) {
     if let Some(tls) = &tls {
@@ -90,6 +91,7 @@ pub(crate) async fn serve(
         service,
         timeouts: config.timeouts,
         shutdown_sender: watch::Sender::new(()),
+        stop_requested,
         idle_close_threshold,
     });
     let acceptor = Arc::new(ClientAcceptor {

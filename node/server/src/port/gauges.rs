@@ -181,7 +181,7 @@ fn add_node_gauges(gauges: &mut GaugeCollector, shared: &SharedNodeState) {
     gauges.add(
         "strongroom.leaving",
         &[],
-        as_gauge(shared.shutting_down.load(Ordering::Relaxed)),
+        as_gauge(shared.stop_requested.is_cancelled()),
         "1 while the node is shutting down",
     );
 }
@@ -338,7 +338,7 @@ fn add_raft_gauges(gauges: &mut GaugeCollector, unsealed: &UnsealedNode) {
         );
     }
 
-    add_peer_gauges(gauges, &status);
+    add_peer_gauges(gauges, &unsealed.raft);
     add_snapshot_gauges(gauges, &unsealed.raft.snapshot_stats());
     add_integrity_gauges(gauges, &unsealed.raft);
 
@@ -477,11 +477,12 @@ fn add_snapshot_gauges(gauges: &mut GaugeCollector, stats: &strongroom_raft::Sna
 }
 
 /// Each follower's replication progress, which only the leader knows.
-fn add_peer_gauges(gauges: &mut GaugeCollector, status: &strongroom_raft::RaftNodeStatus) {
+fn add_peer_gauges(gauges: &mut GaugeCollector, raft: &strongroom_raft::Raft) {
+    let status = raft.status();
     if !status.is_ready_leader {
         return;
     }
-    for member in &status.members {
+    for member in &raft.present_members() {
         if member.raft_id == status.raft_id {
             continue;
         }
@@ -509,7 +510,10 @@ fn add_leader_gauges(gauges: &mut GaugeCollector, unsealed: &UnsealedNode) {
     if !unsealed.raft.role().is_ready_leader {
         return;
     }
-    if let Some(status) = unsealed.raft.autopilot() {
+    if let Some(mut status) = unsealed.raft.autopilot() {
+        status
+            .servers
+            .retain(|server| !unsealed.raft.has_left(server.raft_id));
         add_autopilot_gauges(gauges, &status, unsealed.raft.status().applied);
     }
 

@@ -9,6 +9,7 @@ mod gauges;
 mod integrity;
 pub(crate) mod member_calls;
 mod replication;
+mod restart_check;
 mod seal_evidence;
 mod seal_report;
 pub(crate) mod unseal;
@@ -52,11 +53,12 @@ use zeroize::Zeroizing;
 use crate::{
     backup::{save::Snapshot, shared_directory},
     cluster::join,
-    keys::{core_parameters::CoreParameters, trial},
+    keys::core_parameters::CoreParameters,
     process::{BUILD_DATE, hostname, options::cluster_uuid, task_span},
     restore,
     rotation::{
-        self, cluster_ca, feature_level, inventory, key_change, key_status, recovery, seal_key,
+        self, cluster_ca, feature_level, inventory, key_change, key_status, recovery, retired_key,
+        seal_key,
     },
     shared::{
         self, LifecycleRequest, NodePhase, REMOVED_MESSAGE, SelfInitTrigger, SharedNodeState,
@@ -259,6 +261,29 @@ impl NodeCluster for NodePort {
             }),
         });
         (members.collect(), status.membership_index)
+    }
+
+    fn has_left(&self, name: &str) -> bool {
+        self.0.unsealed().is_some_and(|unsealed| {
+            let mut members = unsealed.raft.status().members.into_iter();
+            let newest = members.rfind(|member| member.info.name == name);
+            newest.is_some_and(|member| unsealed.raft.has_left(member.raft_id))
+        })
+    }
+
+    fn cluster_addresses(&self) -> Vec<(u64, String)> {
+        let Some(unsealed) = self.0.unsealed() else {
+            return Vec::new();
+        };
+        let status = unsealed.raft.status();
+        let mut addresses = vec![(status.raft_id, self.0.config.cluster_host_port())];
+        let leader = status.leader.filter(|id| *id != status.raft_id);
+        let leader = status
+            .members
+            .into_iter()
+            .find(|member| Some(member.raft_id) == leader);
+        addresses.extend(leader.map(|member| (member.raft_id, member.info.cluster_addr)));
+        addresses
     }
 
     async fn feature_levels(&self) -> Result<FeatureLevels, ClusterError> {
@@ -544,6 +569,11 @@ impl NodeKeyManagement for NodePort {
             .map_err(|error| ClusterError::Refused(format_chain(&error)))
     }
 
+    async fn revert_seal_key(&self) -> Result<(), ClusterError> {
+        let unsealed = self.0.unsealed().ok_or(ClusterError::NotLeader)?;
+        retired_key::revert(&unsealed.seal_key_rotation).await
+    }
+
     async fn cancel_seal_key_change(&self) -> Result<Vec<String>, ClusterError> {
         let unsealed = self.0.unsealed().ok_or(ClusterError::NotLeader)?;
         key_change::cancel(&unsealed.seal_key_rotation).await
@@ -559,6 +589,8 @@ impl NodeLifecycle for NodePort {
                 match &**self.0.phase.load() {
                     NodePhase::Starting => {}
                     NodePhase::Uninitialized { .. } => return false,
+                    // It is restoring a snapshot, and may be its own `retry_join` target.
+                    NodePhase::Joining { .. } if self.initializing().is_some() => return false,
                     NodePhase::Joining { .. }
                     | NodePhase::Sealed { .. }
                     | NodePhase::Unsealed(_)
@@ -795,7 +827,7 @@ impl NodeHealth for NodePort {
     async fn try_unseal(&self) -> Option<String> {
         match self.0.unsealed() {
             Some(unsealed) => {
-                trial::unseal_failure_reason(&self.0.hsm, &unsealed.key_store.bundle.load_full())
+                restart_check::obstacle(&self.0.host(), &unsealed.key_store.bundle.load_full())
                     .await
             }
             None => Some("it is sealed".to_owned()),
@@ -804,12 +836,12 @@ impl NodeHealth for NodePort {
 
     /// Whether this node is shutting down.
     fn is_leaving(&self) -> bool {
-        self.0.shutting_down.load(Ordering::Relaxed)
+        self.0.stop_requested.is_cancelled()
     }
 
     fn has_leader(&self) -> bool {
         let unsealed = self.0.unsealed();
-        unsealed.is_none_or(|unsealed| unsealed.raft.has_leader())
+        unsealed.is_none_or(|unsealed| unsealed.raft.has_confirmed_leader())
     }
 }
 

@@ -31,8 +31,13 @@ pub(crate) async fn notify_reloading() {
     notify(states).await;
 }
 
-pub(crate) async fn notify_stopping() {
+/// Reports a stop, and asks that the node is not killed within `timeout`.
+pub(crate) async fn notify_stopping(timeout: Option<Duration>) {
     notify(vec![NotifyState::Stopping]).await;
+    if let Some(timeout) = timeout {
+        let micros = u32::try_from(timeout.as_micros()).unwrap_or(u32::MAX);
+        notify(vec![NotifyState::ExtendTimeoutUsec(micros)]).await;
+    }
 }
 
 async fn notify(states: Vec<NotifyState<'static>>) {

@@ -39,7 +39,7 @@ pub(crate) async fn run(shared: Arc<SharedNodeState>) {
     let mut labelled = None;
     let mut last_error = None;
     loop {
-        let is_stopping = shared.stop.is_cancelled();
+        let is_stopping = shared.stop_requested.is_cancelled();
         let state = Box::pin(PublishedState::read(&shared, &api)).await;
         let outcome = match &config.entry {
             RegistryEntry::Consul(service) if is_stopping => {
@@ -66,7 +66,7 @@ pub(crate) async fn run(shared: Arc<SharedNodeState>) {
             return;
         }
         shared
-            .stop
+            .stop_requested
             .run_until_cancelled(tokio::time::sleep(INTERVAL))
             .await;
     }

@@ -42,7 +42,7 @@ impl PublishedState {
         let (head, body) = api.handle(request.ok()?, &connection).await.into_parts();
         let mut state: Self =
             serde_json::from_slice(&body.collect().await.ok()?.to_bytes()).ok()?;
-        state.problem = if shared.stop.is_cancelled() {
+        state.problem = if shared.stop_requested.is_cancelled() {
             Some("the node is stopping".to_owned())
         } else if !head.status.is_success() {
             Some(format!("sys/health returns {}", head.status.as_u16()))

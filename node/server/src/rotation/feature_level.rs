@@ -5,12 +5,14 @@
 //!
 //! Invariants
 //! - The level rises only if every member, including learners, has just reported that it supports
-//!   the new level.
+//!   the new level. A member that has left is exempt if it last ran the leader's version, and is
+//!   removed otherwise.
 //! - No node is admitted between that report and the commit
 //!   ([`NodeClusterHandle::join_lock`]).
 
 use std::time::{Duration, Instant};
 
+use strongroom_base::{VERSION, errors::format_chain};
 use strongroom_core::{
     ports::ClusterError,
     upgrade::{FeatureLevels, MemberLevels, ReportedLevels},
@@ -29,7 +31,7 @@ const JOIN_LOCK_TIMEOUT: Duration = Duration::from_secs(15);
 /// Returns the active level and the levels that each member currently reports. Works on any node.
 pub(crate) async fn status(raft: &Raft) -> Result<FeatureLevels, ClusterError> {
     let active = CoreParameters::read(raft)?.config()?.level();
-    Ok(query_members(raft, active, raft.status().members).await)
+    Ok(query_members(raft, active, raft.present_members()).await)
 }
 
 async fn query_members(raft: &Raft, active: u32, members: Vec<RaftMemberStatus>) -> FeatureLevels {
@@ -75,8 +77,19 @@ impl<'r> FeatureLevelAgreement<'r> {
             _join_guard: join_guard,
         };
         agreement.ensure_still_leader()?;
-        let levels = query_members(&cluster.raft, level, status.members).await;
+        let (left, present): (Vec<_>, Vec<_>) = status
+            .members
+            .into_iter()
+            .partition(|member| cluster.raft.has_left(member.raft_id));
+        let levels = query_members(&cluster.raft, level, present).await;
         levels.check_support(level).map_err(ClusterError::Refused)?;
+
+        let outdated = left.iter().filter(|member| member.info.version != VERSION);
+        let outdated: Vec<u64> = outdated.map(|member| member.raft_id).collect();
+        if let Err(error) = cluster.raft.remove_members(&outdated).await {
+            agreement.ensure_still_leader()?;
+            return Err(ClusterError::Unavailable(format_chain(&error)));
+        }
         agreement.ensure_still_leader()?;
         Ok(agreement)
     }
@@ -127,7 +140,7 @@ pub(crate) async fn raise(
     let timeout = CONFIRMATION_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()) / 2);
     let confirm_deadline = Instant::now() + timeout;
     loop {
-        let levels = query_members(&cluster.raft, level, cluster.raft.status().members).await;
+        let levels = query_members(&cluster.raft, level, cluster.raft.present_members()).await;
         if levels.unconfirmed().is_empty() || Instant::now() >= confirm_deadline {
             return Ok(levels);
         }

@@ -163,7 +163,9 @@ impl ClusterHealthView {
             }
         }
         for (name, server) in autopilot.servers {
-            nodes.entry(name).or_default().autopilot_server = server;
+            if server.node_status != "left" {
+                nodes.entry(name).or_default().autopilot_server = server;
+            }
         }
 
         let seal_status: SealStatus = seal_status.parse_body()?;

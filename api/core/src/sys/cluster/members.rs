@@ -47,6 +47,7 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
         // Not idempotent because it assigns a Raft ID that is never reused: the joining node starts
         // over with a new challenge.
         write("storage/raft/bootstrap/answer",        join_answer,             "Verifies a joining node's answer to its challenge, and adds the node to the cluster (used between nodes)").unauthenticated().runs_on(Leader).not_idempotent(),
+        read ("storage/raft/bootstrap/addresses",     read_addresses,          "Returns the cluster addresses of this node and its leader, for members that have lost contact (used between nodes)").unauthenticated().runs_on(Placement::ThisNode),
         write("storage/raft/remove-peer",             remove_peer,             "Removes a node from the cluster").runs_on(Leader),
         write("storage/raft/promote",                 promote,                 "Promotes a non-voter to a voter").runs_on(Leader)
             .vault_equivalents("storage/raft/", &[(Write, "storage/raft/remove-peer")]),
@@ -56,6 +57,40 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
         write("storage/raft/autopilot/configuration", update_autopilot_config, "Updates the autopilot configuration; omitted fields keep their values").runs_on(Leader),
         read ("storage/raft/autopilot/state",         read_autopilot_state,    "Returns the health of the cluster and of each node, as seen by autopilot").runs_on(Leader),
     ]
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ClusterAddressesResponse {
+    /// This node and its leader. Empty while this node is sealed.
+    nodes: Vec<NodeClusterAddress>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct NodeClusterAddress {
+    /// The number that the node's cluster certificate names.
+    raft_id: u64,
+    /// The host of the cluster port. Empty if the listener redacts addresses.
+    address: String,
+    /// The cluster port.
+    port: u16,
+}
+
+async fn read_addresses(
+    cx: SysContext<'_>,
+    (): (),
+) -> Result<Data<ClusterAddressesResponse>, Failure> {
+    let addresses = cx.engine.node.cluster().cluster_addresses();
+    let nodes = addresses.into_iter().filter_map(|(raft_id, address)| {
+        let (host, port) = address.rsplit_once(':')?;
+        Some(NodeClusterAddress {
+            raft_id,
+            address: host.to_owned(),
+            port: port.parse().ok()?,
+        })
+    });
+    Ok(Data(ClusterAddressesResponse {
+        nodes: nodes.collect(),
+    }))
 }
 
 async fn join_challenge(
@@ -303,10 +338,14 @@ async fn read_autopilot_state(
         .cluster()
         .autopilot()
         .ok_or(Failure::NotLeader)?;
-    Ok(Data(to_json_object(&describe_state(state))?))
+    let has_left = |name: &str| cx.engine.node.cluster().has_left(name);
+    Ok(Data(to_json_object(&describe_state(state, has_left))?))
 }
 
-fn describe_state(state: AutopilotState) -> AutopilotStateResponse {
+fn describe_state(
+    state: AutopilotState,
+    has_left: impl Fn(&str) -> bool,
+) -> AutopilotStateResponse {
     let servers = &state.servers;
     let (mut voters, mut non_voters) = (Vec::new(), Vec::new());
     for server in servers {
@@ -325,7 +364,10 @@ fn describe_state(state: AutopilotState) -> AutopilotStateResponse {
         .filter(|server| server.healthy && is_zone_standby(server));
     let leader = servers.iter().find(|server| server.leader);
     AutopilotStateResponse {
-        healthy: !servers.is_empty() && servers.iter().all(|server| server.healthy),
+        healthy: !servers.is_empty()
+            && servers
+                .iter()
+                .all(|server| server.healthy || has_left(&server.name)),
         failure_tolerance: Some(state.failure_tolerance),
         optimistic_failure_tolerance: state.failure_tolerance + zone_standbys.count(),
         leader: leader.map(|server| server.name.clone()).unwrap_or_default(),
@@ -335,7 +377,12 @@ fn describe_state(state: AutopilotState) -> AutopilotStateResponse {
         // comes later and replaces the older.
         servers: servers
             .iter()
-            .map(|server| (server.name.clone(), describe_server(server)))
+            .map(|server| {
+                (
+                    server.name.clone(),
+                    describe_server(server, has_left(&server.name)),
+                )
+            })
             .collect(),
         redundancy_zones: describe_zones(servers),
         upgrade_info: AutopilotUpgradeResponse {
@@ -356,7 +403,7 @@ fn is_zone_standby(server: &AutopilotServer) -> bool {
     !server.voter && !server.non_voter && !server.redundancy_zone.is_empty()
 }
 
-fn describe_server(server: &AutopilotServer) -> AutopilotServerResponse {
+fn describe_server(server: &AutopilotServer, has_left: bool) -> AutopilotServerResponse {
     let has_zone = !server.redundancy_zone.is_empty();
     let node_type = match (server.non_voter, has_zone, server.voter) {
         (true, _, _) => "read-replica",
@@ -374,7 +421,12 @@ fn describe_server(server: &AutopilotServer) -> AutopilotServerResponse {
         id: server.name.clone(),
         name: server.name.clone(),
         address: server.cluster_addr.clone(),
-        node_status: if server.alive { "alive" } else { "failed" }.to_owned(),
+        node_status: match (has_left, server.alive) {
+            (true, _) => "left",
+            (false, true) => "alive",
+            (false, false) => "failed",
+        }
+        .to_owned(),
         last_contact: duration::format_go(server.last_contact),
         last_term: Some(server.last_term),
         last_index: Some(server.last_index),

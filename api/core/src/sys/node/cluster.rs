@@ -19,6 +19,15 @@ use crate::{
 pub trait NodeCluster: Send + Sync {
     /// Every member of the cluster, and the log index of that Raft membership.
     fn members(&self) -> (Vec<ClusterMember>, u64);
+    /// Whether the member `name` has stopped gracefully and has no vote. The cluster does not
+    /// expect it to respond.
+    fn has_left(&self, _name: &str) -> bool {
+        false
+    }
+    /// The Raft IDs and cluster addresses of this node and of its leader. Empty while it is sealed.
+    fn cluster_addresses(&self) -> Vec<(u64, String)> {
+        Vec::new()
+    }
     /// The active feature level, and the levels that every member reports now.
     async fn feature_levels(&self) -> Result<FeatureLevels, ClusterError> {
         Err(no_feature_levels_error())

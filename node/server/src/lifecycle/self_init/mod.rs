@@ -131,6 +131,7 @@ impl<'a> SelfInitAttempt<'a> {
                 (request, evidence.map_err(|_| InitError::InProgress)?)
             }
         };
+        create::ensure_no_former_cluster(shared)?;
         Ok(Self {
             shared,
             plan,

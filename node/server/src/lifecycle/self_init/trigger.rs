@@ -77,7 +77,8 @@ async fn initialize_when_safe(shared: &SharedNodeState, retry_join: &[RetryJoin]
         }
     };
     // A node that lists no peers goes first: the others can join it, but it cannot join them.
-    let interval = if retry_join.is_empty() {
+    let is_own = |stanza: &RetryJoin| stanza.target.matches_url(&shared.config.api_addr);
+    let interval = if retry_join.iter().all(is_own) {
         CHECK_INTERVAL / 4
     } else {
         CHECK_INTERVAL
@@ -177,6 +178,10 @@ pub(super) async fn check_peers(
             PeerInitState::Initialized => {
                 return Err(SelfInitObstacle::OtherCluster(target.address));
             }
+            // A load balancer in `api_addr` has no healthy node before the first initialization.
+            PeerInitState::Unreachable
+                if RetryJoinTarget::LeaderApiAddr(target.address.clone())
+                    .matches_url(&shared.config.api_addr) => {}
             PeerInitState::Unreachable | PeerInitState::Starting => {
                 outcome = Err(SelfInitObstacle::UnknownPeer(target.address));
             }
