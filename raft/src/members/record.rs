@@ -11,6 +11,7 @@ use crate::{
         reconcile::{self, FormerVoters},
     },
     net::{PeerCall, PeerCallError, PeerReply},
+    process::runtime::Instant,
     types::{Member, PeerInfo, error::MembershipError, proto::PeerProto},
 };
 
@@ -56,6 +57,9 @@ impl MembershipManager {
             return Err(MembershipError::NotLeader { leader });
         };
         let timeout = self.cluster.timing.election_max * 5;
+        let started = Instant::now();
+        // This discards the notices from before the call.
+        drop(links.dialer.removal_notices(started));
         match links
             .control_link(id)
             .call(PeerCall::Leave(true), timeout)
@@ -64,6 +68,8 @@ impl MembershipManager {
             Ok(PeerReply::Done(_)) => Ok(()),
             Ok(PeerReply::Failed(reason)) => Err(MembershipError::Refused(reason)),
             Ok(_) => Err(MembershipError::NotLeader { leader }),
+            // The leader closes a removed node's connection, so an earlier reply may have been lost.
+            Err(_) if links.dialer.removal_notices(started).is_some() => Ok(()),
             Err(_) => Err(MembershipError::NoQuorum),
         }
     }
@@ -82,6 +88,7 @@ impl MembershipManager {
         let keep_min_voters = health.is_none_or(|health| health.stopping);
         match reconcile::remove_members(self, keep_min_voters, |id, _| id == from).await {
             Ok(()) => PeerReply::Done(true),
+            Err(MembershipError::Refused(reason)) => PeerReply::Failed(reason),
             Err(MembershipError::NotLeader { .. }) => PeerReply::NotLeader(true),
             Err(error) => PeerReply::Failed(error.to_string()),
         }

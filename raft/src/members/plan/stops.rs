@@ -5,7 +5,8 @@
 //! - Votes move only if the members that stay are a responsive majority afterwards. A cluster that
 //!   stops as a whole therefore keeps its voters.
 //! - A vote is dropped only while more than `min_quorum` voters, and more than three, exist.
-//! - A redundancy zone gains a second vote only if the quorum depends on it.
+//! - A redundancy zone gains a second vote only if the quorum depends on it, or another zone's
+//!   voter stays away.
 
 use std::{
     cmp::Reverse,
@@ -18,8 +19,8 @@ use crate::types::GracefulStop;
 
 /// Beyond this many members that have left, the earliest is removed: the leader dials them all.
 const MAX_LEFT_MEMBERS: usize = 16;
-/// How long the leader must itself observe an absence before it relies on the recorded time, so
-/// that a clock step does not remove a member that is restarting.
+/// How long the leader must itself observe an absence to know that it is not a restart. The
+/// recorded time alone could be the result of a clock step.
 const MIN_OBSERVED_ABSENCE: Duration = Duration::from_secs(600);
 
 /// One membership change for members that stop or return.
@@ -174,7 +175,7 @@ fn transfer_votes(view: &AutopilotView, scope: TransferScope) -> Option<StopChan
             {
                 Some(2)
             } else {
-                saves_quorum.then_some(3)
+                (saves_quorum || view.time_since_contact(voter) > MIN_OBSERVED_ABSENCE).then_some(3)
             }
         };
         let pairs = leaving

@@ -131,6 +131,11 @@ fn a_vote_stays_in_its_zone_unless_the_quorum_depends_on_it() {
         signal(&mut now, stopping);
         assert_eq!(settle(&mut now), expected);
     }
+
+    let mut now = view(&[&[1, 2, 3]], &nodes);
+    signal(&mut now, &[3]);
+    now.progress.get_mut(&3).unwrap().ack_age = Some(Duration::from_secs(601));
+    assert_eq!(settle(&mut now), [1, 2, 4], "the zone stays away");
 }
 
 #[test]
