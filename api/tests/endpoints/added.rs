@@ -33,7 +33,6 @@ const HARMLESS: &[(&str, &str)] = &[
     ("sys/replication/merkle-check",        "Vault Enterprise has this path"),
     ("sys/replication/performance/{path}",  "only returns an error"),
     ("sys/sealwrap/config",                 "GET returns only the default seal wrap mode, which Vault does not have"),
-    ("sys/storage/raft/bootstrap/addresses", "returns addresses of the kind that `sys/leader` does"),
     ("sys/storage/raft/feature-level",      "Vault has no feature levels; raising one requires sudo, and reads or deletes no data"),
     ("sys/storage/raft/snapshot-load*",     "Vault Enterprise has these paths"),
     ("sys/storage/raft/verify",             "requires sudo, changes nothing and returns no stored data"),
