@@ -10,7 +10,7 @@ use crate::{
     types::{LeaderId, LogId},
 };
 
-/// Stops this node for good if one of `log_ids`, which are in the log of `leader`, contradicts its
+/// Stops this node permanently if one of `log_ids`, from the log of `leader`, contradicts its
 /// state.
 pub(super) fn check(
     log: &LogStore,
