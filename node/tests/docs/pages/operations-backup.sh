@@ -60,6 +60,13 @@ has_secret later
 on_leader -until /var/backups/strongroom /run/collected 2026-01-31T14:05:00Z "$point"
 has_secret earlier
 
+# The undo reads the destination itself, which has both timelines.
+has_two_timelines() { strongroom operator raft snapshot restore -from=/var/backups/strongroom -list -format=json | jq -e 'map(.timeline) | unique | length == 2'; }
+wait_for has_two_timelines
+enter -list
+on_leader -timeline TIMELINE_ID "$(awk '$NF == "false" { print $2; exit }' <<<"$OUT")"
+has_secret later
+
 crash 1 2 3
 wipe 1 2 3
 echo 'audit "file" "main" { options { file_path = "discard" } }' >>/run/host-1/etc/strongroom/strongroom.hcl
