@@ -53,6 +53,7 @@ const SUDO_PATHS: &[&str] = &[
     "sys/rotate/keyring",
     "sys/rotate/root",
     "sys/rotate/seal",
+    "sys/rotate/seal/revert",
     "sys/seal",
     "sys/seal/*",
     "sys/sealwrap/*",

@@ -70,8 +70,6 @@ impl KeyConfirmation {
             json,
             Layer::Barrier,
         );
-        // `guarded` storage sends its commands to the leader.
-        let storage = storage.guarded(Arc::new(ReadSetGuard::new(Vec::new())));
         let deadline = Instant::now() + COMMIT_TIMEOUT;
         storage
             .commit(batch, &RequestId::random(), deadline)
@@ -95,7 +93,10 @@ pub(super) async fn confirm_active_keys(
         return Ok(());
     }
     let confirmation = KeyConfirmation::new(rotation, config);
-    confirmation.store(storage, rotation.cluster.raft_id).await
+    // `guarded` storage sends its commands to the leader. It does not retry after a concurrent
+    // change of the keyring, but this function is called periodically.
+    let storage = storage.guarded(Arc::new(ReadSetGuard::new(Vec::new())));
+    confirmation.store(&storage, rotation.cluster.raft_id).await
 }
 
 /// Returns the retired key that this node is configured for, except in a seal migration.
