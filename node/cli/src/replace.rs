@@ -6,7 +6,7 @@
 //! the cluster) one by one.
 //!
 //! Invariants
-//! - No node is started or stopped with a token that could not finish the replacement.
+//! - No node is stopped with a token that is known to be unable to finish the replacement.
 //! - A node is stopped only when its successor has just passed `sys/nodes/NODE/restart-check` (with
 //!   auto-unseal, that proves that it can unseal), the cluster will stay reachable ([`routing`]),
 //!   and it will lose no vote ([`members`]).
@@ -55,8 +55,8 @@ pub struct OperatorReplaceCommand {
     /// How long to wait for the cluster at each step.
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = crate::flag_values::parse_duration)]
     wait: Duration,
-    /// Omit a check: "address" for a load balancer that sends all of a client's requests to one
-    /// node, or "capabilities" if the old nodes remove themselves; can be repeated.
+    /// Omit a check: "address" (the new nodes respond through -address) or "capabilities" (the
+    /// token can finish the replacement); can be repeated.
     #[arg(long, value_name = "CHECK", hide_possible_values = true)]
     skip_check: Vec<OptionalCheck>,
     /// The node_id of a node to replace, and the node_id of its replacement.
@@ -80,9 +80,7 @@ impl RunCommand for OperatorReplaceCommand {
         api.disable_retries();
         let mut remaining = self.pairs.clone();
         remaining.retain(|(old, _)| initial.contains(old));
-        if !self.skip_check.contains(&OptionalCheck::Capabilities) {
-            self.wait_until(cx, || capabilities::check(api, &remaining))?;
-        }
+        self.check_capabilities(api, &remaining)?;
 
         for (_, new) in &self.pairs {
             if !initial.is_healthy(new) {
@@ -91,6 +89,7 @@ impl RunCommand for OperatorReplaceCommand {
             }
             self.wait_until(cx, || check_successor(api, new))?;
         }
+        self.check_capabilities(api, &remaining)?;
 
         let started_at = Instant::now();
         let mut warnings = BTreeSet::new();
@@ -99,9 +98,11 @@ impl RunCommand for OperatorReplaceCommand {
         // A node never forwards a stale read to the leader.
         probe.allow_stale_reads();
         while !remaining.is_empty() {
+            let mut routing_warning = None;
             let (old, new, is_voter) = self.wait_until(cx, || {
                 if checks_address {
-                    routing::check(&mut probe, &ClusterMembers::read(api)?, &remaining)?;
+                    routing_warning =
+                        routing::check(&mut probe, &ClusterMembers::read(api)?, &remaining)?;
                 }
                 let members = ClusterMembers::read(api)?;
                 let awaits_promotion = started_at.elapsed() < self.vote_timeout();
@@ -109,6 +110,11 @@ impl RunCommand for OperatorReplaceCommand {
                 check_successor(api, new)?;
                 Ok((old.clone(), new.clone(), members.is_voter(new)))
             })?;
+            if let Some(warning) = routing_warning
+                && warnings.insert(warning.clone())
+            {
+                cx.print_stderr(&format!("WARNING! {warning}"));
+            }
             // Nodes up to version 0.3.0 show their warnings only to their own clients.
             for _ in 0..2 * self.pairs.len() {
                 let status = api
@@ -154,6 +160,18 @@ impl OperatorReplaceCommand {
             }
         }
         Ok(())
+    }
+
+    fn check_capabilities(
+        &self,
+        api: &mut CliClient,
+        pairs: &[(String, String)],
+    ) -> Result<(), CliError> {
+        if self.skip_check.contains(&OptionalCheck::Capabilities) {
+            return Ok(());
+        }
+        capabilities::check(api, pairs)
+            .map_err(|error| CliError::Remote(stopped_message(&error.to_string())))
     }
 
     fn vote_timeout(&self) -> Duration {

@@ -201,6 +201,7 @@ fn no_node_is_stopped_before_the_checks_pass() {
         r#"path "sys/storage/raft/remove-peer" {
             capabilities = ["update"]
             allowed_parameters = { server_id = ["node-3"] }
+            required_parameters = ["server_id"]
         }"#,
     );
     cluster.start_node(4);
@@ -209,9 +210,37 @@ fn no_node_is_stopped_before_the_checks_pass() {
     assert!(!is_done && stderr.contains("but node-4 does not"));
     assert!(cluster.runs(3));
 
+    let (stopping, root) = (cluster.url(3), cluster.root_token().unwrap().to_owned());
+    let (is_done, stderr) = run(&mut cluster, (&stopping, &root), "3s", &pairs, None);
+    assert!(!is_done && stderr.contains("or to a node that stays"));
+
     let staying = cluster.url(1);
     let (is_done, stderr) = run(&mut cluster, (&staying, &token), "60s", &pairs, None);
     assert!(is_done && stderr.contains("WARNING! node-4: this node is configured for a seal key"));
     assert_eq!(members(&cluster, 1), [(1, true), (2, true), (4, true)]);
     cluster.assert_no_panics();
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn a_sticky_address_and_nodes_that_remove_themselves_need_no_flag() {
+    let mut cluster = Cluster::initialized(3, BINARY);
+    cluster.kill9(3);
+    cluster.configure(3, |config| {
+        config.storage_extra = "leave_on_shutdown = true".to_owned()
+    });
+    cluster.start_node(3);
+    let pairs = [(3, cluster.add_node())];
+    cluster.start_node(4);
+    cluster.wait_all();
+    let token = operator_token(&cluster, "");
+
+    // Without `sys/ha-status`, a node's own address looks like a sticky load balancer.
+    let sticky = cluster.url(3);
+    let (_, stderr) = run(&mut cluster, (&sticky, &token), "60s", &pairs, Some(3));
+    assert!(stderr.contains("go to one node") && stderr.contains("the command for node-3 failed"));
+
+    let staying = cluster.url(1);
+    assert!(run(&mut cluster, (&staying, &token), "60s", &pairs, None).0);
+    assert_eq!(members(&cluster, 1), [(1, true), (2, true), (4, true)]);
 }

@@ -1,21 +1,17 @@
 //! Checks that the token can finish a replacement, with requests that change nothing.
 //!
-//! `sys/capabilities-self` is only a fallback: it needs the default policy, and a DR secondary does
-//! not serve it.
+//! It does not use `sys/capabilities-self`, which needs the default policy, and which a DR secondary
+//! does not serve.
 
-use http::{Method, StatusCode};
-use serde_json::{Value, json};
+use http::StatusCode;
 
 use super::error::StepError;
-use crate::{
-    api::{CliClient, CliRequestError},
-    json_fields::items,
-};
+use crate::api::CliClient;
 
 pub(super) const REMOVE_PEER_PATH: &str = "sys/storage/raft/remove-peer";
 
 pub(super) fn check(api: &mut CliClient, pairs: &[(String, String)]) -> Result<(), StepError> {
-    for (_, new) in pairs {
+    for (old, new) in pairs {
         // The restart check requests unseal trials with the caller's token.
         for endpoint in ["restart-check", "unseal-trial"] {
             let path = format!("sys/nodes/{new}/{endpoint}");
@@ -30,28 +26,19 @@ pub(super) fn check(api: &mut CliClient, pairs: &[(String, String)]) -> Result<(
                 });
             }
         }
-    }
-    if pairs.is_empty() || may_remove_peers(api)? {
-        return Ok(());
-    }
-    Err(StepError::MissingCapability {
-        capability: "update",
-        path: REMOVE_PEER_PATH.to_owned(),
-    })
-}
 
-/// An authorized request that names no node fails with status 400. A policy may restrict the values
-/// of `server_id`, require that parameter, or do both.
-fn may_remove_peers(api: &mut CliClient) -> Result<bool, CliRequestError> {
-    for body in [json!({}), json!({ "server_id": "" })] {
-        match api.call(Method::PUT, REMOVE_PEER_PATH, Some(&body)) {
-            Err(error) if error.status() == Some(StatusCode::FORBIDDEN) => {}
-            Err(error) if error.status() != Some(StatusCode::BAD_REQUEST) => return Err(error),
-            Ok(_) | Err(_) => return Ok(true),
+        // Versions up to 0.3.0 do not report this. The successor, once it runs, knows the token's
+        // capabilities too, and normally has the same `leave_on_shutdown`.
+        let is_removable = [old, new].into_iter().find_map(|node| {
+            let report = api.get(&format!("sys/nodes/{node}")).ok()??;
+            report.pointer("/data/removable")?.as_bool()
+        });
+        if is_removable == Some(false) {
+            return Err(StepError::MissingCapability {
+                capability: "update",
+                path: REMOVE_PEER_PATH.to_owned(),
+            });
         }
     }
-    let body = json!({ "paths": [REMOVE_PEER_PATH] });
-    let response = api.call(Method::PUT, "sys/capabilities-self", Some(&body));
-    let response = response.ok().flatten().unwrap_or(Value::Null);
-    Ok(items(&response, "/data/capabilities").any(|capability| capability == "update"))
+    Ok(())
 }

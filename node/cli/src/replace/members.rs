@@ -72,11 +72,8 @@ impl ClusterMembers {
         self.matches(name, |member| member.status != "non-voter")
     }
 
-    pub(super) fn count_healthy(&self) -> usize {
-        self.servers
-            .values()
-            .filter(|member| member.healthy)
-            .count()
+    pub(super) fn healthy_names(&self) -> impl Iterator<Item = &String> {
+        self.servers.keys().filter(|name| self.is_healthy(name))
     }
 
     /// Whether `old` has a vote that `new` lacks, and can take over.

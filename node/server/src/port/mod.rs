@@ -271,6 +271,10 @@ impl NodeCluster for NodePort {
         })
     }
 
+    fn leaves_on_shutdown(&self) -> bool {
+        self.0.config.storage.leave_on_shutdown
+    }
+
     fn cluster_addresses(&self) -> Vec<(u64, String)> {
         let Some(unsealed) = self.0.unsealed() else {
             return Vec::new();

@@ -77,6 +77,9 @@ struct ReadNodeResponse {
     /// The warnings in the node's `sys/seal-status`, if it has any.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     seal_warnings: Vec<String>,
+    /// Whether the node has `leave_on_shutdown`, or the token has the capability to remove nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    removable: Option<bool>,
     /// The `node_id` of the node that served the request, if `served_by` was set.
     // Only on request, because an older node would relay it as part of the report.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -90,9 +93,17 @@ async fn read_node(
     let vitals = cx.engine.node.health().vitals();
     let served_by = params.served_by.then(|| vitals.name.clone());
     if vitals.name == params.name {
+        let may_remove = cx.engine.caller.as_ref().is_some_and(|caller| {
+            let acl = &caller.effective_policies.acl;
+            acl.is_root()
+                || acl
+                    .capability_names("sys/storage/raft/remove-peer")
+                    .contains(&"update")
+        });
         return Ok(Data(ReadNodeResponse {
             report: local_report(cx, vitals),
             seal_warnings: cx.engine.node.seal_status().warnings,
+            removable: Some(may_remove || cx.engine.node.cluster().leaves_on_shutdown()),
             served_by,
         }));
     }
@@ -103,8 +114,9 @@ async fn read_node(
     match fetch_node_report(cx, &params.name, "", HEALTH_REPORT_TIMEOUT).await {
         Ok(report) => Ok(Data(ReadNodeResponse {
             report: NodeHealthResponse::Relayed(report),
-            // The report includes them.
+            // The report includes these two.
             seal_warnings: Vec::new(),
+            removable: None,
             served_by,
         })),
         Err(error) => Err(Failure::Unavailable(error.to_string())),
@@ -126,9 +138,10 @@ async fn read_all_nodes(cx: SysContext<'_>, (): ()) -> Result<Data<NodesHealthRe
                 })
             },
             |mut report| {
-                // This node's own entry has no warnings either.
+                // This node's own entry lacks these too.
                 if let Some(fields) = report.as_object_mut() {
                     fields.remove("seal_warnings");
+                    fields.remove("removable");
                 }
                 NodeHealthResponse::Relayed(report)
             },
@@ -257,6 +270,8 @@ pub(super) enum NodeQueryError {
     Sealed,
     #[error("the node is sealed or still starting")]
     NotServing,
+    #[error("the node has stopped, and has left the cluster")]
+    Left,
     #[error("the node is shutting down")]
     ShuttingDown,
     #[error("the node's storage is damaged")]
@@ -280,7 +295,12 @@ async fn fetch_node_report(
 ) -> Result<Value, NodeQueryError> {
     let path = report_path(name) + path_suffix;
     // A stale read, because a node's health matters most when there is no leader.
-    read_from_node(cx, name, &path, "stale", timeout).await
+    match read_from_node(cx, name, &path, "stale", timeout).await {
+        Err(NodeQueryError::Unreachable(_)) if cx.engine.node.cluster().has_left(name) => {
+            Err(NodeQueryError::Left)
+        }
+        outcome => outcome,
+    }
 }
 
 /// Reads `path`, which is relative to `sys/`, from the node `name` with the caller's token. Returns

@@ -24,6 +24,10 @@ pub trait NodeCluster: Send + Sync {
     fn has_left(&self, _name: &str) -> bool {
         false
     }
+    /// Whether this node removes itself from the cluster when it stops.
+    fn leaves_on_shutdown(&self) -> bool {
+        false
+    }
     /// The Raft IDs and cluster addresses of this node and of its leader. Empty while it is sealed.
     fn cluster_addresses(&self) -> Vec<(u64, String)> {
         Vec::new()
