@@ -42,6 +42,10 @@ settings! {
     DISK_RESERVE = Setting::with_default_text("disk_reserve", "2% of the disk, between 96 MiB and 1 GiB");
     /// Join as a non-voter. Afterwards, use `operator raft promote` and `demote`
     RETRY_JOIN_AS_NON_VOTER: bool = Setting::new("retry_join_as_non_voter", false).env("RAFT_RETRY_JOIN_AS_NON_VOTER");
+    /// Refuse `operator init` and self-initialization, so that the node [cannot create a second
+    /// cluster](../operations/immutable-upgrades.md#2-build-the-image) while its own is
+    /// unreachable. It still accepts a snapshot. Strongroom only
+    JOIN_ONLY: bool = Setting::new("join_only", false);
     /// Avoid leadership while another voter can lead: the node is never the target of a transfer,
     /// waits 10 election timeouts before it campaigns, and transfers leadership if elected
     LEADER_INELIGIBLE: bool = Setting::new("leader_ineligible", false);
@@ -232,6 +236,7 @@ fn parse_raft_storage(
         .filter(|reserve| *reserve != 0);
 
     let non_voter = section.take_bool_or_default(RETRY_JOIN_AS_NON_VOTER, report);
+    let join_only = section.take_bool_or_default(JOIN_ONLY, report);
     let leader_ineligible = section.take_bool_or_default(LEADER_INELIGIBLE, report);
     let leave_on_shutdown = section.take_bool_or_default(LEAVE_ON_SHUTDOWN, report);
     let upgrade_version = take_upgrade_version(&mut section, report);
@@ -270,6 +275,7 @@ fn parse_raft_storage(
         scrub,
         retry_join,
         retry_join_as_non_voter: non_voter,
+        join_only,
         leader_ineligible,
         leave_on_shutdown,
         autopilot_upgrade_version: upgrade_version,

@@ -32,6 +32,8 @@ pub struct RaftStorageConfig {
     pub retry_join: Vec<RetryJoin>,
     /// Join as a non-voter.
     pub retry_join_as_non_voter: bool,
+    /// Refuse to initialize a cluster.
+    pub join_only: bool,
     /// Avoid leadership while another voter can lead.
     pub leader_ineligible: bool,
     /// Leave the cluster at each graceful shutdown, and rejoin at the next start.

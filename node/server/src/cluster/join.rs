@@ -12,7 +12,7 @@
 //! - The cluster's state does not change before the leader has verified the answer; a node whose
 //!   HSM holds another key is rejected.
 //! - The joiner stores nothing of the cluster before it has verified the grant. Before that it only
-//!   removes the remains of an interrupted init, and archives the data of a former membership.
+//!   removes the remains of an interrupted init.
 //! - The join takes effect on the joiner when it writes `node.json`, the last step; everything
 //!   before that can be repeated.
 //! - `join_gate.rs` issues the challenges and verifies the answers.
@@ -36,7 +36,7 @@ use strongroom_seal::{
 use super::{join_gate, leave};
 use crate::{
     keys::bundle::SealBundle,
-    process::{files, hostname},
+    process::{files, hostname, options::cluster_uuid},
 };
 
 /// A member that responded within this time is alive, so a joiner with its name means that two
@@ -160,6 +160,35 @@ pub(crate) struct JoinTarget {
     /// `https://host:port`, or `http://` for a listener without TLS.
     pub(crate) address: String,
     pub(crate) tls: strongroom_client::ClientTlsSettings,
+    /// The only cluster that may be joined there, if the node has left one.
+    pub(crate) former_cluster_id: Option<[u8; 16]>,
+}
+
+impl JoinTarget {
+    fn ensure_same_cluster(&self, found: &str) -> Result<(), JoinError> {
+        match self.former_cluster_id.as_ref().map(cluster_uuid) {
+            Some(former) if former != found => Err(JoinError::Refused(format!(
+                "{} belongs to the cluster {found}, but this node has left the cluster {former}; \
+                 to join it anyway, use `operator raft join` or an empty data directory",
+                self.address
+            ))),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Reads an unauthenticated endpoint under `sys/`. The error page of a load balancer that finds
+    /// no node is not JSON, so it counts as no response.
+    async fn read_status(&self, path: &str) -> Option<(http::StatusCode, serde_json::Value)> {
+        let url = format!("{}/v1/sys/{path}", self.address);
+        let timeout = Duration::from_secs(2);
+        let sending =
+            strongroom_client::send_once(http::Method::GET, &url, None, &self.tls, timeout);
+        let response = sending.await.ok()?;
+        Some((
+            response.status(),
+            serde_json::from_slice(response.body()).ok()?,
+        ))
+    }
 }
 
 impl From<JoinTarget> for RetryJoin {
@@ -176,6 +205,7 @@ pub(crate) async fn resolve_targets(stanza: &RetryJoin) -> Result<Vec<JoinTarget
     let target = |address| JoinTarget {
         address,
         tls: stanza.tls.clone(),
+        former_cluster_id: None,
     };
     match &stanza.target {
         RetryJoinTarget::LeaderApiAddr(address) => Ok(vec![target(address.clone())]),
@@ -214,6 +244,13 @@ pub(crate) async fn fetch_challenge(
     config: &ServerConfig,
     target: &JoinTarget,
 ) -> Result<JoinChallenge, JoinError> {
+    // Only the grant proves the ID, but by then the other cluster has added a member.
+    if target.former_cluster_id.is_some()
+        && let Some((_, status)) = target.read_status("seal-status").await
+        && let Some(found) = status.get("cluster_id").and_then(|id| id.as_str())
+    {
+        target.ensure_same_cluster(found)?;
+    }
     let request = ChallengeRequest {
         server_id: config.storage.node_id.clone(),
     };
@@ -287,10 +324,11 @@ pub(crate) async fn complete_join(
     } = challenge;
     let failed = |error: &dyn std::error::Error| JoinError::Failed(format_chain(error));
 
-    leave::archive_old_data(dir).map_err(|e| failed(&e))?;
     // Do this before the leader assigns an ID: stores that an interrupted init has left belong to
     // another identity, and would not open afterwards.
-    discard_incomplete_init(dir).map_err(|e| failed(&e))?;
+    if !leave::has_left(dir).map_err(|e| failed(&e))? {
+        discard_incomplete_init(dir).map_err(|e| failed(&e))?;
+    }
     let grant: JoinGrant = send_join_request(&target, "answer", Some(&answer)).await?;
     if !join_gate::is_grant_authentic(&secret, &answer.answer, &grant) {
         return Err(JoinError::Failed(format!(
@@ -301,6 +339,7 @@ pub(crate) async fn complete_join(
 
     let mut cluster_id = [0; 16];
     hex::decode_to_slice(&grant.cluster_id, &mut cluster_id).map_err(|e| failed(&e))?;
+    target.ensure_same_cluster(&cluster_uuid(&cluster_id))?;
     let bundle = SealBundle::parse(grant.seal_bundle.as_bytes()).map_err(|e| failed(&e))?;
     // Test the bundle before storing anything: if this HSM cannot decrypt it, the node would never
     // unseal.
@@ -311,6 +350,7 @@ pub(crate) async fn complete_join(
         raft_id: grant.raft_id,
         name: answer.server_id,
     };
+    leave::archive_old_data(dir).map_err(|e| failed(&e))?;
     bundle.save(dir).map_err(|e| failed(&e))?;
     // Create the log before the identity: a member without a log is assumed to have lost it, and
     // refuses to start.
@@ -381,18 +421,8 @@ pub(crate) async fn query_init_state(target: &JoinTarget) -> PeerInitState {
 }
 
 async fn try_query_init_state(target: &JoinTarget) -> Option<PeerInitState> {
-    let response = strongroom_client::send_once(
-        http::Method::GET,
-        &format!("{}/v1/sys/init", target.address),
-        None,
-        &target.tls,
-        Duration::from_secs(2),
-    )
-    .await
-    .ok()?;
-    // The error page of a load balancer that finds no node is not JSON.
-    let body: serde_json::Value = serde_json::from_slice(response.body()).ok()?;
-    if response.status() == http::StatusCode::SERVICE_UNAVAILABLE && body.get("errors").is_some() {
+    let (status, body) = target.read_status("init").await?;
+    if status == http::StatusCode::SERVICE_UNAVAILABLE && body.get("errors").is_some() {
         return Some(PeerInitState::Starting);
     }
     if body.get("initialized")?.as_bool()? {
@@ -436,8 +466,15 @@ pub(crate) async fn send_join_request<
     .map_err(|error| unavailable(format_chain(&error)))?;
 
     let status = response.status();
-    let parsed: serde_json::Value = serde_json::from_slice(response.body())
-        .map_err(|_| unavailable(format!("returned {status} without a JSON body")))?;
+    let parsed: serde_json::Value = serde_json::from_slice(response.body()).map_err(|_| {
+        let hint = if status.is_server_error() {
+            ", like a load balancer without a healthy node; if a cluster exists behind it, \
+             initializing this node would create a second one"
+        } else {
+            ""
+        };
+        unavailable(format!("returned {status} without a JSON body{hint}"))
+    })?;
     if !status.is_success() {
         let text = parsed
             .pointer("/errors/0")

@@ -4,7 +4,8 @@
 //! Invariants
 //! - A node leaves only if the others keep a quorum, three voters and `min_quorum`; if not, it
 //!   stops as a member.
-//! - The old data stays in place until the node has found a cluster to join.
+//! - The old data stays in place until the node has been admitted to a cluster. Unless an operator
+//!   requests the join, that must be the cluster that it left.
 //! - The marker file `left` is written after the cluster has removed the node, and deleted after
 //!   the old data is archived. After a crash during archiving, the next start archives the
 //!   remaining files in another folder.
@@ -17,7 +18,7 @@ use std::{
 };
 
 use strongroom_base::{clock, errors::format_chain};
-use strongroom_raft::{MembershipError, Raft};
+use strongroom_raft::{MembershipError, Raft, RaftIdentity};
 
 use crate::process::files;
 
@@ -86,6 +87,12 @@ pub(crate) async fn leave(raft: &Raft, dir: &Path) {
 /// Whether the node left the cluster at its last shutdown.
 pub(crate) fn has_left(dir: &Path) -> io::Result<bool> {
     dir.join(LEFT_MARKER_FILE).try_exists()
+}
+
+/// The ID of the cluster that the node left at its last shutdown, if its data still shows that.
+pub(crate) fn former_cluster_id(dir: &Path) -> Option<[u8; 16]> {
+    let identity = RaftIdentity::load(dir).ok()??;
+    has_left(dir).ok()?.then_some(identity.cluster_id)
 }
 
 /// Whether the directory holds the data of a former membership, archived or not.

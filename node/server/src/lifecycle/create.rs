@@ -83,10 +83,17 @@ pub(crate) async fn initialize(
     created
 }
 
-/// Fails if this node knows of a cluster, which may only be unreachable for now.
+/// Fails if this node knows of a cluster or is configured to expect one, which may only be unreachable for now.
 pub(super) fn ensure_no_former_cluster(shared: &SharedNodeState) -> Result<(), InitError> {
     if shared.has_found_cluster.load(Ordering::Relaxed) {
         return Err(InitError::AlreadyInitialized);
+    }
+    if shared.config.storage.join_only {
+        return Err(InitError::BadRequest(
+            "this node has `join_only` set, and is waiting for a cluster to join; to create one, \
+             start a node without that setting"
+                .to_owned(),
+        ));
     }
     match leave::was_member(&shared.config.storage.path) {
         Ok(false) => Ok(()),

@@ -35,6 +35,8 @@ pub(crate) struct RetryTarget {
     pub(crate) stanza: RetryJoin,
     /// Whether this node joins as a non-voter.
     pub(crate) non_voter: bool,
+    /// See [`JoinTarget::former_cluster_id`].
+    pub(crate) former_cluster_id: Option<[u8; 16]>,
 }
 
 /// Enters the phase in which the node has found a cluster, but needs that cluster's unseal keys to
@@ -66,10 +68,16 @@ pub(crate) async fn try_each_join_target(
     tokio::time::sleep(jittered(JOIN_RETRY_DELAY)).await;
     let mut seal_error = None;
     let mut reasons = Vec::new();
-    for RetryTarget { stanza, non_voter } in targets {
+    for RetryTarget {
+        stanza,
+        non_voter,
+        former_cluster_id,
+    } in targets
+    {
         let resolved = join::resolve_targets(stanza).await;
         reasons.extend(resolved.as_ref().err().map(ToString::to_string));
-        for target in resolved.unwrap_or_default() {
+        for mut target in resolved.unwrap_or_default() {
+            target.former_cluster_id = *former_cluster_id;
             let challenge = match join::fetch_challenge(&shared.config, &target).await {
                 Ok(challenge) => challenge,
                 Err(error) => {
@@ -127,6 +135,7 @@ pub(crate) async fn handle_join_request(
     if retry {
         let is_listed = retry_targets
             .iter()
+            .filter(|other| other.former_cluster_id.is_none())
             .any(|other| other.stanza.target.matches_url(&target.address));
         if !is_listed && retry_targets.len() >= MAX_TARGETS {
             let reason = format!("already trying to join {MAX_TARGETS} nodes, which is the limit");
@@ -137,6 +146,7 @@ pub(crate) async fn handle_join_request(
             retry_targets.push(RetryTarget {
                 stanza: target.into(),
                 non_voter,
+                former_cluster_id: None,
             });
         }
         respond(reply, Ok(false));
@@ -169,6 +179,7 @@ pub(crate) async fn handle_join_request(
             let newest = RetryTarget {
                 stanza: target.into(),
                 non_voter,
+                former_cluster_id: None,
             };
             retry_targets.insert(0, newest);
             retry_targets.truncate(MAX_TARGETS);
@@ -214,6 +225,7 @@ fn target_from_request(request: JoinRequest) -> Result<JoinTarget, JoinError> {
     Ok(JoinTarget {
         address: request.leader_api_addr.trim_end_matches('/').to_owned(),
         tls,
+        former_cluster_id: None,
     })
 }
 

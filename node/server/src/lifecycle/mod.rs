@@ -196,6 +196,7 @@ async fn run_uninitialized(
         .map(|stanza| RetryTarget {
             stanza: stanza.clone(),
             non_voter: shared.config.storage.retry_join_as_non_voter,
+            former_cluster_id: leave::former_cluster_id(&shared.config.storage.path),
         })
         .collect();
 

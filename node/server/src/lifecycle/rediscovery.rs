@@ -89,7 +89,10 @@ async fn describe_wait(raft: &Raft, search_error: Option<&DialError>) -> String 
 /// Tries every target, and returns the first error of a node that was named but not authenticated.
 async fn search(shared: &SharedNodeState, raft: &Raft) -> Result<(), DialError> {
     let mut targets = Vec::new();
-    for stanza in configured_targets(shared).unwrap_or_default() {
+    let stanzas = configured_targets(shared).inspect_err(|error| {
+        tracing::warn!("looking for the other members: {}", format_chain(error));
+    });
+    for stanza in stanzas.unwrap_or_default() {
         match join::resolve_targets(&stanza).await {
             Ok(resolved) => targets.extend(resolved),
             Err(error) => tracing::info!("looking for the other members: {error}"),

@@ -60,6 +60,7 @@ pub(super) enum SelfInitObstacle {
 pub(crate) async fn watch(shared: &SharedNodeState) -> Infallible {
     // The lifecycle task reports invalid targets.
     if shared.config.initialize.is_some()
+        && !shared.config.storage.join_only
         && let Ok(retry_join) = configured_targets(shared)
     {
         Box::pin(initialize_when_safe(shared, &retry_join)).await;
