@@ -429,6 +429,7 @@ impl SharedNodeState {
             if !unsealed.raft.has_confirmed_leader() {
                 warnings.extend(self.leaderless_warning.load().as_deref().cloned());
             }
+            warnings.extend(unsealed.stalled_ca_rotation_warning());
             let bundle = unsealed.key_store.bundle.load();
             if unsealed.key_store.share_config().shares == 0 {
                 warnings.push(NO_RECOVERY_KEYS_WARNING.to_owned());

@@ -21,6 +21,8 @@ const DEFAULT_SHUTDOWN_DELAY: Duration = Duration::from_millis(1500);
 const VOTE_TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long it waits again after the shutdown delay.
 const FINAL_VOTE_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a node waits for it before it seals, which may be urgent.
+const SEAL_VOTE_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The sum of all other timeouts of a stop.
 const MAX_TIME_AFTER_DELAY: Duration = Duration::from_secs(90);
 /// Time a planned leadership transfer may take at shutdown.
@@ -29,12 +31,10 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const SEALED_BY_REQUEST: &str =
     "this node was sealed by request (`operator seal`); restart it to auto-unseal";
 
-/// Transfers leadership, makes the node discard its keys, and waits until it no longer serves with
-/// them.
+/// Transfers the node's duties, makes it discard its keys, and waits until it no longer serves with
+/// them. For the cluster this is a graceful stop, because a sealed node cannot announce one later.
 pub(crate) async fn seal(shared: &SharedNodeState, unsealed: &UnsealedNode) {
-    if has_other_voters(unsealed) {
-        transfer_leadership(&unsealed.raft).await;
-    }
+    transfer_duties(shared, SEAL_VOTE_TRANSFER_TIMEOUT).await;
     unsealed.cancelled_on_seal.cancel();
     loop {
         let changed = shared.core_changed.notified();

@@ -61,6 +61,22 @@ pub(crate) struct UnsealedNode {
 }
 
 impl UnsealedNode {
+    /// Names the members that have left, while a rotation of the cluster CA waits for them.
+    pub(crate) fn stalled_ca_rotation_warning(&self) -> Option<String> {
+        if !self.key_store.tls_identity.ca_state().is_rotating {
+            return None;
+        }
+        let members = self.raft.status().members.into_iter();
+        let left = members.filter(|member| self.raft.has_left(member.raft_id));
+        let names: Vec<_> = left.map(|member| member.info.name).collect();
+        (!names.is_empty()).then(|| {
+            format!(
+                "the rotation of the cluster CA is waiting until these nodes return or are removed: {}",
+                names.join(", ")
+            )
+        })
+    }
+
     /// Gives each subsystem the handles that it uses. Starts no task.
     pub(crate) fn new(
         host: &Arc<HostHandle>,

@@ -67,6 +67,7 @@ fn members_that_have_left_block_nothing_and_return_or_learn_of_their_removal() {
         cluster.start_node(node);
     }
     (4..=6).for_each(|node| wait_health(&cluster, node, 200));
+    let _ = cluster.strongroom(3, &["operator", "seal"]).ok();
     (1..=3).for_each(|node| send_sigterm(&cluster, node));
     assert!((1..=3).all(|node| cluster.wait_ended(node).success()));
 
@@ -85,6 +86,11 @@ fn members_that_have_left_block_nothing_and_return_or_learn_of_their_removal() {
     ] {
         let _ = cluster.strongroom(4, &command).ok();
     }
+
+    let _ = cluster
+        .strongroom(4, &["write", "-f", "sys/rotate/cluster-ca"])
+        .ok();
+    cluster.wait_warning(4, "the rotation of the cluster CA is waiting");
 
     cluster.start_node(1);
     cluster.wait_unsealed(1);
@@ -132,6 +138,52 @@ fn a_cluster_that_stops_in_turn_starts_again_at_new_addresses() {
         cluster.kill9(node);
     }
     wait_health(&cluster, follower, 474);
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn an_unreachable_cluster_is_not_replaced_by_accident() {
+    let mut cluster = with_secret(1);
+    let (former, fresh) = (cluster.add_node(), cluster.add_node());
+    cluster.configure(former, |config| {
+        config.storage_extra =
+            "join_only = true\nleave_on_shutdown = true\nretry_join_as_non_voter = true".to_owned();
+    });
+    cluster.start_node(former);
+    wait_health(&cluster, former, 200);
+    assert!(cluster.terminate(former).success());
+    cluster.kill9(1);
+
+    for (join_only, exit_code) in [(true, 2), (false, 0)] {
+        cluster.configure(fresh, |config| {
+            config.storage_extra = format!("join_only = {join_only}")
+        });
+        cluster.start_node(fresh);
+        wait_health(&cluster, fresh, 501);
+        let output = cluster
+            .strongroom(fresh, &["operator", "init"])
+            .expect(exit_code);
+        assert_eq!(output.all().contains("`join_only`"), join_only);
+        if join_only {
+            cluster.kill9(fresh);
+        }
+    }
+    wait_health(&cluster, fresh, 200);
+
+    let other = cluster.url(fresh);
+    cluster.configure(former, |config| config.retry_join = vec![other.clone()]);
+    cluster.start_node(former);
+    cluster.wait_warning(former, "but this node has left the cluster");
+    assert!(cluster.data_dir(former).join("state").exists());
+    assert!(!cluster.log_text(fresh).contains("a node joined"));
+
+    let ca = fs::read_to_string(&cluster.tls().ca_file).unwrap();
+    let request = json!({"leader_api_addr": other, "leader_ca_cert": ca, "retry": true});
+    let _ = cluster
+        .anonymous(former)
+        .put("sys/storage/raft/join", &request)
+        .expect(200);
+    wait_health(&cluster, former, 200);
 }
 
 #[test]
