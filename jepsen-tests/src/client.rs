@@ -311,10 +311,14 @@ impl Client {
 #[derive(Debug)]
 pub struct Session {
     client: Client,
-    connection: Option<Connection>,
+    /// The connection, and when its last response arrived.
+    connection: Option<(Connection, Instant)>,
 }
 
 impl Session {
+    /// An older connection is not reused, because HAProxy closes it after 60 seconds.
+    const MAX_IDLE_TIME: Duration = Duration::from_secs(45);
+
     /// Connects at the first request.
     #[must_use]
     pub fn new(client: Client) -> Self {
@@ -348,11 +352,11 @@ impl Session {
             .head(method, path.as_bytes(), body.len(), "keep-alive");
 
         let mut connection = match self.connection.take() {
-            Some(mut connection) => {
+            Some((mut connection, used_at)) if used_at.elapsed() < Self::MAX_IDLE_TIME => {
                 connection.deadline = Instant::now() + self.client.timeout;
                 connection
             }
-            None => Connection::open(&self.client)?,
+            Some(_) | None => Connection::open(&self.client)?,
         };
 
         let answer = connection.exchange(method, &head, &body)?;
@@ -360,7 +364,7 @@ impl Session {
             .header("connection")
             .is_some_and(|value| value.eq_ignore_ascii_case("close"));
         if !closes {
-            self.connection = Some(connection);
+            self.connection = Some((connection, Instant::now()));
         }
         Ok(answer)
     }
