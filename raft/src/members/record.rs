@@ -89,7 +89,12 @@ impl MembershipManager {
         match reconcile::remove_members(self, keep_min_voters, |id, _| id == from).await {
             Ok(()) => PeerReply::Done(true),
             Err(MembershipError::Refused(reason)) => PeerReply::Failed(reason),
-            Err(MembershipError::NotLeader { .. }) => PeerReply::NotLeader(true),
+            // These can pass, and only this reply makes a caller of any version try again.
+            Err(
+                MembershipError::NotLeader { .. }
+                | MembershipError::NoQuorum
+                | MembershipError::InProgress,
+            ) => PeerReply::NotLeader(true),
             Err(error) => PeerReply::Failed(error.to_string()),
         }
     }
