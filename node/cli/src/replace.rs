@@ -101,8 +101,12 @@ impl RunCommand for OperatorReplaceCommand {
             let mut routing_warning = None;
             let (old, new, is_voter) = self.wait_until(cx, || {
                 if checks_address {
-                    routing_warning =
-                        routing::check(&mut probe, &ClusterMembers::read(api)?, &remaining)?;
+                    routing_warning = routing::check(
+                        &mut probe,
+                        &ClusterMembers::read(api)?,
+                        &remaining,
+                        started_at,
+                    )?;
                 }
                 let members = ClusterMembers::read(api)?;
                 let awaits_promotion = started_at.elapsed() < self.vote_timeout();
@@ -195,7 +199,7 @@ impl OperatorReplaceCommand {
             let Some(report) = report else {
                 cx.print_stderr(&format!(
                     "WARNING! The token may not read {path}, so it is not checked that the new \
-                     nodes respond through -address."
+                     nodes respond through -address, or that it can remove the old ones."
                 ));
                 return Ok(false);
             };

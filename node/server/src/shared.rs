@@ -177,6 +177,8 @@ pub(crate) struct SharedNodeState {
     pub(crate) has_joined: AtomicBool,
     /// Whether a `retry_join` target has offered this process a cluster to join.
     pub(crate) has_found_cluster: AtomicBool,
+    /// When `sys/health` was last requested, or else when the node started.
+    pub(crate) health_checked_at: ArcSwap<Instant>,
     /// Why this node has no leader, for `sys/seal-status`.
     pub(crate) leaderless_warning: ArcSwapOption<String>,
     /// Cancelled by a signal, or with `stop`. Until `stop`, the node still serves, but fails its
@@ -215,6 +217,7 @@ impl SharedNodeState {
             is_private: false,
             has_joined: AtomicBool::new(false),
             has_found_cluster: AtomicBool::new(false),
+            health_checked_at: ArcSwap::from_pointee(Instant::now()),
             leaderless_warning: ArcSwapOption::empty(),
             stop_requested: stop.child_token(),
             stop: stop.clone(),

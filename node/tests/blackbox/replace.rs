@@ -237,6 +237,9 @@ fn a_sticky_address_and_nodes_that_remove_themselves_need_no_flag() {
 
     // Without `sys/ha-status`, a node's own address looks like a sticky load balancer.
     let sticky = cluster.url(3);
+    let (_, stderr) = run(&mut cluster, (&sticky, &token), "3s", &pairs, Some(3));
+    assert!(stderr.contains("but node-4 does not") && !stderr.contains("the command for"));
+    let _health_checks = Haproxy::start(&cluster);
     let (_, stderr) = run(&mut cluster, (&sticky, &token), "60s", &pairs, Some(3));
     assert!(stderr.contains("go to one node") && stderr.contains("the command for node-3 failed"));
 

@@ -5,9 +5,13 @@
 //! passes, and so does a load balancer that omits a read replica and its successor.
 //!
 //! A sticky or leader-only load balancer sends all samples to one node, although others have been
-//! healthy all along. Nothing can be learned through it, so it gets a warning instead of an error.
+//! healthy all along. Only its health checks can then show that it knows a successor. Monitoring
+//! sends those too, so that outcome comes with a warning.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use http::StatusCode;
 use serde_json::Value;
@@ -17,19 +21,79 @@ use crate::{api::CliClient, json_fields::items};
 
 /// A load balancer that chooses at random misses a given node in fewer than 1 of 400 searches.
 const SAMPLES_PER_MEMBER: usize = 6;
+/// A load balancer that has not checked an old node for this long does not use `sys/health`.
+const MAX_HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(120);
 
-/// Returns a warning if the outcome is unknown.
+/// Returns a warning if the outcome is uncertain. The start commands, which may request
+/// `sys/health` themselves, ended before `started_at`.
 pub(super) fn check(
     api: &mut CliClient,
     members: &ClusterMembers,
     pairs: &[(String, String)],
+    started_at: Instant,
 ) -> Result<Option<String>, StepError> {
     let address = api.address().to_owned();
-    let samples = SAMPLES_PER_MEMBER * members.healthy_names().count();
-    let mut seen = BTreeSet::new();
-    let mut responds = |node: &str| {
-        for _ in 0..samples {
-            if seen.contains(node) {
+    let mut responders = Responders {
+        samples: SAMPLES_PER_MEMBER * members.healthy_names().count(),
+        seen: BTreeSet::new(),
+        is_complete: false,
+    };
+    for (old, new) in pairs {
+        if !members.is_healthy(old)
+            || responders.include(api, new)?
+            || !responders.include(api, old)?
+        {
+            continue;
+        }
+        let not_ready = |new: &str, advice: &str| {
+            Err(StepError::NotReady(format!(
+                "{old} responds at {address}, but {new} does not; {advice}"
+            )))
+        };
+        if is_address_of_one_node(api) {
+            return not_ready(
+                new,
+                "set -address to the load balancer, or to a node that stays",
+            );
+        }
+        let has_alternative = members
+            .healthy_names()
+            .any(|name| name != old && pairs.iter().all(|(_, new)| new != name));
+        let is_sticky = has_alternative && responders.is_complete && responders.seen.len() == 1;
+        let missing = if is_sticky {
+            find_unchecked_successor(api, old, pairs, started_at)?
+        } else {
+            Some(new)
+        };
+        if let Some(new) = missing {
+            return not_ready(
+                new,
+                "add it to the load balancer, or use -skip-check=address if it is there",
+            );
+        }
+        return Ok(Some(format!(
+            "All requests to {address} go to one node, so it is not certain that the new nodes \
+             respond there."
+        )));
+    }
+    Ok(None)
+}
+
+/// The nodes that respond at `-address`.
+struct Responders {
+    /// The number of requests in one search.
+    samples: usize,
+    seen: BTreeSet<String>,
+    /// Whether a whole search has identified the node behind each response.
+    is_complete: bool,
+}
+
+impl Responders {
+    /// Searches for `node`, and for a second node, which shows that requests are distributed.
+    fn include(&mut self, api: &mut CliClient, node: &str) -> Result<bool, StepError> {
+        let mut identified = 0;
+        for _ in 0..self.samples {
+            if self.is_complete || (self.seen.contains(node) && self.seen.len() > 1) {
                 break;
             }
             let query = [("served_by".to_owned(), "true".to_owned())];
@@ -39,37 +103,42 @@ pub(super) fn check(
                 outcome => outcome?,
             };
             let response: Value = serde_json::from_slice(&body)?;
-            if let Some(name) = response.pointer("/data/served_by").and_then(Value::as_str) {
-                seen.insert(name.to_owned());
-            } else if is_own_report(&body) {
-                seen.insert(node.to_owned());
+            let served_by = response.pointer("/data/served_by").and_then(Value::as_str);
+            if let Some(name) = served_by.or_else(|| is_own_report(&body).then_some(node)) {
+                self.seen.insert(name.to_owned());
+                identified += 1;
             }
         }
-        Ok::<_, StepError>(seen.contains(node))
-    };
+        self.is_complete |= identified == self.samples;
+        Ok(self.seen.contains(node))
+    }
+}
 
-    for (old, new) in pairs {
-        if !members.is_healthy(old) || responds(new)? || !responds(old)? {
-            continue;
-        }
-        let others = || members.healthy_names().filter(|name| *name != old);
-        let mut is_sticky = others().any(|name| pairs.iter().all(|(_, new)| new != name));
-        for name in others() {
-            is_sticky = is_sticky && !responds(name)?;
-        }
-        let advice = if is_address_of_one_node(api) {
-            "set -address to the load balancer, or to a node that stays"
-        } else if is_sticky {
-            return Ok(Some(format!(
-                "All requests to {address} go to one node, so it is not checked that the new nodes \
-                 respond there."
-            )));
-        } else {
-            "add it to the load balancer, or use -skip-check=address if it is there"
+/// A successor without a health check since `started_at`, unless `responder` gets none either.
+fn find_unchecked_successor<'p>(
+    api: &mut CliClient,
+    responder: &str,
+    pairs: &'p [(String, String)],
+    started_at: Instant,
+) -> Result<Option<&'p String>, StepError> {
+    // Versions up to 0.3.0 do not report the time.
+    let mut is_unchecked_for = |node: &str, time: Duration| {
+        let report = match api.get(&format!("sys/nodes/{node}")) {
+            Err(error) if error.status() == Some(StatusCode::FORBIDDEN) => Value::Null,
+            outcome => outcome?.unwrap_or_default(),
         };
-        return Err(StepError::NotReady(format!(
-            "{old} responds at {address}, but {new} does not; {advice}"
-        )));
+        let ms = report
+            .pointer("/data/ms_without_health_check")
+            .and_then(Value::as_u64);
+        Ok::<_, StepError>(ms.is_some_and(|ms| Duration::from_millis(ms) > time))
+    };
+    if is_unchecked_for(responder, MAX_HEALTH_CHECK_INTERVAL)? {
+        return Ok(None);
+    }
+    for (_, new) in pairs {
+        if is_unchecked_for(new, started_at.elapsed())? {
+            return Ok(Some(new));
+        }
     }
     Ok(None)
 }

@@ -777,6 +777,14 @@ impl NodeSnapshots for NodePort {
 
 #[async_trait]
 impl NodeHealth for NodePort {
+    fn record_health_check(&self) {
+        self.0.health_checked_at.store(Arc::new(Instant::now()));
+    }
+
+    fn time_without_health_check(&self) -> Option<Duration> {
+        Some(self.0.health_checked_at.load().elapsed())
+    }
+
     fn leader_status(&self) -> LeaderStatus {
         let status = self.0.unsealed().map(|unsealed| unsealed.raft.status());
         let leader = status.as_ref().and_then(|status| {

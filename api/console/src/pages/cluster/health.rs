@@ -163,7 +163,7 @@ impl ClusterHealthView {
             }
         }
         for (name, server) in autopilot.servers {
-            if server.node_status != "left" {
+            if server.node_status != "left" || nodes.contains_key(&name) {
                 nodes.entry(name).or_default().autopilot_server = server;
             }
         }

@@ -30,6 +30,9 @@ use crate::{
 
 /// A node that has not responded within this time is listed without a report.
 pub(super) const HEALTH_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A node that has left is listed only if it responds within this time, as a sealed one can. Its
+/// host is usually gone.
+const LEFT_NODE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The timeout for an unseal trial, which is longer because the node calls its seal first.
 const UNSEAL_TRIAL_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -80,6 +83,10 @@ struct ReadNodeResponse {
     /// Whether the node has `leave_on_shutdown`, or the token has the capability to remove nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     removable: Option<bool>,
+    /// The milliseconds since the node's last `sys/health` request, or else since its start. This
+    /// shows whether a load balancer knows the node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ms_without_health_check: Option<u64>,
     /// The `node_id` of the node that served the request, if `served_by` was set.
     // Only on request, because an older node would relay it as part of the report.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -93,6 +100,7 @@ async fn read_node(
     let vitals = cx.engine.node.health().vitals();
     let served_by = params.served_by.then(|| vitals.name.clone());
     if vitals.name == params.name {
+        let unchecked = cx.engine.node.health().time_without_health_check();
         let may_remove = cx.engine.caller.as_ref().is_some_and(|caller| {
             let acl = &caller.effective_policies.acl;
             acl.is_root()
@@ -104,6 +112,7 @@ async fn read_node(
             report: local_report(cx, vitals),
             seal_warnings: cx.engine.node.seal_status().warnings,
             removable: Some(may_remove || cx.engine.node.cluster().leaves_on_shutdown()),
+            ms_without_health_check: unchecked.and_then(|time| time.as_millis().try_into().ok()),
             served_by,
         }));
     }
@@ -114,9 +123,10 @@ async fn read_node(
     match fetch_node_report(cx, &params.name, "", HEALTH_REPORT_TIMEOUT).await {
         Ok(report) => Ok(Data(ReadNodeResponse {
             report: NodeHealthResponse::Relayed(report),
-            // The report includes these two.
+            // The report includes these three.
             seal_warnings: Vec::new(),
             removable: None,
+            ms_without_health_check: None,
             served_by,
         })),
         Err(error) => Err(Failure::Unavailable(error.to_string())),
@@ -127,10 +137,18 @@ async fn read_all_nodes(cx: SysContext<'_>, (): ()) -> Result<Data<NodesHealthRe
     let own_vitals = cx.engine.node.health().vitals();
     let (members, _) = cx.engine.node.cluster().members();
     let names = members.into_iter().map(|member| member.name);
-    let others =
-        names.filter(|name| *name != own_vitals.name && !cx.engine.node.cluster().has_left(name));
+    let others = names.filter(|name| *name != own_vitals.name);
     let reports = others.map(async |name| {
-        let report = fetch_node_report(cx, &name, "", HEALTH_REPORT_TIMEOUT).await;
+        let has_left = cx.engine.node.cluster().has_left(&name);
+        let timeout = if has_left {
+            LEFT_NODE_TIMEOUT
+        } else {
+            HEALTH_REPORT_TIMEOUT
+        };
+        let report = fetch_node_report(cx, &name, "", timeout).await;
+        if matches!(report, Err(NodeQueryError::Left)) {
+            return None;
+        }
         let report = report.map_or_else(
             |error| {
                 NodeHealthResponse::Unreachable(UnreachableNode {
@@ -142,13 +160,14 @@ async fn read_all_nodes(cx: SysContext<'_>, (): ()) -> Result<Data<NodesHealthRe
                 if let Some(fields) = report.as_object_mut() {
                     fields.remove("seal_warnings");
                     fields.remove("removable");
+                    fields.remove("ms_without_health_check");
                 }
                 NodeHealthResponse::Relayed(report)
             },
         );
-        (name, report)
+        Some((name, report))
     });
-    let mut nodes: BTreeMap<_, _> = join_all(reports).await.into_iter().collect();
+    let mut nodes: BTreeMap<_, _> = join_all(reports).await.into_iter().flatten().collect();
     nodes.insert(own_vitals.name.clone(), local_report(cx, own_vitals));
     Ok(Data(NodesHealthResponse { nodes }))
 }
@@ -270,7 +289,7 @@ pub(super) enum NodeQueryError {
     Sealed,
     #[error("the node is sealed or still starting")]
     NotServing,
-    #[error("the node has stopped, and has left the cluster")]
+    #[error("the node was stopped or sealed, and has no vote")]
     Left,
     #[error("the node is shutting down")]
     ShuttingDown,

@@ -1,5 +1,7 @@
 //! The node's health interface, used by `sys/seal/status.rs` and `sys/cluster/nodes.rs`.
 
+use std::time::Duration;
+
 use async_trait::async_trait;
 
 use crate::ports::{LeaderStatus, NodeVitals, UnsealCheck};
@@ -11,6 +13,12 @@ pub trait NodeHealth: Send + Sync {
     fn leader_status(&self) -> LeaderStatus;
     /// This node's health report. Cheap, and never calls the HSM.
     fn vitals(&self) -> NodeVitals;
+    /// Notes that `sys/health` was requested.
+    fn record_health_check(&self) {}
+    /// The time since `sys/health` was last requested, or else since the node started.
+    fn time_without_health_check(&self) -> Option<Duration> {
+        None
+    }
     /// The damage that this node has found in its storage and not repaired yet. Cheap. The text may
     /// name files.
     fn storage_damage(&self) -> Option<String> {

@@ -541,6 +541,7 @@ fn dr_mode_name(status: &SealStatus, dr_mode: Option<DrMode>) -> &'static str {
 async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Response, Failure> {
     let node = &cx.engine.node;
     let health = node.health();
+    health.record_health_check();
     let status = node.seal_status();
     let standby = !matches!(node.role(), NodeRole::Leader) || status.sealed || !status.initialized;
     let codes = HealthCodes::parse(&params)?;
