@@ -5,6 +5,8 @@
  * CHAOS_CTL     file with the order in force, read at each call:
  *                 ""                      pass everything on
  *                 "rv 0x30 C_Encrypt 2"   the next 2 calls of C_Encrypt answer 0x30 (no count: all calls)
+ *                 "busy 30 0x6"           a random 30 % of the calls that use a session, open one or read the token answer 0x6;
+ *                                         further words limit that to these functions (C_Encrypt C_Decrypt)
  *                 "hang C_Encrypt"        calls do not return until the order changes
  *                 "delay 50 C_Encrypt"    calls take 50 ms longer (`all`: of every function)
  *                 "signal 6 C_Encrypt"    calls raise signal 6
@@ -216,6 +218,29 @@ static void close_sessions(void) {
   pthread_rwlock_unlock(&sessions_lock);
 }
 
+/* The code with which a "busy" order refuses this call, or 0. As PKCS#11 requires, the refusal ends the active operation. */
+static word busy_refusal(const char *order, int at, word a, word b, word c, word d, word e) {
+  unsigned percent, draw;
+  long code;
+  int end;
+  char functions[260], name[64];
+  if (sscanf(order, "busy %u %li%n", &percent, &code, &end) < 2) return 0;
+  snprintf(functions, sizeof functions, "%.*s ", (int)strcspn(order + end, "\n"), order + end);
+  snprintf(name, sizeof name, " %s ", names[at]);
+  int is_usual = at == AT_C_GetTokenInfo || at == AT_C_OpenSession || at == AT_C_GetSessionInfo || (at > AT_C_Logout && at != AT_C_FindObjectsFinal);
+  if (strstr(functions, "C_") ? !strstr(functions, name) : !is_usual) return 0;
+  if (getentropy(&draw, sizeof draw)) abort();
+  if (draw % 100 >= percent) return 0;
+  if (at == AT_C_Verify) real->entries[at](a, b, c, d, e, 0, 0, 0);
+  if (at == AT_C_Encrypt || at == AT_C_Decrypt || at == AT_C_Sign) {
+    word length = c + 1024;
+    void *discarded = malloc(length);
+    real->entries[at](a, b, c, (word)discarded, (word)&length, 0, 0, 0);
+    free(discarded);
+  }
+  return code;
+}
+
 /* Calls the real function, in the manner of the HSM that the profile and the order describe. */
 static word pass_on(int at, word a, word b, word c, word d, word e, word f, word g, word h) {
   static __thread unsigned char own_iv[16];
@@ -224,7 +249,8 @@ static word pass_on(int at, word a, word b, word c, word d, word e, word f, word
   char order[256];
   read_order(order, sizeof order);
   if (at == AT_C_OpenSession) session_slot = a;
-  word refusal = profile_refusal(at, a, b, c);
+  word refusal = busy_refusal(order, at, a, b, c, d, e);
+  if (!refusal) refusal = profile_refusal(at, a, b, c);
   if (refusal) return refusal;
   struct typed *mechanism = (struct typed *)b;
   int encrypts = at == AT_C_EncryptInit;
