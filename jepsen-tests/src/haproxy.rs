@@ -100,9 +100,20 @@ impl Haproxy {
 
     /// Whether HAProxy considers `node` healthy, as it does until its first check.
     pub(crate) fn routes_to(&self, node: usize) -> bool {
-        let log = fs::read_to_string(&self.log).expect("HAProxy's log");
+        let log = self.log_text();
         let last = |state: &str| log.rfind(&format!("nodes/node-{node} is {state}"));
         last("UP") >= last("DOWN")
+    }
+
+    /// How often HAProxy has removed its last node.
+    pub(crate) fn outages(&self) -> usize {
+        self.log_text()
+            .matches("backend nodes has no server available")
+            .count()
+    }
+
+    pub(crate) fn log_text(&self) -> String {
+        fs::read_to_string(&self.log).expect("HAProxy's log")
     }
 
     /// The address to which clients connect.

@@ -137,6 +137,17 @@ impl Token {
         self.run(&mut command);
     }
 
+    /// Tries a wrong PIN once, which the token reports until the next login.
+    pub(crate) fn mistype_pin(&self) {
+        let mut command = Command::new(program("pkcs11-tool", "opensc"));
+        command.arg("--module").arg(softhsm_module());
+        command.args(["--token-label", TOKEN_LABEL, "--list-objects"]);
+        command.args(["--login", "--pin", "mistyped"]);
+        let output = command.env("SOFTHSM2_CONF", self.conf()).output();
+        let slots = self.describe_slots();
+        assert!(slots.contains("user PIN count low"), "{output:?}\n{slots}");
+    }
+
     /// The output of `pkcs11-tool` about the token and its flags. It lacks the token's label while
     /// the HSM is unavailable.
     #[must_use]

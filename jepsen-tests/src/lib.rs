@@ -50,6 +50,7 @@ pub mod openloop;
 pub mod operator;
 pub mod process;
 pub mod run;
+pub mod shared;
 pub mod stranger;
 pub mod suite;
 pub mod tls;

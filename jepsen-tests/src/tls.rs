@@ -82,7 +82,7 @@ mod tests {
         let (verifier, cert) = (verifier.build().unwrap(), read(&tls.cert_file));
 
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap();
-        // The largest shift of `suite/preload.c`.
+        // The largest shift of `suite/preload.c` in a run in which nodes join.
         let shift = Duration::from_secs(128 * 60);
         for time in [now - shift, now + shift].map(UnixTime::since_unix_epoch) {
             for name in ["localhost", "127.0.0.1", "192.0.2.1"] {

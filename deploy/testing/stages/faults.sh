@@ -41,6 +41,9 @@ prepare_faults_full() {
 # All but the two rolling faults, which take long and have tests of their own.
 run_faults_full() { check_workloads kill,pause,stop,wipe,partition,hsm,clock,rotate,disk-full,sync,bit-flip,power 100; }
 
+prepare_shared_faults() { ensure_packages "${RUN_PACKAGES[@]}" gcc libc6-dev; }
+run_shared_faults() { summarized env STRONGROOM_TEST_BIN="$STRONGROOM_BIN" "$CARGO_TARGET_DIR/debug/jepsen-tests" shared; }
+
 autoscaler() { STRONGROOM_TEST_BIN=$STRONGROOM_BIN "$CARGO_TARGET_DIR/debug/jepsen-tests" autoscaler "$@"; }
 
 prepare_autoscaler() { ensure_packages "${RUN_PACKAGES[@]}"; }

@@ -12,51 +12,52 @@ use serde_json::json;
 use super::Checked;
 use crate::client::{Client, Session};
 
-pub(super) const MOUNT: &str = "wrapped";
 const CLIENTS: u32 = 3;
 /// Between a response and the client's next request.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// What the clients have seen.
 #[derive(Default)]
-pub(super) struct Tally {
-    pub(super) requests: usize,
-    pub(super) slowest: Duration,
-    /// The names of the acknowledged secrets. Each has its name as its value.
-    pub(super) written: Vec<String>,
+pub(crate) struct Tally {
+    pub(crate) requests: usize,
+    pub(crate) slowest: Duration,
+    /// The paths of the acknowledged secrets. Each has its path as its value.
+    pub(crate) written: Vec<String>,
     first_failure: Option<String>,
     is_stopped: bool,
 }
 
 /// The running clients. They stop when this is dropped.
-pub(super) struct Load {
+pub(crate) struct Load {
     tally: Arc<Mutex<Tally>>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Load {
-    /// A failure is reported with its time since `origin`.
-    pub(super) fn start(client: &Client, origin: Instant) -> Self {
+    /// The secrets go into `folder` of a KV mount. A failure is reported with its time since
+    /// `origin`.
+    pub(crate) fn start(client: &Client, folder: &str, origin: Instant) -> Self {
         let tally = Arc::<Mutex<Tally>>::default();
         let start = |number| {
             let (session, tally) = (Session::new(client.clone()), Arc::clone(&tally));
-            thread::spawn(move || work(number, session, &tally, origin))
+            let folder = folder.to_owned();
+            thread::spawn(move || work(number, session, &folder, &tally, origin))
         };
         let threads = (0..CLIENTS).map(start).collect();
         Self { tally, threads }
     }
 
-    pub(super) fn tally(&self) -> MutexGuard<'_, Tally> {
+    pub(crate) fn tally(&self) -> MutexGuard<'_, Tally> {
         self.tally.lock().unwrap()
     }
 
     /// Fails if a request has failed.
-    pub(super) fn check(&self) -> Checked {
+    pub(crate) fn check(&self) -> Checked {
         self.tally().first_failure.clone().map_or(Ok(()), Err)
     }
 
     /// Waits for the requests in flight.
-    pub(super) fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         self.tally().is_stopped = true;
         for thread in self.threads.drain(..) {
             thread.join().expect("a client of the load");
@@ -64,7 +65,7 @@ impl Load {
     }
 
     /// Reads every acknowledged secret from the copy of the data that `place` names.
-    pub(super) fn check_stored(&self, place: &str, client: Client) -> Checked {
+    pub(crate) fn check_stored(&self, place: &str, client: Client) -> Checked {
         let mut session = Session::new(client);
         let tally = self.tally();
         let mut names = tally.written.iter();
@@ -79,14 +80,14 @@ impl Drop for Load {
     }
 }
 
-fn work(number: u32, mut session: Session, tally: &Mutex<Tally>, origin: Instant) {
+fn work(number: u32, mut session: Session, folder: &str, tally: &Mutex<Tally>, origin: Instant) {
     thread::sleep(PAUSE * number / CLIENTS);
     for round in 0_u64.. {
         // The newest write of any client is the likeliest to be missing from a stale read.
         let newest = tally.lock().unwrap().written.last().cloned();
         let (method, name) = match newest {
             Some(name) if !round.is_multiple_of(2) => ("GET", name),
-            Some(_) | None => ("PUT", format!("{number}-{round}")),
+            Some(_) | None => ("PUT", format!("{folder}/{number}-{round}")),
         };
         let sent = Instant::now();
         let result = send(&mut session, method, &name);
@@ -112,7 +113,7 @@ fn work(number: u32, mut session: Session, tally: &Mutex<Tally>, origin: Instant
 }
 
 fn send(session: &mut Session, method: &str, name: &str) -> Checked {
-    let (path, secret) = (format!("/v1/{MOUNT}/{name}"), json!({ "value": name }));
+    let (path, secret) = (format!("/v1/{name}"), json!({ "value": name }));
     let is_write = method == "PUT";
     let why = match session.request(method, &path, is_write.then_some(&secret)) {
         Ok(response) if is_write && response.status == 204 => return Ok(()),

@@ -8,7 +8,7 @@
 //! - The slowest request is reported, but is no part of the verdict.
 
 mod group;
-mod load;
+pub(crate) mod load;
 mod schedule;
 
 use std::{
@@ -23,7 +23,7 @@ use rand::{SeedableRng as _, rngs::StdRng};
 
 use self::{
     group::{Group, version_setting},
-    load::{Load, MOUNT},
+    load::Load,
     schedule::{Change, FIRST_VERSION, MAX_NODES, MIN_NODES},
 };
 use crate::{
@@ -35,6 +35,7 @@ use crate::{
     run,
 };
 
+const MOUNT: &str = "wrapped";
 /// The 4 seconds of `slow-balancer.cfg`, and a margin for slow checks.
 const SLOW_SHUTDOWN_DELAY: &str = "shutdown_delay = \"7s\"";
 const SHORT_LOG: &str =
@@ -183,7 +184,7 @@ impl Run {
         });
         Self {
             first_index,
-            load: Load::start(&balancer.client(&sites.primary), started),
+            load: Load::start(&balancer.client(&sites.primary), MOUNT, started),
             balancer,
             sites,
             operation_token,

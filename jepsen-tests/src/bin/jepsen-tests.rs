@@ -3,7 +3,7 @@
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::Parser;
-use strongroom_jepsen_tests::{autoscaler, dr, operator, run, suite};
+use strongroom_jepsen_tests::{autoscaler, dr, operator, run, shared, suite};
 
 /// Breaks a real cluster while clients use it, and checks what they saw.
 ///
@@ -20,6 +20,8 @@ enum Command {
     Dr(dr::proof::Plan),
     /// Replaces nodes by health checks and signals alone, and checks that no request fails
     Autoscaler(autoscaler::Plan),
+    /// Injects faults that hit all nodes at once, and checks that the cluster keeps serving
+    Shared(shared::Plan),
     /// Tests the checkers: each must find the bugs that are planted for it (needs root)
     Planted {
         /// Directory for the reports [default: a new one among the temporary files]
@@ -34,6 +36,7 @@ fn main() -> ExitCode {
         Ok(Command::Operator(plan)) => operator::run(&plan),
         Ok(Command::Dr(plan)) => dr::proof::run(&plan),
         Ok(Command::Autoscaler(plan)) => autoscaler::run(&plan),
+        Ok(Command::Shared(plan)) => shared::run(&plan),
         Ok(Command::Planted { out }) => ExitCode::from(u8::from(!suite::all_are_found(out))),
         // Clap would exit with 2, which is a verdict here.
         Err(error) if error.use_stderr() => {

@@ -10,7 +10,7 @@ use std::{
 
 use crate::{cli, cluster::NodeConfig, machine::program};
 
-pub(super) struct Clocks {
+pub(crate) struct Clocks {
     library: PathBuf,
     /// How many minutes each node is ahead of the real time. Empty until a clock is stepped.
     offsets: BTreeMap<usize, i8>,
@@ -20,7 +20,7 @@ pub(super) struct Clocks {
 
 impl Clocks {
     /// Compiles the library into `dir`.
-    pub(super) fn new(dir: &Path) -> Self {
+    pub(crate) fn new(dir: &Path) -> Self {
         let library = dir.join("preload.so");
         let mut compile = Command::new(program("cc", "gcc"));
         compile.args(["-shared", "-fPIC", "-xc", "-", "-ldl", "-o"]);
@@ -32,9 +32,9 @@ impl Clocks {
         }
     }
 
-    pub(super) fn configure(&self, node: usize, config: &mut NodeConfig) {
+    pub(crate) fn configure(&self, node: usize, config: &mut NodeConfig) {
         let control = self.control(node);
-        fs::write(&control, [0, 0]).expect("control file");
+        fs::write(&control, [0; 3]).expect("control file");
         for (name, path) in [("LD_PRELOAD", &self.library), ("JEPSEN_CONTROL", &control)] {
             let variable = (name.to_owned(), path.display().to_string());
             config.environment.push(variable);
@@ -45,13 +45,22 @@ impl Clocks {
         self.offsets.get(&node).copied().unwrap_or_default()
     }
 
-    pub(super) fn set(&mut self, node: usize, minutes: i8) {
-        // In place, because the node has mapped the file.
-        let file = fs::File::options().write(true).open(self.control(node));
-        file.and_then(|file| file.write_all_at(&[minutes.cast_unsigned()], 0))
-            .expect("control file");
+    pub(crate) fn set(&mut self, node: usize, minutes: i8) {
+        self.write(node, 0, minutes);
         self.offsets.insert(node, minutes);
         self.was_behind |= minutes < 0;
+    }
+
+    /// Shifts a clock by `days` in addition to its offset. The other methods ignore this shift.
+    pub(crate) fn set_days(&self, node: usize, days: i8) {
+        self.write(node, 2, days);
+    }
+
+    fn write(&self, node: usize, position: u64, value: i8) {
+        // In place, because the node has mapped the file.
+        let file = fs::File::options().write(true).open(self.control(node));
+        file.and_then(|file| file.write_all_at(&[value.cast_unsigned()], position))
+            .expect("control file");
     }
 
     pub(super) fn were_stepped(&self) -> bool {

@@ -16,7 +16,7 @@
 enum { NORMAL, SLOW, HANG, FAIL, SKIP };
 
 /* One byte each, so that no half of a change is ever seen. */
-static volatile struct control { int8_t minutes; uint8_t syncs; } nothing, *control = &nothing;
+static volatile struct control { int8_t minutes; uint8_t syncs; int8_t days; } nothing, *control = &nothing;
 static int (*real_clock)(clockid_t, struct timespec *);
 
 __attribute__((constructor)) static void start(void) {
@@ -32,7 +32,7 @@ __attribute__((constructor)) static void start(void) {
 int clock_gettime(clockid_t clock, struct timespec *time) {
     /* The allocator asks before `start` has run. */
     int failed = real_clock ? real_clock(clock, time) : (int)syscall(SYS_clock_gettime, clock, time);
-    if (!failed && clock == CLOCK_REALTIME) time->tv_sec += 60 * control->minutes;
+    if (!failed && clock == CLOCK_REALTIME) time->tv_sec += 60 * control->minutes + 86400 * control->days;
     return failed;
 }
 

@@ -112,7 +112,7 @@ impl Testbed {
             }
 
             let control = bed.control(node);
-            fs::write(&control, [0, 0]).expect("control file");
+            fs::write(&control, [0; 3]).expect("control file");
             bed.cluster.configure(node, |config| {
                 config.storage_extra = SNAPSHOTS.to_owned();
                 for (name, path) in [("LD_PRELOAD", &library), ("JEPSEN_CONTROL", &control)] {
