@@ -4,7 +4,7 @@
 //! Invariants
 //! - The check before a proposal reads two atomics and takes no lock.
 //! - A node that is low on disk space accepts no proposals; one that has almost none accepts no
-//!   entries either. No data is lost by that, because a refused write was not acknowledged.
+//!   commands either. No data is lost by that, because a refused write was not acknowledged.
 //! - Leadership moves only to a node that reports better health, except that a leader with a nearly
 //!   full disk also transfers it to a node that does not report its health. A node waits before it
 //!   transfers leadership again for the same reason (`watchdog.rs`): two slow nodes do not pass it
@@ -37,8 +37,7 @@ pub(crate) enum FreeSpace {
     Sufficient,
     /// Below the reserve: the node avoids leading, and accepts no proposals.
     Low,
-    /// Below half of the reserve: it accepts no entries from a leader either, and does not
-    /// campaign.
+    /// Below half of the reserve: it accepts no commands from a leader either, and campaigns late.
     Critical,
 }
 

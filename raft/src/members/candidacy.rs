@@ -6,10 +6,10 @@
 //! members. `net` records any refusal that reports this node's removal.
 //!
 //! Invariants
-//! - A node that is stopping, outdated, damaged or ineligible to lead waits longer before it
-//!   campaigns, and then does, so that a cluster of only such nodes still elects a leader. A node
-//!   does not campaign at all while its disk is critically full, or it has voted after a
-//!   quorum recovery but has not received the new membership yet.
+//! - A node that is stopping, outdated, damaged, out of disk space or ineligible to lead waits
+//!   longer before it campaigns, and then does, so that a cluster of only such nodes still elects a
+//!   leader. A node does not campaign at all while it has voted after a quorum recovery but has not
+//!   received the new membership yet.
 //! - Only a leader whose quorum has recently responded reports that a node was removed, and it must
 //!   do so for some time without the node hearing from any leader in between (`removal_reason` in
 //!   `net/cluster.rs`). A single report from a leader that is just being replaced is not enough.
@@ -37,9 +37,9 @@ const OUTDATED_ELECTION_TIMEOUTS: u32 = 4;
 /// Election timeouts that a stopping node waits. If all voters are stopping, one must lead to
 /// transfer their votes.
 const STOPPING_ELECTION_TIMEOUTS: u32 = 3;
-/// Election timeouts that a damaged node waits, so that any healthy voter comes first. It does not
-/// wait forever, because it may have the longest log.
-const DAMAGED_ELECTION_TIMEOUTS: u32 = 6;
+/// Election timeouts that a node with damaged storage or a full disk waits, so that any healthy
+/// voter comes first. It does not wait forever, because reads need a leader too.
+const IMPAIRED_ELECTION_TIMEOUTS: u32 = 6;
 /// Election timeouts that an ineligible node waits if an eligible voter could lead.
 const INELIGIBLE_ELECTION_TIMEOUTS: u32 = 10;
 /// Election timeouts without leader contact after which a node checks whether it is still a member.
@@ -69,17 +69,19 @@ pub(crate) fn base_campaign_delay(
     }
 }
 
-/// [`base_campaign_delay`], prolonged while this node is damaged or stopping.
+/// [`base_campaign_delay`], prolonged while this node is damaged, out of disk space or stopping.
 fn campaign_delay(members: &MembershipManager) -> Duration {
     let own_id = members.cluster.raft_id;
     let timing = members.cluster.timing;
     members.cluster.metrics(|metrics| {
         let membership = metrics.membership_config.membership();
         let delay = base_campaign_delay(membership, own_id, timing);
-        if members.vitals.health().damaged && membership.voter_ids().any(|id| id != own_id) {
-            return delay + timing.election_max * DAMAGED_ELECTION_TIMEOUTS;
+        let health = members.vitals.health();
+        let is_impaired = health.damaged || health.free_space == FreeSpace::Critical;
+        if is_impaired && membership.voter_ids().any(|id| id != own_id) {
+            return delay + timing.election_max * IMPAIRED_ELECTION_TIMEOUTS;
         }
-        if members.vitals.health().stopping {
+        if health.stopping {
             return delay.max(timing.election_max * STOPPING_ELECTION_TIMEOUTS);
         }
         delay
@@ -92,9 +94,7 @@ pub(crate) fn may_campaign_immediately(members: &MembershipManager) -> bool {
 }
 
 fn is_fit_to_campaign(members: &MembershipManager) -> bool {
-    // On a full disk, a new leader's first entry would not fit.
-    members.vitals.free_space() != FreeSpace::Critical
-        && !members.cluster.log.awaits_recovered_membership()
+    !members.cluster.log.awaits_recovered_membership()
 }
 
 /// Enables and disables elections, and probes for removal, until cancelled.

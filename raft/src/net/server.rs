@@ -29,6 +29,7 @@ use std::{
 
 use futures_util::{FutureExt, Stream, StreamExt, stream, stream::FuturesUnordered};
 use openraft::{
+    EntryPayload,
     errors::RaftError,
     raft::{AppendEntriesResponse, StreamAppendError, TransferLeaderRequest},
 };
@@ -462,13 +463,17 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
                         return Ok(());
                     };
 
-                    if !self.handler.has_space_for_entries() {
+                    let request = decode_append(&frame)?;
+                    if !self.handler.has_space_for_entries()
+                        && has_new_commands(&self.cluster, &request)
+                    {
                         // Delayed, since the leader would retry immediately.
                         tokio::time::sleep(DISK_FULL_DELAY).await;
                         return Err(io::Error::other(PeerError::DiskFull));
                     }
 
-                    submit_append(&self.cluster, &self.snapshot_receiver.state, &mut session, frame)?;
+                    let state = &self.snapshot_receiver.state;
+                    submit_append(&self.cluster, state, &mut session, &frame, request)?;
                 }
                 (seq, result) = next_append_result(&mut session) => {
                     let (reply, should_continue) = match &result {
@@ -679,24 +684,37 @@ impl AppendServerSession {
     }
 }
 
-/// Passes an append frame to the current session, or to a new one if the frame starts one.
-fn submit_append(
-    cluster: &ClusterHandle,
-    state: &RaftState,
-    session: &mut Option<AppendServerSession>,
-    frame: Frame,
-) -> io::Result<()> {
+fn decode_append(frame: &Frame) -> io::Result<AppendRequest> {
     if frame.kind != FrameKind::Append {
         return Err(io::Error::other(PeerError::UnexpectedMessage("an append")));
     }
-    let message = AppendCall::decode(frame.body).map_err(io::Error::other)?;
+    let message = AppendCall::decode(frame.body.clone()).map_err(io::Error::other)?;
     let request = AppendRequest::try_from(message).map_err(io::Error::other)?;
     if !is_contiguous(&request) {
         return Err(io::Error::other(PeerError::UnexpectedMessage(
             "contiguous entries",
         )));
     }
+    Ok(request)
+}
 
+/// A full disk refuses only commands that extend the log. A new leader serves no reads until its
+/// first, empty entry is committed, and resends old entries to find where the logs match.
+fn has_new_commands(cluster: &ClusterHandle, request: &AppendRequest) -> bool {
+    let last_index = cluster.log.last_log_id().map_or(0, |id| id.index);
+    request.entries.iter().any(|entry| {
+        entry.log_id.index > last_index && matches!(entry.payload, EntryPayload::Normal(_))
+    })
+}
+
+/// Passes `request` to the current session, or to a new one if its `frame` starts one.
+fn submit_append(
+    cluster: &ClusterHandle,
+    state: &RaftState,
+    session: &mut Option<AppendServerSession>,
+    frame: &Frame,
+    request: AppendRequest,
+) -> io::Result<()> {
     let entries = request.entries.iter().map(|entry| entry.log_id);
     let log_ids = entries.chain(request.prev_log_id);
     divergence::check(&cluster.log, state, request.vote.leader_id, log_ids)?;

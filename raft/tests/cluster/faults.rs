@@ -1,4 +1,4 @@
-//! A leader that freezes, a follower behind a dead network.
+//! A leader that freezes, a follower behind a dead network, full disks.
 
 use std::{
     sync::{
@@ -298,5 +298,32 @@ async fn every_write_is_applied_once_through_restarts_and_hand_overs() {
         // A second copy of any of them would count.
         assert_eq!(node.raft.state().put_count(), total);
     }
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_whose_disks_are_all_full_elect_a_leader_and_serve_reads() {
+    let mut cluster = Cluster::of_three().await;
+    cluster.write(put("key", "value")).await;
+    let is_replicated = |it: &Cluster| it.nodes.iter().all(|node| local(node, "key").is_some());
+    cluster.until("every node has the key", is_replicated).await;
+    let mut stopped = Vec::new();
+    while !cluster.nodes.is_empty() {
+        stopped.push(cluster.stop(0).await);
+    }
+
+    cluster.disk_reserve = u64::MAX;
+    for node in stopped {
+        cluster.restart(node).await;
+    }
+    let is_ready = |it: &Cluster| {
+        let mut nodes = it.nodes.iter();
+        nodes.all(|node| node.raft.is_falling_behind() && node.raft.has_confirmed_leader())
+    };
+    cluster.until("every node has a leader", is_ready).await;
+    let leader = &cluster.nodes[cluster.leader().await];
+    assert_eq!(read(leader, "key").await.as_deref(), Some("value"));
+    let refused = leader.raft.propose(put("key", "other"), soon()).await;
+    assert!(matches!(refused, Err(ProposeError::NoRoom)), "{refused:?}");
     cluster.shutdown().await;
 }

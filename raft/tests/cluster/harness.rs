@@ -120,6 +120,8 @@ pub(crate) struct Cluster {
     pub(crate) snapshots: SnapshotOptions,
     /// Nodes that are started again open their stores as the server does.
     pub(crate) repairs_at_start: bool,
+    /// For nodes that are started from now on.
+    pub(crate) disk_reserve: u64,
     multiplier: u32,
     root: PathBuf,
     /// Removes `root`, if it is the test's own.
@@ -235,6 +237,7 @@ impl Cluster {
             cuts: Cuts::default(),
             snapshots,
             repairs_at_start: false,
+            disk_reserve: 1,
             multiplier: 1,
             root: root.to_owned(),
             _temporary: None,
@@ -324,6 +327,7 @@ impl Cluster {
         let options = RaftOptions {
             snapshots: self.snapshots,
             multiplier: self.multiplier,
+            min_free_disk: Some(self.disk_reserve),
             // The default at multiplier 1.
             pace: AutopilotIntervals {
                 update: Some(Duration::from_millis(200)),

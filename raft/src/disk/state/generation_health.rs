@@ -124,7 +124,8 @@ impl RaftState {
     }
 
     /// Whether log entries are not applied until a repair.
-    pub(crate) fn is_apply_halted(&self) -> bool {
+    #[must_use]
+    pub fn is_apply_halted(&self) -> bool {
         self.with_health(|health| health.apply_halted.load(Ordering::SeqCst)) == Some(true)
     }
 
