@@ -15,6 +15,9 @@ use super::{
 };
 use crate::{ResolvedIdentity, totp};
 
+/// How far a recorded failure may be ahead of a request's time: clocks differ, and requests wait.
+const MAX_CLOCK_SKEW_SECS: u64 = 300;
+
 /// An MFA method that satisfies an enforcement, in the form that clients receive.
 #[derive(Clone, Debug, Serialize)]
 pub struct MfaConstraint {
@@ -182,7 +185,9 @@ async fn validate_passcode(
         .await?
         .unwrap_or_default();
     let lockout_secs = parameters.period.saturating_mul(2 + parameters.skew);
-    if now >= usage.failed_at.saturating_add(lockout_secs) {
+    // A clock that is ahead rejects valid codes, and must not lock users out after its correction.
+    let is_postdated = usage.failed_at > now.saturating_add(MAX_CLOCK_SKEW_SECS);
+    if is_postdated || now >= usage.failed_at.saturating_add(lockout_secs) {
         usage.failure_count = 0;
     }
     if usage.failure_count >= method.max_validation_attempts {

@@ -126,6 +126,20 @@ async fn a_code_is_accepted_once() {
 }
 
 #[tokio::test]
+async fn a_lockout_ends_when_a_clock_that_was_ahead_is_corrected() {
+    for (step_ms, is_accepted) in [(120_000, false), (86_400_000, true)] {
+        let mut lab = MfaFixture::new();
+        lab.mount.now_ms += step_ms;
+        for _ in 0..5 {
+            assert_ne!(lab.check(&lab.method, "x").await, MfaOutcome::Right);
+        }
+        lab.mount.now_ms -= step_ms;
+        let outcome = lab.check(&lab.method, &lab.code(0)).await;
+        assert_eq!(outcome == MfaOutcome::Right, is_accepted, "{step_ms}");
+    }
+}
+
+#[tokio::test]
 async fn an_enforcement_selects_the_logins_that_need_mfa() {
     let lab = MfaFixture::new();
     let store = Transaction::new(&lab.mount.data);
