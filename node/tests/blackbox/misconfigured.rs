@@ -58,13 +58,32 @@ fn each_mistake_has_its_message() {
     sealed_with(&mut cluster, "is not this cluster's key", |_| ());
 
     restore(&cluster);
-    cluster.token(1).make_key(KEY_LABEL, "99");
-    sealed_with(&mut cluster, "has 2 keys labeled", |_| ());
-
-    restore(&cluster);
     cluster.start_node(1);
     cluster.wait_unsealed(1);
     cluster.assert_logs_clean(&[HSM_AWAY]);
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn a_second_key_with_the_label_is_only_a_warning() {
+    const WARNING: &str = "this cluster's key (version 1) has ID 5352; rename the others (ID 99)";
+    let mut cluster = Cluster::initialized(1, BINARY);
+    cluster.token(1).make_key(KEY_LABEL, "99");
+    cluster.wait_warning(1, WARNING);
+
+    cluster.terminate(1);
+    assert!(cluster.log_text(1).contains(WARNING));
+    cluster.configure(1, |config| {
+        config.seal = Some(config.hsm_seal("isolation = \"process\""));
+    });
+    cluster.start_node(1);
+    cluster.wait_unsealed(1);
+    cluster.wait_warning(1, WARNING);
+    let timeout = std::time::Duration::from_secs(60);
+    strongroom_jepsen_tests::machine::wait_for("the report's note", timeout, || {
+        let report = cluster.client(1).get("sys/sealwrap/report");
+        report.text().contains(WARNING).then_some(())
+    });
 }
 
 #[test]

@@ -5,6 +5,7 @@
 //! or decrypted, and proved by their canaries.
 
 use std::{
+    collections::BTreeMap,
     fmt,
     sync::{Arc, RwLock, atomic::AtomicBool},
 };
@@ -67,6 +68,8 @@ pub(super) struct SealHandleState {
     pub(super) seals_to_reinitialize: std::sync::Mutex<Vec<String>>,
     /// See [`Hsm::set_failed_unseal_trial`].
     pub(super) failed_unseal_trial: std::sync::Mutex<Option<FailedUnsealTrial>>,
+    /// The results of [`Hsm::find_duplicate_labels`], by the fingerprint of the key.
+    pub(super) duplicate_labels: std::sync::Mutex<BTreeMap<Option<String>, Vec<String>>>,
     /// See [`Hsm::set_snapshot_unseal_key`].
     pub(super) snapshot_unseal_key:
         std::sync::Mutex<Option<(Arc<SecretBytes>, std::time::Instant)>>,
@@ -147,6 +150,7 @@ impl Hsm {
             is_migration_allowed: AtomicBool::new(false),
             seals_to_reinitialize: std::sync::Mutex::default(),
             failed_unseal_trial: std::sync::Mutex::default(),
+            duplicate_labels: std::sync::Mutex::default(),
             snapshot_unseal_key: std::sync::Mutex::default(),
         };
         Self(Arc::new(state), None, SlowSealPolicy::LeaveOut)

@@ -5,7 +5,7 @@
 //! in `open` (finding keys, health), `wrapping` and `direct` (using keys), `proof` (a seal that
 //! responds with a wrong key), `change` and `establish` (new keys), `capabilities`, `reload`
 //! (replacing seals), `cold` (a snapshot's keys), `configured` (the keys that the stanzas name),
-//! `attributes`, `verify`, `shared_key` (unseal and recovery keys) and `break_glass`.
+//! `attributes`, `duplicates`, `verify`, `shared_key` (unseal and recovery keys) and `break_glass`.
 
 mod attributes;
 mod backend;
@@ -15,6 +15,7 @@ mod change;
 mod cold;
 mod configured;
 mod direct;
+mod duplicates;
 mod establish;
 mod handle;
 mod measure;

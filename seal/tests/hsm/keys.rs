@@ -1,5 +1,7 @@
 //! Making, adopting and recognising the cluster's key, on a real SoftHSM.
 
+use std::time::Duration;
+
 use crate::common::{Token, block_on, copy_dir, establish, isolated, seal_config};
 use strongroom_seal::{
     config::{KeyOrigin, SealConfig, SealKey, SealKeyState},
@@ -145,23 +147,171 @@ fn no_key_is_its_own_error() {
 
 #[test]
 #[ignore = "needs SoftHSM"]
-fn two_keys_are_refused_before_and_after_init() {
-    isolated("two_keys_are_refused_before_and_after_init", |token| {
+fn the_canary_selects_among_keys_with_one_label() {
+    isolated("the_canary_selects_among_keys_with_one_label", |token| {
+        block_on(async {
+            for (label, mechanism, own_id, other_id, expected) in [
+                (
+                    "a",
+                    Mechanism::AesGcm,
+                    "02",
+                    "01",
+                    "ID 02; rename the others (ID 01)",
+                ),
+                (
+                    "b",
+                    Mechanism::AesGcm,
+                    "",
+                    "",
+                    "an empty ID; another has the same",
+                ),
+                (
+                    "c",
+                    Mechanism::AesCbcPadHmac,
+                    "03",
+                    "03",
+                    "ID 03; another has the same",
+                ),
+                (
+                    "d",
+                    Mechanism::RsaOaep,
+                    "04",
+                    "04",
+                    "ID 04; another has the same",
+                ),
+                (
+                    "e",
+                    Mechanism::RsaOaep,
+                    "",
+                    "",
+                    "an empty ID; another has the same",
+                ),
+            ] {
+                let start = || {
+                    let config = HsmConfig {
+                        key_label: label.to_owned(),
+                        mechanism: Some(mechanism),
+                        call_deadline: Duration::from_secs(30),
+                        ..token.config()
+                    };
+                    Hsm::start(config).unwrap()
+                };
+                provision(&token, mechanism, label, own_id);
+                let hsm = start();
+                let config = establish(&hsm).await.unwrap();
+                let key = config.active().unwrap();
+                let blob = round_trip(&hsm).await;
+                assert_eq!(hsm.find_duplicate_labels(&config, key).await, [""; 0]);
+                hsm.shutdown().await;
+                provision(&token, mechanism, label, other_id);
+
+                let hsm = start();
+                hsm.connected().await;
+                let error = hsm.plan_key().await.unwrap_err();
+                assert!(
+                    matches!(error, HsmError::KeyDuplicate { count: 2, .. }),
+                    "{error}"
+                );
+
+                // The recorded ID leads to the other key first.
+                let misleading = seal_config(SealKey {
+                    cka_id: other_id.to_owned(),
+                    ..key.clone()
+                });
+                for config in [&config, &misleading] {
+                    hsm.open(config).await.unwrap();
+                    assert_eq!(&*hsm.unwrap_core("core/x", &blob).await.unwrap(), b"value");
+                    hsm.wrap_core("core/x", b"value").await.unwrap();
+                    hsm.check_restart(config).await.unwrap();
+                    let warnings = hsm.find_duplicate_labels(config, key).await;
+                    assert_eq!(warnings.len(), 1 + key.hmac_label.iter().len());
+                    assert!(
+                        warnings.iter().all(|text| text.contains(expected)),
+                        "{warnings:?}"
+                    );
+                    assert_eq!(hsm.duplicate_label_warnings(config), warnings);
+                }
+                hsm.shutdown().await;
+            }
+        });
+    });
+}
+
+/// Creates the keys for `mechanism`, as an operator's script would.
+fn provision(token: &Token, mechanism: Mechanism, label: &str, id: &str) {
+    let create = |options: &str, label: &str| {
+        let mut arguments: Vec<_> = options.split(' ').chain(["--label", label]).collect();
+        if !id.is_empty() {
+            arguments.extend(["--id", id]);
+        }
+        token.tool(&arguments);
+    };
+    if mechanism == Mechanism::RsaOaep {
+        create("--keypairgen --key-type rsa:2048", label);
+    } else {
+        create("--keygen --key-type aes:32 --sensitive", label);
+    }
+    if mechanism != Mechanism::AesGcm {
+        let options = "--keygen --key-type generic:32 --sensitive --usage-sign";
+        create(options, &format!("{label}-hmac"));
+    }
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn an_old_key_is_selected_and_a_foreign_one_never() {
+    isolated("an_old_key_is_selected_and_a_foreign_one_never", |token| {
+        token.make_aes("seal", "01");
         block_on(async {
             let hsm = Hsm::start(token.config()).unwrap();
-            let config = establish(&hsm).await.unwrap();
+            let first = establish(&hsm).await.unwrap();
+            let blob = round_trip(&hsm).await;
             hsm.shutdown().await;
-            token.make_aes("seal", "beef");
+            token.make_aes("seal", "02");
+            token.make_aes("seal", "03");
 
             let hsm = Hsm::start(token.config()).unwrap();
             hsm.connected().await;
-            let is_duplicate =
-                |error: &HsmError| matches!(error, HsmError::KeyDuplicate { count: 2, .. });
-            let error = hsm.open(&config).await.unwrap_err();
-            assert!(is_duplicate(&error), "{error}");
-            let error = hsm.plan_key().await.unwrap_err();
-            assert!(is_duplicate(&error), "{error}");
-            assert!(error.to_string().contains("exactly one"), "{error}");
+            let intent = hsm.plan_next(&first, true).await.unwrap().unwrap();
+            let old = SealKey {
+                state: SealKeyState::DecryptOnly,
+                ..first.active().unwrap().clone()
+            };
+            let keys = vec![old.clone(), hsm.establish_key(&intent).await.unwrap()];
+            let rotated = SealConfig::new(first.recovery(), keys);
+            hsm.open(&rotated).await.unwrap();
+            assert_eq!(&*hsm.unwrap_core("core/x", &blob).await.unwrap(), b"value");
+            let warning = hsm.find_duplicate_labels(&rotated, &old).await.concat();
+            assert!(warning.contains("(version 1) has ID 01"), "{warning}");
+            hsm.shutdown().await;
+
+            token.tool(&["--delete-object", "--type", "secrkey", "--id", "01"]);
+            let hsm = Hsm::start(token.config()).unwrap();
+            hsm.connected().await;
+            let error = hsm.open(&first).await.unwrap_err();
+            assert!(matches!(error, HsmError::KeyForeign { .. }), "{error}");
+            assert_eq!(hsm.check_restart(&first).await, Err(error));
+            hsm.wrap_core("core/x", b"value").await.unwrap_err();
+        });
+    });
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn the_halves_of_an_rsa_key_are_paired_by_id() {
+    isolated("the_halves_of_an_rsa_key_are_paired_by_id", |token| {
+        provision(&token, Mechanism::RsaOaep, "seal", "03");
+        let file = token.dir.join("public.der");
+        let file = file.to_str().unwrap();
+        let public =
+            |action: &[&str]| token.tool(&[action, &["--type", "pubkey", "--id", "03"]].concat());
+        public(&["--read-object", "--output-file", file]);
+        public(&["--delete-object"]);
+        public(&["--write-object", file, "--label", "public half"]);
+        block_on(async {
+            let hsm = Hsm::start(token.config()).unwrap();
+            establish(&hsm).await.unwrap();
+            round_trip(&hsm).await;
         });
     });
 }

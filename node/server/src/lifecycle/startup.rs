@@ -50,7 +50,7 @@ use crate::{
     rotation::{self, cluster_ca, seal_key},
     shared::SharedNodeState,
     tasks::{
-        audit_failover, autopilot, feature_level,
+        audit_failover, autopilot, duplicate_labels, feature_level, health_comparison,
         readiness::{self, Readiness},
         seal_failover, seal_key_usage,
         serving::{self, CoreSupervisor},
@@ -214,6 +214,15 @@ fn spawn_tasks(
         replication::run(Arc::clone(&unsealed.replication)),
     );
     tasks.spawn("audit failover", audit_failover::run(cluster(), serving()));
+    tasks.spawn(
+        "health comparison",
+        health_comparison::run(
+            cluster(),
+            Arc::clone(&unsealed.key_store),
+            serving(),
+            Arc::clone(&unsealed.health_comparison),
+        ),
+    );
     spawn_key_tasks(tasks, shared, host, unsealed, bundle);
     tasks.spawn(
         "leadership tracking",
@@ -263,6 +272,10 @@ fn spawn_key_tasks(
     tasks.spawn(
         "seal key usage",
         seal_key_usage::run(Arc::clone(&shared.seal_key_usage), serving()),
+    );
+    tasks.spawn(
+        "duplicate labels",
+        duplicate_labels::run(shared.hsm.clone(), key_store()),
     );
     tasks.spawn(
         "seal recovery",

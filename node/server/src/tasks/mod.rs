@@ -1,9 +1,12 @@
 //! The background tasks of an unsealed node that belong to no larger feature.
 
 pub(crate) mod audit_failover;
+pub(crate) mod audit_relay;
 pub(crate) mod autopilot;
 pub(crate) mod declared_audit;
+pub(crate) mod duplicate_labels;
 pub(crate) mod feature_level;
+pub(crate) mod health_comparison;
 mod keyring;
 pub(crate) mod readiness;
 pub(crate) mod seal_failover;

@@ -19,6 +19,7 @@ use super::{
 use crate::{
     capabilities::TokenIdentity,
     config::{SealKey, SealKeyState},
+    pkcs11::busy,
     sync::lock,
 };
 
@@ -91,9 +92,11 @@ impl HsmConnection {
         single_part::bind_thread(self.single_part);
         let read_write = || open_read_write(&self.pkcs11, self.slot);
         if access == SessionAccess::ReadWrite || self.force_rw_session {
-            return read_write();
+            return busy::retry(read_write);
         }
-        open_read_only(&self.pkcs11, self.slot).or_else(|error| read_write().or(Err(error)))
+        busy::retry(|| {
+            open_read_only(&self.pkcs11, self.slot).or_else(|error| read_write().or(Err(error)))
+        })
     }
 
     /// Takes [`HsmConnection::call_lock`], if there is one.

@@ -1,12 +1,10 @@
 //! Finds and identifies the cluster's keys in the HSM.
 //!
 //! Invariants
-//! - A label that matches more than one key is an error, unless a configured ID selects one, or the
-//!   others are recorded as other versions of the seal key.
 //! - A label match alone is never trusted: the key must be *proved*, that is, decrypt the recorded
 //!   canary.
-
-use std::sync::OnceLock;
+//! - Among several keys with the label, only the canary selects. The recorded ID decides which is
+//!   tried first. Until there is a canary, several keys are an error.
 
 use cryptoki::{
     object::{Attribute, AttributeType, KeyType, ObjectClass, ObjectHandle},
@@ -14,6 +12,7 @@ use cryptoki::{
 };
 
 use super::{
+    candidates::KeyCandidates,
     conn::{HsmConnection, ResolvedSealKey, SessionAccess},
     crypto::KeyHandles,
     proof::{self, ProvingCipher, is_failed_decryption},
@@ -22,11 +21,10 @@ use crate::{
     config::{SealConfig, SealKey, SealKeyState},
     error::{HsmError, HsmFault, into_hsm_error, misconfigured_fault},
     mechanism::Mechanism,
-    pkcs11::config::HsmConfig,
-    usage::KeyUsage,
+    pkcs11::{busy, config::HsmConfig},
 };
 
-/// Further objects with the same label are ignored.
+/// Further objects with the same label are ignored, unless they have the ID that is searched for.
 const MAX_SEARCH_RESULTS: usize = 64;
 
 /// When to search the HSM for the keys of a seal configuration.
@@ -89,37 +87,41 @@ pub(crate) fn find_objects(
     label: &str,
     id: &[u8],
 ) -> Result<Vec<KeyObject>, HsmFault> {
-    let mut handles = Vec::new();
-    {
-        let objects = session.iter_objects(&kind.template(label))?;
-        for handle in objects.take(MAX_SEARCH_RESULTS) {
-            handles.push(handle?);
-        }
+    let mut template = kind.template(label);
+    let mut objects = search(session, &template)?;
+    if objects.len() == MAX_SEARCH_RESULTS && !id.is_empty() {
+        template.push(Attribute::Id(id.to_vec()));
+        objects = search(session, &template)?;
     }
-
-    let mut matching = Vec::new();
-    for handle in handles {
-        let attributes =
-            session.get_attributes(handle, &[AttributeType::Id, AttributeType::KeyType])?;
-        let mut object_id = Vec::new();
-        let mut is_aes = false;
-        for attribute in attributes {
-            if let Attribute::Id(value) = attribute {
-                object_id = value;
-            } else if let Attribute::KeyType(value) = attribute {
-                is_aes = value == KeyType::AES;
+    // An AES key and its HMAC key may share a label. Some versions of Yubico's module fail to read
+    // the CKA_KEY_TYPE of an HMAC key, and older ones ignore it in a search.
+    if kind == KeyObjectKind::Hmac && !objects.is_empty() {
+        for aes in search(session, &KeyObjectKind::Aes.template(label))? {
+            let key_type = busy::attributes(session, aes.handle, &[AttributeType::KeyType])?;
+            if key_type.contains(&Attribute::KeyType(KeyType::AES)) {
+                objects.retain(|object| object.handle != aes.handle);
             }
         }
-        // An AES key and its HMAC key may share a label.
-        let is_right_kind = kind != KeyObjectKind::Hmac || !is_aes;
-        if is_right_kind && (id.is_empty() || id == object_id.as_slice()) {
-            matching.push(KeyObject {
-                handle,
-                id: object_id,
-            });
-        }
     }
-    Ok(matching)
+    objects.retain(|object| id.is_empty() || object.id == id);
+    Ok(objects)
+}
+
+pub(super) fn search(
+    session: &Session,
+    template: &[Attribute],
+) -> Result<Vec<KeyObject>, HsmFault> {
+    let mut objects = Vec::new();
+    for handle in busy::find(session, template, MAX_SEARCH_RESULTS)? {
+        let attribute = busy::attributes(session, handle, &[AttributeType::Id])?.pop();
+        let id = if let Some(Attribute::Id(id)) = attribute {
+            id
+        } else {
+            Vec::new()
+        };
+        objects.push(KeyObject { handle, id });
+    }
+    Ok(objects)
 }
 
 /// Returns the only element of `objects`, if any. Fails with `KeyDuplicate` if there are several.
@@ -176,85 +178,26 @@ impl SearchById {
     }
 }
 
-/// Finds the objects of `key` by label. Unless `by_id` restricts the search, IDs serve only to skip
-/// the objects of `siblings`, the cluster's other seal keys, which may share the label.
+/// Finds the objects of `key` without a canary, as [`KeyCandidates::find`] does. Fails with
+/// `KeyDuplicate` if none is missing and there is a choice.
 pub(crate) fn locate(
     session: &Session,
     key: &SealKey,
     by_id: SearchById,
     siblings: &[&SealKey],
 ) -> Result<KeySearchResult, HsmFault> {
-    let id = key.id_bytes()?;
-    let kind = KeyObjectKind::for_mechanism(key.mechanism);
-    let id_filter: &[u8] = if by_id.key { &id } else { &[] };
-    let objects = find_objects(session, kind, &key.label, id_filter)?;
-    let decrypt = select_excluding_other_versions(objects, &key.label, &id, |other_id| {
-        siblings
-            .iter()
-            .any(|sibling| sibling.label == key.label && sibling.cka_id == hex::encode(other_id))
-    })?;
-
-    let encrypt = match (&decrypt, kind) {
-        (Some(private), KeyObjectKind::RsaPrivate) => {
-            let public = find_objects(session, KeyObjectKind::RsaPublic, &key.label, &private.id)?;
-            at_most_one(public, &key.label)?
-        }
-        (secret_key, _) => secret_key.clone(),
+    let candidates = KeyCandidates::find(session, key, by_id, siblings)?;
+    let Some(handles) = candidates.combinations().into_iter().next() else {
+        return Ok(KeySearchResult::Incomplete {
+            has_key: candidates.has_key(),
+            has_hmac: candidates.has_hmac(),
+        });
     };
-
-    let hmac = locate_hmac(session, key, by_id, siblings)?;
-    let has_hmac = hmac.is_some() || key.hmac_label.is_none();
-    Ok(match (encrypt, decrypt) {
-        (Some(encrypt), Some(decrypt)) if has_hmac => KeySearchResult::Complete(KeyHandles {
-            version: key.version,
-            usage: KeyUsage::of(key),
-            mechanism: key.mechanism,
-            oaep_hash: key.oaep_hash.unwrap_or_default(),
-            encrypt: encrypt.handle,
-            decrypt: decrypt.handle,
-            hmac: hmac.map(|object| object.handle),
-            method: OnceLock::new(),
-        }),
-        (encrypt, decrypt) => KeySearchResult::Incomplete {
-            has_key: encrypt.is_some() && decrypt.is_some(),
-            has_hmac,
-        },
-    })
-}
-
-fn locate_hmac(
-    session: &Session,
-    key: &SealKey,
-    by_id: SearchById,
-    siblings: &[&SealKey],
-) -> Result<Option<KeyObject>, HsmFault> {
-    let Some(label) = &key.hmac_label else {
-        return Ok(None);
-    };
-    let id = key.hmac_id_bytes()?;
-    let id_filter: &[u8] = if by_id.hmac { &id } else { &[] };
-    let objects = find_objects(session, KeyObjectKind::Hmac, label, id_filter)?;
-    select_excluding_other_versions(objects, label, &id, |other_id| {
-        siblings.iter().any(|sibling| {
-            sibling.hmac_label.as_ref() == Some(label)
-                && sibling.hmac_id.as_deref() == Some(&hex::encode(other_id))
-        })
-    })
-}
-
-/// Returns the only object that is not a known sibling, even if its ID differs from `id`: anyone
-/// with the PIN can change IDs, and the canary identifies the object.
-fn select_excluding_other_versions(
-    objects: Vec<KeyObject>,
-    label: &str,
-    id: &[u8],
-    is_sibling: impl Fn(&[u8]) -> bool,
-) -> Result<Option<KeyObject>, HsmFault> {
-    let candidates = objects
-        .into_iter()
-        .filter(|object| object.id == id || !is_sibling(&object.id))
-        .collect();
-    at_most_one(candidates, label)
+    let ambiguous = candidates.ambiguous_labels().next();
+    match ambiguous {
+        Some((label, objects)) => Err(duplicate_key(label, objects.len())),
+        None => Ok(KeySearchResult::Complete(handles)),
+    }
 }
 
 /// Finds the keys of `config` and proves each by its canary. An inactive key that is missing or
@@ -290,42 +233,45 @@ pub(crate) fn resolve_key(
     key: &SealKey,
     hsm_config: &HsmConfig,
 ) -> Result<ResolvedSealKey, HsmFault> {
-    let siblings: Vec<&SealKey> = config
-        .keys()
-        .iter()
-        .filter(|other_key| other_key.version != key.version)
-        .collect();
-
     let session = conn.open_session(SessionAccess::ReadOnly)?;
     reject_forgeable_rsa_key(&session, key, hsm_config)?;
-    let handles = match locate(
-        &session,
-        key,
-        SearchById::from_config(hsm_config),
-        &siblings,
-    )? {
-        KeySearchResult::Complete(handles) => handles,
-        KeySearchResult::Incomplete { has_key: true, .. } => {
-            let label = key.hmac_label.as_deref().unwrap_or_default();
-            return Err(missing_key(
-                label,
-                ", the HMAC key of this cluster's seal key",
-            ));
-        }
-        KeySearchResult::Incomplete { .. } => {
-            return Err(missing_key(
-                &key.label,
-                ", which is a current or former seal key of this cluster",
-            ));
-        }
-    };
+    let candidates = KeyCandidates::of_recorded_key(&session, config, key, hsm_config)?;
+    drop(session);
+    select_by_canary(conn, &candidates)
+}
 
-    let resolved = ResolvedSealKey {
+/// Returns the first of `candidates` that decrypts the canary.
+pub(super) fn select_by_canary(
+    conn: &HsmConnection,
+    candidates: &KeyCandidates<'_>,
+) -> Result<ResolvedSealKey, HsmFault> {
+    let resolve = |handles| ResolvedSealKey {
         handles,
-        record: key.clone(),
+        record: candidates.record.clone(),
     };
-    prove_by_canary(conn, session, &resolved)?;
-    Ok(resolved)
+    let keys: Vec<_> = candidates.combinations().into_iter().map(resolve).collect();
+
+    // Showing that a key is foreign takes much longer than recognizing the right one.
+    let decrypts_at_once = |key: &&ResolvedSealKey| {
+        let session = conn.open_session(SessionAccess::ReadOnly);
+        session.is_ok_and(|session| ProvingCipher::new(key, &session).require_canary().is_ok())
+    };
+    if keys.len() > 1
+        && let Some(key) = keys.iter().find(decrypts_at_once)
+    {
+        return Ok(key.clone());
+    }
+
+    let mut faults = Vec::new();
+    for key in keys {
+        match prove_by_canary(conn, conn.open_session(SessionAccess::ReadOnly)?, &key) {
+            Ok(()) => return Ok(key),
+            Err(fault) => faults.push(fault),
+        }
+    }
+    // An outage takes precedence, because the key that it has hit may be the right one.
+    let fault = faults.into_iter().min_by_key(proof::is_failed_proof);
+    Err(fault.unwrap_or_else(|| candidates.missing_key_fault()))
 }
 
 /// Rejects a seal configuration that downgrades the protection to an RSA key without an HMAC key.

@@ -21,6 +21,7 @@ use super::{
 use crate::{
     config::SealKey,
     error::{HsmError, HsmFault, into_hsm_error, misconfigured_fault, unavailable},
+    pkcs11::busy,
 };
 
 /// A key that an attempt has generated, or has tried to.
@@ -165,7 +166,7 @@ impl GeneratedKey {
     /// Whether `handle` still leads to this key. A module may have reassigned it.
     fn has_label_and_id(&self, session: &Session, handle: ObjectHandle) -> Result<bool, HsmFault> {
         let attributes =
-            session.get_attributes(handle, &[AttributeType::Label, AttributeType::Id])?;
+            busy::attributes(session, handle, &[AttributeType::Label, AttributeType::Id])?;
         Ok(
             attributes.contains(&Attribute::Label(self.label.clone().into_bytes()))
                 && attributes.contains(&Attribute::Id(self.id.clone())),

@@ -2,9 +2,11 @@
 //! here may block.
 
 pub(crate) mod attributes;
+mod candidates;
 pub(crate) mod conn;
 pub(crate) mod crypto;
 pub(crate) mod diagnosis;
+pub(crate) mod duplicates;
 pub(crate) mod establish;
 pub(crate) mod find;
 pub(crate) mod generate;

@@ -30,7 +30,7 @@ use crate::{
     config::{KeyOrigin, SealKey, SealKeyState},
     error::{HsmError, HsmFault, misconfigured, misconfigured_fault},
     mechanism::Mechanism,
-    pkcs11::config::HsmConfig,
+    pkcs11::{busy, config::HsmConfig},
     secret::random_array,
 };
 
@@ -68,9 +68,9 @@ impl SealKeySpec {
         }
     }
 
-    /// Returns a key that is yet to be generated. It gets its own label, because a node that starts
-    /// during the rotation has no record of the new key, and must find exactly one key with the old
-    /// label.
+    /// Returns a key that is yet to be generated. It gets its own label, because operators
+    /// back up and destroy keys by label, and releases up to 0.3.0 must find exactly one key with
+    /// the old label.
     pub(crate) fn successor(config: &HsmConfig, version: u32) -> Self {
         Self {
             must_be_new: true,
@@ -106,8 +106,7 @@ impl SealKeySpec {
 fn has_any_key(session: &Session) -> Result<bool, HsmFault> {
     for class in [ObjectClass::SECRET_KEY, ObjectClass::PRIVATE_KEY] {
         let template = [Attribute::Token(true), Attribute::Class(class)];
-        let first = session.iter_objects(&template)?.next().transpose()?;
-        if first.is_some() {
+        if !busy::find(session, &template, 1)?.is_empty() {
             return Ok(true);
         }
     }
@@ -286,7 +285,7 @@ pub(crate) fn supports_mechanisms(
     mechanisms: &[MechanismType],
 ) -> Result<bool, HsmFault> {
     for mechanism in mechanisms {
-        match conn.pkcs11.get_mechanism_info(conn.slot, *mechanism) {
+        match busy::retry(|| conn.pkcs11.get_mechanism_info(conn.slot, *mechanism)) {
             Ok(_) => {}
             Err(Pkcs11Error::Pkcs11(RvError::MechanismInvalid, _)) => return Ok(false),
             Err(error) => return Err(error.into()),

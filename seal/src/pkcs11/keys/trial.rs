@@ -33,6 +33,7 @@ use crate::{
         unavailable,
     },
     mechanism::Mechanism,
+    pkcs11::busy,
     secret::{SecretBytes, random_array},
     sync::lock,
 };
@@ -219,9 +220,10 @@ pub(crate) fn detect_encrypt_method(
 /// HSM.
 fn detect_gcm_method(conn: &HsmConnection, key: &KeyHandles) -> Result<EncryptMethod, HsmFault> {
     let attempt = |method| try_method(conn, key, method);
-    let info = conn
-        .pkcs11
-        .get_mechanism_info(conn.slot, MechanismType::AES_GCM)?;
+    let info = busy::retry(|| {
+        conn.pkcs11
+            .get_mechanism_info(conn.slot, MechanismType::AES_GCM)
+    })?;
     let single_call = || {
         let zeroed_or_none =
             || attempt(EncryptMethod::ZeroedIv).or_else(|_| attempt(EncryptMethod::NoIv));
@@ -313,9 +315,8 @@ fn local_public_key_method(
     key: &KeyHandles,
 ) -> Result<EncryptMethod, HsmFault> {
     let attribute_types = [AttributeType::Modulus, AttributeType::PublicExponent];
-    let attributes = conn
-        .open_session(SessionAccess::ReadOnly)?
-        .get_attributes(key.encrypt, &attribute_types)?;
+    let session = conn.open_session(SessionAccess::ReadOnly)?;
+    let attributes = busy::attributes(&session, key.encrypt, &attribute_types)?;
     let [
         Attribute::Modulus(modulus),
         Attribute::PublicExponent(exponent),

@@ -15,7 +15,10 @@ use super::{
     conn::{HsmConnection, SessionAccess},
     proof,
 };
-use crate::error::{HsmFault, Pkcs11ErrorClass, classify};
+use crate::{
+    error::{HsmFault, Pkcs11ErrorClass, classify},
+    pkcs11::busy,
+};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
@@ -42,7 +45,7 @@ pub(crate) fn retry_until<T>(
         if has_class(&fault, Pkcs11ErrorClass::Login) || has_class(&fault, Pkcs11ErrorClass::Pin) {
             return Err(fault);
         }
-        session.get_session_info()?;
+        busy::retry(|| session.get_session_info())?;
         check_device(conn)?;
 
         let is_final = is_final(&fault);
@@ -63,10 +66,8 @@ pub(crate) fn has_class(fault: &HsmFault, class: Pkcs11ErrorClass) -> bool {
 /// Checks that the device itself responds. A module whose TPM is dead still opens sessions.
 fn check_device(conn: &HsmConnection) -> Result<(), HsmFault> {
     proof::check_connection(conn)?;
-    match conn
-        .open_session(SessionAccess::ReadOnly)?
-        .generate_random_slice(&mut [0; 8])
-    {
+    let session = conn.open_session(SessionAccess::ReadOnly)?;
+    match busy::retry(|| session.generate_random_slice(&mut [0; 8])) {
         Ok(()) | Err(Pkcs11Error::Pkcs11(RvError::RandomNoRng, _)) => Ok(()),
         Err(error) if classify(&error) == Pkcs11ErrorClass::Config => Ok(()),
         Err(error) => Err(error.into()),
