@@ -1,9 +1,9 @@
 //! Self-initialization creates one complete cluster, or none.
 
-use std::fs;
+use std::{fs, path::Path, process::Command, time::Duration};
 
 use serde_json::json;
-use strongroom_jepsen_tests::{Client, Cluster, Options, cli};
+use strongroom_jepsen_tests::{Client, Cluster, Options, cli, hsm::KEY_LABEL, machine::wait_for};
 
 use crate::{BINARY, recovery::crash_at};
 
@@ -109,6 +109,8 @@ fn a_new_hsm_key_allows_it_until_it_has_succeeded_once() {
         cluster.wait_warning(1, cause);
         assert_eq!(cluster.health(1), 501);
         assert!(cluster.terminate(1).success());
+        assert_eq!(cluster.token(1).count_keys(KEY_LABEL), 0);
+        assert!(!cluster.data_dir(1).join("self-init").exists());
         cluster.configure(1, |config| {
             config.extra = config.extra.replace(wrong, correct)
         });
@@ -134,6 +136,72 @@ fn a_new_hsm_key_allows_it_until_it_has_succeeded_once() {
         cluster.anonymous(1).put("sys/init/self", &shares).status,
         400
     );
+}
+
+/// Adds a last request, whose path is read from `file`.
+fn read_path_from(cluster: &mut Cluster, node: usize, file: &Path) {
+    let path = file.display();
+    let source = format!(r#"{{ eval_source = "file" eval_type = "string" path = "{path}" }}"#);
+    let block = r#"initialize "last" { request "one" { operation = "read" path = SOURCE } }"#;
+    cluster.configure(node, |config| {
+        config.extra.push_str(&block.replace("SOURCE", &source));
+    });
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn after_a_missing_source_the_nodes_share_one_key() {
+    let mut cluster = prepare(2, false);
+    let file = cluster.dir().join("path");
+    (1..=2).for_each(|node| read_path_from(&mut cluster, node, &file));
+    cluster.start_all();
+    for node in 1..=2 {
+        cluster.wait_warning(node, "cannot be read");
+        assert!(!cluster.log_text(node).contains("the key encrypts"));
+    }
+
+    fs::write(&file, "sys/auth").unwrap();
+    assert!(cluster.terminate(1).success());
+    cluster.start_node(1);
+    cluster.wait_unsealed(1);
+    cluster.wait_warning(2, "joining: the HSM has no key labeled");
+    cluster.token(2).import_missing(cluster.token(1));
+    cluster.wait_unsealed(2);
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn a_failure_destroys_no_key_that_another_node_may_use() {
+    let mut cluster = prepare(2, false);
+    let pipe = cluster.dir().join("path");
+    assert!(
+        Command::new("mkfifo")
+            .arg(&pipe)
+            .status()
+            .unwrap()
+            .success()
+    );
+    read_path_from(&mut cluster, 1, &pipe);
+    cluster.configure(2, |config| config.extra = config.extra.replace(BLOCKS, ""));
+    cluster.start_all();
+
+    // Node 1 waits in its last request, while its peer disappears.
+    let consent_file = cluster.data_dir(1).join("self-init");
+    wait_for("the key", Duration::from_secs(60), || {
+        consent_file.exists().then_some(())
+    });
+    cluster.kill9(2);
+    fs::write(&pipe, "no/such/path").unwrap();
+    cluster.wait_warning(1, "stays in the HSM");
+    assert!(cluster.terminate(1).success());
+
+    // The next attempt has not generated the key.
+    fs::remove_file(&pipe).unwrap();
+    fs::write(&pipe, "no/such/path").unwrap();
+    cluster.start_all();
+    cluster.wait_warning(1, "last.one");
+    assert!(cluster.terminate(1).success());
+    assert_eq!(cluster.token(1).count_keys(KEY_LABEL), 1);
 }
 
 #[test]

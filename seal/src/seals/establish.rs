@@ -136,7 +136,7 @@ impl Hsm {
     /// Closes the first key that `attempt` established, and removes from the HSMs whatever it
     /// generated. Logs and returns a warning for each key that may remain.
     ///
-    /// Call it only if the initialization has failed before it proposed to store the key.
+    /// Call it only if no stored cluster can depend on the key.
     pub async fn discard_first_key(&self, attempt: &KeyAttempt) -> Vec<String> {
         let is_first = |established: &EstablishedKey| established.key.version == FIRST_KEY_VERSION;
         if !attempt.outcome.as_ref().is_ok_and(is_first) {
@@ -166,6 +166,19 @@ impl Hsm {
             tracing::warn!("{warning}");
         }
         warnings
+    }
+
+    /// Closes the keys of a discarded cluster, so that the HSMs stay connected if they are removed.
+    pub async fn close_keys(&self) {
+        let _guard = self.0.pinning_lock.lock().await;
+        self.set_opened(None);
+        for backend in self.enabled_backends() {
+            if let Some(module) = backend.module()
+                && let Err(error) = Box::pin(backend.unpin_keys(module)).await
+            {
+                tracing::debug!(seal = backend.name, %error, "closing the seal key failed");
+            }
+        }
     }
 
     async fn establish_parts(

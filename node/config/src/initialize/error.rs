@@ -24,6 +24,8 @@ pub(super) enum PlanProblem {
     NoSuchField(String),
     #[error("template: {0}")]
     Template(Failure),
+    #[error("the value is known only when the requests run")]
+    Deferred,
 }
 
 impl PlanProblem {

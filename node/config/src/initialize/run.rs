@@ -42,15 +42,21 @@ impl InitializePlan {
             evaluator: SourceEvaluator::new(&self.environment),
         }
     }
+
+    /// Evaluates the `env` and `file` sources of the requests that are certain to run.
+    pub fn check_sources(&self) -> Result<(), PlanEvaluationError> {
+        let mut run = self.start();
+        run.evaluator.is_dry_run = true;
+        run.check_requests().map_err(|problem| run.error(&problem))
+    }
 }
 
-impl PlanRun<'_> {
+impl<'a> PlanRun<'a> {
     /// The next request that no `when` skips, or `None` after the last.
     pub fn next_request(&mut self) -> Result<Option<PlannedRequest>, PlanEvaluationError> {
-        self.advance().map_err(|problem| PlanEvaluationError {
-            name: self.name(),
-            redacted_problem: self.redact(&problem.to_string()),
-        })
+        self.advance()
+            .and_then(|request| request.map(|request| self.evaluate(request)).transpose())
+            .map_err(|problem| self.error(&problem))
     }
 
     /// Hides whatever `message` may quote from an `eval_source` of this or an earlier request.
@@ -73,12 +79,28 @@ impl PlanRun<'_> {
         format!("{}.{}", self.block_name, self.request_name)
     }
 
-    fn advance(&mut self) -> Result<Option<PlannedRequest>, PlanProblem> {
+    fn error(&self, problem: &PlanProblem) -> PlanEvaluationError {
+        PlanEvaluationError {
+            name: self.name(),
+            redacted_problem: self.redact(&problem.to_string()),
+        }
+    }
+
+    fn check_requests(&mut self) -> Result<(), PlanProblem> {
+        while let Some(request) = self.advance()? {
+            for value in request.settings.values() {
+                self.evaluator.check(value)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn advance(&mut self) -> Result<Option<&'a RequestBlock>, PlanProblem> {
         loop {
             if let Some(request) = self.requests.next() {
                 self.request_name = &request.name;
                 if self.is_enabled(&request.settings)? {
-                    return self.evaluate(request).map(Some);
+                    return Ok(Some(request));
                 }
             } else if let Some(block) = self.blocks.next() {
                 self.block_name = &block.name;
@@ -96,8 +118,10 @@ impl PlanRun<'_> {
         let Some(when) = settings.get("when") else {
             return Ok(true);
         };
-        to_bool(&self.evaluator.evaluate(when)?)
-            .ok_or(PlanProblem::Expected("when", "true or false"))
+        match self.evaluator.evaluate(when) {
+            Err(PlanProblem::Deferred) => Ok(false),
+            when => to_bool(&when?).ok_or(PlanProblem::Expected("when", "true or false")),
+        }
     }
 
     fn evaluate(&mut self, request: &RequestBlock) -> Result<PlannedRequest, PlanProblem> {

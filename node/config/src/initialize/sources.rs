@@ -51,6 +51,18 @@ impl ValueSource {
         )?;
         Ok(Some(source))
     }
+
+    fn is_known_in_advance(&self, fields: &PlanFields) -> Result<bool, PlanProblem> {
+        Ok(match self {
+            Self::Variable => true,
+            // Reading a pipe would consume it.
+            Self::File => {
+                let metadata = std::fs::metadata(required_text(fields, "path")?).ok();
+                metadata.is_none_or(|metadata| metadata.is_file() || metadata.is_dir())
+            }
+            Self::Request | Self::Response | Self::Template => false,
+        })
+    }
 }
 
 /// Checks the form of every source in `value`, without evaluating any.
@@ -72,6 +84,8 @@ pub(super) struct SourceEvaluator<'a> {
     /// By [`REQUESTS`] or [`RESPONSES`], block, and request.
     history: PlanFields,
     pub(super) redactor: SourceRedactor,
+    /// Whether a source that needs earlier requests, or can be read only once, is `Deferred`.
+    pub(super) is_dry_run: bool,
 }
 
 impl Drop for SourceEvaluator<'_> {
@@ -86,6 +100,7 @@ impl<'a> SourceEvaluator<'a> {
             environment,
             history: PlanFields::new(),
             redactor: SourceRedactor::default(),
+            is_dry_run: false,
         }
     }
 
@@ -131,6 +146,9 @@ impl<'a> SourceEvaluator<'a> {
             return self.evaluate_fields(fields).map(Value::from);
         };
         let fields = RequestFields::from(self.evaluate_fields(fields)?);
+        if self.is_dry_run && !source.is_known_in_advance(&fields)? {
+            return Err(PlanProblem::Deferred);
+        }
         let mut result = match source {
             ValueSource::Variable => self.read_variable(&fields)?.into(),
             ValueSource::File => read_file(required_text(&fields, "path")?)?,
@@ -150,6 +168,18 @@ impl<'a> SourceEvaluator<'a> {
             "the result of an eval_source",
             "convertible to its eval_type",
         ))
+    }
+
+    /// Evaluates every source in `value` that is not deferred, and discards the results.
+    pub(super) fn check(&mut self, value: &Value) -> Result<(), PlanProblem> {
+        match self.evaluate(value) {
+            Err(PlanProblem::Deferred) => {
+                let fields = value.as_object().into_iter().flat_map(|it| it.values());
+                let items = value.as_array().into_iter().flatten();
+                fields.chain(items).try_for_each(|inner| self.check(inner))
+            }
+            outcome => outcome.map(|mut result| wipe(&mut result)),
+        }
     }
 
     fn read_variable(&self, fields: &PlanFields) -> Result<String, PlanProblem> {

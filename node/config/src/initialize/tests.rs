@@ -66,6 +66,37 @@ fn requests_keep_their_order_across_files_and_languages() {
 }
 
 #[test]
+fn sources_are_checked_in_advance_if_their_request_is_certain_to_run() {
+    let unset =
+        r#"eval_source = "env" eval_type = "string" env_var = "UNSET" require_present = true"#;
+    let file = |path| format!(r#"eval_source = "file" eval_type = "string" path = "{path}""#);
+    let later = r#"eval_source = "template" eval_type = "bool" template = "{{ .responses.a.b }}""#;
+    let when = |when: &str| {
+        request(&format!(
+            r#"operation = "read" path = {{ {unset} }} when = {when}"#
+        ))
+    };
+    for (text, expected) in [
+        (with_value(unset), Some("UNSET")),
+        (with_value(&file("/no/such/file")), Some("/no/such/file")),
+        (with_value(&file("/dev/zero")), None),
+        (with_value(later), None),
+        (
+            with_value(&format!("a = {{ {later} }} b = [{{ {unset} }}]")),
+            Some("UNSET"),
+        ),
+        (when("true"), Some("UNSET")),
+        (when("false"), None),
+        (when(&format!("{{ {later} }}")), None),
+    ] {
+        match (parse(&[&text]).unwrap().check_sources(), expected) {
+            (Err(error), Some(cause)) => assert!(error.to_string().contains(cause), "{error}"),
+            (outcome, _) => assert_eq!(outcome.is_ok(), expected.is_none(), "{text}"),
+        }
+    }
+}
+
+#[test]
 fn sources_are_evaluated_and_converted() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let first = with_value(r#"eval_source = "env" eval_type = "string" env_var = "PASSWORD""#);

@@ -257,7 +257,7 @@ impl BootstrapNode {
 
     /// Runs steps 3 to 5. `root_token` is a fixed value for the root token; without it, one is
     /// generated. Nothing is initialized unless `is_client_waiting` returns `true` just before the
-    /// commit. Also returns the warnings about the seal key.
+    /// commit. Also returns the attempt that established the seal key.
     pub(crate) async fn initialize(
         &self,
         hsm: &Hsm,
@@ -265,7 +265,7 @@ impl BootstrapNode {
         strict_seals: Vec<String>,
         root_token: Option<Zeroizing<String>>,
         is_client_waiting: impl Fn() -> bool,
-    ) -> Result<(InitResult, Vec<String>, SealBundle), InitError> {
+    ) -> Result<(InitResult, KeyAttempt, SealBundle), InitError> {
         let recovery_key = SecretBytes::random(RECOVERY_KEY_LEN)
             .map_err(|error| InitError::Failed(format_chain(&error)))?;
         hsm.set_unseal_key(&recovery_key);
@@ -298,7 +298,7 @@ impl BootstrapNode {
             .committed_bundle()
             .map_err(|error| InitError::Failed(format_chain(&error)))?
             .ok_or_else(|| InitError::Failed("the seal data is missing from storage".to_owned()))?;
-        Ok((result, established.warnings, bundle))
+        Ok((result, attempt, bundle))
     }
 
     /// Opens the seal key, and returns the writes of step 5 and the secrets for the client.

@@ -14,7 +14,7 @@ use strongroom_core::{
     ports::{InitError, InitRequest, InitResult, SnapshotError},
     restore::{RestoreRequest, SnapshotReport},
 };
-use strongroom_seal::hsm::SealHealth;
+use strongroom_seal::hsm::{KeyAttempt, SealHealth};
 use tokio::sync::oneshot;
 use zeroize::Zeroizing;
 
@@ -40,14 +40,14 @@ pub(crate) const INIT_RESPONSE_LOST: &str = "the client disconnected before it r
     initialization response, so the recovery keys and root token are lost; wipe the data directory \
     and initialize again";
 
-/// Executes an init request.
+/// Executes an init request. Also returns the attempt that established the seal key.
 pub(crate) async fn initialize(
     shared: &SharedNodeState,
     retry_join: &[RetryJoin],
     request: InitRequest,
     root_token: Option<Zeroizing<String>>,
     reply: &oneshot::Sender<Result<InitResult, InitError>>,
-) -> Result<(InitResult, SealedNode), InitError> {
+) -> Result<(InitResult, SealedNode, KeyAttempt), InitError> {
     let params = init::validate_request(&request, shared.config.seal.needs_unseal_keys())?;
     if let Some(level) = request.feature_level {
         let allowed = shared.seals.borrow().require_feature_level(level);
@@ -64,13 +64,15 @@ pub(crate) async fn initialize(
             return Err(InitError::AlreadyInitialized);
         }
         let strict_seals = shared.seals.borrow().strict_names();
-        let (result, warnings, bundle) = bootstrap_node
+        let (result, attempt, bundle) = bootstrap_node
             .initialize(&shared.hsm, params, strict_seals, root_token, || {
                 !reply.is_closed()
             })
             .await?;
-        shared.init_warnings.store(Some(Arc::new(warnings)));
-        Ok((result, bundle))
+        let established = attempt.outcome.as_ref().ok();
+        let warnings = established.map(|key| Arc::new(key.warnings.clone()));
+        shared.init_warnings.store(warnings);
+        Ok(((result, attempt), bundle))
     };
     let created = create_cluster(shared, retry_join, populate, |error| error).await;
 
@@ -80,7 +82,7 @@ pub(crate) async fn initialize(
         Ok((_, node)) => _ = shared.hsm.lock(&node.bundle.config),
         Err(_) => shared.hsm.clear_operator_keys(),
     }
-    created
+    created.map(|((result, attempt), node)| (result, node, attempt))
 }
 
 /// Fails if this node knows of a cluster or is configured to expect one, which may only be unreachable for now.

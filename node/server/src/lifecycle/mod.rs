@@ -210,6 +210,7 @@ async fn run_uninitialized(
                 Some(LifecycleRequest::Init { request, root_token, reply }) => {
                     let created =
                         initialize(shared, &retry_join, request, root_token, &reply).await;
+                    let created = created.map(|(result, node, _)| (result, node));
                     match reply_when_ready(shared, created, reply, Some(INIT_RESPONSE_LOST)) {
                         Some(stage) => return Ok(stage),
                         None => continue,

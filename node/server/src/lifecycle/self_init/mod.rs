@@ -11,6 +11,7 @@
 mod error;
 pub(crate) mod markers;
 mod requests;
+mod seal_key;
 pub(crate) mod trigger;
 
 use std::{sync::Arc, time::Instant};
@@ -19,6 +20,7 @@ use strongroom_base::errors::format_chain;
 use strongroom_config::{InitializePlan, RetryJoin};
 use strongroom_core::ports::{InitError, InitRequest, InitResult};
 use strongroom_raft::fail_point;
+use strongroom_seal::hsm::KeyAttempt;
 use tokio::sync::mpsc;
 
 use self::{
@@ -46,7 +48,7 @@ pub(super) async fn run(
     trigger: SelfInitTrigger,
     reply: InitReply,
 ) -> Result<Option<LifecycleStage>, FatalError> {
-    let attempt = match SelfInitAttempt::begin(shared, retry_join, trigger).await {
+    let mut attempt = match SelfInitAttempt::begin(shared, retry_join, trigger).await {
         Ok(attempt) => attempt,
         Err(error) => {
             // The client may have disconnected.
@@ -60,7 +62,8 @@ pub(super) async fn run(
         .self_init_status
         .store(Some(Arc::new("self-initialization is running".to_owned())));
     let dir = &shared.config.storage.path;
-    match Box::pin(attempt.build_cluster(&reply)).await {
+    let built = Box::pin(attempt.build_cluster(&reply)).await;
+    match built {
         Ok((result, node)) => {
             fail_point("self-init-verified");
             markers::mark_finished(dir).map_err(|error| FatalError::data_directory(dir, error))?;
@@ -76,9 +79,12 @@ pub(super) async fn run(
         }
         Err(error) => {
             tracing::error!("self-initialization failed: {}", format_chain(&error));
-            let message = format!("self-initialization failed: {}", error.public_message());
+            let mut message = format!("self-initialization failed: {}", error.public_message());
             markers::discard_unfinished(dir)
                 .map_err(|error| FatalError::data_directory(dir, error))?;
+            for warning in Box::pin(seal_key::discard(&attempt, retry_join, &reply)).await {
+                message.extend(["; ", warning.as_str()]);
+            }
             shared
                 .self_init_status
                 .store(Some(Arc::new(message.clone())));
@@ -100,6 +106,8 @@ struct SelfInitAttempt<'a> {
     request: InitRequest,
     evidence: NewClusterEvidence,
     creation: ClusterCreationGuard<'a>,
+    /// Set once the cluster has a seal key.
+    key_attempt: Option<KeyAttempt>,
 }
 
 impl<'a> SelfInitAttempt<'a> {
@@ -138,14 +146,17 @@ impl<'a> SelfInitAttempt<'a> {
             request,
             evidence,
             creation,
+            key_attempt: None,
         })
     }
 
     /// Leaves the cluster on disk, stopped and marked as unfinished.
     async fn build_cluster(
-        &self,
+        &mut self,
         reply: &InitReply,
     ) -> Result<(InitResult, SealedNode), SelfInitError> {
+        self.plan.check_sources()?;
+
         let shared = self.shared;
         let dir = &shared.config.storage.path;
         // The mark allows deleting the directory's data, so first make sure that it has none.
@@ -170,8 +181,9 @@ impl<'a> SelfInitAttempt<'a> {
                 &shared.stop,
             )
         });
-        let (mut result, node) =
+        let (mut result, node, key_attempt) =
             create::initialize(&private, &[], self.request.clone(), None, reply).await?;
+        self.key_attempt = Some(key_attempt);
         shared
             .init_warnings
             .store(private.init_warnings.load_full());
@@ -185,7 +197,7 @@ impl<'a> SelfInitAttempt<'a> {
             {
                 return Err(SelfInitError::ForeignSealKey);
             }
-            // The key exists now, so a retry needs other evidence.
+            // If the key outlives this attempt, as after a crash, a retry needs other evidence.
             markers::give_consent(dir)?;
         }
 

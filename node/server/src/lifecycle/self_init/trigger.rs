@@ -147,7 +147,13 @@ pub(super) async fn check(
     {
         NewClusterEvidence::NoSealKey
     } else {
-        return Err(SelfInitObstacle::NoEvidence);
+        // On a shared token, the key may be a peer's, which removes it if its attempt fails.
+        return Err(match check_peers(shared, retry_join).await {
+            Err(peer @ (SelfInitObstacle::OtherAttempt(_) | SelfInitObstacle::OtherCluster(_))) => {
+                peer
+            }
+            Ok(()) | Err(_) => SelfInitObstacle::NoEvidence,
+        });
     };
 
     check_peers(shared, retry_join).await?;
