@@ -288,6 +288,8 @@ pub(crate) fn classify(error: &Pkcs11Error) -> Pkcs11ErrorClass {
 
 /// `CKR_AEAD_DECRYPT_FAILED` of PKCS#11 3.0, for which cryptoki has no variant.
 const AEAD_DECRYPT_FAILED: std::ffi::c_ulong = 0x42;
+/// `CKR_TOKEN_RESOURCE_EXCEEDED` of PKCS#11 3.0, which has no variant either.
+const TOKEN_RESOURCE_EXCEEDED: std::ffi::c_ulong = 0x201;
 
 /// Classifies every return code. Source: measured on SoftHSM, kryoptic, tpm2-pkcs11, opencryptoki
 /// and p11-kit; PKCS#11 3.1 §5.1.
@@ -441,6 +443,20 @@ pub(crate) fn into_hsm_error(fault: HsmFault) -> HsmError {
 /// with a lower limit than the one that encrypted it.
 pub(crate) fn is_length_refused(error: &Pkcs11Error) -> bool {
     matches!(error, Pkcs11Error::Pkcs11(RvError::DataLenRange, _))
+}
+
+/// Whether the HSM or the module has run out of memory, sessions or another resource.
+pub(crate) fn lacks_resources(error: &Pkcs11Error) -> bool {
+    matches!(
+        error,
+        Pkcs11Error::Pkcs11(
+            RvError::DeviceMemory
+                | RvError::HostMemory
+                | RvError::SessionCount
+                | RvError::UnknownErrorCode(TOKEN_RESOURCE_EXCEEDED),
+            _
+        )
+    )
 }
 
 pub(crate) fn misconfigured_fault(reason: String) -> HsmFault {

@@ -6,7 +6,8 @@
  *                 ""                      pass everything on
  *                 "rv 0x30 C_Encrypt 2"   the next 2 calls of C_Encrypt answer 0x30 (no count: all calls)
  *                 "busy 30 0x6"           a random 30 % of the calls that use a session, open one or read the token answer 0x6;
- *                                         further words limit that to these functions (C_Encrypt C_Decrypt)
+ *                                         further words limit that to these functions (C_Encrypt C_Decrypt), and `active` leaves
+ *                                         a refused operation active
  *                 "hang C_Encrypt"        calls do not return until the order changes
  *                 "delay 50 C_Encrypt"    calls take 50 ms longer (`all`: of every function)
  *                 "signal 6 C_Encrypt"    calls raise signal 6
@@ -231,6 +232,7 @@ static word busy_refusal(const char *order, int at, word a, word b, word c, word
   if (strstr(functions, "C_") ? !strstr(functions, name) : !is_usual) return 0;
   if (getentropy(&draw, sizeof draw)) abort();
   if (draw % 100 >= percent) return 0;
+  if (strstr(functions, " active ")) return code;
   if (at == AT_C_Verify) real->entries[at](a, b, c, d, e, 0, 0, 0);
   if (at == AT_C_Encrypt || at == AT_C_Decrypt || at == AT_C_Sign) {
     word length = c + 1024;

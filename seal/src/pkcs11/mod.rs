@@ -20,6 +20,7 @@
 //! - An HSM outage is not fatal to the node: calls fail immediately, and succeed again when the HSM
 //!   recovers.
 
+mod busy;
 pub(crate) mod config;
 mod direct_limiter;
 pub(crate) mod foreign;

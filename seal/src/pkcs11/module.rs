@@ -153,7 +153,7 @@ impl Pkcs11Module {
         }
     }
 
-    /// Whether a key has failed its proof, and the HSM has not been connected since.
+    /// Whether a key has failed its proof in the last connection attempt.
     pub(crate) fn has_failed_proof(&self) -> bool {
         match &self.host {
             ModuleHost::InProcess(local) => local.shared().has_failed_proof(),
@@ -286,6 +286,17 @@ impl Pkcs11Module {
         match &self.host {
             ModuleHost::InProcess(local) => local.inspect_key(config, version).await,
             ModuleHost::Helper(helper) => helper.inspect_key(&config, version).await,
+        }
+    }
+
+    pub(crate) async fn duplicate_labels(
+        &self,
+        config: SealConfig,
+        version: u32,
+    ) -> Result<Vec<String>, HsmError> {
+        match &self.host {
+            ModuleHost::InProcess(local) => local.duplicate_labels(config, version).await,
+            ModuleHost::Helper(helper) => helper.duplicate_labels(&config, version).await,
         }
     }
 

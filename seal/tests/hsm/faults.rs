@@ -185,6 +185,8 @@ fn a_death_during_a_login_allows_one_more() {
             let hsm = Hsm::start(token.chaos_config()).unwrap();
             until(&hsm, "the one more login", is_ok).await;
             hsm.shutdown().await;
+            // SoftHSM shows its count, so a PIN that it has accepted would be tried again.
+            fs::remove_file(token.guard().with_extension("json.accepted")).unwrap();
             die(3).await;
             die(4).await;
             let said = start_often(&token, PIN).await;
@@ -258,16 +260,71 @@ fn a_bad_clock_does_not_hide_the_last_try() {
     });
 }
 
+fn mistype_pin() {
+    let failed = std::process::Command::new("pkcs11-tool")
+        .args(["--module", crate::common::MODULE, "--token-label", TOKEN])
+        .args(["--login", "--pin", "99999999", "--list-objects"])
+        .output()
+        .unwrap();
+    assert!(!failed.status.success());
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn an_accepted_pin_outlasts_a_typo_and_an_outage() {
+    isolated("an_accepted_pin_outlasts_a_typo_and_an_outage", |token| {
+        block_on(async {
+            let (hsm, keys, blob) = opened(token.chaos_config()).await;
+            mistype_pin();
+            token.order("cut");
+            hsm.unwrap_core("core/x", &blob).await.unwrap_err();
+            // CKR_SESSION_COUNT.
+            token.order("rv 0xb1 C_Login 3");
+            until(&hsm, "the login", is_ok).await;
+
+            mistype_pin();
+            hsm.check_restart(&keys).await.unwrap();
+            hsm.shutdown().await;
+            let hsm = Hsm::start(token.chaos_config()).unwrap();
+            until(&hsm, "the restart", is_ok).await;
+            hsm.shutdown().await;
+
+            token.order("rv 0x80000001 C_Login");
+            for _ in 0..3 {
+                let hsm = Hsm::start(token.chaos_config()).unwrap();
+                until(&hsm, "the vendor's code", is_down).await;
+                hsm.shutdown().await;
+            }
+            token.order("");
+            let hsm = Hsm::start(token.chaos_config()).unwrap();
+            until(&hsm, "the end of the outage", is_ok).await;
+        });
+    });
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn every_login_is_ended() {
+    isolated("every_login_is_ended", |token| {
+        block_on(async {
+            let (hsm, _, blob) = opened(token.chaos_config()).await;
+            token.order("rv 0x30 C_DecryptInit");
+            hsm.unwrap_core("core/x", &blob).await.unwrap_err();
+            two_more_attempts(&hsm, &token).await;
+            hsm.shutdown().await;
+            until(&hsm, "the logouts", |_| {
+                token.calls("C_Logout") == token.calls("C_Login")
+            })
+            .await;
+        });
+    });
+}
+
 #[test]
 #[ignore = "needs SoftHSM"]
 fn somebody_elses_wrong_pin_holds_us_back() {
     isolated("somebody_elses_wrong_pin_holds_us_back", |token| {
-        let failed = std::process::Command::new("pkcs11-tool")
-            .args(["--module", crate::common::MODULE, "--token-label", TOKEN])
-            .args(["--login", "--pin", "99999999", "--list-objects"])
-            .output()
-            .unwrap();
-        assert!(!failed.status.success());
+        mistype_pin();
         block_on(async {
             let hsm = Hsm::start(token.chaos_config()).unwrap();
             let health = settled(&hsm).await;
@@ -626,6 +683,7 @@ fn a_lost_login_is_renewed() {
         block_on(async {
             let (hsm, _, blob) = opened(token.chaos_config()).await;
             let (initialized, logins) = (token.calls("C_Initialize"), token.calls("C_Login"));
+            let logouts = token.calls("C_Logout");
             token.order("rv 0x101 C_DecryptInit 1");
             assert_opens(&hsm, &blob).await;
             assert_eq!(
@@ -634,7 +692,7 @@ fn a_lost_login_is_renewed() {
                 "the context was kept"
             );
             assert_eq!(token.calls("C_Login"), logins + 1);
-            assert_eq!(token.calls("C_Logout"), 0);
+            assert_eq!(token.calls("C_Logout"), logouts);
         });
     });
 }

@@ -13,7 +13,7 @@ use strongroom_seal::{
 };
 
 /// The module in this process, and in a helper.
-fn both_hosts(token: &Token) -> [HsmConfig; 2] {
+pub(crate) fn both_hosts(token: &Token) -> [HsmConfig; 2] {
     let in_helper = HsmConfig {
         call_deadline: Duration::from_secs(20),
         key_label: "other".to_owned(),

@@ -62,7 +62,7 @@ fn library(token: &Token, name: &str) -> Library {
     }
 }
 
-fn managed_keys(token: &Token, seals: Vec<HsmConfig>) -> ManagedKeyPool {
+pub(crate) fn managed_keys(token: &Token, seals: Vec<HsmConfig>) -> ManagedKeyPool {
     let libraries = LIBRARIES.map(|name| library(token, name));
     ManagedKeyPool::new(libraries.into(), seals, helper())
 }

@@ -1,6 +1,7 @@
 //! The key behind a handle changes, or the module stops decrypting, while the connection stays up.
 
 use crate::common::{Token, block_on, establish, eventually, isolated, until};
+use crate::health::both_hosts;
 use futures_util::future::join_all;
 use strongroom_seal::{
     config::SealConfig,
@@ -190,15 +191,17 @@ fn a_damaged_value_costs_a_few_calls_and_no_connection() {
                 const READS: usize = 50;
                 let (hsm, _, stored) = opened(&token, "own", Mechanism::AesGcm).await;
                 let health = hsm.subscribe().unwrap();
-                for order in ["", "tag 0x40", "tag 0x42"] {
+                // Two attempts, each with its canary. SoftHSM's own code is ambiguous, so both are
+                // repeated.
+                for (order, calls) in [("", 24), ("tag 0x40", 4), ("tag 0x42", 4)] {
                     token.order(order);
                     let before = token.calls("C_DecryptInit");
                     let reads = (0..READS).map(|_| hsm.unwrap_core("moved", &stored));
                     for read in join_all(reads).await {
                         assert_eq!(read.unwrap_err(), HsmError::Rejected, "{order}");
                     }
-                    // Two attempts, each with its canary; the rest is room for probes.
-                    assert!(token.calls("C_DecryptInit") - before < 5 * READS);
+                    // The rest is room for probes.
+                    assert!(token.calls("C_DecryptInit") - before < (calls + 1) * READS);
                 }
                 assert!(!health.has_changed().unwrap());
             });
@@ -230,6 +233,32 @@ fn an_old_key_is_proved_by_its_own_canary() {
             assert_eq!(error, HsmError::KeyUnknown { version: 1 });
             assert_eq!(hsm.health(), SealHealth::Ok);
             recovers(&token, &hsm, &stored).await;
+        });
+    });
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn an_outage_ends_a_failed_proof() {
+    isolated("an_outage_ends_a_failed_proof", |token| {
+        block_on(async {
+            for config in both_hosts(&token) {
+                let hsm = Hsm::start(config).unwrap();
+                let keys = establish(&hsm).await.unwrap();
+                let stored = hsm.wrap_core("p", b"value").await.unwrap();
+                for outage in ["cut", "rv 0x30 C_Decrypt"] {
+                    token.order("rv 0x40 C_Decrypt");
+                    hsm.unwrap_core("p", &stored).await.unwrap_err();
+                    until(&hsm, "a failed proof", |_| {
+                        hsm.failed_proof(&keys).is_some()
+                    })
+                    .await;
+                    token.order(outage);
+                    until(&hsm, outage, |_| hsm.failed_proof(&keys).is_none()).await;
+                }
+                recovers(&token, &hsm, &stored).await;
+                hsm.shutdown().await;
+            }
         });
     });
 }

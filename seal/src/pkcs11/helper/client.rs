@@ -259,6 +259,19 @@ impl IsolatedModule {
         Ok(*inspection)
     }
 
+    pub(crate) async fn duplicate_labels(
+        &self,
+        config: &SealConfig,
+        version: u32,
+    ) -> Result<Vec<String>, HsmError> {
+        let keys = ModuleKeyRecords::from_config(config);
+        let request = HelperRequest::DuplicateLabels { keys, version };
+        let HelperResponse::Warnings(warnings) = self.send_request(1, request).await? else {
+            return Err(unexpected_response());
+        };
+        Ok(warnings)
+    }
+
     pub(crate) async fn check_restart(&self, config: &SealConfig) -> Result<(), HsmError> {
         let request = HelperRequest::CheckRestart(ModuleKeyRecords::from_config(config));
         self.send_request(1, request).await.map(drop)

@@ -187,6 +187,9 @@ async fn handle_request(
             let inspection = module.inspect_key(keys.into_config(), version).await?;
             HelperResponse::Inspection(Box::new(inspection))
         }
+        HelperRequest::DuplicateLabels { keys, version } => {
+            HelperResponse::Warnings(module.duplicate_labels(keys.into_config(), version).await?)
+        }
         HelperRequest::CheckRestart(keys) => {
             module.check_restart(keys.into_config()).await?;
             HelperResponse::Done

@@ -68,8 +68,7 @@ struct HelperLinkState {
     /// The records of the keys that were last opened, which a replacement helper must find and
     /// prove.
     pinned_records: Option<ModuleKeyRecords>,
-    /// Whether the HSM responded with a key that is missing or not the cluster's, and has not been
-    /// healthy since.
+    /// Whether the helper's last connection attempt found the key missing or not the cluster's.
     has_failed_proof: bool,
     connection_error: Option<HsmError>,
     encryption_failure: Option<EncryptionFailure>,
@@ -247,10 +246,7 @@ impl HelperLink {
                     if was_interrupted {
                         self.health.send_modify(|_| {});
                     }
-                    // A new helper does not know about its predecessor's failed proof.
-                    if failed_proof || health == SealHealth::Ok {
-                        lock(&self.state).has_failed_proof = failed_proof;
-                    }
+                    lock(&self.state).has_failed_proof = failed_proof;
                     if let Some(keys) = keys {
                         lock(&self.state).keys = keys;
                     }

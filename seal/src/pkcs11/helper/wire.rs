@@ -86,6 +86,11 @@ pub(super) enum HelperRequest {
         keys: ModuleKeyRecords,
         version: u32,
     },
+    /// See [`Hsm::find_duplicate_labels`](crate::hsm::Hsm::find_duplicate_labels).
+    DuplicateLabels {
+        keys: ModuleKeyRecords,
+        version: u32,
+    },
     /// See [`Hsm::check_restart`](crate::hsm::Hsm::check_restart).
     CheckRestart(ModuleKeyRecords),
     /// Locates a key that is not pinned, and checks its canary.

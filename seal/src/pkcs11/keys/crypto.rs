@@ -14,6 +14,7 @@ use std::sync::OnceLock;
 
 use aws_lc_rs::rsa::{self, OaepPublicEncryptingKey, PublicEncryptingKey, PublicKeyComponents};
 use cryptoki::{
+    error::Error as Pkcs11Error,
     mechanism::{
         Mechanism as Pkcs11Mechanism, MessageParam,
         aead::{GcmMessageParams, GcmParams, GeneratorFunction},
@@ -34,6 +35,7 @@ use crate::{
     error::{HsmError, HsmFault, misconfigured_fault},
     mechanism::{Mechanism, OaepHash},
     nonce::NonceGenerator,
+    pkcs11::busy,
     secret::SecretBytes,
     usage::KeyUsage,
 };
@@ -106,8 +108,8 @@ impl KeyHandles {
 
 /// A key in the HSM, and the session to use it in.
 pub(crate) struct SessionCipher<'a> {
-    session: &'a Session,
-    key: &'a KeyHandles,
+    pub(super) session: &'a Session,
+    pub(super) key: &'a KeyHandles,
 }
 
 impl SealCipher for SessionCipher<'_> {
@@ -164,12 +166,10 @@ fn encrypt(
         Mechanism::AesCbcPadHmac => {
             let iv: [u8; CBC_IV_LEN] =
                 NonceGenerator::for_key(IV_GENERATOR_KEY).generate(&[aad, plaintext]);
-            let ciphertext = single_part::encrypt(
-                session,
-                &Pkcs11Mechanism::AesCbcPad(iv),
-                key.encrypt,
-                plaintext,
-            )?;
+            let mechanism = Pkcs11Mechanism::AesCbcPad(iv);
+            let ciphertext = busy::retry_in(session, |session| {
+                single_part::encrypt(session, &mechanism, key.encrypt, plaintext)
+            })?;
             let mac = compute_mac(session, key.hmac()?, &mac_input(aad, &iv, &ciphertext))?;
             Ok(SealCiphertext {
                 iv: iv.to_vec(),
@@ -183,7 +183,9 @@ fn encrypt(
             {
                 encrypt_locally(modulus, exponent, key.oaep_hash, plaintext)?
             } else {
-                session.encrypt(&oaep_mechanism(key.oaep_hash), key.encrypt, plaintext)?
+                busy::retry_in(session, |session| {
+                    session.encrypt(&oaep_mechanism(key.oaep_hash), key.encrypt, plaintext)
+                })?
             };
 
             let message = mac_input(aad, &[], &ciphertext);
@@ -202,8 +204,21 @@ fn compute_mac(
     hmac: ObjectHandle,
     message: &[u8],
 ) -> Result<[u8; MAC_LEN], HsmFault> {
-    let mac = session.sign(&Pkcs11Mechanism::Sha256Hmac, hmac, message)?;
+    let mac = busy::retry_in(session, |session| {
+        session.sign(&Pkcs11Mechanism::Sha256Hmac, hmac, message)
+    })?;
     mac.try_into().map_err(|_| unexpected_length("MAC"))
+}
+
+fn verify_mac(
+    session: &Session,
+    hmac: ObjectHandle,
+    message: &[u8],
+    mac: &[u8],
+) -> Result<(), Pkcs11Error> {
+    busy::retry_in(session, |session| {
+        session.verify(&Pkcs11Mechanism::Sha256Hmac, hmac, message, mac)
+    })
 }
 
 fn decrypt(
@@ -221,32 +236,33 @@ fn decrypt(
             let mut iv = encrypted.iv.to_vec();
             let params = GcmParams::new(&mut iv, aad, TAG_BITS.into())?;
             let mechanism = Pkcs11Mechanism::AesGcm(params);
-            single_part::decrypt(session, &mechanism, key.decrypt, encrypted.ciphertext)?
+            busy::retry_in(session, |session| {
+                single_part::decrypt(session, &mechanism, key.decrypt, encrypted.ciphertext)
+            })?
         }
         Mechanism::AesCbcPadHmac => {
             let iv: [u8; CBC_IV_LEN] = encrypted.iv.try_into().map_err(|_| HsmError::Rejected)?;
             let mac = encrypted.mac.ok_or(HsmError::Rejected)?;
             let message = mac_input(aad, &iv, encrypted.ciphertext);
-            session.verify(&Pkcs11Mechanism::Sha256Hmac, key.hmac()?, &message, mac)?;
+            verify_mac(session, key.hmac()?, &message, mac)?;
 
-            single_part::decrypt(
-                session,
-                &Pkcs11Mechanism::AesCbcPad(iv),
-                key.decrypt,
-                encrypted.ciphertext,
-            )?
+            let mechanism = Pkcs11Mechanism::AesCbcPad(iv);
+            busy::retry_in(session, |session| {
+                single_part::decrypt(session, &mechanism, key.decrypt, encrypted.ciphertext)
+            })?
         }
         Mechanism::RsaOaep => {
             if let Some(hmac) = key.hmac {
                 let mac = encrypted.mac.ok_or(HsmError::Rejected)?;
                 let message = mac_input(aad, &[], encrypted.ciphertext);
-                session.verify(&Pkcs11Mechanism::Sha256Hmac, hmac, &message, mac)?;
+                verify_mac(session, hmac, &message, mac)?;
             }
 
             let mechanism = oaep_mechanism(key.oaep_hash);
-            session
-                .decrypt(&mechanism, key.decrypt, encrypted.ciphertext)?
-                .into()
+            busy::retry_in(session, |session| {
+                session.decrypt(&mechanism, key.decrypt, encrypted.ciphertext)
+            })?
+            .into()
         }
     };
     Ok(plaintext.into())
@@ -272,34 +288,34 @@ fn encrypt_gcm(
 pub(super) fn encrypt_gcm_with_iv(
     session: &Session,
     key: &KeyHandles,
-    mut iv_buffer: [u8; LONG_GCM_IV_LEN],
+    iv_buffer: [u8; LONG_GCM_IV_LEN],
     aad: &[u8],
     plaintext: &[u8],
 ) -> Result<SealCiphertext, HsmFault> {
-    key.usage.count_encryption();
     let method = key.method.get().unwrap_or(&EncryptMethod::SingleCall);
-    // Even an empty IV points into a full-size buffer, in case the module writes there.
-    let (iv, _) = iv_buffer.split_at_mut(if *method == EncryptMethod::NoIv {
+    let iv_len = if *method == EncryptMethod::NoIv {
         0
     } else {
         GCM_IV_LEN
-    });
-    let mut ciphertext = if *method == EncryptMethod::MessageApi {
-        encrypt_message(session, key.encrypt, iv, aad, plaintext)?
-    } else {
-        let params = GcmParams::new(iv, aad, TAG_BITS.into())?;
-        single_part::encrypt(
-            session,
-            &Pkcs11Mechanism::AesGcm(params),
-            key.encrypt,
-            plaintext,
-        )?
     };
+    let (iv, mut ciphertext) = busy::retry_in(session, |session| {
+        key.usage.count_encryption();
+        // Even an empty IV points into a full-size buffer, in case the module writes there.
+        let mut offered = iv_buffer;
+        let (iv, _) = offered.split_at_mut(iv_len);
+        let ciphertext = if *method == EncryptMethod::MessageApi {
+            encrypt_message(session, key.encrypt, iv, aad, plaintext)?
+        } else {
+            let mechanism = Pkcs11Mechanism::AesGcm(GcmParams::new(iv, aad, TAG_BITS.into())?);
+            single_part::encrypt(session, &mechanism, key.encrypt, plaintext)?
+        };
+        Ok((iv.to_vec(), ciphertext))
+    })?;
 
     // Any bytes beyond the ciphertext and its tag are an IV that the HSM appended.
     let expected_len = plaintext.len() + TAG_LEN;
     let iv = match ciphertext.len().checked_sub(expected_len) {
-        Some(0) => iv.to_vec(),
+        Some(0) => iv,
         Some(GCM_IV_LEN | LONG_GCM_IV_LEN) => ciphertext.split_off(expected_len),
         _ => return Err(unexpected_length("AES-GCM ciphertext")),
     };
@@ -322,13 +338,15 @@ fn encrypt_message(
     iv: &mut [u8],
     aad: &[u8],
     plaintext: &[u8],
-) -> Result<Vec<u8>, HsmFault> {
+) -> Result<Vec<u8>, Pkcs11Error> {
     let mut tag = [0; TAG_LEN];
     let params = GcmMessageParams::new(iv, 0.into(), GeneratorFunction::GenerateRandom, &mut tag)?;
     session.message_encrypt_init(&Pkcs11Mechanism::AesGcmMessage(params), key)?;
-    let mut ciphertext =
-        session.encrypt_message(&MessageParam::AesGcmMessage(params), aad, plaintext)?;
-    session.message_encrypt_final()?;
+    let encrypted = session.encrypt_message(&MessageParam::AesGcmMessage(params), aad, plaintext);
+    // A failed message does not end the operation.
+    let ended = session.message_encrypt_final();
+    let mut ciphertext = encrypted?;
+    ended?;
     ciphertext.extend_from_slice(&tag);
     Ok(ciphertext)
 }

@@ -26,6 +26,7 @@ use crate::{
     envelope::{EnvelopeSuite, SealCiphertext, SealCiphertextRef},
     error::{HsmError, HsmFault, Pkcs11ErrorClass, classify},
     mechanism::Mechanism,
+    pkcs11::busy,
     secret::SecretBytes,
 };
 
@@ -60,6 +61,19 @@ impl<'a> ProvingCipher<'a> {
     pub(crate) fn require_canary(&self) -> Result<(), HsmFault> {
         require_proved(self.decrypts_canary()?)
     }
+
+    /// See [`busy::in_one_session`].
+    fn in_one_session<T>(
+        &self,
+        work: impl Fn(&ProvingCipher<'_>) -> Result<T, HsmFault>,
+    ) -> Result<T, HsmFault> {
+        busy::in_one_session(self.key.session, |session| {
+            work(&ProvingCipher {
+                key: self.key.key.in_session(session),
+                record: self.record,
+            })
+        })
+    }
 }
 
 impl SealCipher for ProvingCipher<'_> {
@@ -77,8 +91,10 @@ impl SealCipher for ProvingCipher<'_> {
 
     fn encrypt(&self, aad: &[u8], plaintext: &[u8]) -> Result<SealCiphertext, HsmFault> {
         let encrypted = self.key.encrypt(aad, plaintext)?;
-        self.require_canary()?;
-        let decrypted = self.key.decrypt(aad, encrypted.as_ref())?;
+        let decrypted = self.in_one_session(|cipher| {
+            cipher.require_canary()?;
+            cipher.key.decrypt(aad, encrypted.as_ref())
+        })?;
         require_proved(constant_time_eq(&decrypted, plaintext))?;
         Ok(encrypted)
     }
@@ -88,13 +104,16 @@ impl SealCipher for ProvingCipher<'_> {
         aad: &[u8],
         encrypted: SealCiphertextRef<'_>,
     ) -> Result<SecretBytes, HsmFault> {
-        let plaintext = self.key.decrypt(aad, encrypted)?;
+        if self.record.mechanism != Mechanism::AesCbcPadHmac {
+            return self.key.decrypt(aad, encrypted);
+        }
         // A valid HMAC does not prove the AES key, and CBC under a different key may return garbage
         // without an error.
-        if self.record.mechanism == Mechanism::AesCbcPadHmac {
-            self.require_canary()?;
-        }
-        Ok(plaintext)
+        self.in_one_session(|cipher| {
+            let plaintext = cipher.key.decrypt(aad, encrypted)?;
+            cipher.require_canary()?;
+            Ok(plaintext)
+        })
     }
 }
 
@@ -111,7 +130,7 @@ pub(crate) fn check_connection(conn: &HsmConnection) -> Result<(), HsmFault> {
 /// Whether the state of `session` shows a login. Without one, a search omits private keys and
 /// reports no error.
 pub(crate) fn is_logged_in(session: &Session) -> Result<bool, Pkcs11Error> {
-    let state = session.get_session_info()?.session_state();
+    let state = busy::retry(|| session.get_session_info())?.session_state();
     Ok(matches!(state, SessionState::RoUser | SessionState::RwUser))
 }
 
@@ -133,7 +152,7 @@ pub(crate) fn check_key(
                 let error = Pkcs11Error::Pkcs11(RvError::UserNotLoggedIn, Function::GetSessionInfo);
                 return Err(error.into());
             }
-            match conn.pkcs11.get_token_info(conn.slot) {
+            match busy::retry(|| conn.pkcs11.get_token_info(conn.slot)) {
                 Err(error @ Pkcs11Error::Pkcs11(..)) => Err(error.into()),
                 // A response that does not parse still shows that the token responds.
                 Ok(_) | Err(_) => Ok(()),

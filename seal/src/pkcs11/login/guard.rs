@@ -17,7 +17,10 @@
 //! - A rejected PIN is not tried under another guard of this node either: the guards share a record
 //!   for each token (`rejected`).
 //! - Logins that fail for any other reason are retried with increasing backoff, because some
-//!   modules report a wrong PIN like an outage. A missing token or session adds no delay.
+//!   modules report a wrong PIN like an outage. A missing token, session or resource adds no delay.
+//! - A PIN that the token has [accepted](AcceptedPin) is not blocked by a count that someone else
+//!   caused, and its delays stay below a minute. Its logins with an unknown outcome are unlimited
+//!   only while the token's flags prove that none was counted.
 //! - The file may have become unwritable, so this process also keeps the outcomes in memory. Other
 //!   processes can add rejections through the file, but only a reset makes this process discard the
 //!   outcomes that it failed to write.
@@ -37,13 +40,14 @@ use cryptoki::{
 };
 
 use super::{
+    accepted::AcceptedPin,
     guard_file::{LoginLock, PinGuardFile, acquire_login_lock, parent_dir},
     rejected, slot_record,
 };
 use crate::{
     error::{
-        HsmError, Pkcs11ErrorClass, classify, describe_pkcs11_error, into_hsm_error, misconfigured,
-        unavailable,
+        HsmError, Pkcs11ErrorClass, classify, describe_pkcs11_error, into_hsm_error,
+        lacks_resources, misconfigured, unavailable,
     },
     secret::SecretString,
 };
@@ -62,6 +66,13 @@ const MAX_LOGIN_RETRY_DELAY: Duration = Duration::from_secs(60 * 60);
 const BACKOFF_SECONDS: [u64; 6] = [0, 5, 60, 120, 300, 900];
 /// The minimum index into [`BACKOFF_SECONDS`] after an [`HsmLoginOutcome::WrongPinOrOutage`].
 const WRONG_PIN_OR_OUTAGE_BACKOFF_INDEX: usize = 2;
+/// The longest delay for an accepted PIN. With the connector's backoff, it stays below a minute.
+const ACCEPTED_PIN_DELAY: Duration = Duration::from_secs(30);
+/// How many [`HsmLoginOutcome::WrongPinOrOutage`] in a row get that delay on a token that may be
+/// counting them without showing it.
+const MAX_PROMPT_DOUBTFUL_LOGINS: u32 = 10;
+/// Manufacturers whose tokens were tested to set `CKF_USER_PIN_COUNT_LOW` at the first wrong PIN.
+const COUNTING_MANUFACTURERS: [&str; 1] = ["SoftHSM project"];
 /// How long a reset, or a write to another process's guard, waits for the lock. A node takes that
 /// lock at its connection attempts, even if the guard then allows no login.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -69,8 +80,12 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The state of the user PIN, as the token's flags report it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PinFlags {
-    /// No wrong PIN since the last successful login.
+    /// No flag is set, but some tokens never set one.
     Good,
+    /// No flag is set, on a token that is known to set them.
+    NoneCounted,
+    /// The operator has set `ignore_pin_flags`.
+    Ignored,
     /// A wrong PIN was entered since the last successful login.
     CountLow,
     /// One more wrong PIN locks the token.
@@ -86,6 +101,8 @@ impl PinFlags {
             Self::FinalTry
         } else if info.user_pin_count_low() {
             Self::CountLow
+        } else if COUNTING_MANUFACTURERS.contains(&info.manufacturer_id()) {
+            Self::NoneCounted
         } else {
             Self::Good
         }
@@ -97,6 +114,8 @@ impl PinFlags {
 enum PinHistory {
     /// No rejection or unknown outcome is recorded.
     Clean,
+    /// Also, the token has accepted this PIN, so a wrong PIN in its count is someone else's.
+    Accepted,
     /// Other PINs were rejected, which explains the token's wrong-PIN count.
     OtherPinsRejected,
     /// An operator has allowed another attempt.
@@ -138,10 +157,10 @@ fn check_login_allowed(history: PinHistory, flags: PinFlags) -> Result<(), Login
             Err(LoginBlockReason::UnknownOutcome)
         }
         (PinHistory::Clean, PinFlags::CountLow) => Err(LoginBlockReason::UnexplainedWrongPin),
-        (PinHistory::OneUnknownOutcome | PinHistory::Clean, PinFlags::Good)
+        (_, PinFlags::Good | PinFlags::NoneCounted | PinFlags::Ignored)
         | (
-            PinHistory::OtherPinsRejected | PinHistory::Reset,
-            PinFlags::Good | PinFlags::CountLow,
+            PinHistory::Accepted | PinHistory::OtherPinsRejected | PinHistory::Reset,
+            PinFlags::CountLow,
         ) => Ok(()),
     }
 }
@@ -167,6 +186,7 @@ pub(super) fn classify_login(result: &Result<(), Pkcs11Error>) -> HsmLoginOutcom
     match result {
         // A login applies to all sessions of the process, so an existing one counts as success.
         Ok(()) | Err(Pkcs11(RvError::UserAlreadyLoggedIn, _)) => HsmLoginOutcome::Accepted,
+        Err(error) if lacks_resources(error) => HsmLoginOutcome::PinNotChecked,
         Err(Pkcs11(RvError::PinLocked, _)) => HsmLoginOutcome::Locked,
         Err(Pkcs11(RvError::UserTypeInvalid, _)) => HsmLoginOutcome::WrongPinOrOutage,
         Err(Pkcs11(RvError::VendorDefined(_) | RvError::UnknownErrorCode(_), _)) => {
@@ -224,10 +244,8 @@ pub(crate) fn check_seal_pin_guard(
     flags: PinFlags,
 ) -> Result<(), HsmError> {
     let mut guard = PinGuard::new(path.to_owned());
-    let history = guard
-        .load_latest()
-        .and_then(|file| file.history(token, pin));
-    let history = history.map_err(|error| guard.io_error(&error))?;
+    let state = guard.load_state(token, pin, flags);
+    let history = state.map_err(|error| guard.io_error(&error))?.history;
     check_login_allowed(history, flags).map_err(|reason| guard.blocked_error(reason))
 }
 
@@ -273,6 +291,13 @@ impl PinGuardFile {
     }
 }
 
+/// What is recorded about a PIN before a login.
+struct PinState {
+    file: PinGuardFile,
+    history: PinHistory,
+    accepted: Option<AcceptedPin>,
+}
+
 /// The PIN guard of one seal, or of one connection for managed keys.
 pub(crate) struct PinGuard {
     path: PathBuf,
@@ -287,6 +312,8 @@ pub(crate) struct PinGuard {
     blocked_until: Option<(Instant, HsmError)>,
     /// Number of consecutive logins that found the token locked.
     locked_logins: u32,
+    /// Number of [`HsmLoginOutcome::WrongPinOrOutage`] since the last successful login.
+    doubtful_logins: u32,
     /// Index into [`BACKOFF_SECONDS`] for the next login that fails without showing whether the PIN
     /// is right.
     backoff_index: usize,
@@ -304,6 +331,8 @@ pub(crate) struct HsmLoginAttempt<'a> {
     token: &'a str,
     pin: &'a SecretString,
     file_before: PinGuardFile,
+    accepted_before: Option<AcceptedPin>,
+    flags: PinFlags,
     /// Blocks other logins under this guard.
     _lock: fs::File,
 }
@@ -317,6 +346,7 @@ impl PinGuard {
             has_logged_in: false,
             blocked_until: None,
             locked_logins: 0,
+            doubtful_logins: 0,
             backoff_index: 0,
             last_error_code: String::new(),
             managed_key_pin_is_new: None,
@@ -359,9 +389,12 @@ impl PinGuard {
         pin: &'a SecretString,
         flags: PinFlags,
     ) -> Result<HsmLoginAttempt<'a>, HsmError> {
-        let file_before = self.load_latest().map_err(|error| self.io_error(&error))?;
-        let history = file_before.history(token, pin);
-        let history = history.map_err(|error| self.io_error(&error))?;
+        let state = self.load_state(token, pin, flags);
+        let PinState {
+            file: file_before,
+            history,
+            accepted,
+        } = state.map_err(|error| self.io_error(&error))?;
         let history = match (history, self.managed_key_pin_is_new) {
             // Otherwise a client could try one PIN after another.
             (PinHistory::OtherPinsRejected, Some(true)) => PinHistory::Rejected,
@@ -388,6 +421,8 @@ impl PinGuard {
             token,
             pin,
             file_before,
+            accepted_before: accepted,
+            flags,
             _lock: lock.file,
         })
     }
@@ -404,6 +439,29 @@ impl PinGuard {
     ) -> Result<HsmLoginAttempt<'a>, HsmError> {
         self.managed_key_pin_is_new = Some(is_new);
         self.begin(lock, token, pin, flags)
+    }
+
+    fn load_state(
+        &mut self,
+        token: &str,
+        pin: &SecretString,
+        flags: PinFlags,
+    ) -> io::Result<PinState> {
+        let mut file = self.load_latest()?;
+        let accepted = AcceptedPin::load(&self.path, token, pin);
+        let trusted = accepted.as_ref().filter(|pin| !pin.may_be_counted(flags));
+        if trusted.is_some_and(|pin| pin.is_proved_uncounted(flags)) {
+            file.unknown_outcomes = 0;
+        }
+        let mut history = file.history(token, pin)?;
+        if history == PinHistory::Clean && trusted.is_some() {
+            history = PinHistory::Accepted;
+        }
+        Ok(PinState {
+            file,
+            history,
+            accepted,
+        })
     }
 
     /// Merges the file with the in-memory state. If the guard was reset, discards the in-memory
@@ -514,8 +572,9 @@ impl PinGuard {
     }
 
     /// Delays the next login after one that failed without showing whether the PIN is right.
-    fn back_off(&mut self, error: Pkcs11Error) -> HsmError {
-        let seconds = BACKOFF_SECONDS.get(self.backoff_index).copied();
+    fn back_off(&mut self, error: Pkcs11Error, max_delay: Duration) -> HsmError {
+        let seconds = BACKOFF_SECONDS.get(self.backoff_index);
+        let seconds = seconds.map(|seconds| max_delay.as_secs().min(*seconds));
         self.backoff_index = (self.backoff_index + 1).min(BACKOFF_SECONDS.len() - 1);
         let Some(seconds @ 1..) = seconds else {
             return into_hsm_error(error.into());
@@ -535,25 +594,26 @@ impl PinGuard {
     }
 }
 
-/// Whether the token or the session has disappeared. No module reports a wrong PIN that way, so
-/// recovery from an outage need not wait.
-fn is_token_or_session_gone(error: &Pkcs11Error) -> bool {
+/// Whether the token or the session has disappeared, or a resource is exhausted. No module reports
+/// a wrong PIN that way, so recovery from an outage need not wait.
+fn is_unrelated_to_pin(error: &Pkcs11Error) -> bool {
     use RvError::{
         CryptokiNotInitialized, DeviceRemoved, SessionClosed, SessionHandleInvalid, SlotIdInvalid,
         TokenNotPresent,
     };
-    matches!(
-        error,
-        Pkcs11Error::Pkcs11(
-            CryptokiNotInitialized
-                | DeviceRemoved
-                | SessionClosed
-                | SessionHandleInvalid
-                | SlotIdInvalid
-                | TokenNotPresent,
-            _
+    lacks_resources(error)
+        || matches!(
+            error,
+            Pkcs11Error::Pkcs11(
+                CryptokiNotInitialized
+                    | DeviceRemoved
+                    | SessionClosed
+                    | SessionHandleInvalid
+                    | SlotIdInvalid
+                    | TokenNotPresent,
+                _
+            )
         )
-    )
 }
 
 fn pin_locked_error() -> HsmError {
@@ -579,6 +639,8 @@ impl HsmLoginAttempt<'_> {
             outcome = HsmLoginOutcome::Unknown;
         }
 
+        self.update_accepted_pin(outcome, &result);
+        let max_delay = self.max_delay(outcome);
         let file_after = self.guard_file_after(outcome);
         let guard = self.guard;
         let saved = file_after.save(&guard.path);
@@ -598,6 +660,7 @@ impl HsmLoginAttempt<'_> {
         }
         if outcome == HsmLoginOutcome::Accepted {
             guard.backoff_index = 0;
+            guard.doubtful_logins = 0;
             guard.has_logged_in = true;
         }
 
@@ -605,19 +668,23 @@ impl HsmLoginAttempt<'_> {
         guard.last_error_code = format!(" ({})", describe_pkcs11_error(&error));
         Err(match outcome {
             HsmLoginOutcome::Accepted => return Ok(()),
-            HsmLoginOutcome::PinNotChecked if is_token_or_session_gone(&error) => {
+            HsmLoginOutcome::PinNotChecked if is_unrelated_to_pin(&error) => {
                 into_hsm_error(error.into())
             }
-            HsmLoginOutcome::PinNotChecked => guard.back_off(error),
+            HsmLoginOutcome::PinNotChecked => guard.back_off(error, max_delay),
             HsmLoginOutcome::WrongPinOrOutage => {
+                guard.doubtful_logins = guard.doubtful_logins.saturating_add(1);
                 guard.backoff_index = guard.backoff_index.max(WRONG_PIN_OR_OUTAGE_BACKOFF_INDEX);
-                guard.back_off(error)
+                guard.back_off(error, max_delay)
             }
             HsmLoginOutcome::Refused => guard.blocked_error(LoginBlockReason::PinRejected),
             HsmLoginOutcome::Locked => {
                 let delay = LOGIN_RETRY_DELAY.saturating_mul(1 << guard.locked_logins.min(10));
                 guard.locked_logins += 1;
-                guard.block_for(delay.min(MAX_LOGIN_RETRY_DELAY), pin_locked_error())
+                guard.block_for(delay.min(max_delay), pin_locked_error())
+            }
+            HsmLoginOutcome::Unknown if max_delay < LOGIN_RETRY_DELAY => {
+                guard.back_off(error, max_delay)
             }
             HsmLoginOutcome::Unknown if is_final_attempt => {
                 guard.blocked_error(LoginBlockReason::UnknownOutcome)
@@ -632,6 +699,57 @@ impl HsmLoginAttempt<'_> {
                 guard.block_for(LOGIN_RETRY_DELAY, unavailable(reason))
             }
         })
+    }
+
+    /// Returns the longest delay before the next login.
+    fn max_delay(&self, outcome: HsmLoginOutcome) -> Duration {
+        let is_prompt = self.accepted_before.as_ref().is_some_and(|pin| {
+            let is_harmless = match outcome {
+                HsmLoginOutcome::Accepted
+                | HsmLoginOutcome::Locked
+                | HsmLoginOutcome::PinNotChecked => true,
+                HsmLoginOutcome::WrongPinOrOutage => {
+                    self.guard.doubtful_logins < MAX_PROMPT_DOUBTFUL_LOGINS
+                }
+                HsmLoginOutcome::Refused | HsmLoginOutcome::Unknown => false,
+            };
+            pin.is_proved_uncounted(self.flags) || (is_harmless && !pin.may_be_counted(self.flags))
+        });
+        if is_prompt {
+            ACCEPTED_PIN_DELAY
+        } else {
+            MAX_LOGIN_RETRY_DELAY
+        }
+    }
+
+    fn update_accepted_pin(&self, outcome: HsmLoginOutcome, result: &Result<(), Pkcs11Error>) {
+        // A client must not learn whether its guess resembles another client's PIN.
+        if self.guard.managed_key_pin_is_new == Some(true)
+            || result.as_ref().is_err_and(is_unrelated_to_pin)
+        {
+            return;
+        }
+        let path = &self.guard.path;
+        let accepted = match outcome {
+            HsmLoginOutcome::Accepted => {
+                Some(AcceptedPin::new(path, self.token, self.pin, self.flags))
+            }
+            HsmLoginOutcome::Refused => None,
+            HsmLoginOutcome::Locked => return,
+            HsmLoginOutcome::PinNotChecked
+            | HsmLoginOutcome::WrongPinOrOutage
+            | HsmLoginOutcome::Unknown => {
+                let is_device_error =
+                    matches!(result, Err(Pkcs11Error::Pkcs11(RvError::DeviceError, _)));
+                let before = self.accepted_before.clone();
+                before.map(|pin| pin.after_failure(self.flags, is_device_error))
+            }
+        };
+        if accepted != self.accepted_before
+            && let Err(error) = AcceptedPin::store(path, accepted.as_ref())
+        {
+            tracing::error!(%error, "failed to record whether the token accepts the PIN");
+        }
     }
 
     /// Returns the contents of the guard file after `outcome`.
@@ -762,6 +880,7 @@ mod tests {
             // by flags:                      good     count low                    final try  locked
             (PinHistory::Clean,              [ok,      Err(O::UnexplainedWrongPin), final_try, locked]),
             (PinHistory::OtherPinsRejected,  [ok,      ok,                          final_try, locked]),
+            (PinHistory::Accepted,           [ok,      ok,                          final_try, locked]),
             (PinHistory::Reset,              [ok,      ok,                          final_try, locked]),
             (PinHistory::OneUnknownOutcome,  [ok,      unknown,                     final_try, locked]),
             (PinHistory::TwoUnknownOutcomes, [unknown, unknown,                     unknown,   locked]),
@@ -991,6 +1110,8 @@ mod tests {
             (RvError::GeneralError, &usual),
             (RvError::ArgumentsBad, &usual),
             (RvError::DeviceRemoved, &[0; 4]),
+            (RvError::SessionCount, &[0; 4]),
+            (RvError::DeviceMemory, &[0; 4]),
         ] {
             let (_dir, mut guard) = guard();
             for pause in pauses {
@@ -1006,6 +1127,73 @@ mod tests {
             }
             assert_eq!(log_in(&mut guard, "1", PinFlags::Good, OK), Some(Ok(())));
             assert_eq!(guard.backoff_index, 0);
+        }
+    }
+
+    /// Returns the guard of a restarted node, whose PIN `1` was accepted under `flags`.
+    fn accepted_under(flags: PinFlags) -> (tempfile::TempDir, PinGuard) {
+        let (dir, mut guard) = guard();
+        assert!(reset(&guard.path).unwrap());
+        assert_eq!(log_in(&mut guard, "1", flags, OK), Some(Ok(())));
+        (dir, restarted(&guard))
+    }
+
+    #[test]
+    fn only_the_accepted_pin_is_tried_despite_a_count() {
+        let (_dir, mut guard) = accepted_under(PinFlags::Good);
+        for (token, pin, flags, is_allowed) in [
+            ("token", "2", PinFlags::CountLow, false),
+            ("other", "1", PinFlags::CountLow, false),
+            ("token", "1", PinFlags::FinalTry, false),
+            ("token", "1", PinFlags::CountLow, true),
+        ] {
+            let pin = SecretString::from(pin);
+            let checked = check_seal_pin_guard(&guard.path, token, &pin, flags);
+            assert_eq!(checked.is_ok(), is_allowed, "{token} {flags:?}");
+            assert_eq!(guard.begin_now(token, &pin, flags).is_ok(), is_allowed);
+        }
+    }
+
+    #[test]
+    fn an_accepted_pin_stops_once_it_is_rejected_or_counted() {
+        for code in [
+            RvError::PinIncorrect,
+            RvError::DeviceError,
+            RvError::UserTypeInvalid,
+            VENDOR_CODE,
+        ] {
+            let (_dir, mut guard) = accepted_under(PinFlags::Good);
+            assert!(log_in(&mut guard, "1", PinFlags::NoneCounted, login_error(code)).is_some());
+            blocked_message(&mut restarted(&guard), "1", PinFlags::CountLow);
+        }
+    }
+
+    #[test]
+    fn an_accepted_pin_is_retried_promptly_unless_that_could_lock_the_token() {
+        use PinFlags::{CountLow, Good, Ignored, NoneCounted};
+        const UNLIMITED: usize = 12;
+        for (earlier_flags, flags, code, expected) in [
+            (Good, Good, RvError::DeviceError, UNLIMITED),
+            (Good, Good, RvError::PinLocked, UNLIMITED),
+            (Good, CountLow, RvError::DeviceError, UNLIMITED),
+            (Good, CountLow, RvError::FunctionFailed, 3),
+            (Good, NoneCounted, RvError::UserTypeInvalid, UNLIMITED),
+            (Good, Good, RvError::UserTypeInvalid, 10),
+            (CountLow, Good, VENDOR_CODE, UNLIMITED),
+            (CountLow, Ignored, VENDOR_CODE, 0),
+            (Good, Good, VENDOR_CODE, 0),
+        ] {
+            let (_dir, mut guard) = accepted_under(earlier_flags);
+            let prompt = (0..UNLIMITED).take_while(|_| {
+                let was_tried = log_in(&mut guard, "1", flags, login_error(code)).is_some();
+                let latest = Instant::now() + ACCEPTED_PIN_DELAY;
+                was_tried
+                    && guard
+                        .blocked_until
+                        .take()
+                        .is_none_or(|(until, _)| until <= latest)
+            });
+            assert_eq!(prompt.count(), expected, "{flags:?} {code:?}");
         }
     }
 

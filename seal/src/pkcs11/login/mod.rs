@@ -1,5 +1,6 @@
 //! Loads the module, selects the configured token and logs in under the PIN guard.
 
+mod accepted;
 pub mod guard;
 mod guard_file;
 pub(crate) mod library;

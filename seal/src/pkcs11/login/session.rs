@@ -1,8 +1,8 @@
 //! Opens the session that holds the login.
 //!
 //! Invariants
-//! - The login session stays open until C_Finalize. C_Logout is never called, because it logs out
-//!   every session.
+//! - The login session stays open until C_Finalize. C_Logout is called only just before that,
+//!   because it logs out every session.
 //! - A PIN reaches the module in one place, [`log_in`], and only if the [guard] allows it and the
 //!   token has not [rejected](RejectedPins) it.
 //!
@@ -28,7 +28,10 @@ use super::{
 };
 use crate::{
     error::{HsmError, into_hsm_error},
-    pkcs11::config::{HsmConfig, trim_padding},
+    pkcs11::{
+        busy,
+        config::{HsmConfig, trim_padding},
+    },
     secret::SecretString,
 };
 
@@ -71,7 +74,7 @@ pub(crate) fn log_in(
 
     let lock = guard.acquire_lock(LOGIN_LOCK_TIMEOUT)?;
     let flags = if config.ignore_pin_flags {
-        PinFlags::Good
+        PinFlags::Ignored
     } else if lock.has_waited || rejected.login_lock.has_waited {
         let current_info = token_info(pkcs11, lib, slot);
         PinFlags::from_token_info(&current_info.map_err(|error| into_hsm_error(error.into()))?)
@@ -87,7 +90,7 @@ pub(crate) fn log_in(
         && client_pin.is_some_and(|client_pin| !client_pin.is_new)
     {
         let flags = if seal.ignores_flags {
-            PinFlags::Good
+            PinFlags::Ignored
         } else {
             flags
         };
@@ -154,7 +157,7 @@ pub(crate) fn check_login_allowed(
     }
 
     let flags = if config.ignore_pin_flags {
-        PinFlags::Good
+        PinFlags::Ignored
     } else {
         PinFlags::from_token_info(&info)
     };
@@ -163,12 +166,12 @@ pub(crate) fn check_login_allowed(
 
 /// Opens a read-write session, or a read-only one if the token is write-protected.
 fn open_session(pkcs11: &Pkcs11, slot: Slot) -> Result<Session, HsmError> {
-    match pkcs11.open_rw_session_no_drop(slot) {
+    busy::retry(|| match pkcs11.open_rw_session_no_drop(slot) {
         Err(Pkcs11Error::Pkcs11(RvError::TokenWriteProtected, _)) => {
             pkcs11.open_ro_session_no_drop(slot)
         }
         other => other,
-    }
+    })
     .map_err(|error| into_hsm_error(error.into()))
 }
 

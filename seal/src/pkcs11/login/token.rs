@@ -17,7 +17,10 @@ use cryptoki::{
 use crate::{
     capabilities::TokenIdentity,
     error::{HsmError, into_hsm_error, misconfigured, unavailable},
-    pkcs11::config::{HsmConfig, trim_padding},
+    pkcs11::{
+        busy,
+        config::{HsmConfig, trim_padding},
+    },
 };
 
 /// Returns the slot and the information of the configured token. `lib` is the path that the module
@@ -27,7 +30,7 @@ pub(crate) fn find(
     lib: &Path,
     config: &HsmConfig,
 ) -> Result<(Slot, TokenInfo), HsmError> {
-    let slots = pkcs11.get_slots_with_token();
+    let slots = busy::retry(|| pkcs11.get_slots_with_token());
     let slots = slots.map_err(|error| into_hsm_error(error.into()))?;
     if slots.is_empty() {
         // A network HSM's client reports this while its server is unavailable, so it is not a
@@ -66,12 +69,12 @@ pub(crate) fn token_info(
     lib: &Path,
     slot: Slot,
 ) -> Result<TokenInfo, Pkcs11Error> {
-    match pkcs11.get_token_info(slot) {
+    busy::retry(|| match pkcs11.get_token_info(slot) {
         Err(Pkcs11Error::ParseInt(_) | Pkcs11Error::Utf8(_)) => {
             strongroom_seal_ffi::token_info_without_clock(lib, slot)
         }
         result => result,
-    }
+    })
 }
 
 pub(crate) fn identity(info: &TokenInfo) -> TokenIdentity {

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     blob::{self, SealKeyUse},
     error::{HsmError, HsmFault, SealHealth, describe_pkcs11_error},
-    pkcs11::keys::find::KeySearch,
+    pkcs11::{busy, keys::find::KeySearch},
     sync::lock,
 };
 
@@ -37,6 +37,8 @@ struct RoundTrip {
     has_succeeded: bool,
     /// Includes errors after which the supervisor's own retry succeeded.
     errors: Vec<String>,
+    /// An error that passed when the same call was repeated.
+    refusal: Option<String>,
 }
 
 /// Watches until the run is stopped, or for `limit`.
@@ -56,7 +58,8 @@ pub(super) async fn observe(
     let mut fastest = Duration::MAX;
     let mut current: Option<Outage> = None;
     while !token.is_stopped() && limit.is_none_or(|limit| started.elapsed() < limit) {
-        let trip = round_trip(token, key.record.version).await;
+        let mut trip = round_trip(token, key.record.version).await;
+        let refusal = trip.refusal.take();
         let elapsed = trip.started.elapsed();
         let recovered = if trip.has_succeeded {
             connection_id(token)
@@ -68,7 +71,7 @@ pub(super) async fn observe(
             fastest = fastest.min(elapsed);
         }
 
-        let has_stalled = elapsed > fastest.saturating_add(STALL);
+        let has_stalled = elapsed > fastest.saturating_add(STALL) || refusal.is_some();
         if current.is_none() && (recovered != connection || has_stalled || !trip.errors.is_empty())
         {
             progress("An outage has begun");
@@ -85,6 +88,8 @@ pub(super) async fn observe(
             && let Some(mut outage) = current.take()
         {
             outage.end(connection.replace(recovered), recovered);
+            let refusal = refusal.filter(|code| !outage.errors.contains(code));
+            outage.errors.extend(refusal);
             progress(&outage.to_string());
             report.outages.push(outage);
         }
@@ -135,14 +140,15 @@ async fn round_trip(token: &Token, version: u32) -> RoundTrip {
                 if let HsmFault::Module(error) = fault {
                     lock(&codes).push(describe_pkcs11_error(error));
                 }
-            })
+            })?;
+            Ok(busy::take_last_refusal())
         });
     let outcome = call.await;
 
     let mut errors = std::mem::take(&mut *lock(&seen));
     let is_stuck = token.module.shared().health() == SealHealth::Stuck;
     errors.extend(match &outcome {
-        Ok(()) => None,
+        Ok(_) => None,
         Err(_) if is_stuck => Some(HsmError::Timeout.to_string()),
         Err(HsmError::Unavailable { why } | HsmError::Misconfigured { why }) => Some(why.clone()),
         Err(error) => Some(error.to_string()),
@@ -151,6 +157,7 @@ async fn round_trip(token: &Token, version: u32) -> RoundTrip {
         started,
         has_succeeded: outcome.is_ok(),
         errors,
+        refusal: outcome.ok().flatten(),
     }
 }
 

@@ -7,7 +7,7 @@
 //! a dead device some modules fail only the cryptographic operations.
 //!
 //! Invariants
-//! - C_Finalize runs only when no thread is inside the module.
+//! - C_Logout and C_Finalize run only when no thread is inside the module.
 //! - Only this thread logs in, at most once per attempt, and only if the PIN guard allows it.
 
 use std::{
@@ -42,8 +42,9 @@ use crate::{
         shutting_down, unavailable,
     },
     pkcs11::{
+        busy::{self, Patience},
         keys::{
-            conn::{HsmConnection, SessionAccess},
+            conn::{HsmConnection, ResolvedSealKey, SessionAccess},
             find::{self, KeySearch},
             proof,
         },
@@ -100,6 +101,10 @@ pub(crate) struct HsmConnector {
     pin_guard: PinGuard,
     /// Number of failed attempts since the connection was lost.
     failures: u32,
+    /// Whether a proof has failed since the last connection, so that the next one tests encryption.
+    needs_self_test: bool,
+    /// Whether the current attempt has found the key missing or wrong.
+    has_failed_proof: bool,
     seed_sink: SeedSink,
     /// When the last seed was requested.
     last_seeded: Instant,
@@ -112,13 +117,6 @@ struct LoggedInToken {
     identity: TokenIdentity,
     /// See [`HsmConnection::has_low_session_limit`].
     has_low_session_limit: bool,
-}
-
-/// Whether a login follows a fresh C_Initialize or reuses the existing context.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Pkcs11ContextAge {
-    New,
-    Reused,
 }
 
 /// Whether the connector continues after a wait, or must shut down.
@@ -152,6 +150,8 @@ impl HsmConnector {
             lost_logins: VecDeque::new(),
             held_commands: Vec::new(),
             failures: 0,
+            needs_self_test: false,
+            has_failed_proof: false,
             seed_sink,
             last_seeded: Instant::now(),
             last_searched: Instant::now(),
@@ -206,6 +206,7 @@ impl HsmConnector {
     fn reconnect(&mut self, failure: Option<ConnectionFailure>) -> WaitOutcome {
         let started = Instant::now();
         self.failures = 0;
+        self.needs_self_test |= failure.is_some_and(|failure| failure.failed_proof);
         let mut next_recovery = failure.map_or(Recovery::Context, |failure| failure.recovery);
         if failure.is_some_and(|failure| failure.is_login_lost) {
             self.lost_logins.push_back(started);
@@ -322,11 +323,22 @@ impl HsmConnector {
             ModuleLocking::ByModule => None,
         };
         let token = self.log_in(&module)?;
-        self.prove_and_install_connection(&module, token, Pkcs11ContextAge::Reused)
+        self.prove_and_install_connection(&module, token)
     }
 
-    /// Recovery level C.
+    /// Recovery level C. Only it reports a failed proof, because in an old context an outage may
+    /// look like a missing key.
     fn reinitialize(&mut self) -> Result<(), HsmError> {
+        self.has_failed_proof = false;
+        let outcome = self.connect_in_new_context();
+        self.needs_self_test |= self.has_failed_proof;
+        self.shared
+            .failed_proof
+            .store(self.has_failed_proof, Ordering::Relaxed);
+        outcome
+    }
+
+    fn connect_in_new_context(&mut self) -> Result<(), HsmError> {
         self.finalize()?;
         let module = match &self.module {
             Some(module) => module.clone(),
@@ -346,13 +358,14 @@ impl HsmConnector {
         self.initialized = true;
         self.context_id += 1;
         let token = self.log_in(&module)?;
-        self.prove_and_install_connection(&module, token, Pkcs11ContextAge::New)
+        self.prove_and_install_connection(&module, token)
     }
 
     /// Finds the token and logs in; the login lasts as long as its session.
     fn log_in(&mut self, module: &Pkcs11) -> Result<LoggedInToken, HsmError> {
         self.restart_hang_timer();
         let (slot, info) = token::find(module, &self.lib, &self.shared.config)?;
+        busy::bind_thread(module, slot);
 
         self.restart_hang_timer();
         let session = {
@@ -388,7 +401,6 @@ impl HsmConnector {
         &mut self,
         module: &Pkcs11,
         token: LoggedInToken,
-        context: Pkcs11ContextAge,
     ) -> Result<(), HsmError> {
         self.restart_hang_timer();
         let needs_call_lock =
@@ -414,14 +426,12 @@ impl HsmConnector {
 
         match &self.pinned_config {
             Some(config) => {
-                let proved = self.prove_keys(&mut conn, config);
-                // In an old context, an outage may look like a missing key.
-                if context == Pkcs11ContextAge::New
-                    && proved.as_ref().is_err_and(proof::is_failed_proof)
-                {
-                    self.shared.failed_proof.store(true, Ordering::Relaxed);
-                }
-                proved.map_err(into_hsm_error)?;
+                let resolved = self.resolve_keys(&conn, config);
+                self.has_failed_proof = resolved.as_ref().is_err_and(|fault| {
+                    proof::is_failed_proof(fault) && !busy::may_be_refusal(fault)
+                });
+                conn.keys = resolved.map_err(into_hsm_error)?;
+                self.test_encryption(&conn)?;
             }
             None => proof::check_connection(&conn).map_err(into_hsm_error)?,
         }
@@ -440,16 +450,33 @@ impl HsmConnector {
         Ok(())
     }
 
-    /// Finds and proves the keys of `conn`.
-    fn prove_keys(&self, conn: &mut HsmConnection, config: &SealConfig) -> Result<(), HsmFault> {
-        conn.keys = find::resolve_keys(conn, config, &self.shared.config)?;
-        // The proof may have failed in an encryption, which decrypting the canary does not test.
+    /// Finds and proves the keys of `config`.
+    fn resolve_keys(
+        &self,
+        conn: &HsmConnection,
+        config: &SealConfig,
+    ) -> Result<Vec<ResolvedSealKey>, HsmFault> {
+        let resolve = |patience| {
+            self.begin_step(patience);
+            busy::end_step(find::resolve_keys(conn, config, &self.shared.config))
+        };
+        match resolve(Patience::Quick) {
+            Err(fault) if busy::may_be_refusal(&fault) => resolve(Patience::Patient),
+            resolved => resolved,
+        }
+    }
+
+    /// Repeats a proof that may have failed in an encryption, which the canary does not test.
+    fn test_encryption(&mut self, conn: &HsmConnection) -> Result<(), HsmError> {
+        self.restart_hang_timer();
         if let Some(key) = conn.active_key()
-            && self.shared.has_failed_proof()
-            && let Err(HsmFault::Module(error)) = proof::self_test(conn, &key.handles)
+            && self.needs_self_test
+            && let Err(HsmFault::Module(error)) =
+                busy::end_step(proof::self_test(conn, &key.handles))
             && proof::is_failed_decryption(&error)
         {
-            return Err(error.into());
+            self.has_failed_proof = proof::check_connection(conn).is_ok();
+            return Err(into_hsm_error(error.into()));
         }
         Ok(())
     }
@@ -463,6 +490,10 @@ impl HsmConnector {
 
     fn install_connection(&mut self, conn: HsmConnection) {
         self.generation = conn.generation;
+        self.needs_self_test = false;
+        if self.pinned_config.is_some() && self.shared.health() != SealHealth::Ok {
+            busy::end_outage();
+        }
         self.shared.failed_proof.store(false, Ordering::Relaxed);
         *lock(&self.shared.last_probe) = Instant::now();
         self.shared.gate.open(Arc::new(conn));
@@ -477,8 +508,13 @@ impl HsmConnector {
             self.shared.set_health(SealHealth::Stuck);
             return Err(HsmError::Timeout);
         }
-        // C_Finalize closes the login session.
-        self.login_session = None;
+        // C_Finalize closes the session, but Yubico's module would leave it open on the device.
+        if let Some(session) = self.login_session.take() {
+            self.restart_hang_timer();
+            if let Err(error) = session.logout() {
+                tracing::debug!(error = describe_pkcs11_error(&error), "C_Logout failed");
+            }
+        }
         if std::mem::take(&mut self.initialized)
             && let Some(module) = self.module.clone()
         {
@@ -494,6 +530,12 @@ impl HsmConnector {
 
     /// Restarts the timer with which the watcher thread detects that a call of the connector hangs.
     fn restart_hang_timer(&self) {
+        self.begin_step(Patience::Quick);
+    }
+
+    /// Restarts that timer, and the time for repeating the calls that a busy HSM refuses.
+    fn begin_step(&self, patience: Patience) {
+        busy::begin_step(Instant::now() + self.shared.config.call_deadline, patience);
         self.shared.set_connector_in_module(true);
     }
 
@@ -583,10 +625,10 @@ impl HsmConnector {
                 HsmError::KeyMissing { .. }
                 | HsmError::KeyForeign { .. }
                 | HsmError::KeyDuplicate { .. }
+                | HsmError::Overloaded
                 | HsmError::Misconfigured { .. } => return Err(error),
                 HsmError::Unavailable { .. }
                 | HsmError::Timeout
-                | HsmError::Overloaded
                 | HsmError::PinRefused { .. }
                 | HsmError::Rejected
                 | HsmError::Locked
@@ -623,7 +665,8 @@ impl HsmConnector {
             call_lock: current.call_lock.clone(),
             method_detection_lock: Mutex::default(),
             has_low_session_limit: current.has_low_session_limit,
-            keys: find::resolve_keys(&current, config, &self.shared.config)
+            keys: self
+                .resolve_keys(&current, config)
                 .map_err(into_hsm_error)?,
         })
     }
@@ -769,9 +812,9 @@ impl job::HsmTask for ReseedTask {
 }
 
 /// Passes a seed from the HSM to `seed_sink`. Rejects a seed whose bytes are all equal.
-fn draw_seed(session: &Session, seed_sink: &SeedSink) -> Result<(), HsmFault> {
+pub(crate) fn draw_seed(session: &Session, seed_sink: &SeedSink) -> Result<(), HsmFault> {
     let mut seed = Zeroizing::new([0; SEED_LEN]);
-    match session.generate_random_slice(&mut *seed) {
+    match busy::retry(|| session.generate_random_slice(&mut *seed)) {
         Ok(()) if seed.iter().min() != seed.iter().max() => {
             seed_sink(&*seed);
             Ok(())

@@ -126,7 +126,7 @@ impl HsmTask for EncryptionProbeTask {
     }
 
     fn finish(self: Box<Self>, outcome: Result<(), HsmError>) {
-        if !self.has_run {
+        if !self.has_run || outcome == Err(HsmError::Overloaded) {
             return;
         }
 

@@ -8,7 +8,10 @@ use tokio::sync::oneshot;
 use crate::{
     blob::SealKeyUse,
     error::{HsmError, HsmFault, unavailable},
-    pkcs11::keys::{conn::HsmConnection, proof::ProvingCipher},
+    pkcs11::{
+        busy,
+        keys::{conn::HsmConnection, proof::ProvingCipher},
+    },
 };
 
 /// How often the active key must decrypt its canary, and encrypt a random value (the *probes*),
@@ -61,7 +64,7 @@ impl HsmTask for ProbeTask {
     fn run(&mut self, conn: &HsmConnection, session: &Session) -> Result<(), HsmFault> {
         match conn.active_key() {
             Some(key) => ProvingCipher::new(key, session).require_canary(),
-            None => Ok(session.get_session_info().map(drop)?),
+            None => Ok(busy::retry(|| session.get_session_info()).map(drop)?),
         }
     }
 

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cryptoki::session::Session;
+use cryptoki::{error::Error as Pkcs11Error, session::Session};
 use tokio::sync::{oneshot, watch};
 
 use super::{
@@ -28,11 +28,13 @@ use crate::{
         is_length_refused, shutting_down, unavailable,
     },
     pkcs11::{
+        busy,
         config::HsmConfig,
         keys::{
             attributes,
             conn::HsmConnection,
             crypto::SealKeyDescriptor,
+            duplicates,
             establish::{self, EstablishRequest, EstablishedPart, Establisher},
             find::{self, KeySearch},
             generated::{self, GeneratedKeys},
@@ -159,6 +161,7 @@ impl InProcessModule {
         self.call(1, None, move |conn, session| {
             let key = conn.key(version).ok_or(HsmError::KeyUnknown { version })?;
             Ok(establish::describe_weaknesses(
+                conn,
                 session,
                 &config,
                 &key.record,
@@ -259,12 +262,14 @@ impl InProcessModule {
             if !key_use.is_decrypt() {
                 trial::detect_encrypt_method(conn, &key.handles)?;
             }
-            match key_use {
-                SealKeyUse::EncryptChunk(_) => work(&key.handles.in_session(session)),
-                SealKeyUse::Decrypt(_) | SealKeyUse::DecryptChunk(_) | SealKeyUse::Encrypt(_) => {
-                    work(&ProvingCipher::new(key, session))
+            if let SealKeyUse::EncryptChunk(_) = key_use {
+                let encrypted = work(&key.handles.in_session(session))?;
+                // The worker has proved the key in its own session only.
+                if !busy::has_left_session() {
+                    return Ok(encrypted);
                 }
             }
+            work(&ProvingCipher::new(key, session))
         })
         .await
     }
@@ -279,6 +284,19 @@ impl InProcessModule {
             attributes::inspect(conn, session, &config, version, &hsm_config)
         })
         .await
+    }
+
+    pub(crate) async fn duplicate_labels(
+        &self,
+        config: SealConfig,
+        version: u32,
+    ) -> Result<Vec<String>, HsmError> {
+        let hsm_config = Arc::clone(&self.shared.config);
+        // The worker does not see a failure, so a search for a warning never ends the connection.
+        let call = self.call(1, None, move |conn, _| {
+            Ok(duplicates::describe(conn, &config, version, &hsm_config))
+        });
+        call.await?.map_err(into_hsm_error)
     }
 
     pub(crate) async fn check_restart(&self, config: SealConfig) -> Result<(), HsmError> {
@@ -409,23 +427,29 @@ impl InProcessModule {
                 trial::detect_encrypt_method(conn, &key.handles)?;
             }
 
-            match work(&ProvingCipher::new(&key, session)) {
-                // Check this key's own canary. The worker's fault handling checks only a pinned
-                // key; without one, it could drop the connection because of a damaged blob.
-                Err(HsmFault::Module(error))
-                    if is_decrypt
-                        && !is_length_refused(&error)
-                        && matches!(
-                            classify(&error),
-                            Pkcs11ErrorClass::Data | Pkcs11ErrorClass::Ambiguous
-                        ) =>
-                {
-                    find::resolve_key(conn, &config, record, &hsm_config)?;
-                    Err(HsmError::Rejected.into())
+            let may_be_damaged = |fault: &HsmFault| {
+                is_decrypt && matches!(fault, HsmFault::Module(error) if may_mean_damage(error))
+            };
+            // Check this key's own canary. The worker's fault handling checks only a pinned key;
+            // without one, it could drop the connection because of a damaged blob.
+            for _ in 0..2 {
+                match work(&ProvingCipher::new(&key, session)) {
+                    Err(fault) if may_be_damaged(&fault) => {
+                        find::resolve_key(conn, &config, record, &hsm_config)?;
+                    }
+                    outcome => return outcome,
                 }
-                outcome => outcome,
             }
+            Err(HsmError::Rejected.into())
         })
         .await
     }
+}
+
+fn may_mean_damage(error: &Pkcs11Error) -> bool {
+    !is_length_refused(error)
+        && matches!(
+            classify(error),
+            Pkcs11ErrorClass::Data | Pkcs11ErrorClass::Ambiguous
+        )
 }

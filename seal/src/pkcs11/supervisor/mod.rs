@@ -2,7 +2,7 @@
 //! reconnects, and the watcher, which replaces hung workers.
 
 mod chunk_queue;
-mod connector;
+pub(crate) mod connector;
 pub(crate) mod encryption_probe;
 mod gate;
 mod job;

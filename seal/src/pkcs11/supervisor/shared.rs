@@ -85,7 +85,7 @@ pub(crate) struct ConnectionFailure {
     /// Whether the HSM has dropped the login.
     pub(crate) is_login_lost: bool,
     /// Whether the HSM has responded, and the key has failed to decrypt its canary or its own
-    /// output.
+    /// output. A broken channel looks the same, so only a new context confirms it.
     pub(crate) failed_proof: bool,
 }
 
@@ -141,8 +141,8 @@ pub(crate) struct SupervisorState {
     /// The next `Open` must reinitialize the module: another process has seen a key that this one
     /// does not show, or an unseal trial has failed.
     pub(crate) needs_reinitialization: AtomicBool,
-    /// The HSM responded with a key that is missing or not the cluster's, and no connection has
-    /// been installed since.
+    /// In the last connection attempt, the HSM responded with a key that is missing or not the
+    /// cluster's.
     pub(crate) failed_proof: AtomicBool,
     /// Why the last connection attempt failed, unless it succeeded.
     pub(crate) connection_error: Mutex<Option<HsmError>>,
@@ -259,8 +259,6 @@ impl SupervisorState {
                 self.hold_calls();
             }
             Recovery::Context => {
-                self.failed_proof
-                    .fetch_or(failure.failed_proof, Ordering::Relaxed);
                 self.reject_calls(SealHealth::Down {
                     since: Instant::now(),
                     why: reason.to_owned(),

@@ -8,6 +8,8 @@
 //! - If the module fails to decrypt a blob with one of the connection's keys, the blob is reported
 //!   as damaged only after a retry, and only if the canary of its key still decrypts. Whatever the
 //!   return code, the cause could also be a different key or a broken HSM.
+//! - An error arrives here only after its operation was repeated ([`busy`]). A job that runs out of
+//!   time on a busy HSM fails with `Overloaded`, and says nothing about the data or the connection.
 //! - A job that finds the sessions or the login lost, or the encryption method changed, runs once
 //!   more on the next connection.
 //! - If a new login has not cured a failing encryption, encryptions cause no more logins while the
@@ -39,6 +41,7 @@ use crate::{
         is_length_refused, misconfigured, unavailable,
     },
     mechanism::Mechanism,
+    pkcs11::busy::{self, Patience},
     pkcs11::keys::{
         conn::HsmConnection,
         proof::{ProvingCipher, check_key, is_failed_decryption},
@@ -51,6 +54,10 @@ use crate::{
 /// session again. In between, only the proof after each value's last chunk
 /// (`SealBackend::prove_coalesced`) checks the key. The manual states this interval.
 const SESSION_PROOF_TTL: Duration = Duration::from_secs(1);
+
+/// How often the canary is decrypted after an ambiguous code. An HSM that has just become busy
+/// shows that in one of them, and the job's second attempt is then repeated for longer.
+const AMBIGUOUS_CODE_CANARIES: usize = 4;
 
 /// Starts one more worker.
 pub(crate) fn spawn(shared: &Arc<SupervisorState>) -> io::Result<()> {
@@ -206,8 +213,17 @@ impl HsmWorker {
         job: &mut HsmJob,
     ) -> Result<(), HsmJobFailure> {
         let mut is_first_attempt = true;
+        busy::bind_thread(&conn.pkcs11, conn.slot);
         loop {
-            let Err(fault) = self.run_once(conn, job) else {
+            // A damaged blob must not occupy a worker for long.
+            let patience = if is_first_attempt || job.key_use.is_some_and(SealKeyUse::is_decrypt) {
+                Patience::Quick
+            } else {
+                Patience::Patient
+            };
+            busy::begin_step(job.deadline, patience);
+            let outcome = self.run_once(conn, job);
+            let Err(fault) = self.end_step(outcome) else {
                 self.shared.record_success();
                 if job.is_encryption() {
                     *lock(&self.shared.refused_encryption_login) = None;
@@ -221,6 +237,14 @@ impl HsmWorker {
                 HsmRetryDecision::Fail(failure) => return Err(failure),
             }
         }
+    }
+
+    fn end_step(&mut self, outcome: Result<(), HsmFault>) -> Result<(), HsmFault> {
+        if busy::has_left_session() {
+            self.close_session();
+            self.last_proof = None;
+        }
+        busy::end_step(outcome)
     }
 
     fn run_once(&mut self, conn: &HsmConnection, job: &mut HsmJob) -> Result<(), HsmFault> {
@@ -335,7 +359,19 @@ impl HsmWorker {
             Some(key_use) if may_be_damaged_blob => conn.key(key_use.version()),
             Some(_) | None => None,
         };
-        check_key(conn, self.session(conn)?, key.or(conn.active_key()))
+        let key = key.or(conn.active_key());
+        let is_ambiguous = classify(error) == Pkcs11ErrorClass::Ambiguous;
+        let count = if is_ambiguous {
+            AMBIGUOUS_CODE_CANARIES
+        } else {
+            1
+        };
+
+        // The job may have used up its own time.
+        let deadline = Instant::now() + self.shared.config.call_deadline / 2;
+        busy::begin_step(deadline, Patience::Patient);
+        let outcome = (0..count).try_for_each(|_| check_key(conn, self.session(conn)?, key));
+        self.end_step(outcome)
     }
 
     fn handle_failed_canary(&mut self, conn: &HsmConnection, fault: HsmFault) -> HsmRetryDecision {
@@ -348,6 +384,9 @@ impl HsmWorker {
                 // Other codes may mean an outage, which the connector determines.
                 failure.failed_proof = classify(&error) == Pkcs11ErrorClass::Data;
                 describe_pkcs11_error(&error)
+            }
+            HsmFault::Classified(HsmError::Overloaded) => {
+                return HsmRetryDecision::Fail(HsmError::Overloaded.into());
             }
             HsmFault::Classified(error) => {
                 failure.failed_proof = true;
@@ -373,6 +412,10 @@ impl HsmWorker {
                 if is_first_attempt =>
             {
                 HsmRetryDecision::Retry
+            }
+            // The deadline has cut the repetitions short.
+            Pkcs11ErrorClass::Ambiguous if job.deadline <= Instant::now() => {
+                HsmRetryDecision::Fail(HsmError::Timeout.into())
             }
             Pkcs11ErrorClass::Data if is_length_refused(error) => {
                 HsmRetryDecision::Fail(unavailable(describe_pkcs11_error(error)).into())
