@@ -3,13 +3,14 @@
 import os
 import re
 import subprocess
+import time
 from base64 import b64decode, b64encode
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
-from servers import Process, free_port, launcher, make_certificates, slapd
+from servers import Process, free_port, launcher, make_certificates, slapd, wait_for
 
 BASE = "dc=bank,dc=test"
 INITIAL_PASSWORD = "Initial-password-1"
@@ -44,6 +45,15 @@ class Directory:
         assert password, "a bind without a password is anonymous"
         done = self.run("ldapsearch", "-b", "", "-s", "base", "1.1", dn=self.dn(name), password=password, allowed=(0, INVALID_CREDENTIALS))
         return done.returncode == 0
+
+    def values(self, name: str, attribute: str) -> list[str]:
+        found = self.run("ldapsearch", "-LLL", "-o", "ldif-wrap=no", "-b", self.dn(name), "-s", "base", attribute).stdout
+        return re.findall(rf"^{attribute}::? (.*)", found, re.MULTILINE)
+
+    def wait_for_next_second(self) -> None:
+        """`pwdChangedTime` does not tell two changes within one second apart."""
+        start = int(time.time())
+        wait_for(lambda: time.time() > start + 1.1)
 
     def names(self):
         found = self.run("ldapsearch", "-LLL", "-o", "ldif-wrap=no", "-b", self.users, "-s", "one", "cn").stdout
@@ -80,15 +90,20 @@ class ActiveDirectory(Directory):
 
 
 @contextmanager
-def openldap():
-    """Every user may change every entry."""
+def openldap(**policy):
+    """Every user may change every entry. `policy` has the attributes of a password policy for all. The user `restricted` cannot bind."""
     entries = {
         BASE: {"objectClass": "domain", "dc": "bank"},
         Directory.users: {"objectClass": "organizationalUnit", "ou": "users"},
         Directory.administrator: {"objectClass": "person", "cn": "admin", "sn": "admin", "userPassword": INITIAL_PASSWORD},
     }
-    port = free_port()
-    with slapd(entries, port, "access to * by users write by anonymous auth") as log:
+    port, overlays = free_port(), ""
+    settings = f'access to dn.exact="cn=restricted,{Directory.users}" by users write\naccess to * by users write by anonymous auth'
+    if policy:
+        entries[f"cn=policy,{BASE}"] = {"objectClass": ["device", "pwdPolicy"], "cn": "policy", "pwdAttribute": "userPassword", **policy}
+        settings += "\nmoduleload ppolicy"
+        overlays = f'rootdn "{Directory.administrator}"\noverlay ppolicy\nppolicy_default "cn=policy,{BASE}"\n'
+    with slapd(entries, port, settings, overlays=overlays) as log:
         yield Directory(f"ldap://127.0.0.1:{port}", log)
 
 

@@ -153,13 +153,13 @@ def dev_server(binary, env=None, flags=()):
 
 
 @contextmanager
-def slapd(entries, port, settings="", urls=""):
+def slapd(entries, port, settings="", urls="", overlays=""):
     """OpenLDAP with `entries`, attributes by DN, the first of which is the root. The schema is not enforced."""
     with TemporaryDirectory() as home:
         config = Path(home, "slapd.conf")
         schemas = "".join(f"include /etc/ldap/schema/{name}.schema\n" for name in ["core", "cosine", "nis", "inetorgperson"])
         database = f'database mdb\ndbnosync\nsuffix "{next(iter(entries))}"\ndirectory {home}\n'
-        config.write_text(f"{schemas}modulepath /usr/lib/ldap\nmoduleload back_mdb\n{settings}\n{database}")
+        config.write_text(f"{schemas}modulepath /usr/lib/ldap\nmoduleload back_mdb\n{settings}\n{database}{overlays}")
         lines = []
         for dn, attributes in entries.items():
             lines.append(f"\ndn: {dn}\n")

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 from faults import http_proxy
 from interruptions import FAULTS, NAMES, interrupt_each_step, revoke_all
-from moto_aws import ALL, IAM, moto
+from moto_aws import ALL, IAM, Moto, moto
 from servers import Refused, Vault, dev_server, wait_for
 from three_nodes import eventually, three_nodes
 
@@ -240,3 +240,18 @@ def test_only_their_own_account_confirms_that_keys_are_gone(server, aws):
     server.ask("DELETE", f"{name}/static-roles/kept")
     assert not works(aws, lease["data"])
     assert not works(aws, static)
+
+
+def test_a_renamed_user_is_not_reported_as_revoked(server: Vault, aws: Moto, monkeypatch: pytest.MonkeyPatch) -> None:
+    name = mount(server, aws)
+    lease = server.ask("GET", f"{name}/creds/{name}")
+    (user,) = dynamic_users(aws, name)
+    aws.administer("UpdateUser", UserName=user, NewUserName="renamed")
+    # moto reports the name under which a key was created.
+    action = "GetAccessKeyLastUsed"
+    owner = f"<{action}Response><{action}Result><UserName>renamed</UserName></{action}Result></{action}Response>".encode()
+    monkeypatch.setattr(aws, "intercept", lambda call, forward: (200, owner) if call["Action"] == action else forward())
+    with pytest.raises(Refused, match="was renamed"):
+        server.write("sys/leases/revoke", lease_id=lease["lease_id"], sync=True)
+    aws.administer("UpdateUser", UserName="renamed", NewUserName=user)
+    revoke_all(server, name)

@@ -4,9 +4,11 @@ import os
 from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
 
 import pytest
-from directories import openldap
+from directories import active_directory, openldap
 from faults import FaultProxy, http_proxy, ldap_proxy
 from importing import imported, raft_server
 from kube import kube_apiserver
@@ -184,7 +186,7 @@ def test_a_restore_locks_out_the_borrowers_that_it_forgets(sites, tmp_path):
     def check_out():
         return server.write("ldap/library/l/check-out")["data"]["password"]
 
-    with openldap() as directory:
+    with openldap(pwdLockout="TRUE") as directory:
         for name in names:
             directory.add_user(name)
         server.write("sys/mounts/ldap", type="ldap")
@@ -194,6 +196,7 @@ def test_a_restore_locks_out_the_borrowers_that_it_forgets(sites, tmp_path):
         check_out()
         file = str(tmp_path / "snapshot")
         server.cli("operator", "raft", "snapshot", "save", file).check_returncode()
+        directory.wait_for_next_second()
         server.write("ldap/library/l/check-in", service_account_names=["revived"])
         forgotten = {name: check_out() for name in names[1:]}
         assert all(directory.binds(*login) for login in forgotten.items())
@@ -202,6 +205,46 @@ def test_a_restore_locks_out_the_borrowers_that_it_forgets(sites, tmp_path):
         eventually(lambda: not any(directory.binds(*login) for login in forgotten.items()))
         eventually(lambda: server.read("ldap/library/l/status")["revived"]["available"])
         assert directory.binds("kept", kept)
+
+
+@pytest.mark.parametrize("start", [partial(openldap, pwdLockout="TRUE"), pytest.param(active_directory, marks=pytest.mark.samba)])
+def test_a_restore_repairs_only_a_lost_rotation(start: Callable, sites: list[Server], tmp_path: Path) -> None:
+    server, _ = sites
+
+    def password(name: str) -> str:
+        return str(server.read(f"ldap/static-cred/{name}")["password"])
+
+    with start() as directory:
+        server.write("sys/mounts/ldap", type="ldap")
+        server.write("ldap/config", **directory.config())
+        # Roles are tested in the order in which they are due.
+        for name, period in [("restricted", "1h"), ("locked", "2h"), ("lost", "3h")]:
+            directory.add_user(name)
+            server.write(f"ldap/static-role/{name}", username=name, rotation_period=period)
+        attribute, value = ("userAccountControl", "514") if directory.schema == "ad" else ("pwdAccountLockedTime", "000001010000Z")
+        directory.run("ldapmodify", ldif=f"dn: {directory.dn('locked')}\nchangetype: modify\nreplace: {attribute}\n{attribute}: {value}\n")
+        kept = {name: password(name) for name in ["restricted", "locked"]}
+        file = str(tmp_path / "snapshot")
+        server.cli("operator", "raft", "snapshot", "save", file).check_returncode()
+        directory.wait_for_next_second()
+        server.write("ldap/rotate-role/lost")
+
+        server.cli("operator", "raft", "snapshot", "restore", "-force", file).check_returncode()
+        eventually(lambda: directory.binds("lost", password("lost")))
+        assert {name: password(name) for name in kept} == kept
+        assert not directory.binds("locked", kept["locked"])
+
+
+def test_an_import_rotates_no_account_that_cannot_bind() -> None:
+    with openldap() as directory, raft_server("vault") as source:
+        directory.add_user("restricted")
+        source.write("sys/mounts/ldap", type="ldap")
+        source.write("ldap/config", **directory.config())
+        source.write("ldap/static-role/app", username="restricted", rotation_period="720h")
+        with imported(source) as done:
+            done.target.write("sys/import/activate")
+            failures = eventually(lambda: done.target.ask("LIST", "ldap/rotation-failures"))
+            assert "was not rotated" in failures["data"]["key_info"]["app"]["error"]
 
 
 def test_a_rehearsal_waits_for_its_activation(engine):

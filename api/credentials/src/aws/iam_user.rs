@@ -224,6 +224,7 @@ pub(super) async fn revoke(cx: Cx<'_>, lease: AwsLease) -> Result<(), Failure> {
             Err(error) if error.is_not_found() => confirm_origin().await?,
             outcome => return Ok(outcome?),
         }
+        origin::require_not_renamed(&iam, &lease.username, &lease.access_key).await?;
         if is_new {
             return Err(Failure::Refused(format!(
                 "IAM does not find the user, but may lag behind; the revocation is retried until \

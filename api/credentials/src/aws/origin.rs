@@ -121,6 +121,31 @@ pub(super) async fn pin_imported(cx: Cx<'_>, new: &AwsEngineConfig) -> Result<()
     )
 }
 
+/// Fails if the access key `id` of a user that IAM does not find belongs to a user with another name.
+/// IAM denies the call for a deleted key as it does for a missing permission, so a denial passes.
+pub(super) async fn require_not_renamed(
+    iam: &IamClient,
+    username: &str,
+    id: &str,
+) -> Result<(), Failure> {
+    const ACTION: &str = "GetAccessKeyLastUsed";
+    if id.is_empty() {
+        return Ok(());
+    }
+    let body = iam.0.call(ACTION, &[("AccessKeyId", id)]).await;
+    match body
+        .and_then(|body| iam.0.result_text(ACTION, &body, &["UserName"]))
+        .map_err(Failure::from)
+    {
+        Ok(owner) if owner != username => Err(Failure::Refused(format!(
+            "the IAM user was renamed to {owner:?}, and still has the access key {id}; delete the \
+             key, or restore the name"
+        ))),
+        Err(outage @ Failure::Away(_)) => Err(outage),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
 /// Whether IAM confirms that the user has the access key `id`.
 pub(super) async fn lists_key(iam: &IamClient, username: &str, id: &str) -> bool {
     let keys = iam.list_access_keys(username).await;

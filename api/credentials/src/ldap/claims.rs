@@ -24,7 +24,7 @@ fn record_key(kind: &str, text: &str) -> String {
     format!("{kind}-{}", hex::encode(Sha256::digest(text.as_bytes())))
 }
 
-fn username_key(username: &str) -> String {
+pub(super) fn username_key(username: &str) -> String {
     record_key("name", &username.trim().case_insensitive_key())
 }
 

@@ -10,7 +10,10 @@ use strongroom_external::ldap::{
 };
 use strongroom_kit::{Cx, Failure, Secret};
 
-use super::config::{self, LdapEngineConfig};
+use super::{
+    config::{self, LdapEngineConfig},
+    password_state::PasswordState,
+};
 
 const PRINCIPAL_NAME: &str = "userPrincipalName";
 const ACCOUNT_NAME: &str = "sAMAccountName";
@@ -113,13 +116,31 @@ impl LdapDirectory {
         has(PRINCIPAL_NAME, name) || has(ACCOUNT_NAME, short)
     }
 
-    /// Succeeds if the account has `password` afterwards.
+    /// The account's DN, and the state of its password.
+    pub(super) async fn password_state(
+        &mut self,
+        account: LdapAccount<'_>,
+    ) -> Result<(String, PasswordState), Failure> {
+        let dn = self.find_dn(account).await?;
+        let state = self.read_password_state(&dn).await?;
+        Ok((dn, state))
+    }
+
+    async fn read_password_state(&mut self, dn: &str) -> Result<PasswordState, Failure> {
+        let search = LdapSearch::for_entry(dn, &PasswordState::ATTRIBUTES);
+        Ok(PasswordState::from_entry(
+            &self.connection.find_one(search, dn).await?,
+        ))
+    }
+
+    /// Succeeds if the account has `password` afterwards. Returns the directory's time of the
+    /// change, if it can be read.
     pub(super) async fn set_password(
         &mut self,
         account: LdapAccount<'_>,
         password: &Secret,
         attempt: PasswordAttempt,
-    ) -> Result<(), LdapChangeError> {
+    ) -> Result<Option<u64>, LdapChangeError> {
         let dn = self
             .find_dn(account)
             .await
@@ -135,13 +156,15 @@ impl LdapDirectory {
                 .await
                 .map_err(LdapChangeError::Unknown)?
         {
-            return Ok(());
+            return Ok(None);
         }
-        outcome
+        outcome?;
+        let state = self.read_password_state(&dn).await;
+        Ok(state.ok().and_then(|state| state.changed_ms))
     }
 
     /// Binds as `dn` on another connection. A refusal counts towards the account's lockout.
-    async fn accepts(&mut self, dn: &str, password: &Secret) -> Result<bool, Failure> {
+    pub(super) async fn accepts(&mut self, dn: &str, password: &Secret) -> Result<bool, Failure> {
         let mut connection = LdapConnection::open(&self.bind_account.connection)
             .await
             .map_err(unavailable)?;
@@ -158,18 +181,22 @@ impl LdapDirectory {
     pub(super) async fn exists(&mut self, dn: &str) -> Result<bool, Failure> {
         self.connection.exists(dn).await
     }
-}
 
-/// Whether the directory refuses a stored password. An empty one has not been set yet.
-pub(super) async fn is_password_stale(
-    cx: Cx<'_>,
-    account: LdapAccount<'_>,
-    password: &Secret,
-) -> Result<bool, Failure> {
-    if password.reveal().is_empty() {
-        return Ok(false);
+    /// Whether the directory confirms that the entry `dn` has a value.
+    pub(super) async fn has_value(
+        &mut self,
+        dn: &str,
+        attribute: &str,
+        value: &str,
+    ) -> Result<bool, Failure> {
+        let filter = filter::equality(attribute, value);
+        let search = LdapSearch {
+            filter: &filter,
+            ..LdapSearch::for_entry(dn, ATTRIBUTES)
+        };
+        match self.connection.find_one(search, dn).await {
+            Err(outage @ Failure::Away(_)) => Err(outage),
+            found => Ok(found.is_ok()),
+        }
     }
-    let mut directory = LdapDirectory::connect(cx, &LdapEngineConfig::load(cx).await?).await?;
-    let dn = directory.find_dn(account).await?;
-    Ok(!directory.accepts(&dn, password).await?)
 }

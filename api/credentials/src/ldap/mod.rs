@@ -24,6 +24,8 @@ pub mod import;
 mod lease;
 mod library;
 mod names;
+mod password_check;
+mod password_state;
 mod static_roles;
 #[cfg(test)]
 mod testing;

@@ -69,7 +69,18 @@ impl FakeDirectory {
     pub(super) fn add_entry(&self, dn: &str, name: &str, password: &str) {
         let values = [("cn", name), (PASSWORD, password)];
         let values = values.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        self.0.lock().entries.insert(dn.to_owned(), values.into());
+        let mut state = self.0.lock();
+        state.entries.insert(dn.to_owned(), values.into());
+        *state.versions.entry(dn.to_owned()).or_default() += 1;
+    }
+
+    /// Refuses every bind of the account, as a restriction does. A lock shows in its entry too.
+    pub(super) fn refuse_binds(&self, dn: &str, is_locked: bool) {
+        self.0.lock().refused.insert(dn.to_owned(), is_locked);
+    }
+
+    pub(super) fn hide_change_times(&self) {
+        self.0.lock().hides_change_times = true;
     }
 
     pub(super) fn accepts(&self, dn: &str, password: &str) -> bool {
@@ -127,6 +138,11 @@ type AttributeValues = Vec<(String, String)>;
 #[derive(Default)]
 struct FakeDirectoryState {
     entries: BTreeMap<String, AttributeValues>,
+    /// How often each entry was changed, which is the second of its `pwdLastSet`.
+    versions: BTreeMap<String, u64>,
+    /// The accounts that cannot bind, and whether they are locked.
+    refused: BTreeMap<String, bool>,
+    hides_change_times: bool,
     change_count: usize,
     rejected_bind_count: usize,
     faults: BTreeMap<usize, DirectoryFault>,
@@ -149,7 +165,8 @@ impl FakeDirectoryState {
         }
         match request {
             MockLdapRequest::Bind { dn, password } => {
-                let is_right = self.values(&dn, PASSWORD) == [String::from_utf8(password).unwrap()];
+                let is_right = self.values(&dn, PASSWORD) == [String::from_utf8(password).unwrap()]
+                    && !self.refused.contains_key(&dn);
                 self.rejected_bind_count += usize::from(!is_right);
                 MockLdapResponse::Code(if is_right { 0 } else { 49 })
             }
@@ -189,7 +206,20 @@ impl FakeDirectoryState {
                 dn.ends_with(base) && values.iter().any(matches)
             }
         });
-        MockLdapResponse::Entries(found.map(|(dn, _)| entry(dn, &[])).collect())
+        let entries = found.map(|(dn, _)| {
+            let version = self.versions.get(dn).filter(|_| !self.hides_change_times);
+            let time = version.map_or(0, |version| (14_000_000_000 + version) * 10_000_000);
+            let lockout = if self.refused.get(dn) == Some(&true) {
+                "1"
+            } else {
+                "0"
+            };
+            entry(
+                dn,
+                &[("pwdLastSet", &time.to_string()), ("lockoutTime", lockout)],
+            )
+        });
+        MockLdapResponse::Entries(entries.collect())
     }
 
     /// Returns the result code.
@@ -225,6 +255,7 @@ impl FakeDirectoryState {
                 self.entries.insert(dn.clone(), values);
             }
         }
+        *self.versions.entry(change.dn().to_owned()).or_default() += 1;
         0
     }
 }

@@ -306,3 +306,19 @@ async fn a_success_resets_the_pause_and_a_clock_step_does_not_prolong_it() {
         assert!(works(&mount, &directory).await);
     }
 }
+
+#[tokio::test]
+async fn a_retired_password_is_tried_once_and_works_again_after_a_reset() {
+    let (mount, directory) = mount().await;
+    data(&mount, Write, "rotate-root", "{}").await.unwrap();
+    for _ in 0..3 {
+        mount
+            .run(Write, "config", json!({"bindpass": BIND_PASSWORD}))
+            .await
+            .unwrap();
+        assert!(works(&mount, &directory).await);
+    }
+    assert_eq!(directory.rejected_bind_count(), 1);
+    directory.add_entry(BIND_DN, "manager", BIND_PASSWORD);
+    assert!(works(&mount, &directory).await);
+}

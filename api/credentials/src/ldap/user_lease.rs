@@ -19,7 +19,7 @@ pub(super) struct LdapUserLease {
     pub(super) template_data: StringMap,
 }
 
-/// Where the users of imported leases were created.
+/// Where the users of imported leases were created. Only nodes of version 0.3.0 read it.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ImportedLdapUrl {
     pub(super) url: String,

@@ -29,6 +29,7 @@ use crate::{
 };
 
 const SET_PASSWORD_SQL: &str = r#"ALTER ROLE "{{username}}" WITH PASSWORD '{{password}}'"#;
+const DROP_ROLE_SQL: &str = r#"DROP ROLE IF EXISTS "{{name}}""#;
 const SET_EXPIRATION_SQL: &str = r#"ALTER ROLE "{{name}}" VALID UNTIL '{{expiration}}'"#;
 
 /// Manages the users of one PostgreSQL database.
@@ -277,7 +278,11 @@ impl DatabaseDriver for PostgresqlDriver {
         if statements.is_empty() {
             return match self.has_role(name).await? {
                 true => self.revoke_and_drop_role(name).await,
-                false => Ok(()),
+                // This fails on a standby, which may not have received the role yet.
+                false => {
+                    self.execute_in_transaction(&[DROP_ROLE_SQL.to_owned()], &[("name", name)])
+                        .await
+                }
             };
         }
         let result = self

@@ -118,6 +118,13 @@ async fn postgresql_users_are_revoked() {
 
     let half = format!("{CREATE_ROLE}; COMMIT; GARBAGE");
     a_failed_request_drops_only_its_own_user(&mount, &database, CREATE_ROLE, &half).await;
+
+    // A standby that lacks the role may only lag.
+    let lease = kept(&issue(&mount).await);
+    revoke(&mount, &lease).await.unwrap();
+    database.sql("ALTER ROLE ALL SET default_transaction_read_only = on");
+    mount.run(Write, "reset/db", "{}").await.unwrap();
+    assert_fails(revoke(&mount, &lease).await, "read-only");
 }
 
 #[tokio::test]
@@ -179,4 +186,21 @@ async fn a_failed_request_leaves_an_existing_redis_user() {
     assert_fails(mount.run(Read, "creds/app", "{}").await, "garbage");
     assert_eq!(clean_up(&mount).await, 0);
     assert_eq!(database.users(), ["v-app"]);
+}
+
+#[tokio::test]
+#[ignore = "needs Redis"]
+async fn a_user_that_another_server_lacks_is_not_revoked() {
+    let (first, second) = (Database::redis(), Database::redis());
+    let mount = mount("moved-revocation");
+    mount.run(Write, "config/db", redis(&first)).await.unwrap();
+    set_role(&mount, json!({})).await;
+    let lease = kept(&issue(&mount).await);
+    mount.run(Write, "config/db", redis(&second)).await.unwrap();
+    assert_fails(revoke(&mount, &lease).await, "another address");
+
+    let renamed = merged(&redis(&first), json!({ "host": "localhost" }));
+    mount.run(Write, "config/db", renamed).await.unwrap();
+    revoke(&mount, &lease).await.unwrap();
+    assert_eq!(first.users(), [""; 0]);
 }

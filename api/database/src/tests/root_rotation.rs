@@ -155,3 +155,31 @@ async fn a_rotation_that_an_older_version_has_left_is_finished() {
         assert_eq!(mount.data.paths().len(), 1);
     }
 }
+
+#[tokio::test]
+#[ignore = "needs MariaDB"]
+async fn a_pending_password_that_mysql_rejects_is_tried_once() {
+    let database = Database::mariadb();
+    let mount = mount("root-fallback");
+    let config = json!({ "root_rotation_statements": "SELECT 1", "max_idle_connections": -1 });
+    configure(&mount, merged(&mariadb(&database), config)).await;
+    assert_fails(
+        mount.run(Write, "rotate-root/db", "{}").await,
+        "both passwords",
+    );
+    let role = json!({ "db_name": "db", "creation_statements": CREATE_USER });
+    mount.run(Write, "roles/app", role).await.unwrap();
+
+    let query = "SELECT VARIABLE_VALUE FROM information_schema.GLOBAL_STATUS WHERE VARIABLE_NAME = 'ABORTED_CONNECTS'";
+    let failures = || database.sql(query).parse::<u32>().unwrap();
+    let before = failures();
+    let requests = (0..8).map(|_| mount.run(Read, "creds/app", "{}"));
+    assert!(
+        futures_util::future::join_all(requests)
+            .await
+            .iter()
+            .all(Result::is_ok)
+    );
+    // The rotation's own failure may be counted late.
+    assert!(failures() - before <= 2);
+}

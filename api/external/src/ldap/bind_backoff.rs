@@ -1,22 +1,34 @@
 //! Pauses a mount's binds after the directory has rejected its password, so that retries do not
-//! lock the account. The pause is stored, and therefore outlasts a change of leader.
+//! lock the account.
+//!
+//! Only the leader binds, so it counts rejections in memory. It also stores the count for the next
+//! leader, except in a token renewal, which cannot commit, and below feature level 3.
 
-use std::time::Instant;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Failure, Feature, StoredRecord, time::rfc3339, weak_map::WeakMap};
-use tokio::sync::{Mutex, OwnedMutexGuard};
+use strongroom_kit::{
+    Cx, Failure, Feature, Secret, StoredRecord, crypto::Sha256, lease::EXTERNAL_CALL_TIMEOUT,
+};
+use tokio::{
+    sync::{Mutex as AsyncMutex, MutexGuard, Semaphore, SemaphorePermit},
+    time::timeout,
+};
 
-/// The pause after a single rejection, which may come from a lagging replica.
-const FIRST_PAUSE_MS: u64 = 60_000;
-/// Active Directory resets its count only after a time without failures, usually 10 to 30 minutes.
-/// Pauses that grow gradually would reach its threshold first.
-const LONG_PAUSE_MS: u64 = 35 * 60_000;
+/// All of them fail if the password is changed at that moment, so this is below usual thresholds.
+const MAX_PARALLEL_BINDS: usize = 3;
+/// How long a bind that hangs holds up the others.
+const TURN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// When a bind last succeeded, by mount accessor.
-static TURNS: WeakMap<String, Mutex<Option<Instant>>> = WeakMap::empty();
+/// By mount accessor, URL and account.
+static GATES: Mutex<BTreeMap<[String; 3], Arc<BindGate>>> = Mutex::new(BTreeMap::new());
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct RejectedBinds {
     count: usize,
@@ -28,77 +40,137 @@ impl StoredRecord for RejectedBinds {
     const FOLDER: &str = "rejected-binds";
 }
 
-impl RejectedBinds {
-    fn pause_ms(&self) -> u64 {
-        match self.count {
-            0 => 0,
-            1 => FIRST_PAUSE_MS,
-            _ => LONG_PAUSE_MS,
-        }
+/// Admits the binds of one account.
+pub(super) struct BindGate {
+    /// Makes concurrent binds wait for the outcome of one. Holds the time of the last success.
+    turn: AsyncMutex<Option<Instant>>,
+    slots: Semaphore,
+    history: Mutex<BindHistory>,
+}
+
+#[derive(Default)]
+struct BindHistory {
+    /// The log index of the configuration to which `rejected` applies.
+    config_version: Option<u64>,
+    rejected: RejectedBinds,
+    /// Hashes of the passwords whose last bind was rejected.
+    wrong_passwords: BTreeSet<[u8; 32]>,
+}
+
+impl BindGate {
+    pub(super) fn for_account(cx: Cx<'_>, url: &str, name: &str) -> Arc<Self> {
+        let key = [cx.request.mount.accessor, url, name].map(str::to_owned);
+        Arc::clone(GATES.lock().entry(key).or_insert_with(|| {
+            Arc::new(Self {
+                turn: AsyncMutex::default(),
+                slots: Semaphore::new(MAX_PARALLEL_BINDS),
+                history: Mutex::default(),
+            })
+        }))
     }
 
-    /// Like an outage, a rejected password fails every call.
-    fn failure(&self) -> Failure {
-        Failure::Away(format!(
-            "the directory rejected binddn and bindpass; to avoid a lockout, they are not tried \
-             again before {}, unless config is written",
-            rfc3339(self.last_ms.saturating_add(self.pause_ms()))
-        ))
+    pub(super) fn is_wrong(&self, password: &Secret) -> bool {
+        let hash = Sha256::digest(password.reveal());
+        self.history.lock().wrong_passwords.contains(&hash)
+    }
+
+    /// Waits for the binds in flight. `C` is the mount's configuration.
+    pub(super) async fn acquire<C: StoredRecord>(
+        &self,
+        cx: Cx<'_>,
+    ) -> Result<BindPermit<'_>, Failure> {
+        let waiting_since = Instant::now();
+        let turn = timeout(TURN_TIMEOUT, self.turn.lock()).await.ok();
+        // Those who have waited for a success need not wait for each other.
+        let turn = turn.filter(|turn| **turn <= Some(waiting_since));
+        let Ok(Ok(slot)) = timeout(EXTERNAL_CALL_TIMEOUT, self.slots.acquire()).await else {
+            return Err(Failure::Away(
+                "the LDAP directory does not respond to binds".to_owned(),
+            ));
+        };
+
+        let store = cx.store.independent();
+        store.contains::<C>("").await?;
+        let stored: RejectedBinds = store.get("").await?.unwrap_or_default();
+        let config_version = store.finish().reads.first().and_then(|(_, index)| *index);
+        let mut history = self.history.lock();
+        if history.config_version != config_version || stored.count > history.rejected.count {
+            history.config_version = config_version;
+            history.rejected = stored;
+        }
+        Ok(BindPermit {
+            history: &self.history,
+            turn,
+            _slot: slot,
+            config_version,
+            rejected: history.rejected,
+        })
     }
 }
 
 /// Allows one connection to try the mount's passwords.
-pub(super) struct BindPermit {
-    /// Makes concurrent connections wait for the outcome.
-    turn: Option<OwnedMutexGuard<Option<Instant>>>,
+pub(super) struct BindPermit<'a> {
+    history: &'a Mutex<BindHistory>,
+    turn: Option<MutexGuard<'a, Option<Instant>>>,
+    _slot: SemaphorePermit<'a>,
+    config_version: Option<u64>,
     rejected: RejectedBinds,
 }
 
-impl BindPermit {
-    /// Fails during a pause.
-    pub(super) async fn acquire(cx: Cx<'_>) -> Result<Self, Failure> {
-        let waiting_since = Instant::now();
-        let turn = TURNS.get_or_default(cx.request.mount.accessor.to_owned());
-        let turn = turn.lock_owned().await;
-        // After a success, all who have waited for it bind in parallel.
-        let turn = (*turn <= Some(waiting_since)).then_some(turn);
-        let rejected: RejectedBinds = cx.store.independent().get("").await?.unwrap_or_default();
+impl BindPermit<'_> {
+    /// The end of the current pause, if there is one. The last of `pause_seconds` repeats.
+    pub(super) fn paused_until_ms(&self, pause_seconds: &[u64], now_ms: u64) -> Option<u64> {
+        let RejectedBinds { count, last_ms } = self.rejected;
+        let pause_ms = pause_seconds.iter().take(count).next_back()? * 1000;
         // The clock may have been set back.
-        if cx.request.now_ms.abs_diff(rejected.last_ms) < rejected.pause_ms() {
-            return Err(rejected.failure());
-        }
-        Ok(Self { turn, rejected })
+        (now_ms.abs_diff(last_ms) < pause_ms).then(|| last_ms.saturating_add(pause_ms))
     }
 
-    pub(super) async fn record_success(mut self, cx: Cx<'_>) -> Result<(), Failure> {
+    pub(super) fn mark_wrong(&self, password: &Secret) {
+        let hash = Sha256::digest(password.reveal());
+        self.history.lock().wrong_passwords.insert(hash);
+    }
+
+    pub(super) async fn record_success(mut self, cx: Cx<'_>, password: &Secret) {
         if let Some(turn) = &mut self.turn {
             **turn = Some(Instant::now());
         }
-        if self.rejected.count == 0 {
-            return Ok(());
+        {
+            let mut history = self.history.lock();
+            history
+                .wrong_passwords
+                .remove(&Sha256::digest(password.reveal()));
+            history.rejected = RejectedBinds::default();
         }
-        let store = &cx.store.independent();
-        clear(Cx { store, ..cx });
-        store.commit_now().await
+        if self.rejected.count > 0 {
+            let store = &cx.store.independent();
+            clear(Cx { store, ..cx });
+            // If this fails, the next success repeats it.
+            let _ = store.commit_now().await;
+        }
     }
 
-    /// Starts a pause, and commits `cx`.
-    pub(super) async fn record_rejections(
-        mut self,
-        cx: Cx<'_>,
-        count: usize,
-    ) -> Result<(), Failure> {
-        if cx.store.feature_level() < Feature::RootRotation.level() {
-            return Ok(());
+    /// Starts a pause on this node, unless the configuration has been written meanwhile.
+    pub(super) fn record_rejections(&mut self, count: usize, now_ms: u64) {
+        let mut history = self.history.lock();
+        if history.config_version == self.config_version {
+            history.rejected.count = history.rejected.count.saturating_add(count);
+            history.rejected.last_ms = now_ms;
         }
-        self.rejected.count = self.rejected.count.saturating_add(count);
-        self.rejected.last_ms = cx.request.now_ms;
-        cx.store.put("", &self.rejected)?;
-        cx.store.commit_now().await
+        self.rejected = history.rejected;
+    }
+
+    /// Commits the pause with `cx`, if it can.
+    pub(super) async fn store(self, cx: Cx<'_>) {
+        if cx.store.feature_level() >= Feature::RootRotation.level()
+            && cx.store.put("", &self.rejected).is_ok()
+        {
+            let _ = cx.store.commit_now().await;
+        }
     }
 }
 
-/// Ends the pause, if there is one.
+/// Deletes the stored pause, if there is one.
 pub(super) fn clear(cx: Cx<'_>) {
     cx.store.remove::<RejectedBinds>("");
 }

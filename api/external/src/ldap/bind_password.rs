@@ -8,10 +8,11 @@ use std::marker::PhantomData;
 
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Failure, Feature, Response, Secret, StoredRecord};
+use strongroom_kit::{Cx, Failure, Feature, Response, Secret, StoredRecord, time::rfc3339};
 
 use super::{
-    bind_backoff::{self, BindPermit},
+    bind_backoff::{self, BindGate},
+    change::LdapResultCode,
     connection::{LdapConnection, unavailable},
     filter,
     message::LdapSearch,
@@ -24,6 +25,43 @@ use crate::rotation::{
 };
 
 const REJECTED: &str = "the directory rejected binddn and bindpass";
+
+/// Why a mount could not bind as its own account.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BindError {
+    /// The directory has rejected every password.
+    #[error("{}", REJECTED)]
+    Rejected,
+    /// The directory has refused for another reason than the password, which starts no pause.
+    #[error("{} with LDAP result code {code}", REJECTED)]
+    Refused {
+        /// The directory's result code.
+        code: i64,
+    },
+    /// No bind was sent, because earlier ones were rejected.
+    #[error(
+        "{}; to avoid a lockout, they are not tried again before {until}, unless config is written",
+        REJECTED
+    )]
+    Paused {
+        /// The end of the pause, in RFC 3339 format.
+        until: String,
+    },
+    /// The directory or this cluster is unavailable.
+    #[error(transparent)]
+    Failed(#[from] Failure),
+}
+
+impl From<BindError> for Failure {
+    fn from(error: BindError) -> Self {
+        if let BindError::Failed(failure) = error {
+            return failure;
+        }
+        // Like an outage, a rejected password fails every call.
+        Self::Away(error.to_string())
+    }
+}
 
 /// A mount's own account in the directory.
 pub struct BindAccount {
@@ -45,6 +83,10 @@ pub struct BindAccount {
 pub trait BindAccountConfig: StoredRecord {
     /// Whether requests fall back on a former password even if rotations have no schedule.
     const ALWAYS_TRIES_PREVIOUS: bool;
+    /// The pause after each consecutive rejection of a password. The first is short, because a
+    /// replica may lag. The last repeats, and outlasts the 10 to 30 minutes without failures after
+    /// which Active Directory usually resets its count.
+    const PAUSE_SECONDS: &[u64] = &[60, 35 * 60];
 
     /// The account, unless `binddn` or `bindpass` is not set.
     fn bind_account(&self) -> Option<BindAccount>;
@@ -200,11 +242,17 @@ impl<C: BindAccountConfig> Rotator for BindPasswordRotator<C> {
         let mut passwords = Vec::from_iter(pending_password.cloned());
         passwords.push(account.password.clone());
         passwords.extend(load_previous(cx, &account.name).await?);
-        let Some((mut connection, accepted)) = account.try_passwords::<C>(cx, passwords).await?
-        else {
-            return Err(Failure::Refused(format!(
-                "failed to rotate bindpass: {REJECTED}"
-            )));
+        let mut connection = account.open().await?;
+        let accepted = match account
+            .try_passwords::<C>(cx, &mut connection, passwords)
+            .await
+        {
+            Err(error @ (BindError::Rejected | BindError::Refused { .. })) => {
+                return Err(Failure::Refused(format!(
+                    "failed to rotate bindpass: {error}"
+                )));
+            }
+            outcome => outcome?,
         };
         let is_applied = pending_password == Some(&accepted);
         let password = match pending {
@@ -236,41 +284,70 @@ impl BindAccount {
         &self,
         cx: Cx<'_>,
     ) -> Result<LdapConnection, Failure> {
-        let passwords = vec![self.password.clone()];
-        match Box::pin(self.try_passwords::<C>(cx, passwords)).await? {
-            Some((connection, _)) => Ok(connection),
-            // Like an outage, this fails every call.
-            None => Err(Failure::Away(REJECTED.to_owned())),
-        }
+        let mut connection = self.open().await?;
+        self.bind_on::<C>(cx, &mut connection).await?;
+        Ok(connection)
     }
 
-    /// Binds with each of `passwords` and then of the [`fallbacks`], and returns the one that is
-    /// accepted. If none is, the mount's binds are paused.
+    /// Binds an open connection as the account.
+    pub async fn bind_on<C: BindAccountConfig>(
+        &self,
+        cx: Cx<'_>,
+        connection: &mut LdapConnection,
+    ) -> Result<(), BindError> {
+        let passwords = vec![self.password.clone()];
+        Box::pin(self.try_passwords::<C>(cx, connection, passwords)).await?;
+        Ok(())
+    }
+
+    async fn open(&self) -> Result<LdapConnection, Failure> {
+        LdapConnection::open(&self.connection)
+            .await
+            .map_err(unavailable)
+    }
+
+    /// Binds with each of `passwords` and of the [`fallbacks`], and returns the one that is
+    /// accepted. Those that were rejected before come last. If none is accepted, binds are paused.
     async fn try_passwords<C: BindAccountConfig>(
         &self,
         cx: Cx<'_>,
+        connection: &mut LdapConnection,
         mut passwords: Vec<Secret>,
-    ) -> Result<Option<(LdapConnection, Secret)>, Failure> {
-        let mut connection = LdapConnection::open(&self.connection)
-            .await
-            .map_err(unavailable)?;
-        let permit = BindPermit::acquire(cx).await?;
-        let mut rejected = Vec::new();
-        for uses_fallbacks in [false, true] {
-            if uses_fallbacks {
-                passwords = fallbacks::<C>(cx, &self.name, self.password.reveal()).await?;
+    ) -> Result<Secret, BindError> {
+        let gate = BindGate::for_account(cx, &self.connection.url, &self.name);
+        let mut permit = gate.acquire::<C>(cx).await?;
+        let mut has_fallbacks = gate.is_wrong(&self.password);
+        if let Some(until_ms) = permit.paused_until_ms(C::PAUSE_SECONDS, cx.request.now_ms) {
+            // A rotation may have a password that the rejected requests did not try.
+            passwords.retain(|password| gate.is_wrong(&self.password) && !gate.is_wrong(password));
+            if passwords.is_empty() {
+                return Err(BindError::Paused {
+                    until: rfc3339(until_ms),
+                });
             }
-            for password in std::mem::take(&mut passwords) {
-                if rejected.contains(&password) {
-                    continue;
-                }
-                if self.bind(&mut connection, &password).await? {
-                    permit.record_success(cx).await?;
-                    return Ok(Some((connection, password)));
-                }
-                rejected.push(password);
-            }
+        } else if has_fallbacks {
+            passwords.extend(fallbacks::<C>(cx, &self.name, self.password.reveal()).await?);
+            passwords.sort_by_cached_key(|password| gate.is_wrong(password));
         }
+
+        let mut rejected = Vec::new();
+        while let Some(password) = passwords.first().cloned() {
+            let code = connection.bind_result(&self.name, password.reveal()).await;
+            match code.map_err(unavailable)? {
+                LdapResultCode(0) => {
+                    permit.record_success(cx, &password).await;
+                    return Ok(password);
+                }
+                LdapResultCode::INVALID_CREDENTIALS => permit.mark_wrong(&password),
+                LdapResultCode(code) => return Err(BindError::Refused { code }),
+            }
+            rejected.push(password);
+            if !std::mem::replace(&mut has_fallbacks, true) {
+                passwords.extend(fallbacks::<C>(cx, &self.name, self.password.reveal()).await?);
+            }
+            passwords.retain(|password| !rejected.contains(password));
+        }
+        permit.record_rejections(rejected.len(), cx.request.now_ms);
 
         // A configuration that was corrected meanwhile must not be paused.
         let store = &cx.store.independent();
@@ -283,23 +360,9 @@ impl BindAccount {
                 && current.connection.url == self.connection.url
                 && rejected.contains(&current.password)
         }) {
-            permit
-                .record_rejections(Cx { store, ..cx }, rejected.len())
-                .await?;
+            permit.store(Cx { store, ..cx }).await;
         }
-        Ok(None)
-    }
-
-    /// Binds as the account, and returns whether the directory accepts `password`.
-    async fn bind(
-        &self,
-        connection: &mut LdapConnection,
-        password: &Secret,
-    ) -> Result<bool, Failure> {
-        connection
-            .bind(&self.name, password.reveal())
-            .await
-            .map_err(unavailable)
+        Err(BindError::Rejected)
     }
 
     async fn find_dn(&self, connection: &mut LdapConnection) -> Result<String, Failure> {
@@ -335,11 +398,10 @@ impl<C: BindAccountConfig> CredentialChange for BindPasswordChange<C> {
         self.may_discard = false;
         // Active Directory accepts a write to `userPassword`, and by default does not change the
         // password with it.
-        if self
-            .account
-            .bind(&mut self.connection, &self.password)
-            .await?
-        {
+        let bind = self
+            .connection
+            .bind(&self.account.name, self.password.reveal());
+        if bind.await.map_err(unavailable)? {
             return Ok(());
         }
         Err(ChangeError::Rejected(Failure::Refused(

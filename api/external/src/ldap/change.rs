@@ -75,6 +75,8 @@ impl LdapResultCode {
     pub const VALUE_EXISTS: Self = Self(20);
     /// The entry does not exist, or is hidden from the client.
     pub const NO_SUCH_OBJECT: Self = Self(32);
+    /// The password is wrong, or the account is locked or restricted.
+    pub const INVALID_CREDENTIALS: Self = Self(49);
     /// The directory refuses for a reason of its own.
     pub const UNWILLING_TO_PERFORM: Self = Self(53);
     /// An entry with the DN exists.

@@ -158,8 +158,13 @@ impl LdapConnection {
     /// Binds, and returns whether the directory accepted the password. The bind is anonymous if
     /// both arguments are empty, and is rejected without a request if only one is.
     pub async fn bind(&mut self, dn: &str, password: &str) -> Result<bool> {
+        Ok(self.bind_result(dn, password).await? == LdapResultCode(0))
+    }
+
+    /// Like [`LdapConnection::bind`], but tells a wrong password from other refusals.
+    pub(super) async fn bind_result(&mut self, dn: &str, password: &str) -> Result<LdapResultCode> {
         if dn.is_empty() != password.is_empty() {
-            return Ok(false);
+            return Ok(LdapResultCode::INVALID_CREDENTIALS);
         }
         match self
             .send_with_timeout(&LdapRequest::Bind { dn, password })
@@ -169,9 +174,9 @@ impl LdapConnection {
             // The directory failed, exceeded a limit, requires TLS, or is busy or unavailable.
             // Unlike other codes, these say nothing about the user.
             code @ (1..=3 | 8 | 11 | 13 | 51 | 52 | 80) => {
-                check_result_code("a bind", code).map(|()| false)
+                check_result_code("a bind", code).map(|()| LdapResultCode(code))
             }
-            code => Ok(code == 0),
+            code => Ok(LdapResultCode(code)),
         }
     }
 

@@ -54,7 +54,7 @@ pub use self::{
     schedule::{RotationSchedule, ScheduleUpdate},
     scheduler::{POLL_INTERVAL, rotate_due},
     stale_check::{
-        StaleCredentialCheck, UnscheduledCredentialRepair, check_for_stale, repair_unscheduled,
-        was_set_in_new_mount,
+        CredentialVerdict, StaleCredentialCheck, UnscheduledCredentialRepair, check_for_stale,
+        is_repair_unfinished, repair_unscheduled, was_set_in_new_mount,
     },
 };

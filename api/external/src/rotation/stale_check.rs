@@ -2,7 +2,8 @@
 //!
 //! Each of these starts a new timeline, which the core names in the fields of the periodic task.
 //! Every scheduled credential is then tested once. A stale one is reported and retried like a
-//! failed rotation. Credentials without a schedule are listed and repaired by their engine.
+//! failed rotation; one in doubt is only reported. Credentials without a schedule are listed and
+//! repaired by their engine.
 
 use std::time::{Duration, Instant};
 
@@ -27,12 +28,33 @@ const SCHEDULED: &str = "scheduled";
 const UNSCHEDULED: &str = "unscheduled";
 const STALE: &str =
     "the stored credential no longer works; it may predate a restore or a promotion";
+/// Begins the stored report of a [`CredentialVerdict::Unknown`].
+const UNCONFIRMED: &str = "the stored credential may be outdated, and was not rotated";
+
+/// What the other system shows about a stored credential.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CredentialVerdict {
+    /// It has not been replaced.
+    Current,
+    /// It has been replaced, and can be rotated without harm.
+    Stale,
+    /// An operator has to decide, for this reason.
+    Unknown(&'static str),
+}
 
 /// A rotator that can test its credentials.
 #[async_trait]
 pub trait StaleCredentialCheck: Rotator {
-    /// Whether the other system refuses the stored credential. Changes nothing.
+    /// Whether the stored credential is known to have been replaced. Changes nothing.
     async fn is_stale(&self, cx: Cx<'_>, name: &str) -> Result<bool, Failure>;
+
+    /// Overridden for a system whose responses can be inconclusive.
+    async fn verdict(&self, cx: Cx<'_>, name: &str) -> Result<CredentialVerdict, Failure> {
+        if self.is_stale(cx, name).await? {
+            return Ok(CredentialVerdict::Stale);
+        }
+        Ok(CredentialVerdict::Current)
+    }
 }
 
 /// A rotator whose credentials have no schedule, and so are not in the due index.
@@ -90,6 +112,12 @@ pub async fn repair_unscheduled(
         cx.store.put(UNSCHEDULED, &progress)?;
     }
     Ok(())
+}
+
+/// Whether [`repair_unscheduled`] has begun on a timeline, and has not finished.
+pub async fn is_repair_unfinished(cx: Cx<'_>) -> Result<bool, Failure> {
+    let progress = cx.store.get::<StaleCheckProgress>(UNSCHEDULED).await?;
+    Ok(progress.is_some_and(|progress| progress.due.is_some()))
 }
 
 /// Ends the pause after an outage, and restarts a check that has skipped a credential, because the
@@ -238,22 +266,43 @@ async fn check(cx: Cx<'_>, rotator: &dyn StaleCredentialCheck, name: &str) -> Re
     let cx = Cx { store, ..cx };
     let credential = RotatedCredential::new(rotator, name);
     let _lock = credential.lock(cx).await?;
-    // What is being retried will be current.
     let rotated_ms = credential.timing(cx).await?.rotated_ms;
-    if was_set_in_new_mount(cx, rotated_ms).await? || credential.unfinished(cx).await?.is_some() {
+    // What is being retried will be current.
+    let is_retried = credential.unfinished(cx).await?.is_some_and(|unfinished| {
+        unfinished.is_uncertain || !unfinished.error.starts_with(UNCONFIRMED)
+    });
+    if is_retried || was_set_in_new_mount(cx, rotated_ms).await? {
         return Ok(());
     }
-    let is_stale = timeout(EXTERNAL_CALL_TIMEOUT, rotator.is_stale(cx, name)).await;
-    if is_stale.map_err(|_| timed_out())?? {
-        let mount = cx.request.mount.accessor;
-        tracing::warn!(
-            mount,
-            "a stored credential no longer works, and will be rotated"
-        );
-        rotation_counter(rotator.kind(), "failure").increment(1);
-        credential
-            .postpone(cx, &Failure::Refused(STALE.to_owned()))
-            .await?;
+    let verdict = timeout(EXTERNAL_CALL_TIMEOUT, rotator.verdict(cx, name)).await;
+    match verdict.map_err(|_| timed_out())?? {
+        CredentialVerdict::Current if !credential.has_unfinished_rotation(cx).await? => {
+            return Ok(());
+        }
+        CredentialVerdict::Current => credential.set_unfinished(cx, None)?,
+        CredentialVerdict::Unknown(reason) => credential.report_unconfirmed(cx, reason).await?,
+        CredentialVerdict::Stale => {
+            let mount = cx.request.mount.accessor;
+            tracing::warn!(
+                mount,
+                "a stored credential no longer works, and will be rotated"
+            );
+            rotation_counter(rotator.kind(), "failure").increment(1);
+            return credential
+                .postpone(cx, &Failure::Refused(STALE.to_owned()))
+                .await;
+        }
     }
-    Ok(())
+    store.commit_now().await
+}
+
+impl RotatedCredential<'_> {
+    /// Lists the credential in `rotation-failures` until its next rotation, without making it due.
+    pub async fn report_unconfirmed(self, cx: Cx<'_>, reason: &str) -> Result<(), Failure> {
+        tracing::warn!(mount = cx.request.mount.accessor, reason, "{UNCONFIRMED}");
+        rotation_counter(self.rotator.kind(), "failure").increment(1);
+        let mut unfinished = self.unfinished(cx).await?.unwrap_or_default();
+        unfinished.add_failure(&format!("{UNCONFIRMED}: {reason}"), cx.request.now_ms);
+        self.set_unfinished(cx, Some(&unfinished))
+    }
 }

@@ -10,7 +10,9 @@ use std::{
 };
 
 use strongroom_external::ldap::{
-    LdapConnection, bind_password, dn, filter,
+    LdapConnection,
+    bind_password::BindAccountConfig as _,
+    dn, filter,
     message::{LdapEntry, LdapSearch},
 };
 use strongroom_kit::{Cx, case::Case as _};
@@ -266,19 +268,11 @@ impl<'a> LdapUserLookup<'a> {
     }
 
     async fn bind_for_searching(&mut self) -> Result<()> {
-        let Some((dn, password)) = self.config.bind_credentials() else {
+        let Some(account) = self.config.bind_account() else {
             return Ok(());
         };
-        if self.connection.bind(dn, password).await? {
-            return Ok(());
-        }
-        let fallbacks = bind_password::fallbacks::<LdapAuthConfig>(self.cx, dn, password);
-        for password in Box::pin(fallbacks).await.map_err(Error::other)? {
-            if self.connection.bind(dn, password.reveal()).await? {
-                return Ok(());
-            }
-        }
-        Err(Error::other("the directory rejected binddn and bindpass"))
+        let bind = account.bind_on::<LdapAuthConfig>(self.cx, &mut self.connection);
+        bind.await.map_err(Error::other)
     }
 
     fn user_dn(&self) -> String {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use strongroom_external::ldap::message::LdapEntry;
+use strongroom_external::ldap::{bind_password::BindError, message::LdapEntry};
 use strongroom_kit::{
     Cx, Failure, LoginAlias, LoginGrant, Secret, StoredRecord, TokenRenewalDecision, addresses,
     case::Case as _,
@@ -71,11 +71,11 @@ pub(super) async fn login(
     // Version 0.2.0 searched for `legacy_lowercased`, so that is the fallback.
     let mut directory = LdapUserLookup::open(cx, &config, &search_name)
         .await
-        .map_err(directory_unavailable)?;
+        .map_err(directory_failure)?;
     let discovered = directory
         .discover_user_with_fallback(&legacy_lowercased)
         .await
-        .map_err(directory_unavailable)?;
+        .map_err(directory_failure)?;
     let canonical_name = discovered.as_ref().map_or_else(
         || legacy_lowercased.clone(),
         |user| directory.canonical_name(user),
@@ -108,7 +108,7 @@ pub(super) async fn login(
     let groups = directory
         .fetch_groups(&user)
         .await
-        .map_err(directory_unavailable)?;
+        .map_err(directory_failure)?;
     // Typing the name in different letter case must not evade the policies of `users/NAME`.
     let canonical_name = if config.case_sensitive_names {
         directory.canonical_name(&user)
@@ -151,7 +151,7 @@ async fn authenticate_user(
     let is_password_valid = directory
         .bind_user(discovered.as_ref(), password)
         .await
-        .map_err(directory_unavailable)?;
+        .map_err(directory_failure)?;
     match discovered {
         _ if !is_password_valid => Ok(None),
         Some(user) => Ok(Some(user)),
@@ -161,7 +161,7 @@ async fn authenticate_user(
         None => directory
             .read_bound_user(password)
             .await
-            .map_err(directory_unavailable),
+            .map_err(directory_failure),
     }
 }
 
@@ -207,11 +207,8 @@ pub(super) async fn renew(
 
     let mut directory = LdapUserLookup::open(cx, &config, &name)
         .await
-        .map_err(directory_unavailable)?;
-    let user = directory
-        .discover_user()
-        .await
-        .map_err(directory_unavailable)?;
+        .map_err(directory_failure)?;
+    let user = directory.discover_user().await.map_err(directory_failure)?;
     let Some(user) = user else {
         return Ok(TokenRenewalDecision {
             settings: Err(Failure::bad_request(
@@ -224,7 +221,7 @@ pub(super) async fn renew(
     let groups = directory
         .fetch_groups(&user)
         .await
-        .map_err(directory_unavailable)?;
+        .map_err(directory_failure)?;
     let canonical_name = directory.canonical_name(&user);
     let current_grant = build_grant(cx, &config, (&name, &canonical_name), &user, groups).await?;
     let is_same = match fingerprint.strip_prefix("policies:") {
@@ -243,8 +240,16 @@ async fn load_config(cx: Cx<'_>) -> Result<LdapAuthConfig, Failure> {
     config.ok_or_else(|| Failure::bad_request("ldap backend not configured"))
 }
 
-/// Reports an outage of the directory. Logins are unauthenticated, so the cause is only logged.
-fn directory_unavailable(error: std::io::Error) -> Failure {
+/// Logins are unauthenticated, so the cause of an outage is only logged.
+fn directory_failure(error: std::io::Error) -> Failure {
+    if let Some(cause) = error
+        .get_ref()
+        .and_then(|cause| cause.downcast_ref::<BindError>())
+        && !matches!(cause, BindError::Failed(_))
+    {
+        tracing::warn!(%error, "an LDAP auth method cannot bind as binddn");
+        return Failure::Away(format!("ldap operation failed: {cause}"));
+    }
     tracing::warn!(%error, "the LDAP directory is unavailable");
     Failure::Away("ldap operation failed: the directory is unavailable".to_owned())
 }

@@ -631,3 +631,37 @@ async fn logins_survive_scheduled_rotations_and_a_repeated_configuration() {
         groups(&mount).await.unwrap();
     }
 }
+
+#[tokio::test]
+async fn only_a_rejected_bindpass_pauses_logins_and_at_first_briefly() {
+    for feature_level in [2, 3] {
+        // The result code of the service account's binds, and their number.
+        let state = Arc::new(Mutex::new((53, 0)));
+        let (shared, mut users) = (Arc::clone(&state), with_ada(|_, _, _| Response::Code(0)));
+        let mock = Mock::start(None, move |request| {
+            if !matches!(&request, Request::Bind { dn, .. } if dn == "cn=service") {
+                return users(request);
+            }
+            let (code, binds) = &mut *shared.lock().unwrap();
+            *binds += 1;
+            Response::Code(*code)
+        });
+        let mut mount = mount(
+            &mock.await,
+            json!({"binddn": "cn=service", "bindpass": "first"}),
+        )
+        .await;
+        mount.data.set_feature_level(feature_level);
+        groups(&mount).await.unwrap_err();
+        *state.lock().unwrap() = (49, 0);
+        for (seconds, binds) in [(0, 1), (14, 1), (1, 2), (60, 3), (300, 4), (2099, 4)] {
+            mount.now_ms += seconds * 1000;
+            let error = groups(&mount).await.unwrap_err();
+            assert!(error.to_string().contains("rejected binddn"), "{error}");
+            assert_eq!(state.lock().unwrap().1, binds);
+        }
+        state.lock().unwrap().0 = 0;
+        mount.run(Write, "config", "{}").await.unwrap();
+        groups(&mount).await.unwrap();
+    }
+}

@@ -55,7 +55,7 @@ fn difference_of_type(mount: &SourceMount) -> Option<&'static str> {
              password; connection_timeout is capped at 10s, and request_timeout at 30s"
         }
         "ldap" | "openldap" => {
-            "a check-out also changes the password, so it needs the directory; names are escaped \
+            "a check-out verifies the password, so it needs the directory; names are escaped \
              in the DNs of LDIF templates"
         }
         "pki" => {

@@ -242,7 +242,10 @@ async fn delete_keys(cx: Cx<'_>, role: &AwsStaticRole) -> Result<Vec<String>, Fa
         }
     }
     let keys = match iam.list_access_keys(&role.username).await {
-        Err(error) if error.is_not_found() => return Ok(Vec::new()),
+        Err(error) if error.is_not_found() => {
+            origin::require_not_renamed(&iam, &role.username, &role.access_key).await?;
+            return Ok(Vec::new());
+        }
         keys => keys?,
     };
     let mut ids = Vec::new();

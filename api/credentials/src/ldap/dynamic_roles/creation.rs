@@ -12,6 +12,7 @@ use tokio::sync::Mutex;
 use super::{
     revocation::{apply_cleanup, cleanup_changes},
     role::LdapDynamicRole,
+    rollback,
     template::{is_safe_value, render_changes},
 };
 use crate::ldap::{
@@ -115,7 +116,7 @@ async fn create_user(
     // Rendered first, so that no user is created who could not be deleted.
     let cleanup = cleanup_changes(user, cx.request.now_ms)?;
     let mut directory = LdapDirectory::connect(cx, config).await?;
-    require_new_entries(&mut directory, changes).await?;
+    rollback::require_new(&mut directory, changes, &cleanup).await?;
     let lease = lease::for_user(user.clone())?;
     cx.store.commit_provisional_lease(&lease).await?;
 
@@ -123,8 +124,10 @@ async fn create_user(
         match directory.apply(change).await {
             Ok(()) => {}
             Err(LdapChangeError::Rejected(code)) => {
+                let undo =
+                    rollback::changes(user, changes.split_at(number - 1), cx.request.now_ms)?;
                 // If the cleanup fails, the revocation of the provisional lease repeats it.
-                if number == 1 || apply_cleanup(&mut directory, &cleanup).await.is_ok() {
+                if number == 1 || apply_cleanup(cx, &mut directory, undo, None).await.is_ok() {
                     cx.store.discard_provisional_lease().await?;
                 }
                 return Err(Failure::Refused(format!(
@@ -132,28 +135,6 @@ async fn create_user(
                 )));
             }
             Err(error) => return Err(error.into()),
-        }
-    }
-    Ok(())
-}
-
-/// Fails if an entry to be added exists, unless an earlier record deletes it.
-async fn require_new_entries(
-    directory: &mut LdapDirectory,
-    changes: &[LdapChange],
-) -> Result<(), Failure> {
-    let mut deleted = Vec::new();
-    for change in changes {
-        match change {
-            LdapChange::Delete { dn } => deleted.push(dn),
-            LdapChange::Add { dn, .. }
-                if !deleted.contains(&dn) && directory.exists(dn).await? =>
-            {
-                return Err(Failure::BadRequest(format!(
-                    "the entry {dn:?} already exists; the role must generate unique names"
-                )));
-            }
-            LdapChange::Add { .. } | LdapChange::Modify { .. } => {}
         }
     }
     Ok(())

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A provisional lease is committed before the first change, to undo an interrupted creation.
-//! - An entry that exists is never created again: undoing that attempt would delete it.
+//! - An entry or value that exists is never added again: undoing that attempt would delete it.
 //! - The password is not stored, not even in the lease.
 //! - A name cannot add a line to the LDIF, or a component to a DN (`template.rs`).
 
@@ -10,6 +10,7 @@ mod creation;
 mod ldif;
 mod revocation;
 mod role;
+mod rollback;
 mod template;
 #[cfg(test)]
 mod tests;

@@ -219,10 +219,10 @@ async fn a_user_exists_until_revocation_even_without_its_role() {
 
     mount.run(Delete, "role/app", "{}").await.unwrap();
     assert!(renew(&mount, &lease).await.is_err());
-    for _ in 0..2 {
-        revoke(&mount, &lease).await.unwrap();
-        assert_no_user(&directory);
-    }
+    let paths = mount.data.paths();
+    revoke(&mount, &lease).await.unwrap();
+    assert_no_user(&directory);
+    assert_eq!(mount.data.paths(), paths);
 }
 
 #[tokio::test]
@@ -310,7 +310,7 @@ async fn a_value_that_is_already_gone_does_not_shield_the_others() {
         .await
         .unwrap();
     let (_, lease) = issue(&mount).await.unwrap();
-    revoke(&mount, &lease).await.unwrap();
+    revoke(&mount, &lease).await.unwrap_err();
     assert_no_user(&directory);
 }
 
@@ -318,7 +318,6 @@ async fn a_value_that_is_already_gone_does_not_shield_the_others() {
 async fn active_directory_may_refuse_to_remove_a_deleted_member() {
     let (mount, directory) = mount_with_role().await;
     let (_, lease) = issue(&mount).await.unwrap();
-    revoke(&mount, &lease).await.unwrap();
     directory.fail_change(0, DirectoryFault::Code(53));
     revoke(&mount, &lease).await.unwrap();
 }
@@ -334,11 +333,48 @@ async fn a_user_that_another_directory_lacks_is_not_revoked() {
     let response = mount.run(Write, "config", other).await.unwrap();
     assert!(response.warnings.concat().contains("url has changed"));
     let error = revoke(&mount, &lease).await.unwrap_err();
-    assert!(error.to_string().contains(&url), "{error}");
+    assert!(error.to_string().contains("another url"), "{error}");
 
     // Any address of the right directory will do.
     config["url"] = format!("{url}/").into();
     mount.run(Write, "config", config).await.unwrap();
     revoke(&mount, &lease).await.unwrap();
     assert_no_user(&directory);
+}
+
+#[tokio::test]
+async fn a_missing_entry_is_not_revoked_even_after_a_failed_attempt() {
+    let (mount, directory) = mount_with_role().await;
+    let (user, lease) = issue(&mount).await.unwrap();
+    directory.fail_change(1, DirectoryFault::Code(50));
+    revoke(&mount, &lease).await.unwrap_err();
+    directory.remove_entry(user["distinguished_names"][0].as_str().unwrap());
+    directory.fail_change(1, DirectoryFault::DropResponse);
+    for _ in 0..3 {
+        revoke(&mount, &lease).await.unwrap_err();
+    }
+}
+
+#[tokio::test]
+async fn a_deleted_group_does_not_keep_the_lease_of_a_deleted_user() {
+    let (mount, directory) = mount_with_role().await;
+    let (_, lease) = issue(&mount).await.unwrap();
+    directory.remove_entry(GROUP);
+    revoke(&mount, &lease).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_rollback_leaves_what_the_creation_did_not_change() {
+    let (mut mount, directory) = mount_with_role().await;
+    let change =
+        format!("\ndn: {GROUP}\nchangetype: modify\nreplace: userPassword\nuserPassword: x\n");
+    let role = json!({"creation_ldif": format!("{CREATION}{change}"), "deletion_ldif": format!("{DELETION}{change}")});
+    write_role(&mount, role).await.unwrap();
+    for step in 1..3 {
+        directory.fail_change(step, DirectoryFault::Code(19));
+        issue(&mount).await.unwrap_err();
+        expire_provisional_leases(&mut mount).await;
+        assert_no_user(&directory);
+        assert!(directory.accepts(GROUP, "first"));
+    }
 }

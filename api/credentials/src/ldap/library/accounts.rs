@@ -11,6 +11,7 @@ use crate::ldap::{
     claims,
     config::LdapEngineConfig,
     directory::{LdapAccount, LdapDirectory, PasswordAttempt},
+    password_check,
 };
 
 #[derive(Serialize, Deserialize)]
@@ -94,28 +95,43 @@ impl LibraryAccount {
         self.is_available() && self.password.reveal().is_empty()
     }
 
+    pub(super) fn entry(&self) -> LdapAccount<'_> {
+        LdapAccount {
+            username: &self.username,
+            dn: "",
+        }
+    }
+
     pub(super) fn credential(&self) -> RotatedCredential<'_> {
         RotatedCredential::new(&LibraryRotator, &self.username)
     }
 }
 
-/// Rotates the password of an account that meets `condition`, and then returns its lock.
-pub(super) async fn rotate_if(
+/// Locks an account that meets `condition`.
+pub(super) async fn lock_if(
     cx: Cx<'_>,
     username: &str,
     condition: fn(&LibraryAccount) -> bool,
-) -> Result<Option<RotationLock>, Failure> {
+) -> Result<Option<(LibraryAccount, RotationLock)>, Failure> {
     let found = LibraryAccount::get_untracked(cx, username).await?;
     let Some(account) = found.filter(condition) else {
         return Ok(None);
     };
     let lock = account.credential().lock(cx).await?;
     let current = LibraryAccount::get_untracked(cx, username).await?;
-    if !current.as_ref().is_some_and(condition) {
-        return Ok(None);
+    Ok(current.filter(condition).map(|account| (account, lock)))
+}
+
+/// Rotates the password of an account that meets `condition`.
+pub(super) async fn rotate_if(
+    cx: Cx<'_>,
+    username: &str,
+    condition: fn(&LibraryAccount) -> bool,
+) -> Result<(), Failure> {
+    match lock_if(cx, username, condition).await? {
+        Some((account, lock)) => account.credential().rotate_locked(cx, &lock).await,
+        None => Ok(()),
     }
-    account.credential().rotate_locked(cx, &lock).await?;
-    Ok(Some(lock))
 }
 
 pub(in crate::ldap) struct LibraryRotator;
@@ -135,6 +151,7 @@ impl Rotator for LibraryRotator {
             username: account.username,
             password: config.generate_password(cx).await?,
             directory: LdapDirectory::connect(cx, &config).await?,
+            changed_ms: None,
         }))
     }
 }
@@ -143,6 +160,8 @@ struct LibraryPasswordChange {
     username: String,
     password: Secret,
     directory: LdapDirectory,
+    /// The directory's time of the change.
+    changed_ms: Option<u64>,
 }
 
 #[async_trait]
@@ -155,7 +174,8 @@ impl CredentialChange for LibraryPasswordChange {
         let change = self
             .directory
             .set_password(account, &self.password, PasswordAttempt::First);
-        Ok(change.await?)
+        self.changed_ms = change.await?;
+        Ok(())
     }
 
     async fn record(&mut self, cx: Cx<'_>, name: &str) -> Result<(), Failure> {
@@ -164,6 +184,7 @@ impl CredentialChange for LibraryPasswordChange {
         };
         account.password = self.password.clone();
         account.confirmed_ms = cx.request.now_ms;
+        password_check::record_change(cx, &self.username, self.changed_ms)?;
         account.check_out.take_if(|check_out| check_out.is_ending);
         account.put(cx)
     }

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Data, Failure, Lease, NamePath, Response, Seconds, Secret, random};
 
 use super::{
-    accounts::{LibraryAccount, LibraryCheckOut, rotate_if},
+    accounts::{LibraryAccount, LibraryCheckOut, lock_if, rotate_if},
+    lost_check_outs,
     sets::LibrarySet,
 };
 use crate::ldap::{check_out_lease::LdapCheckOutLease, lease, names};
@@ -36,9 +37,12 @@ pub(super) async fn check_out(cx: Cx<'_>, request: CheckOutRequest) -> Result<Re
     let set = LibrarySet::load(cx, &set_name).await?;
     let mut first_failure = None;
     for username in &set.service_account_names {
-        match rotate_if(cx, username, LibraryAccount::is_available).await {
-            Ok(Some(_lock)) => return lend(cx, set_name, username, request.ttl).await,
-            Ok(None) => {}
+        let Some((account, lock)) = lock_if(cx, username, LibraryAccount::is_available).await?
+        else {
+            continue;
+        };
+        match Box::pin(lost_check_outs::rotate_if_in_doubt(cx, &account, &lock)).await {
+            Ok(()) => return lend(cx, set_name, username, request.ttl).await,
             // One deleted or protected account must not block the rest of the set.
             Err(failure @ (Failure::BadRequest(_) | Failure::Refused(_))) => {
                 first_failure.get_or_insert(failure);
@@ -51,14 +55,14 @@ pub(super) async fn check_out(cx: Cx<'_>, request: CheckOutRequest) -> Result<Re
     }))
 }
 
-/// Lends an available account whose password the caller has just rotated, and whose lock it holds.
+/// Lends an available account whose lock the caller holds.
 async fn lend(
     cx: Cx<'_>,
     set_name: String,
     username: &String,
     requested_ttl: Seconds,
 ) -> Result<Response, Failure> {
-    // The set may have changed during the rotation.
+    // The set may have changed meanwhile.
     let set = LibrarySet::load(cx, &set_name).await?;
     let mut account = match LibraryAccount::get(cx, username).await? {
         Some(account)
@@ -89,6 +93,7 @@ async fn lend(
     let lease = lease.with_ttl(ttl, set.max_ttl.0);
     // The response is committed only after the lock is released.
     cx.store.commit_provisional_lease(&lease).await?;
+    lost_check_outs::remember_loan(cx, &account).await;
     let response = Response::from_data(&CheckOutResponse {
         service_account_name: username.clone(),
         password: account.password,
@@ -175,7 +180,7 @@ pub(super) async fn force_check_in(
             {
                 warnings.push(format!("{username:?} was not rotated: {cause}"));
             }
-            result => drop(result?),
+            result => result?,
         }
     }
     let mut response = Response::from_data(&CheckInResponse { check_ins })?;

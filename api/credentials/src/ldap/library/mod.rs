@@ -1,8 +1,8 @@
 //! The library: sets of service accounts, each lent to one borrower at a time.
 //!
 //! Invariants
-//! - A borrower's password was set for that check-out. So it works, and no one else has it, even
-//!   after a restore or a DR promotion has undone earlier check-outs.
+//! - A check-out changes the password only if it may not work, or if a restore or a DR promotion
+//!   may have undone an earlier check-out.
 //! - A password is returned only with a lease, and the account is lent again only after that
 //!   password was replaced.
 //! - No one depends on the password of an interrupted change, so a retry generates another.
@@ -38,7 +38,7 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         write ("library/{*name}",                 sets::write_set,            "Creates or updates a set of service accounts, and rotates the passwords of added accounts").existence_check(names::exists::<LibrarySet>).runs_on(Leader).changes_external_system(),
         delete("library/{*name}",                 sets::delete_set,           "Deletes a set whose service accounts are all checked in").runs_on(Leader).atomic(),
         read  ("library/{*name}/status",          check_outs::read_status,    "Reads which service accounts of a set are available"),
-        write ("library/{*name}/check-out",       check_outs::check_out,      "Checks out an available service account with a new password").response_schema::<CheckOutResponse>().runs_on(Leader).changes_external_system(),
+        write ("library/{*name}/check-out",       check_outs::check_out,      "Checks out an available service account").response_schema::<CheckOutResponse>().runs_on(Leader).changes_external_system(),
         write ("library/{*name}/check-in",        check_outs::check_in,       "Checks in the caller's service accounts, and rotates their passwords").response_schema::<CheckInResponse>().runs_on(Leader).changes_external_system(),
         write ("library/manage/{*name}/check-in", check_outs::force_check_in, "Checks in any borrower's service accounts; a named account is rotated even if it is available").response_schema::<CheckInResponse>().runs_on(Leader).changes_external_system(),
     ]

@@ -14,7 +14,7 @@ use crate::ldap::{
     claims,
     config::LdapEngineConfig,
     directory::{LdapAccount, LdapDirectory},
-    names,
+    names, password_check,
 };
 
 const DEFAULT_TTL: Seconds = Seconds(24 * 60 * 60);
@@ -186,6 +186,7 @@ async fn remove_account(cx: Cx<'_>, username: &str) -> Result<Option<String>, Fa
     }
     let is_unfinished = account.credential().has_unfinished_rotation(cx).await?;
     account.credential().forget(cx).await?;
+    password_check::forget(cx, &account.username);
     claims::release(cx, &account.username).await?;
     cx.store.remove::<LibraryAccount>(&record_name(username));
     Ok(is_unfinished.then(|| {

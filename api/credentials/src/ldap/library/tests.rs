@@ -188,6 +188,7 @@ async fn invalid_changes_leave_the_directory_alone() {
 #[tokio::test]
 async fn a_protected_account_does_not_block_the_set() {
     let library = Library::with_set("ada,bob").await;
+    library.directory.add_user("ada", "reset");
     library
         .directory
         .fail_change(0, DirectoryFault::Code(INSUFFICIENT_ACCESS));
@@ -203,6 +204,7 @@ async fn a_failing_directory_loses_no_account() {
         DirectoryFault::DropResponse,
     ] {
         let mut library = Library::with_set("ada").await;
+        library.directory.add_user("ada", "reset");
         library.directory.fail_change(0, fault);
         assert!(library.check_out().await.is_err());
         let loan = library.check_out().await.unwrap();
@@ -383,4 +385,36 @@ async fn a_corrected_userdn_restarts_the_check() {
         library.start_timeline("restored").await;
         assert_eq!(library.directory.accepts(&ada, "lost"), keeps_access);
     }
+}
+
+#[tokio::test]
+async fn a_check_out_changes_only_a_password_that_was_lent_before() {
+    let library = Library::with_set("ada").await;
+    let fields = strongroom_kit::RequestFields::default();
+    let saved = library.mount.with_transaction(&fields, async |cx| {
+        super::accounts::LibraryAccount::get(cx, "ada").await
+    });
+    let saved = saved.await.unwrap().unwrap();
+    let forgotten = library.check_out().await.unwrap();
+    assert_eq!(library.directory.change_count(), 1);
+
+    library
+        .mount
+        .with_transaction(&fields, async |cx| saved.put(cx))
+        .await
+        .unwrap();
+    let loan = library.check_out().await.unwrap();
+    assert!(library.accepts(&loan) && !library.accepts(&forgotten));
+}
+
+#[tokio::test]
+async fn a_new_timeline_unlocks_no_account_and_ends_no_restricted_check_out() {
+    let mut library = Library::with_set("ada,bob").await;
+    let loan = library.check_out().await.unwrap();
+    library.directory.refuse_binds(&dn("ada"), false);
+    library.directory.refuse_binds(&dn("bob"), true);
+    library.start_timeline("restored").await;
+    assert!(library.check_out().await.is_err());
+    assert_eq!(library.directory.change_count(), 2);
+    renew(&library.mount, &loan.lease).await.unwrap();
 }

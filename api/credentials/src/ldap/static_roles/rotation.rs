@@ -2,7 +2,8 @@
 
 use async_trait::async_trait;
 use strongroom_external::rotation::{
-    ChangeError, CredentialChange, CredentialKind, RotatedCredential, Rotator, StaleCredentialCheck,
+    ChangeError, CredentialChange, CredentialKind, CredentialVerdict, RotatedCredential, Rotator,
+    StaleCredentialCheck,
 };
 use strongroom_kit::{Cx, Failure, Secret};
 
@@ -10,7 +11,8 @@ use super::record::LdapStaticRole;
 use crate::ldap::{
     claims,
     config::LdapEngineConfig,
-    directory::{LdapChangeError, LdapDirectory, PasswordAttempt, is_password_stale},
+    directory::{LdapChangeError, LdapDirectory, PasswordAttempt},
+    password_check,
 };
 
 pub(in crate::ldap) struct LdapStaticRotator;
@@ -22,6 +24,7 @@ pub(super) fn credential(name: &str) -> RotatedCredential<'_> {
 pub(super) async fn remove_role(cx: Cx<'_>, name: &str) -> Result<(), Failure> {
     if let Some(role) = cx.store.get::<LdapStaticRole>(name).await? {
         claims::release(cx, &role.username).await?;
+        password_check::forget(cx, &role.username);
         credential(name).forget(cx).await?;
         cx.store.remove::<LdapStaticRole>(name);
     }
@@ -62,6 +65,7 @@ impl Rotator for LdapStaticRotator {
             password,
             may_be_set,
             is_new_role,
+            changed_ms: None,
         }))
     }
 }
@@ -69,8 +73,13 @@ impl Rotator for LdapStaticRotator {
 #[async_trait]
 impl StaleCredentialCheck for LdapStaticRotator {
     async fn is_stale(&self, cx: Cx<'_>, name: &str) -> Result<bool, Failure> {
+        Ok(self.verdict(cx, name).await? == CredentialVerdict::Stale)
+    }
+
+    async fn verdict(&self, cx: Cx<'_>, name: &str) -> Result<CredentialVerdict, Failure> {
         let role = LdapStaticRole::load(cx, name).await?;
-        is_password_stale(cx, role.account(), &role.password).await
+        let rotated_ms = credential(name).timing(cx).await?.rotated_ms;
+        password_check::verdict(cx, role.account(), &role.password, rotated_ms).await
     }
 }
 
@@ -82,6 +91,8 @@ struct LdapStaticPasswordChange {
     may_be_set: bool,
     /// Whether this request creates the role.
     is_new_role: bool,
+    /// The directory's time of the change.
+    changed_ms: Option<u64>,
 }
 
 #[async_trait]
@@ -100,7 +111,8 @@ impl CredentialChange for LdapStaticPasswordChange {
         if matches!(result, Err(LdapChangeError::Rejected(_))) {
             self.may_be_set = false;
         }
-        Ok(result?)
+        self.changed_ms = result?;
+        Ok(())
     }
 
     async fn record(&mut self, cx: Cx<'_>, name: &str) -> Result<(), Failure> {
@@ -108,6 +120,7 @@ impl CredentialChange for LdapStaticPasswordChange {
         role.last_password = std::mem::replace(&mut role.password, self.password.clone());
         role.pending_password = None;
         role.awaits_first_password = false;
+        password_check::record_change(cx, &role.username, self.changed_ms)?;
         cx.store.put(name, &role)
     }
 

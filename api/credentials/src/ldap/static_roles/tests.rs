@@ -259,3 +259,32 @@ async fn a_clock_that_was_ahead_does_not_hide_a_lost_rotation() {
     fixture.advance(10).await;
     fixture.working_password().await;
 }
+
+#[tokio::test]
+async fn a_refused_bind_alone_rotates_nothing() {
+    for (is_locked, is_changed, has_times, is_reported) in [
+        (false, false, true, false),
+        (true, false, true, false),
+        (true, true, true, true),
+        (false, false, false, true),
+        (false, true, false, true),
+    ] {
+        let mut fixture = Fixture::with_role().await;
+        fixture.directory.refuse_binds(&fixture.dn, is_locked);
+        if is_changed {
+            fixture.directory.add_user("app", "set by a lost rotation");
+        }
+        if !has_times {
+            fixture.directory.hide_change_times();
+        }
+        assert_eq!(fixture.warns_on("restored").await, is_reported);
+        fixture.advance(3599).await;
+        assert_eq!(fixture.directory.change_count(), 1);
+        assert_eq!(
+            fixture.directory.rejected_bind_count(),
+            usize::from(!has_times)
+        );
+        fixture.advance(1).await;
+        assert!(!fixture.warns_on("restored").await);
+    }
+}

@@ -13,6 +13,7 @@ use mysql_async::{
 };
 use rustls_pki_types::PrivateKeyDer;
 use strongroom_kit::{Failure, Feature, Secret, pem, tls::system_roots};
+use tokio::sync::Mutex;
 
 use super::dsn::{Dsn, TlsMode};
 use crate::{
@@ -59,6 +60,8 @@ pub(super) struct MySqlConnector {
     /// The options for each candidate password, in the order in which they are tried. They differ
     /// only in the password.
     options_per_password: Vec<Opts>,
+    /// The index of the password that was last accepted.
+    accepted: Mutex<usize>,
     /// Whether a server without TLS is accepted.
     allows_plaintext: bool,
     connect_timeout: Duration,
@@ -121,6 +124,7 @@ impl MySqlConnector {
 
         Ok(Self {
             options_per_password: options.collect(),
+            accepted: Mutex::new(0),
             allows_plaintext: !has_certificates
                 && (dsn.allows_plaintext || dsn.tls == TlsMode::Preferred),
             connect_timeout: dsn.timeout.unwrap_or(CONNECT_TIMEOUT).min(CONNECT_TIMEOUT),
@@ -159,14 +163,29 @@ impl MySqlConnector {
         invalid_settings: InvalidSessionSettingPolicy,
     ) -> Result<Conn, Failure> {
         let mut last_error = "no password".to_owned();
-        for options in &self.options_per_password {
+        // MySQL can lock an account after consecutive failures. While there are two passwords,
+        // connections therefore take turns, and begin with the one that has worked.
+        let count = self.options_per_password.len();
+        let mut turn = if count > 1 {
+            Some(self.accepted.lock().await)
+        } else {
+            None
+        };
+        let mut candidates: Vec<_> = self.options_per_password.iter().enumerate().collect();
+        candidates.rotate_left(turn.as_deref().copied().unwrap_or_default());
+        for (index, options) in candidates {
             match tokio::time::timeout(
                 self.connect_timeout,
                 self.open_session(options, invalid_settings),
             )
             .await
             {
-                Ok(Ok(conn)) => return Ok(conn),
+                Ok(Ok(conn)) => {
+                    if let Some(accepted) = &mut turn {
+                        **accepted = index;
+                    }
+                    return Ok(conn);
+                }
                 Ok(Err(error)) => {
                     last_error = error_message(&error);
                     if error_code(&error) != Some(ER_ACCESS_DENIED) {
