@@ -1,8 +1,9 @@
 """Which failed tests may be retried, once.
 
 Any cluster test can expose a lost write or a stale read, so the name of a test cannot decide this. A failure is retried only if all that
-went wrong is listed here as a sign of a slow machine: the cluster was not ready in time, or a request timed out or got a 503. Everything
-else is final, in particular any assertion about data, any wait for data, and any panic of a node.
+went wrong is listed here as a sign of a slow machine: the cluster was not ready in time, a request timed out or got a 503, or an election
+discarded what the leader keeps only in memory. Everything else is final, in particular any assertion about data, any wait for data, and any
+panic of a node.
 """
 
 import re
@@ -36,6 +37,15 @@ SLOW_CLUSTER = re.compile(
     ),
     re.MULTILINE,
 )
+# A request or a command was refused because the leader does not have the attempt (rekey, root token, DR operation token) or the loaded snapshot.
+LOST_WITH_LEADER = re.compile(
+    r"(assertion `left == right` failed: (exit code of `|\{)|400 \{)"
+    # Only within the message, which ends at the compared values, the backtrace, a log or the next panic.
+    r"(.*\n(?!  left: |stack backtrace:|note: |---- |thread '))*?.*"
+    r"(none was started, or the leader has changed|no [\w ]+ verification in progress|No [\w ]+ is in progress\. Start|no snapshot with this ID is loaded)"
+)
+# In a node's log. The first leader of a cluster has term 2.
+ELECTION = re.compile(r"role_tracker: role term=([3-9]|\d\d+) ")
 # The main thread passes on the panic of another thread, which is judged by its own message.
 PASSED_ON = re.compile(r"a scoped thread panicked$|called `Result::unwrap\(\)` on an `Err` value: (Any \{ \.\. \}|JoinError::Panic)", re.MULTILINE)
 # With its message on the next line, as Rust prints it. A node's panic in a log does not match SLOW_CLUSTER.
@@ -57,7 +67,8 @@ def may_retry_rust(failure: Failure) -> bool:
     if failure.group not in CLUSTER_BINARIES or RECOVERY_TESTS.search(failure.name):
         return False
     causes = [panic.end() for panic in PANIC.finditer(failure.output) if not PASSED_ON.match(failure.output, panic.end())]
-    return bool(causes) and all(SLOW_CLUSTER.match(failure.output, start) for start in causes)
+    signs = [SLOW_CLUSTER, LOST_WITH_LEADER] if ELECTION.search(failure.output) else [SLOW_CLUSTER]
+    return bool(causes) and all(any(sign.match(failure.output, start) for sign in signs) for start in causes)
 
 
 def may_retry_browser(failure: Failure) -> bool:

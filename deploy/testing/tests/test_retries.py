@@ -119,6 +119,27 @@ def test_only_a_slow_cluster_is_retried(output, allowed):
     assert may_retry_rust(Failure("strongroom::blackbox", "join::a_test", output)) == allowed
 
 
+@pytest.mark.parametrize(
+    "message",
+    [
+        "assertion `left == right` failed: exit code of `bao operator rekey`\n\nNo rekey is in progress. Start a rekey\n  left: 1\n right: 0",
+        "assertion `left == right` failed: exit code of `strongroom read`\n\nCode: 400. Errors:\n\n* no snapshot with this ID is loaded: it has",
+        'assertion `left == right` failed: {"errors":["no root generation in progress: none was started, or the leader has changed; "]}',
+        '400 {"errors":["no rekey verification in progress"]}',
+    ],
+)
+def test_state_in_the_leaders_memory_may_be_lost_only_in_an_election(message: str) -> None:
+    def may_retry(output: str, term: int) -> bool:
+        log = f"---- node-1 ----\nINFO strongroom_raft::node::role_tracker: role term={term} leader=Some(5) ready=true\n"
+        return may_retry_rust(Failure("strongroom::blackbox", "rekey::a_test", output + log))
+
+    lost_write = panic('assertion `left == right` failed: {"errors":[]}\n  left: 404\n right: 200')
+    assert may_retry(panic(message), 3)
+    assert not may_retry(panic(message), 2)
+    assert not may_retry(lost_write + panic(message), 3)
+    assert not may_retry(panic("one set is valid, whichever"), 3)
+
+
 @pytest.mark.parametrize(("group", "name"), [("strongroom-api", "a_test"), ("strongroom::blackbox", "crash::a_test")])
 def test_unit_and_recovery_tests_are_never_retried(group, name):
     assert not may_retry_rust(Failure(group, name, NO_LEADER))

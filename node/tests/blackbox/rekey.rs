@@ -1,5 +1,8 @@
 //! Recovery shares replace themselves, by every command line that people have, and while the leader
 //! dies.
+//!
+//! An unplanned election discards the attempt. Every step then fails with the server's message,
+//! which `deploy/testing/retry_policy.py` recognizes, and never with a verdict about the shares.
 
 use std::{thread, time::Duration};
 
@@ -30,17 +33,19 @@ fn are_valid(cluster: &Cluster, node: usize, shares: &[String]) -> bool {
         .put("sys/generate-root/attempt", &json!({}))
         .expect(200)
         .json();
-    let mut last = 0;
+    let mut is_complete = false;
     for share in &shares[..2] {
         let body = json!({ "key": share, "nonce": begun["nonce"] });
         // After wrong shares, none are accepted for a second.
-        last = machine::wait_for("a share to be accepted", Duration::from_secs(60), || {
-            Some(client.put("sys/generate-root/update", &body).status)
-                .filter(|status| *status != 429)
+        let response = machine::wait_for("a share to be accepted", Duration::from_secs(60), || {
+            Some(client.put("sys/generate-root/update", &body))
+                .filter(|response| response.status != 429)
         });
+        is_complete = !response.text().contains("the shares do not reconstruct")
+            && response.expect(200).json()["complete"] == true;
     }
     let _ = client.delete("sys/generate-root/attempt").expect(204);
-    last == 200
+    is_complete
 }
 
 #[test]
@@ -102,6 +107,7 @@ fn shares_are_replaced_and_never_lost() {
         let give = |action: &str, nonce: &Value, share: &str| {
             client
                 .put(&at(action), &json!({ "key": share, "nonce": nonce }))
+                .expect(200)
                 .json()["data"]
                 .clone()
         };
