@@ -44,7 +44,11 @@ STAGES = (
     Stage("baseline-full", FAULTS, "builds the older releases, once; needs the git history", tier="full", alone=True, compiles=True),
     Stage("build", RUST, "the server, the test programs and the Rust tests", alone=True, compiles=True, required=True),
     Stage("simulation-short", FAULTS, "a few schedules of the deterministic simulation of Raft", tier="integration"),
+    # These two start no cluster, and use the core that is idle while the simulation compiles.
+    Stage("hvac", CLIENTS, "the integration tests of the Python client", BUILD, tier="integration"),
+    Stage("acme", CLIENTS, "certificates by http-01, dns-01 and tls-alpn-01; needs root", BUILD, tier="integration"),
     Stage("runner", LINTS, "tests of deploy/test itself"),
+    Stage("doc-tests", RUST, "the examples in the documentation of the SDK", BUILD),
     Stage("format", LINTS, "rustfmt", tier="lint"),
     Stage("shell", LINTS, "ShellCheck on every shell script", tier="lint"),
     Stage("python", LINTS, "ruff and mypy on Python files that ruff.toml does not exempt", tier="lint"),
@@ -59,7 +63,6 @@ STAGES = (
     Stage("rustdoc", LINTS, "rustdoc without warnings", tier="full", alone=True),
     Stage("public-paths", LINTS, "the public paths of the previous release still resolve; needs the git history", tier="full", alone=True),
     Stage("quick-tests", RUST, "Rust tests that start no cluster, and one cluster test for each area", BUILD, alone=True, required=True),
-    Stage("doc-tests", RUST, "the examples in the documentation of the SDK", BUILD, alone=True),
     Stage("root-tests", RUST, "Rust tests that cut networks and mount disks; needs root", BUILD, tier="integration", alone=True),
     # Not alone: its tests wait for their servers for about a third of the time.
     Stage("cluster-tests", RUST, "the other Rust tests, all with real clusters", BUILD, tier="integration", required=True),
@@ -67,8 +70,6 @@ STAGES = (
     Stage("peers", CLIENTS, "the server with slapd, moto and OpenBao", BUILD, tier="integration"),
     Stage("console", CLIENTS, "the console in Chromium, against three nodes behind HAProxy", BUILD, tier="integration"),
     Stage("operator", FAULTS, "one short random sequence of operator procedures, kills and bit flips", BUILD, tier="integration"),
-    Stage("hvac", CLIENTS, "the integration tests of the Python client", BUILD, tier="integration"),
-    Stage("acme", CLIENTS, "certificates by http-01, dns-01 and tls-alpn-01; needs root", BUILD, tier="integration"),
     # Alone, because it adds network interfaces, and Chromium then aborts its requests (ERR_NETWORK_CHANGED).
     Stage("faults", FAULTS, "every workload under kills, pauses, partitions and power loss", BUILD, tier="integration", alone=True),
     Stage("dr", FAULTS, "switchovers, promotions and point-in-time restores under faults; needs root", BUILD, tier="integration", alone=True),
@@ -86,7 +87,7 @@ STAGES = (
     Stage("slow-tests", RUST, "slow Rust tests, such as a crash at every step of a seal change", BUILD, tier="full", alone=True),
     Stage("fips", RUST, "the FIPS build: Clippy, known answers, and clusters shared with the default build", BUILD, tier="full", alone=True),
     Stage("docs", CLIENTS, 'the commands in docs/; needs root; PAGES="secrets/ssh" selects pages', BUILD, tier="full"),
-    Stage("console-full", CLIENTS, "the console's task pages, and the layout and accessibility of every page", BUILD, tier="full"),
+    Stage("console-full", CLIENTS, "the console's task pages and explorer, and the layout and accessibility of every page", BUILD, tier="full"),
     Stage("peers-full", CLIENTS, "the slowest tests with other servers, and migrations from a second source", BUILD, tier="full"),
     Stage("samba", CLIENTS, "the LDAP secrets engine with a Samba domain controller; must run as root", BUILD, tier="full"),
     Stage("engine-faults", CLIENTS, "a killed leader and an outage at each call that an engine makes", BUILD, tier="full"),

@@ -51,6 +51,23 @@ skippable() {
 # test_suite nextest|pytest|browser COMMAND…: records every test, and retries what retry_policy.py allows.
 test_suite() { python3 "$STRONGROOM_REPO/deploy/testing/suite.py" "$@"; }
 
+# Keeps this stage's temporary files in memory if 4 GiB are free there: syncs cost time, and a slow one makes a leader step down.
+# The files are deleted at the end, unless a test has failed or was flaky.
+use_memory_for_files() {
+  local directory=/dev/shm needed=$((4 << 20))
+  [ -z "${TMPDIR:-}" ] && [ -w $directory ] || return 0
+  [ "$(df -k --output=avail $directory | tail -n 1)" -ge $needed ] || return 0
+  [ "$(awk '/^MemAvailable:/ { print $2 }' /proc/meminfo)" -ge $((2 * needed)) ] || return 0
+  # Tests load libraries from their directories.
+  if grep -q " $directory .*noexec" /proc/mounts; then return; fi
+  # Short, for the paths of sockets. Not strongroom-*, which development servers delete.
+  TMPDIR=$(mktemp -d $directory/sr-XXXX)
+  export TMPDIR
+  # Databases run as other users.
+  chmod 1777 "$TMPDIR"
+  trap 'grep -qE "^(failed|flaky)" "$STAGE_REPORT" || rm -rf "$TMPDIR" || true' EXIT
+}
+
 # require_passed COUNT: a test that was selected by name and has not run must not go unnoticed.
 require_passed() {
   local count

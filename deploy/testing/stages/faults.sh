@@ -103,7 +103,7 @@ prepare_simulation_short() { need_compiler; }
 # One thread in virtual time, which the stages beside it cannot disturb.
 run_simulation_short() {
   # Each seed has a schedule of faults and one of an autoscaler.
-  local count=16
+  local count=8
   deploy/simulate 0 $((count / 2)) | tee "$WORK/output"
   [ "$(grep -cE 'seed [0-9]+: [0-9a-f]{16}$' "$WORK/output")" -eq $count ] || die "$count schedules were expected to run"
   record summary "$count schedules"

@@ -23,8 +23,8 @@ QUICK_TESTS=(
   rotation::a_new_hsm_key_takes_over_node_by_node
   seals::init_and_unseal_on_the_command_line
   snapshot::what_was_saved_on_one_node_is_restored_through_another
+  tutorial::the_tutorial_works_as_it_is_written
   upgrade::every_record_of_a_release_works_before_and_after_finalizing
-  walkthrough::both_clients_on_every_node
   # Raft without the server.
   members::a_joiner_catches_up_and_becomes_a_voter
   snapshots::a_node_behind_the_purged_log_catches_up_by_snapshot_and_goes_on_by_log
@@ -56,6 +56,41 @@ SLOW_TESTS=(
   model::longer_sequences_keep_the_invariants
   replace::three_nodes_are_replaced_by_a_newer_version_and_back
   'restore_memory::.*'
+)
+# Also in `slow-tests`. Each comment names what covers the same behavior in .ci/run.
+REDUNDANT_TESTS=(
+  # The stages `faults`, `simulation-short` and `operator`, and the other crash tests.
+  crash::kill_9_of_each_node_and_of_all_under_load
+  crash::the_process_dies_while_a_snapshot_is_installed
+  crash::the_process_dies_while_the_log_is_purged
+  five::two_of_five_may_die
+  init::kill_9_in_the_middle
+  partitions::a_leader_whose_process_is_gone_is_followed_at_once
+  # The stages `autoscaler` and `upgrade`, and Raft's `leadership` tests.
+  autopilot::nodes_of_a_new_version_take_over
+  feature_level::replacing_nodes_by_a_newer_version_keeps_quorum
+  members::members_come_and_go
+  # The stages `upgrade` and `dr`, which rotate keys under load.
+  namespaces::a_namespace_lives_through_new_keys_a_deletion_and_a_restore
+  rotation::the_barrier_key_is_replaced_under_load_and_old_ones_are_forgotten
+  # The other `integrity` tests, and Raft's `disk::tests::damage`.
+  at_rest::a_changed_byte_is_noticed
+  integrity::a_flipped_bit_on_the_leader_does_not_survive_an_immutable_upgrade
+  integrity::a_follower_catches_up_past_a_damaged_entry_of_the_leader
+  # The stage `hvac`, `tutorial` and the other test of `shared_cluster`.
+  shared_cluster::values_hvac_and_bad_input
+  walkthrough::both_clients_on_every_node
+  # `data_of_every_fixture_opens`, and the restore of each release's snapshot, which checks every record.
+  upgrade::every_record_of_the_older_releases_works_before_and_after_finalizing
+  # The other tests of modules with the same name.
+  cli_wait::a_rotation_is_awaited_a_wrong_label_reported_and_the_last_node_sealed
+  direct_wrap::mounts_with_data_change_their_mode_under_writes
+  failover::behind_nginx
+  retention::a_restore_waits_for_the_replacement_of_a_chain_with_an_empty_base
+  snapshots::a_node_alone_takes_snapshots_and_starts_again_on_a_purged_log
+  snapshots::files_that_the_receiver_has_are_not_sent_again
+  snapshots::who_is_behind_the_purged_log_catches_up_by_snapshot
+  starting::nobody_waits_for_long_for_a_node_that_cannot_say_when_it_will_serve
 )
 ORACLE_TESTS='oracle::.*::live'
 # Ignored functions that are not tests: child processes of other tests, and a measurement.
@@ -93,7 +128,8 @@ prepare_quick_tests() {
 }
 run_quick_tests() {
   local test
-  nextest -E "$(regular_filter) and ($(quick_filter))"
+  # The profile counts in thirds of a core.
+  nextest --profile quick --test-threads $((STAGE_CORES * 3)) -E "$(regular_filter) and ($(quick_filter))"
   for test in "${QUICK_TESTS[@]}"; do
     grep -qE "^(passed|flaky).* $test\$" "$STAGE_REPORT" || record failed "$test is in QUICK_TESTS, but does not exist"
   done
@@ -108,7 +144,10 @@ prepare_cluster_tests() {
   ensure_nginx
 }
 # As many at once as `AT_ONCE` in jepsen-tests/src/machine.rs admits, so no test spends its time limit waiting for a turn.
-run_cluster_tests() { nextest --test-threads $((STAGE_CORES + 1)) -E "$(regular_filter) and not ($(quick_filter))"; }
+run_cluster_tests() {
+  use_memory_for_files
+  nextest --test-threads $((STAGE_CORES + 1)) -E "$(regular_filter) and not ($(quick_filter)) and not $(any_of "${REDUNDANT_TESTS[@]}")"
+}
 
 prepare_root_tests() {
   local test
@@ -128,7 +167,7 @@ run_root_tests() {
 }
 
 prepare_slow_tests() { prepare_cluster_tests; }
-run_slow_tests() { nextest -E "$(any_of "${SLOW_TESTS[@]}")"; }
+run_slow_tests() { nextest -E "$(any_of "${SLOW_TESTS[@]}" "${REDUNDANT_TESTS[@]}")"; }
 
 prepare_fips() {
   ensure_packages "${RUN_PACKAGES[@]}" "${FIPS_PACKAGES[@]}"

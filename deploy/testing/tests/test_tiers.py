@@ -30,6 +30,7 @@ def rust_stages(runner, tests):
     """The real Rust stages, on a workspace with the real names of packages and binaries, and empty tests."""
     files = {"Cargo.toml": '[workspace]\nresolver = "2"\nmembers = ["strongroom*"]\n'}
     files["deploy/cargo"] = '#!/bin/sh\ncargo generate-lockfile -q --offline && CARGO_TARGET_DIR=$SHARED/target exec cargo "$@"\n'
+    files[".config/nextest.toml"] = (REPO / ".config/nextest.toml").read_text()
     for binary, names in {"strongroom::hsm": [], **tests}.items():
         package, _, target = binary.partition("::")
         files[f"{package}/Cargo.toml"] = f'[package]\nname = "{package}"\nedition = "2021"\n'
@@ -44,7 +45,7 @@ def rust_stages(runner, tests):
         (runner.home / name).parent.mkdir(parents=True, exist_ok=True)
         (runner.home / name).write_text(text)
     (runner.home / "deploy/cargo").chmod(0o755)
-    for name in ("quick", "cluster"):
+    for name in ("quick", "cluster", "slow"):
         runner.stage(name, f'. "{RUST}"; cd "$SHARED"; run_{name}_tests', alone=True)
 
 
@@ -58,10 +59,11 @@ def listed():
     return subprocess.check_output(["bash", "-c", '. "$0"; echo "${QUICK_TESTS[@]}"', RUST], text=True).split()
 
 
-def test_the_two_rust_stages_are_complements(runner, listed):
+def test_the_rust_stages_are_complements(runner, listed):
     unlisted = ["other::test", listed[0] + "_too", "not_" + listed[0]]
+    redundant = "five::two_of_five_may_die"
     tests = {
-        BLACKBOX: [*listed[:-1], *unlisted],
+        BLACKBOX: [*listed[:-1], *unlisted, redundant],
         CLUSTER: [listed[-1], *unlisted],
         "strongroom-raft": unlisted,
         "strongroom-api::cluster": unlisted,
@@ -69,8 +71,9 @@ def test_the_two_rust_stages_are_complements(runner, listed):
     rust_stages(runner, tests)
     assert runner.run() == 0, runner.output
     every = {(binary, name) for binary, names in tests.items() for name in names}
-    slow = {(binary, name) for binary in (BLACKBOX, CLUSTER) for name in unlisted}
-    assert (ran(runner, "quick"), ran(runner, "cluster")) == (every - slow, slow)
+    slow = {(BLACKBOX, redundant)}
+    cluster = {(binary, name) for binary in (BLACKBOX, CLUSTER) for name in unlisted}
+    assert (ran(runner, "quick"), ran(runner, "cluster"), ran(runner, "slow")) == (every - cluster - slow, cluster, slow)
 
 
 def test_a_listed_test_that_is_gone_fails_the_default_tier(runner, listed):

@@ -2,7 +2,6 @@
 
 import base64
 import calendar
-import contextlib
 import http.client
 import json
 import os
@@ -20,6 +19,8 @@ SPARE = 12
 # What clients hold: tokens, ciphertexts, certificates. `fill` saves it and `check` loads it.
 S = {}
 FILLS, CHECKS, VIEWS = [], {}, {}
+# Open connections, by client certificate. A handshake costs more than most requests.
+IDLE = {}
 PLAIN = {"user": "app", "password": 'pä"ss\n\u2603', "port": 5432, "nested": {"list": [1, True, None]}}
 
 
@@ -29,22 +30,31 @@ class Refused(Exception):
         self.status = status
 
 
-def exchange(method, path, body=None, token=None, ns=None, headers=(), cert=None, query=""):
-    """The response and its body. `token` None is the root token, and `cert` is a client certificate with its key."""
+def connect(cert: str | None) -> http.client.HTTPSConnection:
     tls = ssl.create_default_context(cafile=os.environ["VAULT_CACERT"])
     if cert:
         with tempfile.NamedTemporaryFile("w") as file:
             file.write(cert)
             file.flush()
             tls.load_cert_chain(file.name)
-    connection = http.client.HTTPSConnection(urllib.parse.urlsplit(os.environ["VAULT_ADDR"]).netloc, timeout=180, context=tls)
+    return http.client.HTTPSConnection(urllib.parse.urlsplit(os.environ["VAULT_ADDR"]).netloc, timeout=180, context=tls)
+
+
+def exchange(method, path, body=None, token=None, ns=None, headers=(), cert=None, query=""):
+    """The response and its body. `token` None is the root token, and `cert` is a client certificate with its key."""
+    connection, idle_since = IDLE.pop(cert, None) or (connect(cert), 0)
+    # The server closes idle connections. A closed one reconnects at its next request.
+    if time.monotonic() - idle_since > 1:
+        connection.close()
     sent = {"X-Vault-Token": os.environ["VAULT_TOKEN"] if token is None else token, "X-Vault-Namespace": ns, **dict(headers)}
-    with contextlib.closing(connection):
-        target = "/v1/" + urllib.parse.quote(path) + query
-        connection.request(method, target, None if body is None else json.dumps(body), {name: value for name, value in sent.items() if value})
-        response = connection.getresponse()
-        text = response.read()
+    target = "/v1/" + urllib.parse.quote(path) + query
+    connection.request(method, target, None if body is None else json.dumps(body), {name: value for name, value in sent.items() if value})
+    response = connection.getresponse()
+    text = response.read()
+    IDLE[cert] = connection, time.monotonic()
     if response.status >= 300:
+        # The server may not have read the body.
+        connection.close()
         raise Refused(response.status, f"{method} {path}: {response.status} {text.decode(errors='replace').strip()[:200]}")
     return response, text
 

@@ -12,6 +12,8 @@ import requests
 from servers import Server, Vault, dev_server, launcher, wait_for
 
 PROGRAMS = {"vault": "STRONGROOM_TEST_VAULT", "openbao": "STRONGROOM_TEST_BAO"}
+# For tests that need only one source in the integration tier.
+EITHER_PRODUCT = ["vault", pytest.param("openbao", marks=[pytest.mark.full_tier] if os.environ.get(PROGRAMS["vault"]) else [])]
 
 
 class Source(Vault):

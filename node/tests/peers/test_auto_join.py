@@ -85,6 +85,7 @@ def test_kubernetes(first):
         node.says("joined the cluster")
 
 
+@pytest.mark.full_tier
 def test_aws(first, aws):
     def launch(value):
         tag = {"ResourceType": "instance", "Tag.1.Key": "cluster", "Tag.1.Value": value}

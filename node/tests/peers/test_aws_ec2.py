@@ -13,6 +13,8 @@ import requests
 from pytest import raises
 from servers import Refused, free_port, running
 
+pytestmark = pytest.mark.full_tier
+
 OWN, OTHER = "123456789012", "210987654321"
 AMI = "ami-12c6146b"
 ALL = json.dumps({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "*", "Resource": "*"}]})

@@ -17,6 +17,7 @@ import pytest
 from servers import free_port, launcher, make_certificates
 
 CONFIGS = ["haproxy.cfg", "haproxy-passthrough.cfg"]
+EITHER_CONFIG = [CONFIGS[0], pytest.param(CONFIGS[1], marks=pytest.mark.full_tier)]
 
 
 def wait_for_close(connection):
@@ -25,7 +26,7 @@ def wait_for_close(connection):
             pass
 
 
-@pytest.mark.parametrize("config", CONFIGS)
+@pytest.mark.parametrize("config", EITHER_CONFIG)
 def test_a_node_is_marked_down_only_after_several_stalled_handshakes(tmp_path, config):
     make_certificates(tmp_path)
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -180,7 +181,7 @@ def test_every_slot_detects_a_lost_host(config: str) -> None:
     assert [" tcp-ut " in line for line in lines if "${STRONGROOM_NODE_" in line] == [True] * 10
 
 
-@pytest.mark.parametrize("config", CONFIGS)
+@pytest.mark.parametrize("config", EITHER_CONFIG)
 def test_slots_follow_the_addresses_of_a_name(testbed: Testbed, config: str) -> None:
     port, hosts = free_port(), [f"127.0.0.{n}" for n in range(1, 7)]
     nodes = [testbed.start_node(host, port) for host in hosts]

@@ -3,7 +3,7 @@
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
-from importing import PROGRAMS, imported, raft_server
+from importing import EITHER_PRODUCT, imported, raft_server
 from servers import free_port, stand_in
 
 # The endpoint's folder, the report's mount and folder, ordinary settings, and the settings that each part of a reason names.
@@ -88,7 +88,7 @@ def write_settings(source, ca):
         yield from [("auth/ldap/", "config", text) for text in ["without binddn", "lower case"]]
 
 
-@pytest.mark.parametrize("product", PROGRAMS)
+@pytest.mark.parametrize("product", EITHER_PRODUCT)
 def test_each_setting_is_named_and_ordinary_objects_are_not(product):
     with raft_server(product) as source:
         for path in ["mounts/pki", "mounts/transit", "mounts/ssh", "mounts/database", "auth/jwt", "auth/cert", "auth/approle"]:

@@ -9,7 +9,7 @@ import pytest
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
-from importing import imported, raft_server
+from importing import EITHER_PRODUCT, imported, raft_server
 from servers import free_port, slapd, stand_in
 from test_import_methods import pki
 
@@ -105,7 +105,7 @@ def fill(source, url, ldap):
     return logins
 
 
-@pytest.fixture(scope="module", params=["vault", "openbao"])
+@pytest.fixture(scope="module", params=EITHER_PRODUCT)
 def moved(request):
     with ExitStack() as stack:
         source, port = stack.enter_context(raft_server(request.param)), free_port()

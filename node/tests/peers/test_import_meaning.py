@@ -9,7 +9,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
-from importing import PROGRAMS, imported, raft_server
+from importing import EITHER_PRODUCT, imported, raft_server
 from servers import Refused, Vault
 
 BACKDATED = {"not_before": "2019-01-01T00:00:00Z"}
@@ -158,7 +158,7 @@ class Cases:
         self.named["sys/", autopilot] = lambda server: server.read(f"sys/{autopilot}")["min_quorum"]
 
 
-@pytest.fixture(scope="module", params=PROGRAMS)
+@pytest.fixture(scope="module", params=EITHER_PRODUCT)
 def estate(request):
     with raft_server(request.param) as source:
         cases = Cases(source)

@@ -4,7 +4,7 @@ import base64
 from types import SimpleNamespace
 
 import pytest
-from importing import imported, raft_server
+from importing import EITHER_PRODUCT, imported, raft_server
 from servers import Refused, free_port
 
 TOKEN = {
@@ -220,7 +220,7 @@ def deny_list(tag):
     return f"auth/aws/roletag-denylist/{base64.b64encode(tag.encode()).decode()}"
 
 
-@pytest.fixture(scope="module", params=["vault", "openbao"])
+@pytest.fixture(scope="module", params=EITHER_PRODUCT)
 def moved(request):
     with raft_server(request.param) as source:
         held = fill(source)

@@ -111,6 +111,7 @@ def test_barrier_and_seal(server):
     assert value(server, "vault_seal_encrypt_error") == 0
 
 
+@pytest.mark.full_tier
 def test_tokens_are_counted_by_namespace_until_they_expire(server):
     server.write("sys/namespaces/team")
     server.write("team/identity/entity", name="app")
@@ -199,6 +200,7 @@ def test_the_number_of_series_is_bounded(server):
     assert metrics.sum("vault_token_creation") == 260
 
 
+@pytest.mark.full_tier
 def test_route_timers_follow_the_mounts(server, tmp_path):
     def routes():
         return {name for name in Metrics(server).kinds if name.startswith("vault_route_")}
@@ -247,6 +249,7 @@ def test_token_and_policy_timers(server):
     assert grown("vault_policy_get_policy_count") >= 1
 
 
+@pytest.mark.full_tier
 def test_json_has_vaults_names(server):
     def names():
         metrics = server.ask("GET", "sys/metrics")

@@ -103,6 +103,7 @@ def test_secrets_keep_their_versions_and_later_changes_follow(source, target):
     assert seen(target, "long") == seen(source, "long")
 
 
+@pytest.mark.full_tier
 def test_it_resumes_after_every_write(source, target):
     versions(source, "app", 3)
     source.write("secret/destroy/app", versions=[2])
@@ -309,7 +310,10 @@ def test_whatever_has_a_policy_that_did_not_move_is_held_back(source, target, ac
         assert (reads(target, user, "kv/open", **how), reads(target, user, "kv/hidden", **how)) == (True, False), user
 
 
-@pytest.mark.parametrize("hidden", ["sys/policies/acl/limits", "identity/entity/*", "identity/group/*", "identity/mfa/*"])
+HIDDEN_IDENTITIES = [pytest.param(f"identity/{kind}/*", marks=pytest.mark.full_tier) for kind in ("entity", "group", "mfa")]
+
+
+@pytest.mark.parametrize("hidden", ["sys/policies/acl/limits", *HIDDEN_IDENTITIES])
 def test_a_token_that_cannot_read_a_restriction_opens_no_login(source, target, accessor, hidden):
     policy(source, "limits", DENY)
     group(source, "team", policies="limits", member_entity_ids=[entity(source, "ada", accessor)])
@@ -329,6 +333,7 @@ def test_a_rule_that_a_comment_hides_is_not_granted(source, target):
         target.read("sys/policies/acl/hidden")
 
 
+@pytest.mark.full_tier
 def test_a_policy_that_only_the_target_has_is_not_attached(source, target, accessor):
     policy(target, "admin", 'path "*" { capabilities = ["read"] }')
     source.write("auth/jwt/role/stale", role_type="jwt", user_claim="sub", bound_audiences="a", token_policies="wide,admin")
@@ -353,6 +358,7 @@ def test_mfa_is_still_required(source, target, accessor):
     assert migrate(source, target, "-resume")["copied"] == 0
 
 
+@pytest.mark.full_tier
 def test_an_external_group_restricts_its_members_other_logins(source, target, accessor):
     policy(source, "limits", DENY)
     entity(source, "ada", accessor, enable_jwt(source, "other"))
@@ -369,6 +375,7 @@ def test_an_external_group_restricts_its_members_other_logins(source, target, ac
 
 
 @pytest.mark.parametrize("deleted", ["auth/jwt/role/old", "identity/entity/name/ada", "identity/group/name/team", "auth/token/roles/old"])
+@pytest.mark.full_tier
 def test_what_only_the_target_has_is_kept_and_blocks_logins(source, target, accessor, deleted):
     policy(source, "tokens", 'path "auth/token/create/old" { capabilities = ["update"] }')
     source.write("auth/token/roles/old", allowed_policies="wide")
@@ -401,6 +408,7 @@ def test_an_alias_that_only_the_target_has_is_kept_and_blocks_logins(source, tar
     assert not reads(target, "ada", "kv/open")
 
 
+@pytest.mark.full_tier
 def test_harmless_items_of_the_target_block_nothing(source, target, accessor):
     group(source, "team", member_entity_ids=[entity(source, "ada", accessor)])
     migrate(source, target, codes=[0])
@@ -416,6 +424,7 @@ def test_harmless_items_of_the_target_block_nothing(source, target, accessor):
 
 
 @pytest.mark.parametrize("source", ["BAO"], indirect=True)
+@pytest.mark.full_tier
 def test_what_an_operator_has_written_instead_is_kept(source, target, accessor):
     source.write("auth/jwt/role/all", role_type="jwt", token_strictly_bind_ip=True)
     source.write("sys/policies/acl/temporary", policy='path "*" { capabilities = ["read"] }', ttl="1h")
@@ -503,6 +512,7 @@ def test_a_new_server_moves_without_a_report(source, target):
 
 
 @only_vault
+@pytest.mark.full_tier
 def test_defaults_are_not_taken_for_restrictions(source, target):
     ca = root_ca(source)
     source.ask("DELETE", "sys/mounts/pki")
