@@ -133,7 +133,7 @@ pub fn run(plan: &Plan) -> Report {
         attempt(|| {
             println!("final reads through every node");
             for workload in &workloads {
-                workload.finish(&bed, PATIENCE);
+                workload.finish(&mut bed, PATIENCE);
             }
             bed.note_crashes();
         })

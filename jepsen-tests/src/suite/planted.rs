@@ -47,7 +47,7 @@ const BUGS: [(Kind, &str, Bug, Anomaly); 20] = [
 /// Plants every bug, prints the results, and returns whether all were found.
 #[must_use]
 pub fn all_are_found(out: Option<PathBuf>) -> bool {
-    let bed = Testbed::start(3, &[]);
+    let mut bed = Testbed::start(3, &[]);
     let mut results = Vec::new();
     for (at, (kind, f, bug, anomaly)) in BUGS.into_iter().enumerate() {
         let workload = Running::set_up(kind, format!("planted-{at}"), &bed, Journal::new());
@@ -61,7 +61,7 @@ pub fn all_are_found(out: Option<PathBuf>) -> bool {
         let found = (0..STEPS).any(|_| {
             workload.step(&mut caller);
             if kind == Kind::Expiry {
-                workload.finish(&bed, Duration::from_secs(3));
+                workload.finish(&mut bed, Duration::from_secs(3));
             }
             workload
                 .check()

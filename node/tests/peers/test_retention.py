@@ -1,4 +1,4 @@
-"""Retention and restores with a bucket that misbehaves, and with a clock that steps."""
+"""Retention and restores with a bucket that misbehaves; backups and expiry with a clock that steps."""
 
 import os
 import subprocess
@@ -293,3 +293,24 @@ def test_a_rejected_token_is_replaced(vault):
         bucket.fault = fault
         start(vault, bucket.fields())
         assert len(tokens) == 2
+
+
+def test_a_token_survives_a_forward_step_that_is_corrected(stepping):
+    vault, step = stepping
+
+    def create(ttl: str) -> str:
+        return str(vault.write("auth/token/create", ttl=ttl, policies=["default"])["auth"]["client_token"])
+
+    def look_up(token: str) -> int:
+        return int(vault.http("GET", "/v1/auth/token/lookup-self", headers={"X-Vault-Token": token}).status_code)
+
+    token = create("1h")
+    step(DAY)
+    assert look_up(token) == 403
+    # A namespace is deleted at the end of a sweep.
+    for _ in range(2):
+        vault.write("sys/namespaces/brief")
+        vault.ask("DELETE", "sys/namespaces/brief")
+        wait_for(lambda: vault.http("GET", "/v1/sys/namespaces/brief", headers={"X-Vault-Token": vault.token}).status_code == 404)
+    step(0)
+    assert look_up(token) == 200

@@ -147,11 +147,15 @@ impl Workload for Expiry {
         caller.call(("issue", 0, id), self.0.credentials(), done);
     }
 
-    fn audit(&self, caller: &Caller<'_>, bed: &Testbed, patience: Duration) {
+    fn audit(&self, caller: &Caller<'_>, bed: &mut Testbed, patience: Duration) {
         // Move the clocks past the expiry of every lease, whatever the skew was when it was issued.
         for node in bed.members() {
             bed.set_clock(node, MAX_SKEW + 15);
+            // A running node waits ten minutes before it revokes by the new time.
+            bed.kill(node);
+            bed.restart(node);
         }
+        bed.settle(&bed.members());
         let users = self.0.users(patience, |_| true);
         for user in users.iter().take(10) {
             println!("still in Redis: {user}");

@@ -126,7 +126,7 @@ trait Workload: Sync {
 
     /// Inspects state outside the cluster, once after the faults. Waits at most `_patience` for
     /// that state to converge.
-    fn audit(&self, _caller: &Caller<'_>, _bed: &Testbed, _patience: Duration) {}
+    fn audit(&self, _caller: &Caller<'_>, _bed: &mut Testbed, _patience: Duration) {}
 
     /// Reads the key that has this history. Called through every node after the faults, and retried
     /// if it returns `None`.
@@ -209,7 +209,7 @@ impl Running {
 
     /// Performs the final reads and the audit. `patience` limits the wait for the cluster's
     /// background work.
-    pub(super) fn finish(&self, bed: &Testbed, patience: Duration) {
+    pub(super) fn finish(&self, bed: &mut Testbed, patience: Duration) {
         let events = self.journal.events().clone();
         let caller = |node| Caller::new(&self.journal, node, bed.client(node), 0);
         for mut caller in bed.members().into_iter().map(caller) {

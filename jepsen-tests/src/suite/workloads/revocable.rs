@@ -65,7 +65,7 @@ impl<R: Resource> Workload for Revocable<R> {
         }
     }
 
-    fn audit(&self, caller: &Caller<'_>, _: &Testbed, patience: Duration) {
+    fn audit(&self, caller: &Caller<'_>, _: &mut Testbed, patience: Duration) {
         self.resource.audit(caller, &self.items, patience);
     }
 

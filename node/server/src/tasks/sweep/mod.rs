@@ -1,10 +1,16 @@
 //! Runs the expiry sweep while this node leads.
 
-use std::{sync::Arc, time::Duration};
+mod steady_clock;
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use strongroom_base::clock;
 use strongroom_core::{ExpirySweeper, core::Core};
 
+use self::steady_clock::SteadyClock;
 use crate::{
     handles::ServingHandle,
     replication::{fence, state::Replication},
@@ -22,6 +28,7 @@ struct CoreSweeper {
 /// Sweeps periodically while this node leads and is not fenced. Runs while the node is unsealed.
 pub(crate) async fn sweep(serving: Arc<ServingHandle>, replication: Arc<Replication>) {
     let mut current: Option<CoreSweeper> = None;
+    let mut steady_clock = SteadyClock::new(clock::now(), Instant::now());
     loop {
         match &current {
             Some(CoreSweeper { core, .. }) => {
@@ -31,6 +38,8 @@ pub(crate) async fn sweep(serving: Arc<ServingHandle>, replication: Arc<Replicat
             None => tokio::time::sleep(SWEEP_INTERVAL).await,
         }
 
+        // A follower reads it too, because it may be elected after a step.
+        let now = steady_clock.read(clock::now(), Instant::now());
         let is_leader = serving.raft.watch().borrow().is_ready_leader;
         let may_act = is_leader && fence::allows_background_work(&replication);
         let core = if may_act { serving.core() } else { None };
@@ -49,9 +58,9 @@ pub(crate) async fn sweep(serving: Arc<ServingHandle>, replication: Arc<Replicat
                 sweeper: ExpirySweeper::default(),
             }));
         let timeline = hex::encode(serving.raft.state().timeline());
-        sweeper.set_timeline(&timeline, clock::now_ms());
+        sweeper.set_timeline(&timeline, now.0);
         sweeper.set_secondary_stalled(fence::has_stalled_secondary(&replication));
-        if let Err(error) = sweeper.sweep(core, clock::now_ms()).await {
+        if let Err(error) = sweeper.sweep(core, now.0).await {
             // The next sweep continues the work, here or on the next leader.
             tracing::debug!(%error, "the expiration sweep was interrupted");
         }
