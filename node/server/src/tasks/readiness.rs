@@ -9,6 +9,8 @@
 //! - Once a node has been found ready, it stays ready until it is sealed or restarted. A restarted
 //!   node whose membership has not been read yet passes the check provisionally.
 //! - A voter that restarts is ready at once: it adds to the quorum by running.
+//! - The oldest available member is ready, so the load balancer always has a node. No older one is
+//!   left for the orchestrator to stop.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -76,6 +78,7 @@ impl Readiness {
                             .await
                             .is_some_and(|availability| {
                                 availability.gains_no_failure_tolerance_by_waiting()
+                                    || availability.oldest_available() == Some(status.raft_id)
                             })
                     {
                         self.is_ready.store(true, Ordering::Relaxed);
@@ -135,9 +138,22 @@ impl MemberAvailability {
         self.0.iter().filter(|member| member.status.voter)
     }
 
+    /// The Raft ID of the available member that joined first. `None` without an available
+    /// majority, because the queries may then have failed on this side.
+    fn oldest_available(&self) -> Option<u64> {
+        if self.available_voters() <= self.voters().count() / 2 {
+            return None;
+        }
+        let available = self.0.iter().filter(|member| member.is_available);
+        available.map(|member| member.status.raft_id).min()
+    }
+
+    fn available_voters(&self) -> usize {
+        self.voters().filter(|voter| voter.is_available).count()
+    }
+
     fn tolerates_a_failure(&self) -> bool {
-        let available = self.voters().filter(|voter| voter.is_available).count();
-        available > self.voters().count() / 2 + 1
+        self.available_voters() > self.voters().count() / 2 + 1
     }
 
     /// The learners that autopilot is expected to promote, by Raft ID.
@@ -267,6 +283,16 @@ mod tests {
             }
         };
         MemberAvailability(text.split(' ').zip(1..).map(member).collect())
+    }
+
+    #[test]
+    fn one_new_node_is_ready_when_the_old_ones_are_gone() {
+        for (text, oldest) in [("l V L L", 2), ("v V V V", 2), ("V V v L", 1)] {
+            let members = members(text);
+            assert!(!members.gains_no_failure_tolerance_by_waiting(), "{text}");
+            assert_eq!(members.oldest_available(), Some(oldest), "{text}");
+        }
+        assert_eq!(members("v v v L").oldest_available(), None);
     }
 
     #[test]
