@@ -8,6 +8,8 @@
 //! - The number, times and entries of a CRL are determined by stored data, so all nodes agree on
 //!   them. The exception is a request that finds the complete CRL about to expire: it records a
 //!   rebuild, and signs with the new number before that is committed.
+//! - Stored times never decrease, so a clock that was ahead leaves them in the future. Such a CRL is
+//!   [backdated](backdated_time) when it is signed, and keeps its number and expiry.
 //! - A complete CRL lists the revocations up to its own time, and the delta CRL lists the later
 //!   ones. With the setting `disable`, both are empty.
 //!
@@ -30,12 +32,15 @@ use crate::{
     cpu_work,
     crl_cache::{self, CrlBuildResult, CrlCacheGuard, CrlVersion, SignedCrl},
     crl_entries::{CrlEntrySpan, EncodedCrlEntries},
-    crl_log::CrlStateRecord,
+    crl_log::{CrlPosition, CrlStateRecord},
     imported_crl,
     settings::{CrlConfig, duration_secs},
     time,
     x509::{self, CrlHeader},
 };
+
+/// How far a CRL's time may be ahead of this node's clock.
+const MAX_TIME_LEAD_MS: u64 = 300_000;
 
 /// The two kinds of CRL that an issuer has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,11 +83,13 @@ impl CrlBuildInputs {
         if needs_rebuild {
             state = state.record_rebuild(cx, crl_id)?;
         }
+        let position = match kind {
+            CrlKind::Complete => state.complete_position(),
+            CrlKind::Delta => state.delta_position(),
+        };
         let version = CrlVersion {
-            position: match kind {
-                CrlKind::Complete => state.complete_position(),
-                CrlKind::Delta => state.delta_position(),
-            },
+            backdated_to: backdated_time(&position, UnixMillis(cx.request.now_ms)),
+            position,
             is_committed: !needs_rebuild,
         };
         Ok(Self {
@@ -96,6 +103,13 @@ impl CrlBuildInputs {
             },
         })
     }
+}
+
+/// The time for a CRL that verifiers would reject as not yet valid. It is rounded down, so that the
+/// CRL can be cached.
+fn backdated_time(position: &CrlPosition, now: UnixMillis) -> Option<UnixMillis> {
+    let is_postdated = position.changed_at_ms.saturating_sub(now.0) > MAX_TIME_LEAD_MS;
+    is_postdated.then_some(UnixMillis(now.0 - now.0 % MAX_TIME_LEAD_MS))
 }
 
 /// Reads the state and the settings as of one moment: a change of settings advances the CRL number,
@@ -211,8 +225,13 @@ async fn build_crl(
     } = inputs;
     let mut entries = Arc::<EncodedCrlEntries>::default();
     if !config.disable {
-        entries = EncodedCrlEntries::load(cx, &signer.issuer.crl_id, span, cache.entries()).await?;
-        cache.store_entries(Arc::clone(&entries));
+        let crl_id = &signer.issuer.crl_id;
+        if version.backdated_to.is_some() {
+            entries = EncodedCrlEntries::list(cx, crl_id, span, version.backdated_to).await?;
+        } else {
+            entries = EncodedCrlEntries::load(cx, crl_id, span, cache.entries()).await?;
+            cache.store_entries(Arc::clone(&entries));
+        }
     }
     if let Err(too_large) = config.check_entry_count(entries.count()) {
         return Ok(Err(too_large));
@@ -234,12 +253,13 @@ async fn build_crl(
         extensions.extend(freshest_crl_extension(cx, signer).await?);
     }
     let validity = Duration::from_secs(duration_secs(&config.expiry));
+    let changed_at = UnixMillis(version.position.changed_at_ms);
     let header = CrlHeader {
         issuer: x509::parse_certificate(&signer.certificate_der)?
             .subject()
             .as_raw()
             .to_vec(),
-        this_update: time::ms_to_secs(version.position.changed_at_ms),
+        this_update: time::ms_to_secs(version.backdated_to.unwrap_or(changed_at).0),
         // A delta is of no use without its complete CRL, so both expire at the same time.
         next_update: time::ms_to_secs((UnixMillis(crl_state.complete_at) + validity).0),
         extensions,

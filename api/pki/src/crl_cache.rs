@@ -12,7 +12,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
-use strongroom_kit::Failure;
+use strongroom_kit::{Failure, time::UnixMillis};
 use tokio::sync::{OnceCell, OwnedMutexGuard};
 
 use crate::{cpu_work, crl_entries::EncodedCrlEntries, crl_log::CrlPosition, x509};
@@ -63,6 +63,8 @@ pub(crate) struct CrlVersion {
     /// Whether `position` is committed. If not, a concurrent change may commit other content with
     /// the same number and time.
     pub(crate) is_committed: bool,
+    /// The time that the CRL states instead of that of `position`, if that is in the future.
+    pub(crate) backdated_to: Option<UnixMillis>,
 }
 
 /// What is cached for one CRL, complete or delta.
@@ -204,6 +206,7 @@ mod tests {
             let mut position = CrlPosition::default();
             position.number = number;
             CrlVersion {
+                backdated_to: None,
                 position,
                 is_committed: true,
             }

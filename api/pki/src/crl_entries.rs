@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use strongroom_kit::{Cx, Failure};
+use strongroom_kit::{Cx, Failure, time::UnixMillis};
 
 use crate::{
     cpu_work,
@@ -85,7 +85,17 @@ impl EncodedCrlEntries {
                 return cpu_work::run_on_pool_if(is_heavy, update).await;
             }
         }
+        Self::list(cx, crl_id, span, None).await
+    }
 
+    /// Lists all revocations, and returns the entries of `span`. None is dated after `latest`,
+    /// because some verifiers accept a certificate until its revocation date.
+    pub(crate) async fn list(
+        cx: Cx<'_>,
+        crl_id: &str,
+        span: &CrlEntrySpan,
+        latest: Option<UnixMillis>,
+    ) -> Result<Arc<Self>, Failure> {
         let names = cx
             .store
             .list(&revocation_store::crl_entries_folder(crl_id))
@@ -94,12 +104,17 @@ impl EncodedCrlEntries {
         let until = span.until.clone();
         let is_heavy = names.len() >= cpu_work::MIN_POOL_CRL_ENTRIES;
         cpu_work::run_on_pool_if(is_heavy, move || {
-            Arc::new(Self::from_listing(&names, since, until))
+            Arc::new(Self::from_listing(&names, since, until, latest))
         })
         .await
     }
 
-    fn from_listing(names: &[String], since: Option<CrlPosition>, until: CrlPosition) -> Self {
+    fn from_listing(
+        names: &[String],
+        since: Option<CrlPosition>,
+        until: CrlPosition,
+        latest: Option<UnixMillis>,
+    ) -> Self {
         let first_ms = since
             .as_ref()
             .map_or(0, |base| base.changed_at_ms.saturating_add(1));
@@ -123,7 +138,8 @@ impl EncodedCrlEntries {
             ..Self::default()
         };
         for (revoked_at_ms, serial) in revocations {
-            if let Some(der) = entry_der(serial, revoked_at_ms) {
+            let date_ms = latest.map_or(revoked_at_ms, |latest| latest.0.min(revoked_at_ms));
+            if let Some(der) = entry_der(serial, date_ms) {
                 entries.push(revoked_at_ms, &der);
             }
         }

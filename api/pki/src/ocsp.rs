@@ -220,7 +220,9 @@ async fn respond(cx: Cx<'_>, der: &[u8]) -> Result<Response, Failure> {
                 .await?;
             match revocation.filter(|revocation| revocation.crl_id == signer.issuer.crl_id) {
                 Some(revocation) => {
-                    OcspCertStatus::Revoked(time::ms_to_secs(revocation.revoked_at_ms))
+                    // A clock that was ahead must not postpone the revocation.
+                    let revoked_at_ms = revocation.revoked_at_ms.min(cx.request.now_ms);
+                    OcspCertStatus::Revoked(time::ms_to_secs(revoked_at_ms))
                 }
                 // A certificate that was never issued is also reported as good: it cannot be
                 // distinguished from one that was issued with `no_store`.

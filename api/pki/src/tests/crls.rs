@@ -64,6 +64,23 @@ fn a_delta_is_built_from_its_own_entries_or_those_of_level_1() {
 }
 
 #[test]
+fn a_crl_is_valid_after_a_clock_that_was_ahead_is_corrected() {
+    const WEEK_MS: u64 = 7 * 86_400_000;
+    let (table, files) = (endpoints(), Files::new());
+    let mut mount = issuing_mount(&table);
+    mount.now_ms = (mount.now_ms / WEEK_MS + 1) * WEEK_MS;
+    let correct_ms = mount.now_ms + 60_000;
+    mount.now_ms += WEEK_MS + 3_600_000;
+    let crl = |mount: &TestMount<'_>| describe(&files, raw(mount, "crl/pem"));
+    assert_has(&crl(&mount), &[" 01:00:00 "]);
+    mount.now_ms = correct_ms;
+    assert_eq!(crl(&mount).matches(" 00:00:00 ").count(), 1);
+    revoke_new(&mount);
+    // The CRL's own time, and that of the revocation.
+    assert_eq!(crl(&mount).matches(" 00:00:00 ").count(), 2);
+}
+
+#[test]
 fn last_modified_is_sent_once_its_second_is_over() {
     let table = endpoints();
     let mut mount = TestMount::new(&table);
