@@ -82,7 +82,9 @@ fn choose_parent_dir() -> PathBuf {
 fn remove_abandoned(parent: &Path) {
     let uid = rustix::process::geteuid().as_raw();
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
-        let is_ours = entry.file_name().to_string_lossy().starts_with(PREFIX)
+        let name = entry.file_name();
+        let id = name.to_str().and_then(|name| name.strip_prefix(PREFIX));
+        let is_ours = id.is_some_and(|id| uuid::Uuid::try_parse(id).is_ok())
             && entry
                 .metadata()
                 .is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == uid);
@@ -104,7 +106,8 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         let used = ScratchDir::create_in(parent.path()).unwrap();
         fs::write(used.path().join("file"), "x").unwrap();
-        for name in ["strongroom-left", "another"] {
+        let abandoned = format!("{PREFIX}{}", uuid::Uuid::nil());
+        for name in [abandoned.as_str(), "strongroom-backup"] {
             fs::create_dir_all(parent.path().join(name).join("inside")).unwrap();
         }
         let next = ScratchDir::create_in(parent.path()).unwrap();
@@ -112,8 +115,8 @@ mod tests {
             used.path().join("file").exists(),
             "a directory that is in use must not be removed"
         );
-        assert!(!parent.path().join("strongroom-left").exists());
-        assert!(parent.path().join("another").exists());
+        assert!(!parent.path().join(abandoned).exists());
+        assert!(parent.path().join("strongroom-backup").exists());
         drop((used, next));
         assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 1);
     }
