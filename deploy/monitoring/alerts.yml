@@ -89,6 +89,19 @@ groups:
         annotations:
           summary: "An audit device on {{ $labels.instance }} is missing records"
           description: "The server log names the device and the cause."
+      - alert: StrongroomAuditRelayed
+        expr: strongroom_audit_relayed == 1
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} has no audit device, so another node records its requests"
+          description: "Add the audit stanza to its configuration and image, and send SIGHUP."
+      - alert: StrongroomNoAuditDevice
+        expr: strongroom_audit_device_missing == 1
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} is in an audited cluster, but reaches no node with an audit device"
+          description: "Requests leave no record, or are refused if auditing is required. Add the audit stanza, and send SIGHUP."
       - alert: StrongroomErrors
         expr: sum by (instance) (rate(strongroom_http_requests_total{class="5xx"}[5m])) > 0.1
         for: 5m

@@ -72,10 +72,14 @@ tests:
       - { series: 'strongroom_barrier_key_encryptions{instance="b"}', values: "3000000000x15" }
       - { series: 'strongroom_audit_missed_total{instance="a"}', values: "_x9 1x5" }
       - { series: 'strongroom_audit_missed_total{instance="b"}', values: "1x15" }
+      - { series: 'strongroom_audit_relayed{instance="a"}', values: "1x15" }
+      - { series: 'strongroom_audit_relayed{instance="b"}', values: "0x15" }
+      - { series: 'strongroom_audit_device_missing{instance="a"}', values: "1x15" }
+      - { series: 'strongroom_audit_device_missing{instance="b"}', values: "0x15" }
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertstate="firing"})
         eval_time: 12m
-        exp_samples: [{ labels: '{instance="a"}', value: 7 }]
+        exp_samples: [{ labels: '{instance="a"}', value: 9 }]
   - name: a stays damaged, b is repaired, c is repaired at its start, d is healthy
     interval: 1m
     input_series:

@@ -94,6 +94,10 @@ pub enum Feature {
     CredentialEngines,
     /// Engines and auth methods rotate their own credentials on a schedule.
     RootRotation,
+    /// The cluster refuses the requests that no node can audit.
+    RequiredAudit,
+    /// Database and RabbitMQ leases record the server of their user.
+    LeaseOrigins,
 }
 
 impl Feature {
@@ -131,6 +135,7 @@ impl Feature {
             | Self::SkippedConversions
             | Self::ManagedKeyCapabilities
             | Self::LoadedSnapshots => 3,
+            Self::RequiredAudit | Self::LeaseOrigins => 4,
         }
     }
 
@@ -153,6 +158,8 @@ impl Feature {
             Self::FoldedNames => "storing names in Vault's lower case",
             Self::QuotaGrouping => "this grouping",
             Self::BatchTokenLeases => "renewing the leases of batch tokens",
+            Self::RequiredAudit => "refusing unaudited requests",
+            Self::LeaseOrigins => "recording the server of a lease",
             Self::StrictPolicies => "strict policies",
             Self::SealKeyUsage => "counting the encryptions of seal keys",
             Self::SourceRules => "enforcing the source's rules",

@@ -86,6 +86,10 @@ pub struct DrStatusResponse {
     /// The number of snapshots in `replaced/` in the leader's data directory. Each has data that a
     /// full copy has replaced, and that the primary may lack.
     pub replaced_snapshots: u64,
+    /// Whether the data is audited, but no node of this cluster has an audit device. Omitted if
+    /// false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_audit_device: bool,
 }
 
 /// A secondary as its primary sees it, or the primary as a secondary sees it.
@@ -115,6 +119,10 @@ pub struct DrPeerResponse {
     /// cannot. Omitted if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_weaker_seal: bool,
+    /// Whether the data is audited, but no node of the secondary has an audit device. Omitted if
+    /// false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_audit_device: bool,
     /// When the secondary's data was last found equal to the primary's, in RFC 3339 format. Empty
     /// if that is unknown.
     pub last_verified: String,

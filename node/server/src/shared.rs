@@ -427,6 +427,10 @@ impl SharedNodeState {
             && let Some(core) = unsealed.core()
         {
             warnings.extend(core.storage().barrier().status().warning);
+            warnings.extend(core.audit().coverage().warning());
+            if core.audit().is_failing() && !core.audit().coverage().is_missing() {
+                warnings.push("no audit device works, so requests are refused".to_owned());
+            }
         }
         if let NodePhase::Unsealed(unsealed) = phase {
             if !unsealed.raft.has_confirmed_leader() {
@@ -448,6 +452,7 @@ impl SharedNodeState {
             let failures = self.hsm.encryption_failures(&bundle.config).into_iter();
             warnings.extend(failures.map(|(name, error)| format!("seal `{name}`: {error}")));
             warnings.extend(unsealed.key_store.key_mismatch_warning().map(str::to_owned));
+            warnings.extend(self.hsm.duplicate_label_warnings(&bundle.config));
             warnings.extend(self.hsm.ignored_settings(&bundle.config));
         }
 

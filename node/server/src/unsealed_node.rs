@@ -33,7 +33,8 @@ use crate::{
         state::SealKeyRotation,
     },
     tasks::{
-        readiness::Readiness, seal_failover::SealFailoverState, unseal_trial::LastUnsealTrial,
+        health_comparison::HealthComparison, readiness::Readiness,
+        seal_failover::SealFailoverState, unseal_trial::LastUnsealTrial,
         usage_metrics::LeaderUsageCounts,
     },
 };
@@ -51,6 +52,7 @@ pub(crate) struct UnsealedNode {
     pub(crate) seal_key_rotation: Arc<SealKeyRotation>,
     pub(crate) replication: Arc<Replication>,
     pub(crate) seal_failover: Arc<SealFailoverState>,
+    pub(crate) health_comparison: Arc<HealthComparison>,
     pub(crate) unseal_trial: Arc<LastUnsealTrial>,
     pub(crate) usage_counts: Arc<LeaderUsageCounts>,
     pub(crate) readiness: Arc<Readiness>,
@@ -168,6 +170,7 @@ impl UnsealedNode {
             seal_key_rotation,
             replication,
             seal_failover: Arc::new(SealFailoverState::new()),
+            health_comparison: Arc::default(),
             unseal_trial: Arc::default(),
             usage_counts: Arc::default(),
             readiness: Arc::new(readiness),

@@ -1,4 +1,5 @@
-//! A node that cannot audit leaves the load balancer, and returns without a client's request.
+//! A node that cannot audit leaves the load balancer while another can, and returns without a
+//! client's request.
 
 use std::{
     fs,
@@ -68,12 +69,18 @@ fn fill_disk(cluster: &Cluster, node: usize) {
     fs::remove_file(&file).unwrap();
     symlink("/dev/full", &file).unwrap();
     let _ = cluster.client(node).get("kv/a").expect(500);
-    assert_eq!(cluster.health(node), 503);
+}
+
+fn wait_health(cluster: &Cluster, node: usize, status: u16) {
+    wait_for(&format!("health {status}"), TIMEOUT, || {
+        (cluster.health(node) == status).then_some(())
+    });
 }
 
 fn wait_healthy(cluster: &Cluster, node: usize) {
-    wait_for("the node to pass its health check", TIMEOUT, || {
-        (cluster.health(node) == 200).then_some(())
+    wait_for("the node to audit again", TIMEOUT, || {
+        let path = "sys/health?standbyok=true&auditunhealthycode=503";
+        (cluster.anonymous(node).get(path).status == 200).then_some(())
     });
 }
 
@@ -85,6 +92,7 @@ fn a_leader_that_cannot_audit_is_replaced_and_recovers() {
     // A device that takes only some requests does not make the node healthy.
     enable(&cluster, leader, "some", "mount_type == transit");
     fill_disk(&cluster, leader);
+    wait_health(&cluster, leader, 503);
     let health = |query: &str| {
         let path = format!("sys/health?standbyok=true&haunhealthycode=200&{query}");
         cluster.anonymous(leader).get(&path)
@@ -98,7 +106,7 @@ fn a_leader_that_cannot_audit_is_replaced_and_recovers() {
     });
     // The file opens, but still takes nothing.
     let _ = cluster.reload(leader);
-    assert_eq!(cluster.health(leader), 503);
+    wait_health(&cluster, leader, 503);
 
     let nginx = Nginx::start(&cluster);
     for number in 0..6 {
@@ -119,6 +127,10 @@ fn a_cluster_that_cannot_audit_is_repaired_through_one_node() {
     let leader = cluster.leader();
     for node in (1..=3).filter(|node| *node != leader).chain([leader]) {
         fill_disk(&cluster, node);
+    }
+    for node in 1..=3 {
+        wait_health(&cluster, node, 200);
+        cluster.wait_warning(node, "no audit device works");
     }
     let _ = cluster.client(leader).get("sys/metrics").expect(200);
 

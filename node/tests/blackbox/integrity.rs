@@ -122,9 +122,10 @@ fn a_single_node_reports_damage_and_keeps_its_data() {
     }
     flip_a_bit(&cluster, 1);
     wait_for("the periodic scrub to find it", TIMEOUT, || {
-        (cluster.health(1) == 503).then_some(())
+        (cluster.anonymous(1).get("sys/health").json()["storage_damaged"] == true).then_some(())
     });
-    for (query, status) in [("damagedcode=299", 299), ("sealedcode=200", 200)] {
+    // No other node would serve better.
+    for (query, status) in [("damagedcode=299", 299), ("", 200)] {
         let health = cluster.anonymous(1).get(&format!("sys/health?{query}"));
         assert_eq!(health.expect(status).json()["storage_damaged"], true);
     }

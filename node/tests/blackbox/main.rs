@@ -13,6 +13,7 @@
 
 mod allocator;
 mod at_rest;
+mod audit_coverage;
 mod audit_health;
 mod autopilot;
 mod bad_input;
@@ -60,6 +61,7 @@ mod restore_foreign;
 mod restore_memory;
 mod restore_proof;
 mod retention;
+mod root_token_children;
 mod rotation;
 mod seal_key_usage;
 mod seal_keys;

@@ -13,7 +13,7 @@ use crate::BINARY;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn prepare(nodes: usize) -> Cluster {
+pub(crate) fn prepare(nodes: usize) -> Cluster {
     Cluster::prepare(&Options {
         binary: BINARY.into(),
         nodes,
@@ -22,7 +22,7 @@ fn prepare(nodes: usize) -> Cluster {
 }
 
 /// Gives `node` one device, which writes to `name` beside its configuration. Returns that file.
-fn declare(cluster: &mut Cluster, node: usize, name: &str) -> PathBuf {
+pub(crate) fn declare(cluster: &mut Cluster, node: usize, name: &str) -> PathBuf {
     let file = cluster.config_file(node).with_file_name(name);
     cluster.configure(node, |config| {
         config.extra = format!(

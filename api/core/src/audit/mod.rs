@@ -26,6 +26,7 @@ mod hash;
 mod json;
 mod measure;
 mod record;
+mod relay;
 mod settings;
 mod sink;
 mod verify;
@@ -52,6 +53,7 @@ use strongroom_kit::{
 };
 use tokio::{sync::oneshot, time::timeout};
 
+pub(crate) use self::relay::ClusterAuditing;
 use self::{
     declared::AuditDeviceSources,
     measure::METRICS,
@@ -65,6 +67,7 @@ pub use self::{
     record::{
         AuditAuth, AuditMount, AuditRecord, AuditResponse, AuditWrapInfo, AuthKey, operation,
     },
+    relay::{AuditCoverage, AuditPeers, AuditRelayReply, RelayedAuditRecord},
     verify::{AuditFinding, AuditFindingKind, AuditVerifyReport, verify},
 };
 #[doc(hidden)]
@@ -285,6 +288,7 @@ pub struct AuditBroker {
     inputs: Mutex<AuditBrokerInputs>,
     /// The version of the mount table that the imported salts were read with.
     imported_salts_version: AtomicU64,
+    relay: relay::AuditRelay,
     write_timeout: Duration,
 }
 
@@ -312,7 +316,9 @@ struct ActiveAuditDevice {
     stored: AuditDeviceRecord,
     /// `None` if this version cannot parse the stored configuration, or the thread could not be
     /// started. The device then writes no records.
-    output: Option<(AuditDeviceSettings, Arc<AuditWriter>)>,
+    settings: Option<AuditDeviceSettings>,
+    /// `None` also for the device of another node.
+    writer: Option<Arc<AuditWriter>>,
     hasher: hash::AuditHasher,
     caller_cache: AuditCallerCache,
 }
@@ -330,14 +336,15 @@ impl AuditBroker {
             devices: ArcSwap::default(),
             inputs: Mutex::default(),
             imported_salts_version: AtomicU64::new(0),
+            relay: relay::AuditRelay::default(),
             write_timeout,
         }
     }
 
-    /// Whether any device is enabled.
+    /// Whether requests need records: a device is enabled, or the cluster is audited.
     #[must_use]
     pub fn is_enabled(&self) -> bool {
-        !self.devices.load().all.is_empty()
+        !self.devices.load().all.is_empty() || self.lacks_devices()
     }
 
     /// Whether this node's configuration has devices, which other nodes may lack.
@@ -345,9 +352,14 @@ impl AuditBroker {
         self.devices.load().has_declared
     }
 
-    /// Whether all devices without a filter are failing; or all devices, if each has a filter.
+    /// Whether this node refuses requests because it cannot record them.
     #[must_use]
     pub fn is_failing(&self) -> bool {
+        self.are_devices_failing() || (self.lacks_devices() && self.is_relay_failing())
+    }
+
+    /// Whether all devices without a filter are failing; or all devices, if each has a filter.
+    fn are_devices_failing(&self) -> bool {
         let devices = self.devices.load();
         let all = &devices.all;
         let has_unfiltered = all.iter().any(|device| !device.is_filtered());
@@ -367,7 +379,7 @@ impl AuditBroker {
         let mut tickets = Vec::new();
         for device in &devices.all {
             // A device that blocks is already tested by its queued records.
-            if let Some((_, writer)) = &device.output
+            if let Some(writer) = &device.writer
                 && writer.is_failing()
                 && writer.is_idle()
                 && let Some(formatter) = device.formatter(&devices.headers)
@@ -384,8 +396,8 @@ impl AuditBroker {
     pub(crate) fn has_only_remote_devices(&self) -> bool {
         let devices = self.devices.load();
         let is_remote = |device: &Arc<ActiveAuditDevice>| {
-            let output = device.output.as_ref();
-            output.is_some_and(|(settings, _)| settings.target.is_remote())
+            let settings = device.settings.as_ref();
+            settings.is_some_and(|settings| settings.target.is_remote())
         };
         !devices.all.is_empty() && devices.all.iter().all(is_remote)
     }
@@ -469,7 +481,7 @@ impl AuditBroker {
         let current = self.devices.load();
         let mut existing = current.all.clone();
         existing.extend(inherited.iter().filter_map(Weak::upgrade));
-        let is_failing = self.is_failing();
+        let is_failing = self.are_devices_failing();
         let declared = sources.declared_devices();
         let running = sources
             .stored_devices()
@@ -482,7 +494,7 @@ impl AuditBroker {
                     return Arc::clone(running);
                 }
                 let running = ActiveAuditDevice::start(path, stored, self.write_timeout, &existing);
-                if is_failing && let Some((_, writer)) = &running.output {
+                if is_failing && let Some(writer) = &running.writer {
                     // The new device may have the same fault as the others.
                     writer.mark_failing();
                 }
@@ -513,15 +525,14 @@ impl AuditBroker {
         let devices = self.devices.load_full();
         let mut cached_records = Vec::new();
         let mut queued = QueuedAuditRecord::new(&METRICS.request);
+        if devices.all.is_empty() && self.is_enabled() {
+            queued.needs_write = Box::pin(self.relay_record(record, None)).await.is_err();
+        }
 
         for (device_index, device) in devices.matching(record) {
             let formatter = device.formatter(&devices.headers);
             let format = || formatter.map(|formatter| formatter.format_record(record, None, None));
-            let formatted = offload_if_heavy_throttled(
-                record.fields.is_some_and(RequestFields::is_large),
-                format,
-            )
-            .await;
+            let formatted = offload_if_heavy_throttled(is_large(record, None), format).await;
             queued.add(device, formatted.as_ref()).await;
 
             let cacheable = formatted.filter(|formatted| {
@@ -550,14 +561,14 @@ impl AuditBroker {
         let devices = self.devices.load_full();
         let cached = cached.filter(|cached| cached.devices_generation == devices.generation);
         let mut queued = QueuedAuditRecord::new(&METRICS.response);
+        if devices.all.is_empty() && self.is_enabled() {
+            let relayed = Box::pin(self.relay_record(record, Some(response)));
+            queued.needs_write = relayed.await.is_err();
+        }
 
         for (device_index, device) in devices.matching(record) {
             let request_record = cached.and_then(|cached| cached.for_device(device_index));
             let formatter = device.formatter(&devices.headers);
-            let is_large = response
-                .data
-                .is_some_and(|data| data.len() > LARGE_RESPONSE_BYTES)
-                || record.fields.is_some_and(RequestFields::is_large);
             // Not throttled, unlike in `queue_request`: the request may have committed, and must
             // not reach its deadline while waiting, which would lose this record.
             let format = || {
@@ -565,7 +576,7 @@ impl AuditBroker {
                     formatter.format_record(record, Some(response), request_record)
                 })
             };
-            let formatted = offload_if_heavy(is_large, format);
+            let formatted = offload_if_heavy(is_large(record, Some(response)), format);
             queued.add(device, formatted.as_ref()).await;
         }
 
@@ -578,7 +589,7 @@ impl AuditBroker {
         queued: QueuedAuditRecord,
     ) -> Result<(), AuditError> {
         let is_written = match queued.tickets.as_slice() {
-            [] => !queued.has_matching_device,
+            [] => !queued.needs_write,
             [only] => only.is_written().await,
             several => Box::pin(any_written(several)).await,
         };
@@ -596,8 +607,8 @@ impl AuditBroker {
         let writers = devices
             .all
             .iter()
-            .filter_map(|device| device.output.as_ref());
-        join_all(writers.map(|(_, writer)| writer.reopen())).await;
+            .filter_map(|device| device.writer.as_ref());
+        join_all(writers.map(|writer| writer.reopen())).await;
     }
 }
 
@@ -606,8 +617,9 @@ impl AuditBroker {
 #[must_use]
 pub(crate) struct QueuedAuditRecord {
     tickets: Vec<AuditWriteTicket>,
-    /// Whether the record was meant for any device, even one that could not queue it.
-    has_matching_device: bool,
+    /// Whether the record was meant for any device, even one that could not queue it. `false` once
+    /// another node has written it.
+    needs_write: bool,
     metrics: &'static measure::AuditRecordMetrics,
     started_at: Instant,
 }
@@ -616,7 +628,7 @@ impl QueuedAuditRecord {
     fn new(metrics: &'static measure::AuditRecordMetrics) -> Self {
         Self {
             tickets: Vec::new(),
-            has_matching_device: false,
+            needs_write: false,
             metrics,
             started_at: Instant::now(),
         }
@@ -626,16 +638,23 @@ impl QueuedAuditRecord {
     pub(crate) fn abandon(self) {
         let is_written =
             |ticket: &AuditWriteTicket| ticket.is_written().now_or_never() == Some(true);
-        let is_written = !self.has_matching_device || self.tickets.iter().any(is_written);
+        let is_written = !self.needs_write || self.tickets.iter().any(is_written);
         self.metrics.record(self.started_at, is_written);
     }
 
     async fn add(&mut self, device: &ActiveAuditDevice, formatted: Option<&FormattedRecord>) {
-        self.has_matching_device = true;
-        if let (Some((_, writer)), Some(formatted)) = (&device.output, formatted) {
+        self.needs_write = true;
+        if let (Some(writer), Some(formatted)) = (&device.writer, formatted) {
             self.tickets.extend(writer.enqueue(&formatted.bytes).await);
         }
     }
+}
+
+/// Whether formatting the record would hold up other requests.
+fn is_large(record: &AuditRecord<'_>, response: Option<&AuditResponse<'_>>) -> bool {
+    let data = response.and_then(|response| response.data);
+    data.is_some_and(|data| data.len() > LARGE_RESPONSE_BYTES)
+        || record.fields.is_some_and(RequestFields::is_large)
 }
 
 /// Returns `true` as soon as one device has written the record, and `false` when all have failed.
@@ -677,8 +696,8 @@ impl ActiveAuditDevices {
         record: &AuditRecord<'_>,
     ) -> impl Iterator<Item = (usize, &ActiveAuditDevice)> {
         let filter_input = record.filter_input();
-        let is_match = move |device: &&ActiveAuditDevice| match &device.output {
-            Some((settings, _)) => {
+        let is_match = move |device: &&ActiveAuditDevice| match &device.settings {
+            Some(settings) => {
                 let filter = settings.filter.as_ref();
                 !settings.is_fallback
                     && filter
@@ -690,7 +709,7 @@ impl ActiveAuditDevices {
         let all = || self.all.iter().map(|device| &**device);
         let none_match = !all().any(|device| is_match(&device));
         let is_fallback = |device: &ActiveAuditDevice| {
-            let settings = device.output.as_ref().map(|(settings, _)| settings);
+            let settings = device.settings.as_ref();
             settings.is_some_and(|settings| settings.is_fallback)
         };
         all()
@@ -712,7 +731,7 @@ impl ActiveAuditDevice {
             AuditDeviceSettings::parse(&stored.kind, &stored.options).and_then(|settings| {
                 let mut outputs = predecessors
                     .iter()
-                    .filter_map(|device| device.output.as_ref());
+                    .filter_map(|device| device.settings.as_ref().zip(device.writer.as_ref()));
                 if matches!(settings.target, AuditTarget::File { .. })
                     && let Some((_, writer)) =
                         outputs.find(|(other, _)| other.target == settings.target)
@@ -728,30 +747,41 @@ impl ActiveAuditDevice {
         if let Err(error) = &output {
             tracing::error!(device = path, error, "failed to start an audit device");
         }
+        let (settings, writer) = output.ok().unzip();
+        Self::new(path, stored, settings, writer)
+    }
+
+    fn new(
+        path: &str,
+        stored: &AuditDeviceRecord,
+        settings: Option<AuditDeviceSettings>,
+        writer: Option<Arc<AuditWriter>>,
+    ) -> Self {
         Self {
             path: path.to_owned(),
             stored: stored.clone(),
-            output: output.ok(),
+            settings,
+            writer,
             hasher: hash::AuditHasher::new(stored.salt.reveal()),
             caller_cache: AuditCallerCache::default(),
         }
     }
 
     fn is_filtered(&self) -> bool {
-        let output = self.output.as_ref();
-        output.is_some_and(|(settings, _)| settings.filter.is_some())
+        let settings = self.settings.as_ref();
+        settings.is_some_and(|settings| settings.filter.is_some())
     }
 
     fn is_failing(&self) -> bool {
-        let output = self.output.as_ref();
-        output.is_none_or(|(_, writer)| writer.is_failing())
+        let writer = self.writer.as_ref();
+        writer.is_none_or(|writer| writer.is_failing())
     }
 
     fn formatter<'d>(
         &'d self,
         headers: &'d BTreeMap<String, AuditedHeader>,
     ) -> Option<AuditFormatter<'d>> {
-        let (settings, _) = self.output.as_ref()?;
+        let settings = self.settings.as_ref()?;
         Some(AuditFormatter {
             hasher: &self.hasher,
             caller_cache: &self.caller_cache,

@@ -20,7 +20,7 @@ use super::{
     token_use::{self, TokenUse},
 };
 use crate::{
-    audit::{AuditError, QueuedAuditRecord},
+    audit::{AuditCoverage, AuditError, QueuedAuditRecord},
     message::error::ApiError,
     state::token::AuthenticatedCaller,
     sys::{MountEndpoints, diagnostics::metrics},
@@ -87,6 +87,7 @@ fn can_run_while_record_is_queued(authorized: &AuthorizedRequest<'_>) -> bool {
         return false;
     };
     target.row.is_some_and(|row| row.is_lookup_only())
+        && !authorized.routed.core.audit().lacks_devices()
         && target.mount.was_never_seal_wrapped()
         && !token_use::consumes_use(authorized.routed, authorized.caller)
         && authorized.routed.request.wrap_ttl.is_none()
@@ -107,7 +108,12 @@ async fn wait_for_audit_record<F: Future<Output = Result<(), ApiError>>>(
     }
     write
         .await
-        .map_err(|error| secondary::explain_audit_failure(routed, error))
+        .map_err(|error| match routed.core.audit().coverage() {
+            refusing @ AuditCoverage::Refusing => {
+                refusing.warning().map_or(error, ApiError::Refused)
+            }
+            _ => secondary::explain_audit_failure(routed, error),
+        })
 }
 
 /// Audits a refused request, and consumes a use of its token if that has `num_uses`.

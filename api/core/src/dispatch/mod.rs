@@ -29,7 +29,8 @@
 //!   side effects may run while its request record is being written; `sys/metrics` is served even
 //!   without records; requests without a valid token that change nothing are recorded only within a
 //!   budget; a refusal by a rate limit quota is recorded only if that is configured; and a failure
-//!   before the audit stage, such as overload or a failed read, has no record.
+//!   before the audit stage, such as overload or a failed read, has no record. A node without
+//!   devices uses those of another node, if any has one.
 //! - A command prepared on a follower is also conditional on the token, the mount table, the
 //!   policies and every other value that was read.
 //! - A DR secondary executes and replays only what [`secondary`] lists, and a fenced primary only

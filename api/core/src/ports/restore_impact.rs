@@ -27,6 +27,8 @@ pub(crate) enum ImpactKind {
     SchedulesChanged,
     AuditDevicesLost,
     AuditDevicesRevived,
+    AuditRequirementLost,
+    AuditRequirementRevived,
     TransitVersionsLost,
     KeysLost,
     PasswordsLost,
@@ -90,6 +92,12 @@ impl ImpactKind {
                 "{n} audit device(s) are disabled or get the snapshot's settings"
             }
             Self::AuditDevicesRevived => "{n} disabled audit device(s) are enabled again",
+            Self::AuditRequirementLost => {
+                "auditing is no longer required: write sys/config/auditing/cluster again"
+            }
+            Self::AuditRequirementRevived => {
+                "auditing is required again: requests are refused while no node has a device"
+            }
             Self::TransitVersionsLost => {
                 "{n} transit key version(s) are lost: what they have encrypted cannot be decrypted"
             }

@@ -13,6 +13,7 @@
 mod acl_cache;
 pub(crate) mod attempts;
 pub(crate) mod audit_budget;
+mod auditing;
 pub mod autopilot;
 pub(crate) mod cache_pruner;
 mod callers;
@@ -39,6 +40,7 @@ pub(crate) mod response_wrapping;
 pub mod restore_plan;
 pub(crate) mod revocation;
 pub(crate) mod rewrap;
+mod root_token_preload;
 pub mod rotation;
 pub mod seal_keys;
 pub(crate) mod seal_report;

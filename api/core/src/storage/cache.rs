@@ -106,6 +106,11 @@ impl Storage {
         self.caches.unwrapped.set_capacity(0);
     }
 
+    /// `false` after [`Storage::disable_value_caches`].
+    pub(crate) fn caches_unwrapped_values(&self) -> bool {
+        self.caches.unwrapped.capacity() > 0
+    }
+
     /// Starts recording which stored keys this node writes or deletes.
     pub(crate) fn watch_all_keys(&self) -> Result<Box<dyn KeyWatch>, StorageError> {
         Ok(self.store.watch(&[])?)

@@ -80,6 +80,7 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         seal::shares::generate_root::endpoints(),
         seal::shares::rekey::endpoints(),
         mark_changing_mounts(access::audits::endpoints()),
+        mark_changing_mounts(access::auditing::endpoints()),
         cluster::snapshot_auto::endpoints(),
         cluster::snapshot_location_endpoints::endpoints(),
         cluster::backup::endpoints(),

@@ -14,7 +14,7 @@ use url::Url;
 
 use super::{
     site::{self, ELECTION_TIMEOUT, FailureEffect, SiteClient, SiteError, poll, retry, strings},
-    status::why_not_promotable,
+    status::{NO_AUDIT_DEVICE, why_not_promotable},
 };
 use crate::api::KnownServerError;
 
@@ -111,6 +111,10 @@ impl SwitchoverChecks {
                 site::UPDATE_PRIMARY,
                 ids.join(", ")
             ));
+        }
+        if new.lacks_audit_device {
+            self.warnings
+                .push(format!("the secondary {NO_AUDIT_DEVICE}"));
         }
         if old.former_primary_unconfirmed {
             let warning = "the primary's own former primary has not confirmed that it has stopped serving clients";

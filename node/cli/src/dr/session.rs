@@ -223,6 +223,9 @@ impl SwitchoverSession<'_, '_> {
         };
 
         match skipped.len() {
+            0 if new.lacks_audit_device => self.print_line(
+                "The secondary would serve without audit records. The other checks passed.",
+            ),
             0 => self.print_line("All checks passed."),
             count => self.print_line(&format!(
                 "Skipped checks: {count}. The other checks passed."

@@ -17,6 +17,8 @@ use crate::{
 };
 
 const CONTEXT: &str = "Error reading the DR replication status";
+pub(super) const NO_AUDIT_DEVICE: &str = "has no audit device, although its data is audited, so it \
+    cannot record requests; add an audit stanza to each of its nodes, and send SIGHUP";
 
 const SUMMARY: &[(&str, &str)] = &[
     ("Mode", "mode"),
@@ -99,6 +101,14 @@ impl RunCommand for Status {
                 "Warning: the secondary {:?} has a weaker seal than this cluster: its data can be opened without an HSM.",
                 peer.node_id
             ));
+        }
+
+        if status.lacks_audit_device {
+            cx.print_stderr(&format!("Warning: this cluster {NO_AUDIT_DEVICE}."));
+        }
+        for peer in status.secondaries.iter().filter(|it| it.lacks_audit_device) {
+            let id = &peer.node_id;
+            cx.print_stderr(&format!("Warning: the secondary {id:?} {NO_AUDIT_DEVICE}."));
         }
 
         let problems = status.problems.clone();

@@ -2,7 +2,10 @@
 
 use std::{path::Path, sync::atomic::Ordering};
 
-use strongroom_core::usage::{Tally, UsageCounts};
+use strongroom_core::{
+    audit::AuditCoverage,
+    usage::{Tally, UsageCounts},
+};
 use strongroom_seal::config::SealKey;
 use strongroom_telemetry::{GaugeSample, MetricSeries, process_start_ms};
 
@@ -157,6 +160,19 @@ fn add_node_gauges(gauges: &mut GaugeCollector, shared: &SharedNodeState) {
             &[],
             f64::from(core.storage().feature_level()),
             "The cluster's active feature level",
+        );
+        let coverage = core.audit().coverage();
+        gauges.add(
+            "strongroom.audit_relayed",
+            &[],
+            as_gauge(coverage == AuditCoverage::Relayed),
+            "1 while this node has no audit device, and another node records its requests",
+        );
+        gauges.add(
+            "strongroom.audit_device_missing",
+            &[],
+            as_gauge(coverage.is_missing()),
+            "1 while the cluster is audited, but no reachable node has an audit device",
         );
     }
 

@@ -15,6 +15,7 @@ use crate::{
     restore::key_proof,
     rotation::{key_report, unreadable_value},
     shared::SharedNodeState,
+    tasks::audit_relay,
 };
 
 /// The handler for the cluster port.
@@ -34,6 +35,12 @@ async fn route(
     let unsealed = unsealed.ok_or_else(|| MemberCallError::Failed("it is sealed".to_owned()))?;
 
     match name {
+        audit_relay::CALL => {
+            member_call::handle_json(body, |record| {
+                audit_relay::respond(&unsealed.serving, record)
+            })
+            .await
+        }
         key_report::CALL_NAME => {
             member_call::handle_json(body, |query| {
                 key_report::local_report(&unsealed.key_reporter, query).map(Ok::<_, Infallible>)

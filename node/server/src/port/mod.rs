@@ -547,11 +547,12 @@ impl NodeKeyManagement for NodePort {
         seal_report::inventory(&self.0)
     }
 
-    async fn seal_evidence(
+    async fn seal_evidence_with_notes(
         &self,
         deadline: Instant,
-    ) -> Result<Option<strongroom_core::ports::SealEvidence>, StorageError> {
-        seal_evidence::collect(&self.0, deadline).await.map(Some)
+    ) -> Result<(Option<strongroom_core::ports::SealEvidence>, Vec<String>), StorageError> {
+        let (evidence, notes) = seal_evidence::collect(&self.0, deadline).await?;
+        Ok((Some(evidence), notes))
     }
 
     async fn verify_core_keys(
@@ -834,6 +835,16 @@ impl NodeHealth for NodePort {
 
     fn has_failed_seal_proof(&self) -> bool {
         self.0.seal_proof_failure().is_some()
+    }
+
+    async fn should_shed_traffic(&self) -> bool {
+        let Some(unsealed) = self.0.unsealed() else {
+            return true;
+        };
+        let state = unsealed.raft.state();
+        state.is_withheld()
+            || state.is_apply_halted()
+            || unsealed.health_comparison.has_better_peer().await
     }
 
     async fn try_unseal(&self) -> Option<String> {

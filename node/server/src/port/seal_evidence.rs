@@ -58,13 +58,16 @@ struct MemberPartReport {
     capabilities: Option<KeyCapabilities>,
     /// Why one of the two is missing.
     error: Option<String>,
+    /// The warnings about other keys with the part's labels.
+    #[serde(default)]
+    duplicates: Vec<String>,
 }
 
-/// See [`strongroom_core::ports::NodeKeyManagement::seal_evidence`].
+/// See [`strongroom_core::ports::NodeKeyManagement::seal_evidence_with_notes`].
 pub(super) async fn collect(
     shared: &SharedNodeState,
     deadline: Instant,
-) -> Result<SealEvidence, StorageError> {
+) -> Result<(SealEvidence, Vec<String>), StorageError> {
     let unsealed = shared.unsealed().ok_or(StoreError::Superseded)?;
     let cluster: &NodeClusterHandle = &unsealed.cluster;
     let config = CoreParameters::read(&cluster.raft)?.config()?;
@@ -78,8 +81,9 @@ pub(super) async fn collect(
         .into_iter()
         .map(|member| node_report(&shared.hsm, cluster, &config, member, deadline))
         .collect();
-    let mut nodes = join_all(reports).await;
-    nodes.sort_by(|left, right| left.node_id.cmp(&right.node_id));
+    let mut reports = join_all(reports).await;
+    reports.sort_by(|(left, _), (right, _)| left.node_id.cmp(&right.node_id));
+    let (nodes, notes): (Vec<_>, Vec<_>) = reports.into_iter().unzip();
 
     let encryptions = config
         .parts()
@@ -97,13 +101,14 @@ pub(super) async fn collect(
             }
         })
         .collect();
-    Ok(SealEvidence {
+    let evidence = SealEvidence {
         cluster_id: cluster_uuid(&cluster.id),
         cluster_name: cluster.name.clone(),
         node_id: node_id.unwrap_or_default(),
         nodes,
         encryptions,
-    })
+    };
+    Ok((evidence, notes.concat()))
 }
 
 /// Responds to another member's call.
@@ -117,13 +122,14 @@ pub(super) async fn respond(
     Ok(local_report(hsm, &config, deadline).await)
 }
 
+/// Returns a member's report and its notes.
 async fn node_report(
     hsm: &Hsm,
     cluster: &NodeClusterHandle,
     config: &SealConfig,
     member: RaftMemberStatus,
     deadline: Instant,
-) -> NodeSealReport {
+) -> (NodeSealReport, Vec<String>) {
     let raft_id = RaftId(member.raft_id);
     let outcome = if raft_id == cluster.raft_id {
         Ok(local_report(hsm, config, deadline).await)
@@ -143,7 +149,12 @@ async fn node_report(
     };
 
     let node_id = member.info.name;
-    match outcome {
+    let parts = outcome.iter().flat_map(|reported| &reported.parts);
+    let notes = parts
+        .flat_map(|part| &part.duplicates)
+        .map(|warning| format!("On the node {node_id}, {warning}."))
+        .collect();
+    let report = match outcome {
         Ok(reported) => NodeSealReport {
             node_id,
             error: None,
@@ -156,7 +167,8 @@ async fn node_report(
             error: Some(error.to_string()),
             ..NodeSealReport::default()
         },
-    }
+    };
+    (report, notes)
 }
 
 async fn local_report(hsm: &Hsm, config: &SealConfig, deadline: Instant) -> MemberSealReport {
@@ -209,6 +221,7 @@ async fn inspect_part(
     let inspection = hsm.inspect_key(config, part).await?;
     let is_proved = inspection.key.proved().is_some();
     reported.inspection = Some(inspection);
+    reported.duplicates = hsm.find_duplicate_labels(config, part).await;
     if is_proved && part.state != SealKeyState::DecryptOnly {
         reported.capabilities = Some(hsm.capabilities(part).await?);
     }

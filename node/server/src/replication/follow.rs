@@ -223,10 +223,12 @@ impl Follower<'_> {
 
     fn ack(&self, index: LogIndex) -> Ack {
         let report = self.dr.links.primary.lock().verification.report.clone();
+        let core = self.dr.serving.core();
         Ack {
             index: index.0,
             verification: Some(report),
             time_ms: clock::now_ms(),
+            lacks_audit_device: core.is_some_and(|core| core.audit().coverage().is_missing()),
         }
     }
 

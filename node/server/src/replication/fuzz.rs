@@ -129,6 +129,7 @@ fn ack_seeds() -> Vec<Vec<u8>> {
         index: 50,
         verification,
         time_ms: 1_800_000_000_000,
+        lacks_audit_device: false,
     });
     vec![stream_of(acks)]
 }

@@ -115,6 +115,8 @@ pub(super) struct LinkToSecondary {
     pub(super) clock_offset_ms: i64,
     /// The state of its verifications, as it last reported it.
     pub(super) verification: VerificationReport,
+    /// See [`Ack::lacks_audit_device`].
+    pub(super) lacks_audit_device: bool,
     /// An operator has requested a verification that it has not begun yet.
     pub(super) wants_verification: bool,
 }
@@ -158,6 +160,7 @@ impl LinkToSecondary {
             theirs => theirs.wrapping_sub(now.wall.0).cast_signed(),
         };
         self.confirmed = self.confirmed.max(LogIndex(ack.index));
+        self.lacks_audit_device = ack.lacks_audit_device;
         self.verification = ack.verification.unwrap_or_default();
         self.wants_verification &= !self.verification.is_verifying;
     }

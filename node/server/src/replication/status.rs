@@ -120,6 +120,7 @@ pub(super) async fn report(
     status.epoch = state.epoch;
     status.seal_protection = seal_strength::of(&dr.key_store.bundle.load().config);
     status.last_wal = raft.state().applied();
+    status.lacks_audit_device = active.core.audit().coverage().is_missing();
     if let Some(authority) = &state.authority {
         let recovery_key_index = lag::recovery_key_index(raft).await?;
         add_secondaries(&mut status, dr, authority, recovery_key_index);
@@ -301,6 +302,7 @@ fn add_secondaries(
         peer.node_id.clone_from(id);
         peer.seal_protection = link.seal;
         peer.has_weaker_seal = seal_strength::is_weaker(link.seal, status.seal_protection);
+        peer.lacks_audit_device = link.lacks_audit_device;
         peer.last_remote_wal = link.confirmed.0;
         if let Some(backlog) = link.backlog {
             peer.lag_ms = saturating_millis(backlog.age.at(now.instant));

@@ -132,6 +132,9 @@ pub(super) struct Ack {
     /// 0.2.0.
     #[prost(uint64, tag = "3")]
     pub(super) time_ms: u64,
+    /// The data is audited, but no node of the secondary has an audit device.
+    #[prost(bool, tag = "4")]
+    pub(super) lacks_audit_device: bool,
 }
 
 /// The state of a secondary's verifications. Times are its clock's, in milliseconds since the Unix

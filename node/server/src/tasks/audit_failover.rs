@@ -1,8 +1,9 @@
 //! Retests the audit devices of a node that cannot audit, and transfers its leadership to a healthy
 //! node.
 //!
-//! Such a node fails its health check. It then receives no request that would reveal its recovery,
-//! and a load balancer that looks for the active node would find none while this node leads.
+//! Such a node fails its health check while another can audit. It then receives no request that
+//! would reveal its recovery, and a load balancer that looks for the active node would find none
+//! while this node leads.
 
 use std::{
     sync::Arc,
@@ -12,7 +13,7 @@ use std::{
 use strongroom_base::{clock, errors::format_chain};
 use strongroom_raft::TransferError;
 
-use super::transfer;
+use super::transfer::{self, Impairment};
 use crate::handles::{NodeClusterHandle, ServingHandle};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,12 +44,9 @@ pub(crate) async fn run(cluster: Arc<NodeClusterHandle>, serving: Arc<ServingHan
 /// cluster where no node can audit.
 async fn fail_over(cluster: &NodeClusterHandle) {
     let check = |member| {
-        transfer::is_healthy(
-            cluster,
-            member,
-            HEALTH_PATH,
-            Instant::now() + HEALTH_CHECK_TIMEOUT,
-        )
+        let deadline = Instant::now() + HEALTH_CHECK_TIMEOUT;
+        let impairment = transfer::impairment(cluster, member, HEALTH_PATH, deadline);
+        async { impairment.await <= Impairment::Seal }
     };
     let on_failure = |to: String, error: TransferError| {
         tracing::warn!(

@@ -27,6 +27,7 @@ use strongroom_seal::keyring::Keyring;
 use tokio::sync::Notify;
 
 use super::{
+    audit_relay::{self, ClusterAuditPeers},
     declared_audit,
     keyring::{self, LoadKeysError},
 };
@@ -121,6 +122,8 @@ pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring)
             // This must precede the first request.
             let mut audit_settings = supervisor.host.audit.subscribe();
             core.set_audit_config(&audit_settings.borrow_and_update());
+            let peers = ClusterAuditPeers(Arc::clone(&supervisor.cluster));
+            core.audit().set_peers(Box::new(peers));
             let keys = Arc::clone(&active_core.keys);
 
             // This must precede the first write: backups and DR replication rely on the timestamps
@@ -143,6 +146,8 @@ pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring)
             tokio::select! {
                 _ = state.wait_for_restore(bundle.restores) => {}
                 never = declared_audit::apply_reloads(&core, audit_settings) => match never {},
+                never = Box::pin(audit_relay::maintain(&core)) => match never {},
+                never = Box::pin(core.preload_root_tokens()) => match never {},
                 never = prune_caches(&core) => match never {},
                 () = keyring::reload_on_change(
                     &supervisor.host,

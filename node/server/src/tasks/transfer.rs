@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use http::{Request, StatusCode};
+use serde_json::Value;
 use strongroom_raft::{NextLeader, Raft, RaftId, TransferError};
 
 use crate::handles::NodeClusterHandle;
@@ -64,18 +65,86 @@ pub(super) async fn to_first_eligible<F: Future<Output = bool>>(
     None
 }
 
-/// Whether `member` responds with 200 to the health check at `path`.
+/// The Raft IDs of all members but this node.
+pub(super) fn other_members(cluster: &NodeClusterHandle) -> Vec<u64> {
+    let members = cluster.raft.status().members.into_iter();
+    let ids = members.map(|member| member.raft_id);
+    ids.filter(|id| *id != cluster.raft_id.0).collect()
+}
+
+/// A node's worst fault, ordered by the share of requests that it fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Impairment {
+    None,
+    Seal,
+    Storage,
+    Audit,
+    NotServing,
+}
+
+impl Impairment {
+    /// Interprets a response of `sys/health`. A success other than 200 is a code that the request
+    /// has chosen for a fault, and only a failed unseal trial has no field in the body.
+    fn from_health(status: StatusCode, body: &[u8]) -> Self {
+        let body: Value = serde_json::from_slice(body).unwrap_or_default();
+        let has = |field: &str| body.get(field) == Some(&Value::Bool(true));
+        if !status.is_success() {
+            Self::NotServing
+        } else if has("audit_failing") {
+            Self::Audit
+        } else if has("storage_damaged") {
+            Self::Storage
+        } else if has("seal_proof_failed") || status != StatusCode::OK {
+            Self::Seal
+        } else {
+            Self::None
+        }
+    }
+}
+
+/// What `member` reports to the health check at `path`.
+pub(super) async fn impairment(
+    cluster: &NodeClusterHandle,
+    member: RaftId,
+    path: &str,
+    deadline: Instant,
+) -> Impairment {
+    let Ok(request) = Request::get(path).body(Bytes::new()) else {
+        return Impairment::NotServing;
+    };
+    let response = cluster.forwarder.send_to_member(member, request, deadline);
+    response.await.map_or(Impairment::NotServing, |response| {
+        Impairment::from_health(response.status(), response.body())
+    })
+}
+
+/// Whether `member` passes the health check at `path`, and reports no fault.
 pub(super) async fn is_healthy(
     cluster: &NodeClusterHandle,
     member: RaftId,
     path: &str,
     deadline: Instant,
 ) -> bool {
-    let Ok(request) = Request::get(path).body(Bytes::new()) else {
-        return false;
-    };
-    let response = cluster.forwarder.send_to_member(member, request, deadline);
-    response
-        .await
-        .is_ok_and(|health_response| health_response.status() == StatusCode::OK)
+    impairment(cluster, member, path, deadline).await == Impairment::None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_stays_in_the_load_balancer_still_reports_its_worst_fault() {
+        let both = r#"{"seal_proof_failed":true,"audit_failing":true}"#;
+        for (status, body, expected) in [
+            (200, "{}", Impairment::None),
+            (299, "{}", Impairment::Seal),
+            (200, r#"{"seal_proof_failed":true}"#, Impairment::Seal),
+            (299, r#"{"storage_damaged":true}"#, Impairment::Storage),
+            (200, both, Impairment::Audit),
+            (474, "{}", Impairment::NotServing),
+        ] {
+            let status = StatusCode::from_u16(status).unwrap();
+            assert_eq!(Impairment::from_health(status, body.as_bytes()), expected);
+        }
+    }
 }

@@ -386,3 +386,31 @@ fn a_rejected_promotion_is_rolled_back(sites: &mut Sites) {
     sites.wait_caught_up();
     assert_no_panics(sites);
 }
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn a_secondary_without_the_audit_stanza_is_reported() {
+    let mut sites = prepare();
+    crate::top_level_settings::declare(&mut sites.primary, 1, "primary.audit");
+    sites.bring_up();
+    sites.replicate();
+    for site in [&sites.secondary, &sites.primary] {
+        wait_for("the warning", std::time::Duration::from_secs(60), || {
+            dr_status(site)
+                .all()
+                .contains("has no audit device")
+                .then_some(())
+        });
+    }
+    let check = || switchover(&sites.primary, &sites.secondary, &["-check"]);
+    assert_says(&check().ok(), &["would serve without audit records"]);
+
+    let required = json!({"required": true});
+    ok(sites
+        .primary
+        .client(1)
+        .put("sys/config/auditing/cluster", &required));
+    sites.secondary.wait_warning(1, "requests are refused");
+    let refused = sites.secondary.client(1).get("sys/ha-status").expect(500);
+    assert!(refused.text().contains("auditing is required"));
+}

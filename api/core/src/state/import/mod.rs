@@ -39,7 +39,7 @@ fn setting_path<T: StoredRecord>() -> String {
     format!("sys/{}", T::FOLDER)
 }
 
-fn put_setting<T: StoredRecord>(value: &T, batch: &mut Batch) -> Result<(), Failure> {
+pub(super) fn put_setting<T: StoredRecord>(value: &T, batch: &mut Batch) -> Result<(), Failure> {
     let json = std::mem::take(&mut *response::to_json_bytes(value)?);
     batch.put(setting_path::<T>(), json, Layer::Barrier);
     Ok(())

@@ -33,7 +33,7 @@ use crate::{
 
 /// The storage paths of the settings that every request depends on: audit devices, quotas, and the
 /// settings for browsers.
-const SETTINGS_PATHS: [&str; 3] = ["sys/audit", "sys/quotas", "sys/web"];
+const SETTINGS_PATHS: [&str; 4] = ["sys/audit", "sys/auditing", "sys/quotas", "sys/web"];
 /// The maximum number of attempts at a reload or a change while concurrent changes interfere.
 const MAX_ATTEMPTS: usize = 16;
 
@@ -62,6 +62,7 @@ pub struct MountTable {
     /// The `sys/` mount of each namespace but the root, by the namespace's path.
     pub(crate) namespaces: Map<String, Arc<Mount>>,
     audit: LoadedSettings<audit::AuditTable>,
+    auditing: LoadedSettings<audit::ClusterAuditing>,
     quotas: LoadedSettings<Quotas>,
     web: LoadedSettings<WebSettings>,
     pub(crate) import: LoadedSettings<ImportState>,
@@ -90,9 +91,14 @@ impl MountTable {
         &self.audit.value
     }
 
+    pub(crate) fn auditing(&self) -> audit::ClusterAuditing {
+        *self.auditing.value
+    }
+
     /// Brings the running audit devices up to date with this table.
     pub(crate) fn configure_audit(&self, broker: &audit::AuditBroker) {
         broker.apply_table(self.audit.mod_index, &self.audit.value);
+        broker.apply_auditing(self.auditing.mod_index, self.auditing());
         broker.apply_imported_salts(self.version, &self.import.value.unused_salts);
     }
 
@@ -433,6 +439,7 @@ impl MountTableCache {
             table.version = version;
             table.dr_role = role;
             table.audit = read_settings(storage, &cached.audit).await?;
+            table.auditing = read_settings(storage, &cached.auditing).await?;
             table.quotas = read_settings(storage, &cached.quotas).await?;
             table
                 .quotas()

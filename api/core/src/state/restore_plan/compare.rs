@@ -25,7 +25,7 @@ use super::{
     },
 };
 use crate::{
-    audit::AuditTable,
+    audit::{AuditTable, ClusterAuditing},
     ports::restore_impact::{ImpactKind, RestoreImpact},
     state::{core::Core, mounts::MountTable, token::WRAPPING_POLICY},
     storage::Layer,
@@ -113,6 +113,13 @@ impl StateComparison<'_> {
         let Ok(restored) = self.snapshot.setting::<AuditTable>() else {
             return self.impact.add(ImpactKind::ValuesNotCompared, None);
         };
+        let auditing = self.snapshot.setting::<ClusterAuditing>();
+        match (table.auditing().required, auditing.map(|it| it.required)) {
+            (true, Ok(false)) => self.impact.add(ImpactKind::AuditRequirementLost, None),
+            (false, Ok(true)) => self.impact.add(ImpactKind::AuditRequirementRevived, None),
+            (_, Err(_)) => self.impact.add(ImpactKind::ValuesNotCompared, None),
+            (_, Ok(_)) => {}
+        }
         let current = &table.audit_table().devices;
         for (path, device) in current {
             if restored.devices.get(path) != Some(device) {

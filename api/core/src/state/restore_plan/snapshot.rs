@@ -11,7 +11,7 @@ use strongroom_kit::{StoredRecord, record};
 use zeroize::Zeroizing;
 
 use crate::{
-    audit::AuditTable,
+    audit::{AuditTable, ClusterAuditing},
     ports::{Barrier, BarrierError, SealWrap},
     state::{import_state::ImportState, mounts::Mount, token::ROOT_TOKENS_FOLDER},
 };
@@ -125,6 +125,7 @@ impl<'a> SnapshotToRestore<'a> {
             barrier.key(BACKUP_REVISION_PATH)?,
             barrier.key(&setting_path::<ImportState>())?,
             barrier.key(&setting_path::<AuditTable>())?,
+            barrier.key(&setting_path::<ClusterAuditing>())?,
         ]);
         let mut snapshot = Self {
             source,

@@ -12,7 +12,9 @@ use strongroom_kit::{Cx, Endpoint, Failure, Response, TopLevelData, delete, rand
 use strongroom_responses::audit::AuditDeviceResponse;
 
 use crate::{
-    audit::{AuditBroker, AuditDeviceRecord, AuditTable, AuditedHeader, MAX_HEADERS},
+    audit::{
+        AuditBroker, AuditDeviceRecord, AuditTable, AuditedHeader, ClusterAuditing, MAX_HEADERS,
+    },
     state::import_state::ImportState,
     sys::Sys,
 };
@@ -156,6 +158,16 @@ async fn disable_device(
     let mut table = load_audit_table(cx).await?;
     let path = path.trim_matches('/');
     if table.devices.remove(path).is_some() {
+        let auditing: ClusterAuditing = cx.store.get("").await?.unwrap_or_default();
+        if auditing.required
+            && table.devices.is_empty()
+            && !cx.engine.audit()?.has_any_node_declared_devices().await
+        {
+            return Err(Failure::bad_request(
+                "auditing is required, and this is the last audit device; enable another one \
+                 first, or run `strongroom delete sys/config/auditing/cluster`",
+            ));
+        }
         cx.store.put("", &table)?;
     } else if cx.engine.audit()?.config().devices().contains_key(path) {
         return Err(Failure::bad_request(
@@ -201,7 +213,8 @@ async fn hash_input(
     }
     let path = path.trim_matches('/');
     let table = load_with_declared(cx).await?;
-    let Some(device) = table.devices.get(path) else {
+    let borrowed = cx.engine.audit()?.recipient_device(path);
+    let Some(device) = table.devices.get(path).or(borrowed.as_ref()) else {
         return Err(Failure::BadRequest(format!(
             "unknown audit backend \"{path}/\""
         )));

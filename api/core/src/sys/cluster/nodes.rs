@@ -17,7 +17,7 @@ use http::{Method, Request, Response, StatusCode};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use strongroom_kit::{Data, Endpoint, Failure, read};
+use strongroom_kit::{Capabilities, Data, Endpoint, Failure, Operation, read};
 use strongroom_responses::nodes::{
     NODE_IS_SEALED, NodeHealthResponse, NodeReport, NodesHealthResponse, UnreachableNode,
 };
@@ -102,11 +102,9 @@ async fn read_node(
     if vitals.name == params.name {
         let unchecked = cx.engine.node.health().time_without_health_check();
         let may_remove = cx.engine.caller.as_ref().is_some_and(|caller| {
-            let acl = &caller.effective_policies.acl;
-            acl.is_root()
-                || acl
-                    .capability_names("sys/storage/raft/remove-peer")
-                    .contains(&"update")
+            let path = "sys/storage/raft/remove-peer";
+            let namespace = &cx.engine.namespace;
+            caller.has_capabilities(namespace, path, Operation::Write, Capabilities::UPDATE)
         });
         return Ok(Data(ReadNodeResponse {
             report: local_report(cx, vitals),

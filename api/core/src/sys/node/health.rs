@@ -41,6 +41,11 @@ pub trait NodeHealth: Send + Sync {
     fn has_failed_seal_proof(&self) -> bool {
         false
     }
+    /// Whether a node with damaged storage, failing audit devices or a failed seal proof should
+    /// leave the load balancer: another node would serve better, or this one can read nothing.
+    async fn should_shed_traffic(&self) -> bool {
+        true
+    }
     /// Runs an unseal trial now, which does not unseal anything. Returns the reason if this node
     /// could not auto-unseal.
     async fn try_unseal(&self) -> Option<String> {

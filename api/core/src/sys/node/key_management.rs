@@ -82,6 +82,13 @@ pub trait NodeKeyManagement: Send + Sync {
     ) -> Result<Option<SealEvidence>, StorageError> {
         Ok(None)
     }
+    /// Like [`Self::seal_evidence`], and also returns the members' notes for the report.
+    async fn seal_evidence_with_notes(
+        &self,
+        deadline: Instant,
+    ) -> Result<(Option<SealEvidence>, Vec<String>), StorageError> {
+        Ok((self.seal_evidence(deadline).await?, Vec::new()))
+    }
     /// Decrypts the root key, the recovery key and the keyring with every seal that has wrapped
     /// them. Fails if one of those seals is unavailable.
     async fn verify_core_keys(&self) -> Result<Vec<CoreKeyVerification>, StorageError> {

@@ -93,10 +93,15 @@ struct PromoteRequest {
 
 async fn promote(cx: SysContext<'_>, request: PromoteRequest) -> Result<Response, Failure> {
     let sys = cx.engine;
+    let audit_warning = sys.core()?.audit().coverage().warning();
     let warnings = dr(sys)?
         .promote(&request.primary_cluster_addr, request.force, sys.deadline)
         .await?;
-    Ok(changed(sys, warnings))
+    let response = changed(sys, warnings);
+    Ok(match audit_warning {
+        Some(warning) => response.with_header_warning(&warning),
+        None => response,
+    })
 }
 
 #[derive(Default, Deserialize, JsonSchema)]

@@ -94,6 +94,7 @@ impl From<DrStatus> for DrStatusResponse {
             problems,
             recommended_action,
             replaced_snapshots,
+            lacks_audit_device,
         } = status;
 
         Self {
@@ -127,6 +128,7 @@ impl From<DrStatus> for DrStatusResponse {
             problems,
             recommended_action,
             replaced_snapshots,
+            lacks_audit_device,
         }
     }
 }
@@ -143,6 +145,7 @@ impl From<DrPeer> for DrPeerResponse {
             lag_ms,
             seal_protection,
             has_weaker_seal,
+            lacks_audit_device,
             last_verified,
             recovery_keys_unconfirmed,
         } = peer;
@@ -157,6 +160,7 @@ impl From<DrPeer> for DrPeerResponse {
             lag_ms,
             seal_protection: protection_name(seal_protection),
             has_weaker_seal,
+            lacks_audit_device,
             last_verified,
             recovery_keys_unconfirmed,
         }

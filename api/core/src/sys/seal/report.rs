@@ -91,12 +91,13 @@ async fn read_seal_report(
     // unknown, instead of failing the request.
     let key_management = sys.node.key_management();
     let (mut evidence, mut rewrapped, mut attributes_until) = (None, None, None);
+    let mut notes = Vec::new();
     if counted.is_last() {
         if params.verify {
             counted.add_verified_core_keys(key_management.verify_core_keys().await?);
         }
         let deadline = Instant::now() + MAX_EVIDENCE_DURATION.min(remaining / 4);
-        evidence = key_management.seal_evidence(deadline).await?;
+        (evidence, notes) = key_management.seal_evidence_with_notes(deadline).await?;
         attributes_until = evidence.is_none().then_some(deadline);
         // A damaged record of the rewrap must not prevent the report that would show it.
         rewrapped = rewrap::value_counts(storage).await.ok();
@@ -108,6 +109,7 @@ async fn read_seal_report(
     };
 
     let mut page = seal_report::build_page(storage, &table, counted, facts);
+    page.notes.extend(notes);
     page.version = Some(env!("CARGO_PKG_VERSION").to_owned());
     page.time = time::checked_rfc3339(cx.request.now_ms);
     page.complete = params.cursor.is_empty() && page.next_cursor.is_none();

@@ -428,9 +428,11 @@ struct HealthRequest {
     /// The status code for the leader.
     #[schemars(extend("default" = "200"))]
     activecode: String,
-    /// The status code for a node on which no audit device works. Defaults to `sealedcode`.
+    /// The status code for a node on which no audit device works. If empty, the node returns
+    /// `sealedcode` only while another node would serve better.
     auditunhealthycode: String,
-    /// The status code for a node whose storage is damaged. Defaults to `sealedcode`.
+    /// The status code for a node whose storage is damaged. If empty, the node returns `sealedcode`
+    /// only while another node would serve better, or if it can read nothing.
     damagedcode: String,
     /// The status code for every healthy node of a DR secondary.
     #[schemars(extend("default" = "472"))]
@@ -459,8 +461,8 @@ struct HealthRequest {
     /// one enables it.
     standbyok: Option<String>,
     /// The status code for an unsealed node that could not auto-unseal after a restart. If empty, a
-    /// node whose seal responds, but with a missing, wrong or unusable key, returns `sealedcode`,
-    /// and an unreachable seal does not affect the status.
+    /// node whose seal responds, but with a missing, wrong or unusable key, returns `sealedcode`
+    /// while another node would serve better, and an unreachable seal does not affect the status.
     sealunhealthycode: String,
     /// The status code for a node that is not initialized.
     #[schemars(extend("default" = "501"))]
@@ -468,16 +470,16 @@ struct HealthRequest {
 }
 
 /// The HTTP status code for each state of a node, after the overrides of a [`HealthRequest`].
+/// An optional code is `None` unless the request sets it.
 struct HealthCodes {
     uninitialized: u16,
     sealed: u16,
-    damaged: u16,
-    audit_unhealthy: u16,
+    damaged: Option<u16>,
+    audit_unhealthy: Option<u16>,
     standby: u16,
     active: u16,
     removed: u16,
     ha_unhealthy: u16,
-    /// `None` if the request does not set `sealunhealthycode`.
     seal_unhealthy: Option<u16>,
     dr_secondary: u16,
 }
@@ -498,20 +500,17 @@ impl HealthCodes {
 
         // `performancestandbycode` has no effect, but must be valid.
         code(&params.performancestandbycode, 200)?;
-        let sealed = code(&params.sealedcode, 503)?;
+        let optional = |text: &str| (!text.is_empty()).then(|| code(text, 200)).transpose();
         Ok(Self {
             uninitialized: code(&params.uninitcode, 501)?,
-            sealed,
-            damaged: code(&params.damagedcode, sealed)?,
-            audit_unhealthy: code(&params.auditunhealthycode, sealed)?,
+            sealed: code(&params.sealedcode, 503)?,
+            damaged: optional(&params.damagedcode)?,
+            audit_unhealthy: optional(&params.auditunhealthycode)?,
             standby: code(&params.standbycode, 429)?,
             active: code(&params.activecode, 200)?,
             removed: code(&params.removedcode, 530)?,
             ha_unhealthy: code(&params.haunhealthycode, 474)?,
-            seal_unhealthy: match params.sealunhealthycode.as_str() {
-                "" => None,
-                text => Some(code(text, 200)?),
-            },
+            seal_unhealthy: optional(&params.sealunhealthycode)?,
             dr_secondary: code(&params.drsecondarycode, 472)?,
         })
     }
@@ -552,11 +551,8 @@ async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Respon
             .is_some_and(|trial| trial.has_failed())
     };
     let has_failed_proof = health.has_failed_seal_proof();
-    let seal_unhealthy = match codes.seal_unhealthy {
-        Some(code) if has_failed_proof || has_failed_unseal_trial() => Some(code),
-        None if has_failed_proof => Some(codes.sealed),
-        Some(_) | None => None,
-    };
+    let is_seal_unhealthy =
+        has_failed_proof || (codes.seal_unhealthy.is_some() && has_failed_unseal_trial());
     let dr_mode = node
         .core()
         .map(|core| core.storage().barrier().dr_role().mode);
@@ -569,6 +565,17 @@ async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Respon
         !status.sealed && node.core().is_some_and(|core| core.audit().is_failing());
     let is_fenced = !has_no_leader && stays_fenced(cx.engine).await;
 
+    // A fault that all nodes share must not empty the load balancer.
+    let faults = [
+        (is_damaged, codes.damaged),
+        (is_seal_unhealthy, codes.seal_unhealthy),
+        (is_audit_failing, codes.audit_unhealthy),
+    ];
+    let sheds_traffic = faults.contains(&(true, None)) && health.should_shed_traffic().await;
+    let default_code = sheds_traffic.then_some(codes.sealed);
+    let [damaged, seal_unhealthy, audit_unhealthy] =
+        faults.map(|(is_present, code)| code.or(default_code).filter(|_| is_present));
+
     let code = match (status.initialized, status.sealed) {
         (false, _) => codes.uninitialized,
         (true, _) if status.removed_from_cluster => codes.removed,
@@ -578,19 +585,17 @@ async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Respon
         // Regardless of `standbyok`, because a load balancer would send it requests that it can
         // only hold and then reject.
         (true, false) if has_no_leader => codes.ha_unhealthy,
-        (true, false) if is_damaged => codes.damaged,
         // This node has just joined. If it reported healthy, an orchestrator that replaces nodes
         // would stop the next old node before this one is a voter, and the cluster would lose its
         // quorum.
-        (true, false) if awaits_promotion => codes.ha_unhealthy,
-        (true, false) => match seal_unhealthy {
+        (true, false) if awaits_promotion => damaged.unwrap_or(codes.ha_unhealthy),
+        (true, false) => match damaged.or(seal_unhealthy) {
             Some(code) => code,
             None if dr_mode == Some(DrMode::Secondary) || is_fenced => codes.dr_secondary,
             // After the arm above, because a DR secondary serves no clients anyway, and its
             // operators must reach it to learn what blocks its promotion to primary.
-            None if is_audit_failing => codes.audit_unhealthy,
-            None if standby && !standby_ok => codes.standby,
-            None => codes.active,
+            None if standby && !standby_ok => audit_unhealthy.unwrap_or(codes.standby),
+            None => audit_unhealthy.unwrap_or(codes.active),
         },
     };
 

@@ -184,6 +184,15 @@ pub(super) fn render_summary(dr: &DrStatusResponse, now_ms: u64) -> Markup {
                  it."
             }))
         }
+        @if dr.lacks_audit_device || dr.secondaries.iter().any(|it| it.lacks_audit_device) {
+            (page::alert(Severity::Error, &html! {
+                b {
+                    @if dr.lacks_audit_device { "This cluster" } @else { "A secondary" }
+                    " has no audit device. "
+                }
+                "Add an audit stanza to each of its nodes, and send SIGHUP."
+            }))
+        }
         @if !error.is_empty() {
             (page::alert(Severity::Error, &html! { b { "Last error: " } (error) }))
         }

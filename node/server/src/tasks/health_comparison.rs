@@ -1,0 +1,82 @@
+//! Decides whether an impaired node fails its health check: only while another would serve better.
+//!
+//! A node compares itself only after it has noticed its own fault. So of the nodes that share a
+//! fault, the last one to notice it finds no better node, and stays in the load balancer.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use strongroom_raft::RaftId;
+use tokio::{
+    sync::{Notify, watch},
+    time::timeout,
+};
+
+use super::transfer::{self, Impairment};
+use crate::handles::{KeyStore, NodeClusterHandle, ServingHandle};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a health check waits for the first comparison. Load balancers allow a second or more.
+const FIRST_RESULT_TIMEOUT: Duration = Duration::from_millis(300);
+/// With every code set, the member reports its faults without comparing itself.
+const HEALTH_PATH: &str = "/v1/sys/health?standbyok=true&drsecondarycode=200&damagedcode=299\
+    &auditunhealthycode=299&sealunhealthycode=299";
+
+/// The state that health checks share with the comparing task.
+#[derive(Default)]
+pub(crate) struct HealthComparison {
+    /// `None` until the task has noticed an impairment.
+    has_better_peer: watch::Sender<Option<bool>>,
+    requested: Notify,
+}
+
+impl HealthComparison {
+    /// Whether another node is known to be less impaired than this one.
+    pub(crate) async fn has_better_peer(&self) -> bool {
+        let mut result = self.has_better_peer.subscribe();
+        if result.borrow().is_none() {
+            self.requested.notify_one();
+        }
+        let known = timeout(FIRST_RESULT_TIMEOUT, result.wait_for(Option::is_some)).await;
+        matches!(known, Ok(Ok(known)) if *known == Some(true))
+    }
+}
+
+/// Asks the other members for their health while this node is impaired. Never returns.
+pub(crate) async fn run(
+    cluster: Arc<NodeClusterHandle>,
+    key_store: Arc<KeyStore>,
+    serving: Arc<ServingHandle>,
+    state: Arc<HealthComparison>,
+) {
+    loop {
+        let _ = timeout(POLL_INTERVAL, state.requested.notified()).await;
+        let own = if serving.core().is_some_and(|core| core.audit().is_failing()) {
+            Impairment::Audit
+        } else if cluster.raft.damage().is_some() {
+            Impairment::Storage
+        } else if key_store.seal_proof_failure().is_some() {
+            Impairment::Seal
+        } else {
+            state.has_better_peer.send_replace(None);
+            continue;
+        };
+
+        let deadline = Instant::now() + PEER_TIMEOUT;
+        let peers = FuturesUnordered::new();
+        for member in transfer::other_members(&cluster) {
+            peers.push(transfer::impairment(
+                &cluster,
+                RaftId(member),
+                HEALTH_PATH,
+                deadline,
+            ));
+        }
+        let has_better_peer = peers.any(|peer| std::future::ready(peer < own)).await;
+        state.has_better_peer.send_replace(Some(has_better_peer));
+    }
+}
