@@ -75,7 +75,8 @@ pub struct KeyCapabilities {
 pub struct KeyStrength {
     /// The length of a secret key, or of an RSA modulus.
     pub bits: Option<u64>,
-    /// `CKA_PRIVATE`: the key can be used only after a login.
+    /// `CKA_PRIVATE`: the key can be used only after a login. In the seal report, it is `None`
+    /// instead of false if the token requires no login.
     pub private: Option<bool>,
     /// `CKA_SENSITIVE`: the key cannot be read in plaintext.
     pub sensitive: Option<bool>,

@@ -17,7 +17,10 @@ enum {
   CKM_AES_CBC_PAD = 0x1085,
   CKM_AES_GCM = 0x1087,
   CKA_LABEL = 0x3,
+  CKA_KEY_TYPE = 0x100,
+  CKK_GENERIC_SECRET = 0x10,
   CKF_RW_SESSION = 0x2,
+  CKF_LOGIN_REQUIRED = 0x4,
   CKF_MESSAGE_ENCRYPT = 0x2,
   AES_BLOCK_BYTES = 16,
   GCM_TAG_BYTES = 16,
@@ -196,6 +199,14 @@ static void overwrite_constant_attributes(struct typed *template, word count) {
     }
 }
 
+static int reads_type_of_hmac_key(word session, word key, const struct typed *template, word count) {
+  word type = 0;
+  struct typed probe = {CKA_KEY_TYPE, &type, sizeof type};
+  for (word i = 0; i < count; i++)
+    if (template[i].type == CKA_KEY_TYPE) real->entries[AT_C_GetAttributeValue](session, key, (word)&probe, 1, 0, 0, 0, 0);
+  return type == CKK_GENERIC_SECRET;
+}
+
 /* Turns the real module's `answer` to a call, and its output, into the device's. */
 static word profile_answer(int at, word answer, word a, word b, word c, word d, word e, word h) {
   if (!device) return answer;
@@ -214,6 +225,7 @@ static word profile_answer(int at, word answer, word a, word b, word c, word d, 
       /* The label, manufacturer, model and serial number, eleven numbers and two versions. */
       json_copy_padded(fact("manufacturer"), (char *)b + 32, 32);
       json_copy_padded(fact("model"), (char *)b + 64, 16);
+      if (json_is_false(fact("login_required"))) *(word *)(b + 96) &= ~(word)CKF_LOGIN_REQUIRED;
       copy_version("hardware", b + 96 + 11 * sizeof(word));
       copy_version("firmware", b + 96 + 11 * sizeof(word) + 2);
       break;
@@ -225,6 +237,7 @@ static word profile_answer(int at, word answer, word a, word b, word c, word d, 
       if (b == CKM_AES_GCM && has_message_api()) ((word *)c)[2] |= CKF_MESSAGE_ENCRYPT;
       break;
     case AT_C_GetAttributeValue:
+      if (fact("hmac_key_type_error") && reads_type_of_hmac_key(a, b, (struct typed *)c, d)) return json_number(fact("hmac_key_type_error"), 0);
       overwrite_constant_attributes((struct typed *)c, d);
       break;
     case AT_C_GenerateKey:

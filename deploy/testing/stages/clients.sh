@@ -54,7 +54,7 @@ console_tests() {
   python_tests browser STRONGROOM_TEST_MOTO="$STRONGROOM_MOTO/bin/moto_server" PYTEST_DEBUG_TEMPROOT="$STAGE_FILES" -- --timeout=180 -k "$1" node/tests/console
   grep -q ^flaky "$STAGE_REPORT" || rm -rf "$STAGE_FILES"
 }
-FULL_CONSOLE_TESTS='test_pages.py or test_tasks_'
+FULL_CONSOLE_TESTS='test_pages.py or test_tasks_ or test_explorer.py or test_rotate_the_hsm_key_and_watch'
 run_console() { console_tests "not ($FULL_CONSOLE_TESTS)"; }
 
 prepare_console_full() { prepare_console; }
@@ -107,7 +107,7 @@ peer_tests() {
   ensure_vault || true
   python_tests pytest STRONGROOM_TEST_MOTO="$STRONGROOM_MOTO/bin/moto_server" -- -p no:warnings --timeout=300 -m "$1" node/tests/peers
 }
-run_peers() { peer_tests 'not full_tier'; }
+run_peers() { use_memory_for_files; peer_tests 'not full_tier'; }
 
 # Without it, the tests of the Kubernetes engine are skipped.
 find_kube_apiserver() {
@@ -211,6 +211,7 @@ issue_by_acme() {
 
 prepare_modules() {
   require_namespaces
-  ensure_packages curl iproute2 jq libnss3-tools opensc p11-kit-modules softhsm2
+  ensure_packages curl iproute2 jq libnss3-tools opensc p11-kit-modules softhsm2 libedit2 libpcsclite1 python3-cryptography \
+    dbus-daemon libtpm2-pkcs11-{1,tools} libtss2-tcti-{swtpm0,tabrmd0} swtpm tpm2-abrmd tpm2-tools
 }
-run_modules() { deploy/modules proxy nss nss3; }
+run_modules() { deploy/modules proxy nss nss3 tpm yubihsm; }

@@ -424,8 +424,9 @@ fn key_row(key: &Value) -> Vec<String> {
     let count = display_field(key, "encryptions");
     let is_lower_bound = field_or_null(key, "uncounted_before").is_string();
     row.push(match field_or_null(key, "encryption_limit").as_u64() {
+        Some(limit) if field_or_null(key, "encryptions").is_null() => format!("{count} of {limit}"),
         Some(limit) if is_lower_bound => format!("at least {count} of {limit}"),
-        Some(limit) => format!("{count} of {limit}"),
+        Some(limit) => format!("about {count} of {limit}"),
         None => "n/a".to_owned(),
     });
     row
@@ -444,6 +445,12 @@ mod tests {
             "software token,true,unknown,false,unknown,unknown,unknown,unknown of 9"
         );
         assert_eq!(key_row(&json!({ "in_hsm": true }))[5], "unknown");
+    }
+
+    #[test]
+    fn an_encryption_count_is_approximate() {
+        let key = json!({ "encryptions": 0, "encryption_limit": 9 });
+        assert_eq!(key_row(&key).last().unwrap(), "about 0 of 9");
     }
 
     #[test]

@@ -60,6 +60,7 @@ mod transit_seal;
 mod unix_listener;
 mod user_lockout;
 mod values;
+mod written_seal;
 
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
@@ -89,4 +90,5 @@ pub use self::{
     transit_seal::TransitSealConfig,
     unix_listener::{SocketFile, UnixListenerConfig},
     values::parse_duration,
+    written_seal::WrittenSeal,
 };

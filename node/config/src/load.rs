@@ -174,7 +174,11 @@ pub fn find_node_files(paths: &[PathBuf], environment: &Environment) -> NodeFile
     }
 }
 
-fn merge_files(merged: &mut Vec<ConfigEntry>, paths: &[PathBuf], report: &mut ConfigReport) {
+pub(super) fn merge_files(
+    merged: &mut Vec<ConfigEntry>,
+    paths: &[PathBuf],
+    report: &mut ConfigReport,
+) {
     for (file_index, path) in list_config_files(paths, report).iter().enumerate() {
         if let Some(entries) = parse_file(file_index, path, report) {
             merge(merged, entries);

@@ -122,3 +122,45 @@ fn sigterm_leaves_no_keys() {
     assert!(status.success(), "{}", fs::read_to_string(&log).unwrap());
     assert_eq!(token.count_keys(&label), 0);
 }
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn the_recommended_stanza_keeps_the_operators_settings() {
+    let dir = tempfile::tempdir().unwrap();
+    let token = Token::make(&dir.path().join("hsm"));
+    token.make_key("existing", "01");
+    let settings = [
+        r#"name = "east""#,
+        r#"priority = "2""#,
+        r#"pin = "env://EAST_PIN""#,
+        r#"key_label = "existing""#,
+        r#"hmac_key_label = "spare""#,
+        r#"rsa_oaep_hash = "sha1""#,
+        r#"health_check_enabled = "false""#,
+        r#"health_check_interval = "5m""#,
+        r#"call_deadline = "10500ms""#,
+        "generate_key = true",
+        "max_parallel = 3",
+    ];
+    let qualify = |stanza: &str, format: &str| {
+        let mut command = qualify_command(dir.path(), &token, stanza, PIN);
+        command.env("EAST_PIN", PIN);
+        command.args(["-duration=10ms", "-existing-key", format]);
+        cli::run(&command, "").expect(0)
+    };
+
+    let report = qualify(&seal_stanza(&settings.join("\n")), "-format=table").stdout;
+    let (_, recommended) = report.split_once("Recommended stanza").unwrap();
+    let words = recommended.split_whitespace().collect::<Vec<_>>().join(" ");
+    for setting in settings {
+        assert!(words.contains(setting), "{setting}: {recommended}");
+    }
+
+    let with_entropy = format!("{recommended}entropy \"seal\" {{ mode = \"augmentation\" }}");
+    let output = qualify(&with_entropy, "-format=json");
+    assert!(output.all().contains("Testing: Entropy augmentation"));
+    assert!(!output.stdout.contains("EAST_PIN"));
+    let profile = output.json();
+    let rates = profile["throughput"].as_array().unwrap();
+    assert_eq!(rates.last().unwrap()["sessions"], 3);
+}

@@ -6,11 +6,12 @@ use std::{collections::BTreeSet, fs, time::Duration};
 use serde_json::{Value, json};
 use strongroom_seal::{
     capabilities::IvSource,
-    hsm::{Hsm, HsmConfig, Mechanism, qualify},
+    hsm::{Hsm, HsmConfig, KeyPolicy, Mechanism, qualify},
+    report,
 };
 
 use crate::{
-    common::{Token, block_on, in_crate, isolated, read_profile},
+    common::{Token, block_on, in_crate, isolated, read_profile, seal_config},
     scenario::{Results, Scenario, initialize},
 };
 
@@ -71,6 +72,41 @@ fn nshield_without_gcm_works_with_keys_made_beforehand() {
             }
         },
     );
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn a_token_without_logins_has_no_weak_keys() {
+    isolated("a_token_without_logins_has_no_weak_keys", |token| {
+        let profile = token.profile("kmsp11");
+        let scenario = Scenario {
+            token: &token,
+            device: &profile["device"],
+        };
+        scenario.prepare_seal_key("seal");
+        let config = || HsmConfig {
+            mechanism: Some(Mechanism::AesCbcPadHmac),
+            generate_key: false,
+            ..token.chaos_config()
+        };
+        block_on(async {
+            let hsm = Hsm::start(config()).unwrap();
+            hsm.connected().await;
+            let strict = KeyPolicy::new(3, vec!["pkcs11".to_owned()]);
+            let attempt = hsm.establish(&hsm.plan_key().await.unwrap(), &strict).await;
+            let keys = seal_config(attempt.outcome.unwrap().key);
+            hsm.open(&keys).await.unwrap();
+            let part = keys.active().unwrap();
+            let found = hsm.inspect_key(&keys, part).await.unwrap();
+            assert_eq!(report::weaknesses(part, Some(&found)), (vec![], vec![]));
+            hsm.shutdown().await;
+        });
+
+        let report = run_qualify(config());
+        assert_eq!(report["keys"][0]["strength"]["private"], false);
+        assert_eq!(report["keys"][0]["weaknesses"], json!([]));
+        assert!(report["notes"].to_string().contains("requires no login"));
+    });
 }
 
 /// Facts that a submitted report may have, and no profile here has.
@@ -267,12 +303,6 @@ fn check_qualify(token: &Token, device: &Value, results: &Results) {
             ("mechanisms" | "generates", ..) => names(measured) == names(expected),
             // A busy machine can spend the whole delay before the first attempt.
             ("new_key_delay_ms", Some(delay), Some(measured)) => measured == 0 || delay > 0,
-            // The HMAC covers the ciphertext and more, so its limit is reached first.
-            ("max_input_bytes", Some(limit), Some(measured))
-                if device["max_hmac_bytes"] == limit =>
-            {
-                (limit - 128..limit).contains(&measured)
-            }
             _ => measured == expected,
         };
         assert!(agrees, "{fact} is {expected}, and qualify says {measured}");

@@ -410,3 +410,42 @@ fn an_unusable_generated_hmac_key_is_not_a_no() {
         assert!(report.verdicts[0].reason.contains("-existing-key"));
     });
 }
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn a_tpm_gets_few_templates_that_it_rejects() {
+    isolated("a_tpm_gets_few_templates_that_it_rejects", |token| {
+        token.order("plain pairs");
+        for (library, max_calls_per_key) in [("TPM2.0 Cryptoki", 1), ("A proxy", 4)] {
+            token.imitate(&serde_json::json!({"library": library}));
+            let before = token.calls("C_GenerateKeyPair");
+            assert_eq!(answers(&run(token.chaos_config())), [Some(true); 7]);
+            assert!(token.calls("C_GenerateKeyPair") - before <= 2 * max_calls_per_key);
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn entropy_augmentation_needs_random_numbers() {
+    isolated("entropy_augmentation_needs_random_numbers", |token| {
+        token.make_aes("seal", "01");
+        // CKR_RANDOM_NO_RNG, CKR_FUNCTION_REJECTED and CKR_DEVICE_ERROR.
+        for (gives_entropy, order, unseals) in [
+            (true, "", Some(true)),
+            (false, "rv 0x121 C_GenerateRandom", Some(true)),
+            (true, "rv 0x121 C_GenerateRandom", Some(false)),
+            (true, "rv 0x200 C_GenerateRandom", Some(false)),
+            (true, "rv 0x30 C_GenerateRandom", None),
+        ] {
+            token.order(order);
+            let report = run(HsmConfig {
+                gives_entropy,
+                generate_key: false,
+                ..token.chaos_config()
+            });
+            assert_eq!(answers(&report)[0], unseals, "{order}");
+            assert_eq!(report.is_complete(), unseals.is_some(), "{order}");
+        }
+    });
+}

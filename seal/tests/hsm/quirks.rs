@@ -1,10 +1,16 @@
 //! Modules that do not do what they offer, or want to be asked in their own way: SoftHSM, made to
 //! behave so by `chaos.c`. `deploy/modules` runs the server on real ones.
 
-use crate::common::{TOKEN, Token, block_on, establish, isolated, seal_config, until};
+use crate::{
+    common::{PIN, TOKEN, Token, block_on, establish, isolated, seal_config, until},
+    isolation,
+};
 use strongroom_seal::{
-    config::SealKey,
-    hsm::{Hsm, HsmConfig, HsmError, Mechanism, SealHealth, TokenFilter},
+    config::{SealConfig, SealKey, ShareConfig},
+    hsm::{
+        Hsm, HsmConfig, HsmError, Mechanism, SealHealth, TokenFilter,
+        managed::{HsmKeyType, Library, ManagedKeyLabel, ManagedKeyPool, ManagedKeyToken},
+    },
     wrap::SealWrapper,
 };
 
@@ -202,5 +208,62 @@ fn a_module_that_does_not_start_gets_advice() {
                 until(&hsm, advice, |h| h.to_string().contains(advice)).await;
             }
         });
+    });
+}
+
+/// Registers the existing key labeled `managed`.
+fn register(token: &Token, key_type: HsmKeyType) -> Result<(), HsmError> {
+    let library = Library {
+        name: "library".to_owned(),
+        path: token.chaos(),
+        module_parameters: None,
+        max_parallel: 1,
+        guards: token.dir.join("guards"),
+        data_dir: token.dir.clone(),
+    };
+    let selector = ManagedKeyToken {
+        library: library.name.clone(),
+        slot: None,
+        label: Some(TOKEN.to_owned()),
+        force_rw_session: false,
+    };
+    let name = ManagedKeyLabel {
+        label: "managed".to_owned(),
+        id: Vec::new(),
+    };
+    let shares = ShareConfig {
+        shares: 1,
+        threshold: 1,
+    };
+    let seals = SealConfig::new(shares, Vec::new());
+    block_on(async {
+        let pool = ManagedKeyPool::new(vec![library], Vec::new(), isolation::helper_config());
+        let public = pool.register(&selector, PIN, name, key_type, false, &seals);
+        public.await.map(drop)
+    })
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn the_halves_of_a_managed_key_are_paired_by_id() {
+    isolated("the_halves_of_a_managed_key_are_paired_by_id", |token| {
+        let file = token.dir.join("public.der");
+        let file = file.to_str().unwrap();
+        token.tool(&["-k", "--key-type=rsa:2048", "--label=managed", "--id=01"]);
+        token.tool(&["--read-object", "--type=pubkey", "--id=01", "-o", file]);
+        token.tool(&["--delete-object", "--type=pubkey", "--id=01"]);
+        token.tool(&["-w", file, "--type=pubkey", "--id=01", "--label=other"]);
+        register(&token, HsmKeyType::Rsa(2048)).unwrap();
+    });
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn an_unreadable_key_type_is_not_an_outage() {
+    isolated("an_unreadable_key_type_is_not_an_outage", |token| {
+        token.imitate(&serde_json::json!({"hmac_key_type_error": "0x6"}));
+        token.tool(&["--keygen", "--key-type=GENERIC:32", "--label=managed"]);
+        let error = register(&token, HsmKeyType::Aes).unwrap_err().to_string();
+        assert!(error.contains("not a 256-bit AES key"), "{error}");
     });
 }

@@ -97,7 +97,8 @@ impl QualifyCommand {
 
         // Also for a challenge: a login that a signal cuts short has an unknown outcome.
         let stop = catch_signals()?;
-        let config = in_process_hsm_config(&target.seal);
+        let mut config = in_process_hsm_config(&target.seal);
+        config.gives_entropy = target.written.augments_entropy;
         let has_slot = config.slot.is_some();
         let failed =
             |error: HsmError| CliError::Local(user_pin_guard::describe_failure(&error, has_slot));
@@ -132,9 +133,7 @@ impl QualifyCommand {
             options.sample_duration = self.duration.unwrap_or(options.sample_duration);
             Box::pin(qualify::qualify(config, &options, &mut progress)).await
         };
-        let mut report = report.map_err(failed)?;
-        report.stanza = report.stanza.map(|stanza| target.with_pin_file(&stanza));
-        print_report(cx, &report)
+        print_report(cx, &report.map_err(failed)?)
     }
 }
 

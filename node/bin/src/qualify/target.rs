@@ -8,17 +8,13 @@
 use std::path::{Path, PathBuf};
 
 use strongroom_cli::{CliError, CommandContext};
-use strongroom_config::{self as config, HsmSeal, SealStanzas, ServerConfig};
+use strongroom_config::{self as config, HsmSeal, SealStanzas, ServerConfig, WrittenSeal};
 use strongroom_server::MemoryLocking;
 
 use crate::{diagnose::may_server_be_running, serve::config_failure, service_user, user_pin_guard};
 
-/// The name of a `seal "pkcs11"` that has no `name`.
-const DEFAULT_SEAL_NAME: &str = "pkcs11";
-
 pub(super) struct Target {
-    name: String,
-    pin_file: Option<PathBuf>,
+    pub(super) written: WrittenSeal,
     pub(super) seal: HsmSeal,
     pub(super) memory_locking: MemoryLocking,
 }
@@ -55,15 +51,8 @@ impl Target {
                     .map_err(|error| CliError::Local(error.to_string()))?;
             }
         }
-        // With several seals, the file may have another seal's secret.
-        let files = config::find_node_files(paths, cx.environment);
-        let pin_file = match files.secrets.as_slice() {
-            [file] if seals.iter_named().count() == 1 => Some(file.path.clone()),
-            _ => None,
-        };
         Ok(Self {
-            name,
-            pin_file,
+            written: WrittenSeal::read(paths, cx.environment, &name),
             seal,
             memory_locking: node
                 .as_ref()
@@ -71,29 +60,14 @@ impl Target {
         })
     }
 
-    /// Returns the settings that the test ignores, and that the recommended stanza keeps.
+    /// Returns the settings that the recommended stanza keeps.
     pub(super) fn kept_settings(&self) -> Vec<(&'static str, String)> {
-        let mut settings = Vec::new();
-        if self.name != DEFAULT_SEAL_NAME {
-            settings.push(("name", self.name.clone()));
-        }
+        let mut settings = self.written.settings.clone();
         if let Some(bytes) = self.seal.helper_max_memory_bytes {
             settings.push(("isolation", "process".to_owned()));
             settings.push(("helper_max_memory_mb", (bytes >> 20).to_string()));
         }
         settings
-    }
-
-    /// Returns the recommended `stanza` with the file that the PIN came from, if that is known.
-    pub(super) fn with_pin_file(&self, stanza: &str) -> String {
-        let rewrite = |line: &str| match (line.split_once('='), &self.pin_file) {
-            (Some((name, _)), Some(path)) if name.trim() == "pin" => {
-                let quoted = serde_json::Value::from(format!("file://{}", path.display()));
-                format!("{name}= {quoted}\n")
-            }
-            _ => line.to_owned(),
-        };
-        stanza.split_inclusive('\n').map(rewrite).collect()
     }
 }
 

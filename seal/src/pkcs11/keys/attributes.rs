@@ -10,13 +10,14 @@ use cryptoki::{
 
 use super::{
     conn::HsmConnection,
-    find::{self, KeySearchResult, SearchById},
+    find::{self, KeySearchResult},
+    objects::SearchById,
 };
 use crate::{
     capabilities::KeyStrength,
     config::SealConfig,
     error::{HsmError, HsmFault},
-    pkcs11::config::HsmConfig,
+    pkcs11::{busy, config::HsmConfig, login::token::token_info},
     report::{KeyInspection, KeyObjectAttributes, KeyPresence, ProvedKeyObject},
 };
 
@@ -38,7 +39,7 @@ pub(crate) fn inspect(
     let proved = |object| {
         KeyPresence::Proved(ProvedKeyObject {
             attributes: read_object_attributes(session, object),
-            strength: read_strength(session, object),
+            strength: read_judged_strength(conn, session, object),
         })
     };
 
@@ -92,6 +93,26 @@ pub(crate) fn read_object_attributes(
     }
 }
 
+/// Like [`read_strength`], but `CKA_PRIVATE` does not count against a key whose token requires no
+/// login. Such a token controls access in another way, and no other key on it would be better.
+pub(crate) fn read_judged_strength(
+    conn: &HsmConnection,
+    session: &Session,
+    object: ObjectHandle,
+) -> KeyStrength {
+    let mut strength = read_strength(session, object);
+    strength.private = strength
+        .private
+        .filter(|is_private| *is_private || requires_login(conn));
+    strength
+}
+
+/// Also true if the token does not respond, so that an error hides no weakness.
+pub(crate) fn requires_login(conn: &HsmConnection) -> bool {
+    let info = token_info(&conn.pkcs11, &conn.lib, conn.slot).ok();
+    info.is_none_or(|info| info.login_required())
+}
+
 /// Reads the strength of a secret key, or of the private half of an RSA key.
 pub(crate) fn read_strength(session: &Session, object: ObjectHandle) -> KeyStrength {
     let bits = |attribute_type| {
@@ -142,8 +163,7 @@ fn read_one(
     object: ObjectHandle,
     attribute_type: AttributeType,
 ) -> Option<Attribute> {
-    session
-        .get_attributes(object, &[attribute_type])
+    busy::attributes(session, object, &[attribute_type])
         .ok()?
         .pop()
 }

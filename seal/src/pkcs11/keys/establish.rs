@@ -22,13 +22,15 @@ use cryptoki::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    attributes::read_strength,
+    attributes::{read_judged_strength, read_strength},
+    candidates::NO_PUBLIC_HALF,
     conn::{HsmConnection, SessionAccess},
     crypto::KeyHandles,
     diagnosis::{DiagnosedFault, Diagnosis},
-    find::{KeyObjectKind, KeySearchResult, SearchById, find_objects, locate, missing_key},
+    find::{KeySearchResult, locate},
     generate::{self, KeyPairKind, KeyPairUse, SecretKeyKind},
     generated::{GeneratedKey, GeneratedKeys, describe_kind},
+    objects::{KeyObjectKind, SearchById, find_objects, missing_key},
     proof,
     provision::{self, FIRST_KEY_VERSION},
     trial,
@@ -43,7 +45,7 @@ use crate::{
         misconfigured_fault, unavailable,
     },
     mechanism::Mechanism,
-    pkcs11::config::HsmConfig,
+    pkcs11::{busy, config::HsmConfig},
 };
 
 const RSA_BITS: u32 = 3072;
@@ -191,7 +193,11 @@ impl Establisher<'_> {
         if let KeySearchResult::Incomplete { has_key, has_hmac } = self.locate(&intent)? {
             let may_generate = intent.origin == KeyOrigin::Generated;
             if !has_key && !may_generate {
-                return Err(missing_key(&intent.label, ", which existed earlier").into());
+                let hint = match intent.mechanism {
+                    Mechanism::RsaOaep => NO_PUBLIC_HALF,
+                    Mechanism::AesGcm | Mechanism::AesCbcPadHmac => ", which existed earlier",
+                };
+                return Err(missing_key(&intent.label, hint).into());
             }
             if !has_hmac && !may_generate && !self.config.generate_key {
                 let label = intent.hmac_label.as_deref().unwrap_or_default();
@@ -291,7 +297,9 @@ impl Establisher<'_> {
             }
             was_called = true;
             let session = self.conn.open_session(SessionAccess::ReadWrite)?;
-            Ok(Some(generate_object(&session, kind, &name, wait)?))
+            Ok(Some(generate_object(
+                self.conn, &session, kind, &name, wait,
+            )?))
         };
         let is_final = |fault: &HsmFault| has_class(fault, Pkcs11ErrorClass::Config);
         let deadline = self.wait_deadline(Instant::now(), 1);
@@ -446,7 +454,7 @@ impl Establisher<'_> {
             }
         }
 
-        let weaknesses = describe_weaknesses(self.session, self.config, &key, &handles);
+        let weaknesses = describe_weaknesses(self.conn, self.session, self.config, &key, &handles);
         if self.request.is_strict && !weaknesses.is_empty() {
             return Err(misconfigured_fault(format!(
                 "strict forbids weak keys, and {}",
@@ -562,6 +570,7 @@ impl Establisher<'_> {
 }
 
 fn generate_object(
+    conn: &HsmConnection,
     session: &Session,
     kind: KeyObjectKind,
     name: &generate::KeyName,
@@ -569,6 +578,7 @@ fn generate_object(
 ) -> Result<generate::NewKey, Pkcs11Error> {
     let rsa = |bits| {
         generate::key_pair(
+            conn,
             session,
             KeyPairKind::Rsa(bits),
             KeyPairUse::Decrypt,
@@ -635,6 +645,7 @@ fn create_hmac_advice(config: &HsmConfig, key: &SealKey) -> String {
 
 /// Describes each reason for which `key` or its HMAC key is not adequate as a seal key.
 pub(crate) fn describe_weaknesses(
+    conn: &HsmConnection,
     session: &Session,
     config: &HsmConfig,
     key: &SealKey,
@@ -643,8 +654,8 @@ pub(crate) fn describe_weaknesses(
     // An error makes an attribute unknown, so one error must not hide a weakness.
     let read = |object| {
         let (first, second) = (
-            read_strength(session, object),
-            read_strength(session, object),
+            read_judged_strength(conn, session, object),
+            read_judged_strength(conn, session, object),
         );
         KeyStrength {
             bits: first.bits.or(second.bits),
@@ -683,7 +694,7 @@ fn check_attributes(
         AttributeType::Decrypt,
     ];
     let mut is_non_exportable = true;
-    for attribute in session.get_attributes(handles.decrypt, &attribute_types)? {
+    for attribute in busy::attributes(session, handles.decrypt, &attribute_types)? {
         if let Attribute::Decrypt(false) = attribute {
             return Err(misconfigured_fault(format!(
                 "the key labeled `{}` does not allow decryption: it needs CKA_DECRYPT",
@@ -725,7 +736,7 @@ fn check_hmac_attributes(
     let (Some(hmac), Some(label)) = (handles.hmac, &key.hmac_label) else {
         return Ok(());
     };
-    let uses = session.get_attributes(hmac, &[AttributeType::Sign, AttributeType::Verify])?;
+    let uses = busy::attributes(session, hmac, &[AttributeType::Sign, AttributeType::Verify])?;
     if uses.contains(&Attribute::Sign(false)) || uses.contains(&Attribute::Verify(false)) {
         return Err(misconfigured_fault(format!(
             "the HMAC key labeled `{label}` needs CKA_SIGN and CKA_VERIFY, which pkcs11-tool sets \

@@ -17,12 +17,23 @@ use cryptoki::{
     session::Session,
 };
 
-use crate::error::{Pkcs11ErrorClass, classify};
+use super::conn::HsmConnection;
+use crate::{
+    error::{Pkcs11ErrorClass, classify},
+    pkcs11::busy,
+};
 
 /// How long an error that does not blame the template may take to pass, before a smaller template is
 /// tried.
 pub(crate) const TEMPLATE_WAIT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The description of tpm2-pkcs11. It rejects a key pair that denies a use only after it has loaded
+/// the pair, which then occupies two of the TPM's few object slots until the module is finalized.
+const TPM_LIBRARY: &str = "TPM2.0 Cryptoki";
+/// The model of a token that permits only the requested uses, and whose module (2.6) generates a
+/// wrap key if the template has `CKA_UNWRAP` at all.
+const YUBIHSM_MODEL: &str = "YubiHSM";
 
 /// The label and ID attributes of a new key.
 pub(crate) type KeyName = [Attribute; 2];
@@ -115,7 +126,8 @@ pub(crate) fn secret_key(
     ]);
     template.extend(allowed);
 
-    with_smaller_templates(session, ObjectClass::SECRET_KEY, name, wait, |denied| {
+    let class = ObjectClass::SECRET_KEY;
+    with_smaller_templates(session, class, name, Denied::All, wait, |denied| {
         let denied = denied.select(&[Wrap(false), Unwrap(false)], &others);
         let template = [template.as_slice(), &denied].concat();
         Ok(vec![session.generate_key(&mechanism, &template)?])
@@ -123,6 +135,7 @@ pub(crate) fn secret_key(
 }
 
 pub(crate) fn key_pair(
+    conn: &HsmConnection,
     session: &Session,
     kind: KeyPairKind,
     key_use: KeyPairUse,
@@ -158,11 +171,21 @@ pub(crate) fn key_pair(
         }
     };
 
-    with_smaller_templates(session, ObjectClass::PRIVATE_KEY, name, wait, |denied| {
+    let library = conn.pkcs11.get_library_info();
+    let is_tpm = library.is_ok_and(|info| info.library_description().starts_with(TPM_LIBRARY));
+    let first = if is_tpm {
+        Denied::Wrapping
+    } else {
+        Denied::All
+    };
+    let unwrapping = (conn.token.model != YUBIHSM_MODEL).then_some(Unwrap(false));
+
+    let class = ObjectClass::PRIVATE_KEY;
+    with_smaller_templates(session, class, name, first, wait, |denied| {
         let public = [public.clone(), denied.select(&[Wrap(false)], &public_other)].concat();
         let private = [
             private.clone(),
-            denied.select(&[Unwrap(false)], &private_other),
+            denied.select(unwrapping.as_slice(), &private_other),
         ]
         .concat();
         let (public, private) = session.generate_key_pair(&mechanism, &public, &private)?;
@@ -176,14 +199,16 @@ fn with_smaller_templates(
     session: &Session,
     class: ObjectClass,
     name: &KeyName,
+    first: Denied,
     wait: Duration,
     generate: impl Fn(Denied) -> Result<Vec<ObjectHandle>, Pkcs11Error>,
 ) -> Result<NewKey, Pkcs11Error> {
     let mut search = vec![Attribute::Class(class)];
     search.extend_from_slice(name);
     // The first is repeated, because the error may be temporary.
-    let mut next = [Denied::All, Denied::Wrapping, Denied::Nothing].into_iter();
-    let mut denied = Denied::All;
+    let templates = [Denied::All, Denied::Wrapping, Denied::Nothing].into_iter();
+    let mut next = templates.skip_while(|denied| *denied != first);
+    let mut denied = first;
     let started = Instant::now();
     loop {
         let error = match generate(denied) {
@@ -203,11 +228,13 @@ fn with_smaller_templates(
                 Pkcs11ErrorClass::Config | Pkcs11ErrorClass::Ambiguous
             );
         // A call that failed may have created the key nevertheless.
-        if !may_be_template || !session.find_objects(&search)?.is_empty() {
+        if !may_be_template || !busy::find(session, &search, 1)?.is_empty() {
             return Err(error);
         }
         if classify(&error) != Pkcs11ErrorClass::Config && started.elapsed() < wait {
-            thread::sleep(RETRY_DELAY);
+            // On a TPM behind a proxy, each repetition would occupy more object slots.
+            let may_be_tpm = matches!(error, Pkcs11Error::Pkcs11(RvError::GeneralError, _));
+            thread::sleep(if may_be_tpm { wait } else { RETRY_DELAY });
         } else {
             denied = next.next().ok_or(error)?;
         }

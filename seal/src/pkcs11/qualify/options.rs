@@ -19,9 +19,16 @@ pub struct Options {
     pub sample_duration: Duration,
     /// Once this is set, the run finishes its current step, removes its keys and returns.
     pub stop: Arc<AtomicBool>,
-    /// Names and values of settings that the recommended stanza keeps, and that
-    /// [`HsmConfig`](crate::hsm::HsmConfig) does not have.
+    /// Names and values of settings that the recommended stanza keeps. `pin` must name a file or a
+    /// variable. With `max_parallel`, the run never exceeds that of its configuration.
     pub kept_settings: Vec<(&'static str, String)>,
+}
+
+impl Options {
+    pub(super) fn kept(&self, name: &str) -> Option<&str> {
+        let (_, value) = self.kept_settings.iter().find(|kept| kept.0 == name)?;
+        Some(value)
+    }
 }
 
 impl Default for Options {

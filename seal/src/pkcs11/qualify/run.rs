@@ -21,10 +21,12 @@ use crate::{
     pkcs11::{
         config::HsmConfig,
         keys::{
+            attributes,
             conn::HsmConnection,
             managed::key::HsmKeyType,
             provision::{self, FIRST_KEY_VERSION, SealKeySpec},
         },
+        supervisor::{connector::draw_seed, shared::SeedSink},
     },
 };
 
@@ -307,6 +309,9 @@ impl<'a> Run<'a> {
                 self.add_verdict(feature, None, &advice);
                 continue;
             }
+            if feature == Feature::Unseal && !self.test_entropy().await? {
+                continue;
+            }
             self.announce(feature);
             let key = key.clone();
             let step = self
@@ -316,6 +321,27 @@ impl<'a> Run<'a> {
             self.judge(feature, outcome)?;
         }
         Ok(())
+    }
+
+    /// Returns whether the token supplies the entropy that the configuration requires. If not, no
+    /// node can unseal, and that verdict is added.
+    async fn test_entropy(&mut self) -> Result<bool, StepError> {
+        if !self.token.config.gives_entropy {
+            return Ok(true);
+        }
+        (self.progress)("Testing: Entropy augmentation");
+        let discard: SeedSink = Arc::new(|_| ());
+        let step = self
+            .token
+            .step(move |_, session| draw_seed(session, &discard));
+        match step.await {
+            Err(error @ StepError::Unsupported(..)) => {
+                let reason = format!("entropy augmentation fails: {}", error.reason());
+                self.add_verdict(Feature::Unseal, Some(false), &reason);
+                Ok(false)
+            }
+            outcome => outcome.map(|()| true),
+        }
     }
 
     async fn test_rotation(&mut self, key: &TestedKey) -> Result<(), StepError> {
@@ -379,10 +405,20 @@ impl<'a> Run<'a> {
 
     async fn measure(&mut self, key: &TestedKey) -> Result<(), StepError> {
         let tested = key.clone();
-        let step = self
-            .token
-            .step(move |conn, session| tested.describe(conn, session));
-        self.report.keys = step.await?;
+        let step = self.token.step(move |conn, session| {
+            Ok((
+                tested.describe(conn, session)?,
+                attributes::requires_login(conn),
+            ))
+        });
+        let (keys, requires_login) = step.await?;
+        self.report.keys = keys;
+        if !requires_login {
+            self.note(
+                "the token requires no login, so the PIN does not protect its keys; restrict access \
+                 to the token and to the library's credentials",
+            );
+        }
 
         if key.record.mechanism != Mechanism::RsaOaep {
             (self.progress)("Measuring size limits and error codes");

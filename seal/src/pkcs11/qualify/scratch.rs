@@ -23,10 +23,13 @@ use cryptoki::{
 use super::token::{StepError, Token};
 use crate::{
     error::{HsmError, HsmFault},
-    pkcs11::keys::{
-        conn::{HsmConnection, SessionAccess},
-        proof,
-        provision::KEYGEN_DEADLINE_FACTOR,
+    pkcs11::{
+        busy,
+        keys::{
+            conn::{HsmConnection, SessionAccess},
+            proof,
+            provision::KEYGEN_DEADLINE_FACTOR,
+        },
     },
     secret::random_array,
 };
@@ -181,8 +184,8 @@ impl ScratchKey {
         let mut objects = Vec::new();
         for name in std::iter::once(label).chain(self.id.clone().map(Attribute::Id)) {
             let template = [Attribute::Token(true), name.clone()];
-            for object in session.find_objects(&template)? {
-                let attributes = session.get_attributes(object, &[name.attribute_type()])?;
+            for object in busy::find(session, &template, MAX_SCANNED_OBJECTS)? {
+                let attributes = busy::attributes(session, object, &[name.attribute_type()])?;
                 if attributes.contains(&name) && !objects.contains(&object) {
                     objects.push(object);
                 }
@@ -195,10 +198,7 @@ impl ScratchKey {
 /// Returns the labels of other runs' keys, and whether every object was examined.
 pub(super) fn find_leftovers(session: &Session) -> Result<(Vec<String>, bool), HsmFault> {
     let started = Instant::now();
-    let objects = session.iter_objects(&[Attribute::Token(true)])?;
-    let objects: Vec<_> = objects
-        .take(MAX_SCANNED_OBJECTS)
-        .collect::<Result<_, _>>()?;
+    let objects = busy::find(session, &[Attribute::Token(true)], MAX_SCANNED_OBJECTS)?;
 
     let mut is_complete = objects.len() < MAX_SCANNED_OBJECTS;
     let mut labels = BTreeSet::new();
@@ -208,7 +208,7 @@ pub(super) fn find_leftovers(session: &Session) -> Result<(Vec<String>, bool), H
             break;
         }
         // Not every object has a label that this user may read.
-        let attributes = session.get_attributes(object, &[AttributeType::Label]);
+        let attributes = busy::attributes(session, object, &[AttributeType::Label]);
         if let Ok([Attribute::Label(label)]) = attributes.as_deref()
             && label.starts_with(LABEL_PREFIX.as_bytes())
         {

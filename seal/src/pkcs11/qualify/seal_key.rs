@@ -10,6 +10,7 @@ use super::{
     token::{StepError, Token, copy_settings},
 };
 use crate::{
+    capabilities::KeyWeakness,
     config::{FEATURE_LEVELS, KeyOrigin, SealConfig, SealKey, ShareConfig},
     direct::ChunkLayout,
     error::{HsmError, HsmFault, misconfigured},
@@ -84,7 +85,15 @@ impl TestedKey {
         key.weaknesses = key
             .strength
             .seal_key_weaknesses(handles.mechanism, hmac_strength);
-        Ok(std::iter::once(key).chain(hmac).collect())
+
+        let mut keys: Vec<KeyReport> = std::iter::once(key).chain(hmac).collect();
+        if !attributes::requires_login(conn) {
+            for key in &mut keys {
+                key.weaknesses
+                    .retain(|weakness| *weakness != KeyWeakness::UsableWithoutPin);
+            }
+        }
+        Ok(keys)
     }
 }
 

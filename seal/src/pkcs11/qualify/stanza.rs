@@ -1,9 +1,19 @@
 //! Writes the recommended `seal` stanza.
+//!
+//! Invariant: it keeps each of the operator's settings, unless the token does not work with it.
 
 use super::{
-    options::Options, report::Report, seal_key::TestedKey, throughput::recommended_parallelism,
+    options::Options,
+    report::Report,
+    seal_key::TestedKey,
+    throughput::{possible_parallelism, recommended_parallelism},
 };
-use crate::{mechanism::Mechanism, pkcs11::config::HsmConfig};
+use crate::{
+    mechanism::{Mechanism, OaepHash},
+    pkcs11::config::HsmConfig,
+};
+
+const PIN_VARIABLE: &str = "env://VAULT_HSM_PIN";
 
 /// The settings of a stanza. A private value identifies the installation.
 pub(super) struct Stanza(Vec<Setting>);
@@ -12,7 +22,8 @@ struct Setting {
     name: &'static str,
     /// In HCL syntax.
     value: String,
-    is_private: bool,
+    /// The value for a report that is published.
+    anonymous_value: String,
 }
 
 impl Stanza {
@@ -24,16 +35,12 @@ impl Stanza {
         report: &Report,
     ) -> Self {
         let mut stanza = Self(Vec::new());
-        for (name, value) in &options.kept_settings {
-            stanza.private(name, Some(value));
-        }
+        stanza.private("name", options.kept("name"));
         stanza.add_token(config, &report.token_label);
-        // Another seal's PIN would count as a wrong attempt.
-        match options.kept_settings.iter().find(|kept| kept.0 == "name") {
-            Some((_, name)) => stanza.private("pin", Some(format!("env://VAULT_HSM_PIN_{name}"))),
-            None => stanza.public("pin", quote("env://VAULT_HSM_PIN")),
-        }
+        stanza.add_pin(options);
         stanza.add_key(config, key);
+        let is_generation_untested = config.generate_key && options.use_existing_key;
+        stanza.public("generate_key", key.is_generated() || is_generation_untested);
 
         if options.is_strict {
             stanza.public("strict", true);
@@ -44,11 +51,36 @@ impl Stanza {
         if config.ignore_pin_flags {
             stanza.public("ignore_pin_flags", true);
         }
-        let max_parallel = recommended_parallelism(&report.throughput);
-        stanza.public("max_parallel", max_parallel.unwrap_or(config.max_parallel));
-        let deadline = config.call_deadline.as_secs().max(1);
-        stanza.public("call_deadline", quote(&format!("{deadline}s")));
+        let max_parallel = recommended_parallelism(&report.throughput)
+            .filter(|_| options.kept("max_parallel").is_none())
+            .unwrap_or(config.max_parallel)
+            .min(possible_parallelism(report.device.max_sessions));
+        stanza.public("max_parallel", max_parallel);
+        let deadline = match config.call_deadline.as_millis().max(1000) {
+            ms if ms.is_multiple_of(1000) => format!("{}s", ms / 1000),
+            ms => format!("{ms}ms"),
+        };
+        stanza.public("call_deadline", quote(&deadline));
+
+        for (name, value) in &options.kept_settings {
+            if stanza.0.iter().all(|setting| setting.name != *name) {
+                stanza.private(name, Some(value));
+            }
+        }
         stanza
+    }
+
+    fn add_pin(&mut self, options: &Options) {
+        // Another seal's PIN would count as a wrong attempt.
+        let (variable, anonymous) = match options.kept("name") {
+            Some(name) => (format!("{PIN_VARIABLE}_{name}"), "PIN"),
+            None => (PIN_VARIABLE.to_owned(), PIN_VARIABLE),
+        };
+        self.0.push(Setting {
+            name: "pin",
+            value: quote(options.kept("pin").unwrap_or(&variable)),
+            anonymous_value: quote(anonymous),
+        });
     }
 
     fn add_token(&mut self, config: &HsmConfig, reported_label: &str) {
@@ -72,10 +104,10 @@ impl Stanza {
         let hex_id = |id: &Vec<u8>| format!("0x{}", hex::encode(id));
         self.private("key_label", Some(&config.key_label));
         self.private("key_id", config.key_id.as_ref().map(hex_id));
-        if key.record.hmac_label.is_some() {
+        if key.record.hmac_label.is_some() || config.hmac_key_label.is_some() {
             self.private("hmac_key_label", Some(config.hmac_label()));
-            self.private("hmac_key_id", config.hmac_key_id.as_ref().map(hex_id));
         }
+        self.private("hmac_key_id", config.hmac_key_id.as_ref().map(hex_id));
 
         let mechanism = match key.record.mechanism {
             Mechanism::AesGcm => "CKM_AES_GCM",
@@ -83,20 +115,20 @@ impl Stanza {
             Mechanism::RsaOaep => "CKM_RSA_PKCS_OAEP",
         };
         self.public("mechanism", quote(mechanism));
-        if let Some(hash) = key.record.oaep_hash {
+        let configured = Some(config.rsa_oaep_hash).filter(|hash| *hash != OaepHash::default());
+        if let Some(hash) = key.record.oaep_hash.or(configured) {
             self.public("rsa_oaep_hash", serde_json::json!(hash));
-            if let Some(is_local) = config.rsa_encrypt_local {
-                self.public("rsa_encrypt_local", is_local);
-            }
         }
-        self.public("generate_key", key.is_generated());
+        if let Some(is_local) = config.rsa_encrypt_local {
+            self.public("rsa_encrypt_local", is_local);
+        }
     }
 
     fn public(&mut self, name: &'static str, value: impl ToString) {
         self.0.push(Setting {
             name,
             value: value.to_string(),
-            is_private: false,
+            anonymous_value: value.to_string(),
         });
     }
 
@@ -104,7 +136,7 @@ impl Stanza {
         self.0.extend(value.map(|value| Setting {
             name,
             value: quote(value.as_ref()),
-            is_private: true,
+            anonymous_value: quote(&name.to_ascii_uppercase()),
         }));
     }
 
@@ -114,13 +146,7 @@ impl Stanza {
 
     /// Like [`Stanza::text`], with each private value replaced by its setting's name in capitals.
     pub(super) fn anonymous_text(&self) -> String {
-        self.render(|setting| {
-            if setting.is_private {
-                quote(&setting.name.to_ascii_uppercase())
-            } else {
-                setting.value.clone()
-            }
-        })
+        self.render(|setting| setting.anonymous_value.clone())
     }
 
     fn render(&self, value: impl Fn(&Setting) -> String) -> String {

@@ -44,7 +44,8 @@ enum Sample {
 }
 
 /// Doubles the sessions until the rate stops rising or `max_sessions` is reached, which is set if
-/// the token refuses a session.
+/// the token refuses a session. A configured `max_parallel` is never exceeded, because some modules
+/// crash with more threads.
 pub(super) async fn measure(
     token: &Token,
     key: &TestedKey,
@@ -54,6 +55,10 @@ pub(super) async fn measure(
 ) -> Result<(), StepError> {
     // Both directions must fit into the deadline of a step.
     let duration = duration.min(token.config.call_deadline.saturating_mul(2));
+    let limit = match token.options.kept("max_parallel") {
+        Some(_) => token.config.worker_count(),
+        None => MAX_THREADS,
+    };
     let mut sessions = 1;
     loop {
         let key = key.clone();
@@ -63,19 +68,24 @@ pub(super) async fn measure(
             Sample::SessionLimit(open) => *max_sessions = u64::try_from(open).ok(),
             Sample::Serialized => return Ok(()),
         }
-        match next_session_count(rates, *max_sessions) {
+        match next_session_count(rates, *max_sessions).map(|next| next.min(limit)) {
             Some(next) if next != sessions => sessions = next,
             Some(_) | None => return Ok(()),
         }
     }
 }
 
-fn next_session_count(rates: &[Throughput], max_sessions: Option<u64>) -> Option<usize> {
+/// Returns the largest `max_parallel` for a token with `max_sessions`.
+pub(super) fn possible_parallelism(max_sessions: Option<u64>) -> usize {
     let limit = max_sessions.and_then(|limit| usize::try_from(limit).ok());
     let limit = limit.map_or(MAX_THREADS, |limit| limit.saturating_sub(RESERVED_SESSIONS));
+    limit.clamp(1, MAX_THREADS)
+}
+
+fn next_session_count(rates: &[Throughput], max_sessions: Option<u64>) -> Option<usize> {
     let last = rates.last()?.sessions;
     let is_rising = recommended_parallelism(rates) == Some(last);
-    let next = (last * 2).min(limit).min(MAX_THREADS);
+    let next = (last * 2).min(possible_parallelism(max_sessions));
     (next > last && (is_rising || last < MIN_SESSIONS_TRIED)).then_some(next)
 }
 

@@ -415,7 +415,9 @@ fn render_key_row(key: &SealReportKey) -> Markup {
             td { (render_known(key.bits)) }
             td {
                 @if let Some(limit) = key.encryption_limit {
-                    @if key.uncounted_before.is_some() { "at least " }
+                    @if key.encryptions.is_some() {
+                        @if key.uncounted_before.is_some() { "at least " } @else { "about " }
+                    }
                     (render_known(key.encryptions.map(text::format_number)))
                     " of " (text::format_number(limit))
                 } @else {

@@ -102,7 +102,7 @@ fn encryption_finding(
     let count = encryptions.count?;
     (key.state == "active" && count >= encryptions.warning).then(|| {
         let message = format!(
-            "the {} has made {count} AES-GCM encryptions, and the limit is {}: rotate it",
+            "the {} has made about {count} AES-GCM encryptions, and the limit is {}: rotate it",
             key_name(key),
             encryptions.limit
         );
@@ -173,6 +173,17 @@ fn node_notes(nodes: &[NodeSealReport]) -> BTreeSet<String> {
                 ));
             }
             let active_keys = seal.keys.iter().filter(|key| key.state == "active");
+            let may_need_no_pin = active_keys.clone().any(|key| {
+                matches!(key.location, KeyLocation::Hsm | KeyLocation::SoftwareToken)
+                    && key.private.is_none()
+            });
+            if may_need_no_pin {
+                notes.insert(format!(
+                    "The token of the seal `{}` requires no login, or does not report CKA_PRIVATE: \
+                     check what restricts the use of its keys.",
+                    seal.name
+                ));
+            }
             for error in active_keys.filter_map(|key| key.error.as_ref()) {
                 notes.insert(format!(
                     "The node {} has not fully reported on the seal `{}`: {error}.",
@@ -199,7 +210,7 @@ mod tests {
         count: Option<u64>,
     ) -> SealReportPage {
         let key = json!({ "seal": "s", "version": 1, "usage": "encryption", "state": state, "in_use": in_use });
-        let on_n1 = json!({ "version": 1, "usage": "encryption", "location": "hsm", "bits": 256 });
+        let on_n1 = json!({ "version": 1, "usage": "encryption", "location": "hsm", "bits": 256, "private": true });
         on_n2["version"] = json!(1);
         on_n2["usage"] = json!("encryption");
         let nodes = json!([
@@ -247,6 +258,15 @@ mod tests {
             let page = page(state, in_use, on_n2.clone(), None);
             assert_eq!(codes(&page), expected, "{state} {in_use:?} {on_n2}");
             assert!(page.notes.concat().contains("n3 is unknown"));
+        }
+    }
+
+    #[test]
+    fn a_key_that_may_need_no_pin_is_a_note() {
+        for (location, is_noted) in [("hsm", true), ("memory", false)] {
+            let page = page("active", Some(true), json!({ "location": location }), None);
+            assert_eq!(codes(&page), "");
+            assert_eq!(page.notes.concat().contains("requires no login"), is_noted);
         }
     }
 

@@ -28,12 +28,15 @@ use crate::{
     envelope::{SealCiphertextRef, TAG_LEN},
     error::{HsmError, HsmFault, Pkcs11ErrorClass, classify, into_hsm_error},
     mechanism::{self, OaepHash},
-    pkcs11::keys::{
-        conn::{HsmConnection, SessionAccess},
-        crypto::KeyHandles,
-        generate::{self, SecretKeyKind},
-        provision::supports_mechanisms,
-        trial,
+    pkcs11::{
+        busy,
+        keys::{
+            conn::{HsmConnection, SessionAccess},
+            crypto::KeyHandles,
+            generate::{self, SecretKeyKind},
+            provision::supports_mechanisms,
+            trial,
+        },
     },
     secret::SecretBytes,
     sync::lock,
@@ -95,8 +98,20 @@ fn find_and_test(
         Attribute::ValueLen(32.into()),
     ];
     let key = name.find_one(session, ObjectClass::SECRET_KEY)?;
-    if session.get_attributes(key, &[AttributeType::KeyType, AttributeType::ValueLen])?
-        != aes256_attributes
+    // Some modules fail to report the type of an HMAC key, and others ignore it in a search.
+    let aes_keys = name.find_matching(
+        session,
+        vec![
+            Attribute::Class(ObjectClass::SECRET_KEY),
+            Attribute::KeyType(object::KeyType::AES),
+        ],
+    )?;
+    if !aes_keys.contains(&key)
+        || busy::attributes(
+            session,
+            key,
+            &[AttributeType::KeyType, AttributeType::ValueLen],
+        )? != aes256_attributes
     {
         return Err(unusable_key("the key in the HSM is not a 256-bit AES key"));
     }
@@ -308,7 +323,9 @@ fn decrypt(
 }
 
 fn fingerprint(session: &Session, key: ObjectHandle) -> Result<Vec<u8>, HsmFault> {
-    let block = session.encrypt(&Mechanism::AesEcb, key, CHECK_BLOCK)?;
+    let block = busy::retry_in(session, |session| {
+        session.encrypt(&Mechanism::AesEcb, key, CHECK_BLOCK)
+    })?;
     Ok(Sha256::digest(block).to_vec())
 }
 

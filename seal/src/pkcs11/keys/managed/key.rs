@@ -10,7 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     error::{HsmError, HsmFault, misconfigured},
-    pkcs11::keys::{conn::HsmConnection, generate::NewKey, wait::retry_until},
+    pkcs11::{
+        busy,
+        keys::{conn::HsmConnection, generate::NewKey, wait::retry_until},
+    },
     secret::random_array,
 };
 
@@ -90,10 +93,15 @@ impl ManagedKeyLabel {
         session: &Session,
         class: ObjectClass,
     ) -> Result<Vec<ObjectHandle>, HsmFault> {
-        let mut template = vec![
-            Attribute::Class(class),
-            Attribute::Label(self.label.clone().into_bytes()),
-        ];
+        self.find_matching(session, vec![Attribute::Class(class)])
+    }
+
+    pub(super) fn find_matching(
+        &self,
+        session: &Session,
+        mut template: Vec<Attribute>,
+    ) -> Result<Vec<ObjectHandle>, HsmFault> {
+        template.push(Attribute::Label(self.label.clone().into_bytes()));
         if !self.id.is_empty() {
             template.push(Attribute::Id(self.id.clone()));
         }
@@ -128,10 +136,7 @@ pub(crate) fn find_objects(
     session: &Session,
     template: &[Attribute],
 ) -> Result<Vec<ObjectHandle>, HsmFault> {
-    Ok(session
-        .iter_objects(template)?
-        .take(MAX_SEARCH_RESULTS)
-        .collect::<Result<_, _>>()?)
+    Ok(busy::find(session, template, MAX_SEARCH_RESULTS)?)
 }
 
 /// Repeats `test` until a key that was just generated passes it. Gives up early on a fault that

@@ -10,7 +10,10 @@ use super::{
 };
 use crate::{
     error::{HsmError, HsmFault},
-    pkcs11::keys::{conn::HsmConnection, proof, provision::KEYGEN_DEADLINE_FACTOR, trial},
+    pkcs11::{
+        busy,
+        keys::{conn::HsmConnection, proof, provision::KEYGEN_DEADLINE_FACTOR, trial},
+    },
     secret::SecretBytes,
 };
 
@@ -117,9 +120,10 @@ impl ManagedKeyOperation {
                 let key = name.find_one(session, ObjectClass::PRIVATE_KEY)?;
                 sign(session, key, public, digest, *pss)?.into()
             }
-            Self::Encrypt { name, public, aad } => {
-                aes::encrypt_with_registered_key(conn, session, (name, public), aad, input)?.into()
-            }
+            Self::Encrypt { name, public, aad } => busy::in_one_session(session, |session| {
+                aes::encrypt_with_registered_key(conn, session, (name, public), aad, input)
+            })?
+            .into(),
             Self::Decrypt { name, public, aad } => {
                 aes::decrypt_with_registered_key(conn, session, (name, public), aad, input)?
             }

@@ -22,12 +22,17 @@ use cryptoki::{
 };
 use yasna::models::ObjectIdentifier;
 
-use super::key::{HsmKeyType, ManagedKeyLabel, ManagedPublicKey, await_new_key, unusable_key};
+use super::key::{
+    HsmKeyType, ManagedKeyLabel, ManagedPublicKey, await_new_key, find_objects, unusable_key,
+};
 use crate::{
     error::HsmFault,
-    pkcs11::keys::{
-        conn::{HsmConnection, SessionAccess},
-        generate::{self, KeyPairKind, KeyPairUse},
+    pkcs11::{
+        busy,
+        keys::{
+            conn::{HsmConnection, SessionAccess},
+            generate::{self, KeyPairKind, KeyPairUse},
+        },
     },
 };
 
@@ -140,7 +145,7 @@ pub(super) fn find_or_generate_pair(
 ) -> Result<ManagedPublicKey, HsmFault> {
     let find = || {
         let private = name.find_one(session, ObjectClass::PRIVATE_KEY)?;
-        let public = read_public_key(session, name.find_one(session, ObjectClass::PUBLIC_KEY)?)?;
+        let public = read_public_key(session, find_public_half(session, name, private)?)?;
         Ok((private, public))
     };
     let kind = match generate {
@@ -150,6 +155,7 @@ pub(super) fn find_or_generate_pair(
         Some(_) | None => return find().map(|(_, public)| public),
     };
     let new_key = generate::key_pair(
+        conn,
         &conn.open_session(SessionAccess::ReadWrite)?,
         kind,
         KeyPairUse::Sign,
@@ -170,6 +176,25 @@ pub(super) fn find_or_generate_pair(
     await_new_key(conn, session, |_| false, signs)
 }
 
+/// Some tokens, such as a YubiKey, label the halves differently. They still share their ID.
+fn find_public_half(
+    session: &Session,
+    name: &ManagedKeyLabel,
+    private: ObjectHandle,
+) -> Result<ObjectHandle, HsmFault> {
+    if name.find_all(session, ObjectClass::PUBLIC_KEY)?.is_empty()
+        && let Some(Attribute::Id(id)) =
+            busy::attributes(session, private, &[AttributeType::Id])?.pop()
+        && !id.is_empty()
+    {
+        let template = [Attribute::Class(ObjectClass::PUBLIC_KEY), Attribute::Id(id)];
+        if let [public] = find_objects(session, &template)?.as_slice() {
+            return Ok(*public);
+        }
+    }
+    name.find_one(session, ObjectClass::PUBLIC_KEY)
+}
+
 fn pair_kind(key_type: HsmKeyType) -> Result<KeyPairKind, HsmFault> {
     match key_type {
         HsmKeyType::Rsa(bits) if SUPPORTED_RSA_BITS.contains(&bits) => Ok(KeyPairKind::Rsa(bits)),
@@ -181,7 +206,7 @@ fn pair_kind(key_type: HsmKeyType) -> Result<KeyPairKind, HsmFault> {
 }
 
 fn read_public_key(session: &Session, handle: ObjectHandle) -> Result<ManagedPublicKey, HsmFault> {
-    let is_rsa = session.get_attributes(handle, &[AttributeType::KeyType])?
+    let is_rsa = busy::attributes(session, handle, &[AttributeType::KeyType])?
         == [Attribute::KeyType(cryptoki::object::KeyType::RSA)];
     let attribute_types = if is_rsa {
         [AttributeType::Modulus, AttributeType::PublicExponent]
@@ -190,7 +215,7 @@ fn read_public_key(session: &Session, handle: ObjectHandle) -> Result<ManagedPub
     };
 
     let (key_type, algorithm, key) =
-        match session.get_attributes(handle, &attribute_types)?.as_slice() {
+        match busy::attributes(session, handle, &attribute_types)?.as_slice() {
             [Attribute::Modulus(n), Attribute::PublicExponent(e)] => {
                 let bits = u32::try_from(n.iter().skip_while(|byte| **byte == 0).count() * 8).ok();
                 let bits = bits
@@ -251,17 +276,23 @@ pub(super) fn sign(
                 mgf: hash.mgf,
                 s_len: digest.len().try_into()?,
             };
-            let signature = session.sign(&Mechanism::RsaPkcsPss(parameters), key, digest)?;
+            let signature = busy::retry_in(session, |session| {
+                session.sign(&Mechanism::RsaPkcsPss(parameters), key, digest)
+            })?;
             verify_signature(signature, public, hash.pss, hash.algorithm, digest)
         }
         HsmKeyType::Rsa(_) => {
-            let signature = session.sign(&Mechanism::RsaPkcs, key, &hash.digest_info(digest))?;
+            let signature = busy::retry_in(session, |session| {
+                session.sign(&Mechanism::RsaPkcs, key, &hash.digest_info(digest))
+            })?;
             verify_signature(signature, public, hash.pkcs1, hash.algorithm, digest)
         }
         HsmKeyType::Ec(bits) => {
             let curve = ManagedKeyCurve::from_bits(bits)?;
             let digest = curve.fit_digest(digest);
-            let signature = session.sign(&Mechanism::Ecdsa, key, &digest)?;
+            let signature = busy::retry_in(session, |session| {
+                session.sign(&Mechanism::Ecdsa, key, &digest)
+            })?;
             verify_signature(signature, public, curve.verification, curve.hash, &digest)
         }
     }
