@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    guard::PinFlags,
+    flags::PinFlags,
     guard_file::{remove_durably, write_durably},
 };
 use crate::secret::SecretString;

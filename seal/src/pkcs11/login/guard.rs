@@ -34,13 +34,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cryptoki::{
-    error::{Error as Pkcs11Error, RvError},
-    slot::TokenInfo,
-};
+use cryptoki::error::{Error as Pkcs11Error, RvError};
 
 use super::{
     accepted::AcceptedPin,
+    flags::PinFlags,
     guard_file::{LoginLock, PinGuardFile, acquire_login_lock, parent_dir},
     rejected, slot_record,
 };
@@ -71,43 +69,9 @@ const ACCEPTED_PIN_DELAY: Duration = Duration::from_secs(30);
 /// How many [`HsmLoginOutcome::WrongPinOrOutage`] in a row get that delay on a token that may be
 /// counting them without showing it.
 const MAX_PROMPT_DOUBTFUL_LOGINS: u32 = 10;
-/// Manufacturers whose tokens were tested to set `CKF_USER_PIN_COUNT_LOW` at the first wrong PIN.
-const COUNTING_MANUFACTURERS: [&str; 1] = ["SoftHSM project"];
 /// How long a reset, or a write to another process's guard, waits for the lock. A node takes that
 /// lock at its connection attempts, even if the guard then allows no login.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The state of the user PIN, as the token's flags report it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PinFlags {
-    /// No flag is set, but some tokens never set one.
-    Good,
-    /// No flag is set, on a token that is known to set them.
-    NoneCounted,
-    /// The operator has set `ignore_pin_flags`.
-    Ignored,
-    /// A wrong PIN was entered since the last successful login.
-    CountLow,
-    /// One more wrong PIN locks the token.
-    FinalTry,
-    Locked,
-}
-
-impl PinFlags {
-    pub(crate) fn from_token_info(info: &TokenInfo) -> Self {
-        if info.user_pin_locked() {
-            Self::Locked
-        } else if info.user_pin_final_try() {
-            Self::FinalTry
-        } else if info.user_pin_count_low() {
-            Self::CountLow
-        } else if COUNTING_MANUFACTURERS.contains(&info.manufacturer_id()) {
-            Self::NoneCounted
-        } else {
-            Self::Good
-        }
-    }
-}
 
 /// The outcome of earlier logins, as far as it affects the next one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

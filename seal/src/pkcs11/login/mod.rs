@@ -1,6 +1,7 @@
 //! Loads the module, selects the configured token and logs in under the PIN guard.
 
 mod accepted;
+mod flags;
 pub mod guard;
 mod guard_file;
 pub(crate) mod library;

@@ -20,7 +20,8 @@ use cryptoki::{
 };
 
 use super::{
-    guard::{self, HsmLoginOutcome, PinFlags, PinGuard},
+    flags::PinFlags,
+    guard::{self, HsmLoginOutcome, PinGuard},
     guard_file,
     rejected::RejectedPins,
     slot_record,
