@@ -10,9 +10,9 @@ from three_nodes import three_nodes
 
 
 @pytest.fixture
-def directory(server: Vault) -> Iterator[Directory]:
+def directory(server: Vault, request: pytest.FixtureRequest) -> Iterator[Directory]:
     """Also mounts the engine, with the dynamic role `app`."""
-    with openldap(pwdLockout="TRUE", pwdMaxFailure=5) as started:
+    with openldap(pwdLockout="TRUE", pwdMaxFailure=5, **getattr(request, "param", {})) as started:
         server.write("sys/mounts/ldap", type="ldap")
         server.write("ldap/config", **started.config())
         server.write("ldap/role/app", **started.dynamic_role())
@@ -76,11 +76,12 @@ def test_a_retired_bindpass_does_not_lock_the_account(server: Vault, directory: 
     assert rejected_binds(directory) == 1
 
 
+@pytest.mark.parametrize("directory", [{"pwdMinAge": 2}], indirect=True)
 def test_a_rested_account_is_checked_in_under_a_minimum_password_age(server: Vault, directory: Directory) -> None:
-    dn = directory.add_user("shared")
+    directory.run("ldapadd", ldif=f"dn: {directory.dn('shared')}\nobjectClass: person\nsn: user\n")
     server.write("ldap/library/team", service_account_names=["shared"])
-    directory.run("ldapmodify", "-e", "relax", ldif=f"dn: {dn}\nchangetype: modify\nreplace: pwdChangedTime\npwdChangedTime: 20200101000000Z\n")
-    directory.run("ldapmodify", ldif=f"dn: cn=policy,{BASE}\nchangetype: modify\nadd: pwdMinAge\npwdMinAge: 86400\n")
+    for _ in range(2):
+        directory.wait_for_next_second()
     password = server.write("ldap/library/team/check-out")["data"]["password"]
     assert directory.binds("shared", password)
     server.write("ldap/library/team/check-in")

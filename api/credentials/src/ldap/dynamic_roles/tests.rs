@@ -305,7 +305,10 @@ async fn a_creation_that_arrives_late_is_still_undone() {
 #[tokio::test]
 async fn a_value_that_is_already_gone_does_not_shield_the_others() {
     let (mount, directory) = mount_with_role().await;
-    let deletion = DELETION.replace("delete: member\n", "delete: member\nmember: cn=gone\n");
+    let deletion = DELETION.replace(
+        "delete: member\n",
+        "delete: member\nmember: cn=gone\n-\ndelete: member\n",
+    );
     write_role(&mount, json!({"deletion_ldif": deletion}))
         .await
         .unwrap();
