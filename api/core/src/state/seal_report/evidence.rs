@@ -264,7 +264,8 @@ mod tests {
     #[test]
     fn a_key_that_may_need_no_pin_is_a_note() {
         for (location, is_noted) in [("hsm", true), ("memory", false)] {
-            let page = page("active", Some(true), json!({ "location": location }), None);
+            let on_n2 = json!({ "location": location, "state": "active" });
+            let page = page("active", Some(true), on_n2, None);
             assert_eq!(codes(&page), "");
             assert_eq!(page.notes.concat().contains("requires no login"), is_noted);
         }
