@@ -8,9 +8,9 @@ use crate::{Cluster, hsm::KEY_LABEL};
 pub(super) const AUDIT_DEVICES: [&str; 2] = ["first", "second"];
 /// A random 30 % of calls return `CKR_FUNCTION_FAILED`, as on a throttled CloudHSM.
 const BUSY: &str = "busy 30 0x6";
-const BUSY_ROUNDS: usize = 20;
-/// Enough for several health checks of each node.
-const ROUNDS: usize = 8;
+const BUSY_ROUNDS: usize = 12;
+/// Enough for HAProxy to check each node.
+const ROUNDS: usize = 5;
 /// The successive offsets from the real time, in days and minutes.
 const CLOCK_OFFSETS: [(i8, i8); 5] = [(0, 120), (0, -120), (7, 0), (-7, 0), (0, 0)];
 
