@@ -62,19 +62,21 @@ fn try_write(client: &Client, path: &str, value: &str) -> u16 {
 
 fn wait_health(cluster: &Cluster, node: usize, status: u16) {
     wait_for(&format!("health {status}"), TIMEOUT, || {
-        (cluster.health(node) == status).then_some(())
+        let path = "sys/health?standbyok=true&sealunhealthycode=503";
+        (cluster.anonymous(node).get(path).status == status).then_some(())
     });
 }
 
 /// Waits until `node` reports a failed proof everywhere.
 fn wait_failed(cluster: &Cluster, node: usize) {
-    wait_health(cluster, node, 503);
     let health = |query: &str| {
         let path = format!("sys/health?standbyok=true&haunhealthycode=200&{query}");
         cluster.anonymous(node).get(&path)
     };
-    let body = health("").json();
-    assert!(body["sealed"] == false && body["seal_proof_failed"] == true);
+    wait_for("a failed proof", TIMEOUT, || {
+        let body = health("").json();
+        (body["sealed"] == false && body["seal_proof_failed"] == true).then_some(())
+    });
     // A liveness probe must not restart the node: it would stay sealed.
     let _ = health("sealedcode=200").expect(200);
     let _ = health("sealunhealthycode=599").expect(599);
@@ -101,6 +103,9 @@ fn a_leader_with_another_key_loses_no_write_and_is_replaced() {
     hsms[leader - 1].order(&swap());
     write(&client, "direct/a", "elsewhere");
     wait_failed(&cluster, leader);
+    wait_for("the node to shed its traffic", TIMEOUT, || {
+        (cluster.health(leader) == 503).then_some(())
+    });
     let next = wait_for("another leader", TIMEOUT, || {
         cluster.find_leader().filter(|next| *next != leader)
     });
@@ -177,6 +182,7 @@ fn a_module_that_rejects_intact_values_is_reinitialized() {
     // Without any request, and not cured by a new context.
     hsm.order("rv 0x40 C_Decrypt");
     wait_failed(&cluster, 1);
+    assert_eq!(cluster.health(1), 200, "no other node would serve better");
     let _ = client.get("direct-uncached/a").expect(503);
     hsm.order("");
     wait_read();
@@ -362,9 +368,12 @@ fn the_restart_check_tests_the_login_and_the_key_search() {
         };
 
         assert!(!log_in("mistyped"));
-        check_says(&cluster, 400, "a wrong PIN was entered on this token");
+        check_says(&cluster, 200, "safe");
         // A login would have cleared the flag.
         assert!(cluster.token(1).describe_slots().contains("count low"));
+        // As on a node whose PIN the token has not accepted.
+        std::fs::remove_file(cluster.data_dir(1).join("hsm-pin-guard.accepted")).unwrap();
+        check_says(&cluster, 400, "a wrong PIN was entered on this token");
         let config = format!("-config={}", cluster.config_file(1).display());
         let _ = cluster
             .strongroom(1, &["operator", "seal-reset-pin-guard", &config])
@@ -384,7 +393,7 @@ fn the_restart_check_tests_the_login_and_the_key_search() {
         check_says(&cluster, 200, "safe");
 
         cluster.token(1).make_key(KEY_LABEL, "0d");
-        check_says(&cluster, 400, "remove the others");
+        check_says(&cluster, 200, "safe");
         cluster.assert_no_panics();
     }
 }

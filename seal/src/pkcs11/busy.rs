@@ -32,8 +32,8 @@ use crate::{
     sync::lock,
 };
 
-const QUICK_ATTEMPTS: u32 = 8;
-const PATIENT_ATTEMPTS: u32 = 40;
+const SHORT_LIMIT_ATTEMPTS: u32 = 8;
+const LONG_LIMIT_ATTEMPTS: u32 = 40;
 /// Further attempts for each refusal that recent operations met.
 const ATTEMPTS_PER_REFUSAL: u32 = 4;
 /// Limits the attempts unless the HSM is busy, because each may wait for a network timeout.
@@ -52,7 +52,7 @@ static RECENT_REFUSALS: Mutex<Option<(Instant, u32)>> = Mutex::new(None);
 thread_local! {
     static TOKEN: RefCell<Option<(Pkcs11, Slot)>> = const { RefCell::new(None) };
     static DEADLINE: Cell<Option<Instant>> = const { Cell::new(None) };
-    static PATIENCE: Cell<Patience> = const { Cell::new(Patience::Quick) };
+    static RETRY_LIMIT: Cell<RetryLimit> = const { Cell::new(RetryLimit::Short) };
     static HAS_RUN_OUT: Cell<bool> = const { Cell::new(false) };
     static LAST_REFUSAL: Cell<Option<String>> = const { Cell::new(None) };
     static SPARE_SESSIONS: Cell<u32> = const { Cell::new(0) };
@@ -60,11 +60,11 @@ thread_local! {
 
 /// How long operations are repeated while the HSM does not count as busy.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Patience {
+pub(crate) enum RetryLimit {
     /// For milliseconds.
-    Quick,
+    Short,
     /// For about a second, because a failure would end the connection or the job.
-    Patient,
+    Long,
 }
 
 /// Records the token on which this thread opens spare sessions.
@@ -73,9 +73,9 @@ pub(crate) fn bind_thread(pkcs11: &Pkcs11, slot: Slot) {
 }
 
 /// Starts a step of this thread, in which nothing is repeated after `deadline`.
-pub(crate) fn begin_step(deadline: Instant, patience: Patience) {
+pub(crate) fn begin_step(deadline: Instant, limit: RetryLimit) {
     DEADLINE.set(Some(deadline));
-    PATIENCE.set(patience);
+    RETRY_LIMIT.set(limit);
     HAS_RUN_OUT.set(false);
     LAST_REFUSAL.set(None);
     SPARE_SESSIONS.set(0);
@@ -127,15 +127,15 @@ fn is_conclusive(
     attempts: u32,
     elapsed: Duration,
     recent_refusals: Option<u32>,
-    patience: Patience,
+    limit: RetryLimit,
 ) -> bool {
-    match (recent_refusals, patience) {
+    match (recent_refusals, limit) {
         (Some(refusals), _) => {
-            attempts.saturating_sub(PATIENT_ATTEMPTS) / ATTEMPTS_PER_REFUSAL >= refusals
+            attempts.saturating_sub(LONG_LIMIT_ATTEMPTS) / ATTEMPTS_PER_REFUSAL >= refusals
         }
         (None, _) if attempts > 1 && elapsed > OUTAGE_TIMEOUT => true,
-        (None, Patience::Quick) => attempts >= QUICK_ATTEMPTS,
-        (None, Patience::Patient) => attempts >= PATIENT_ATTEMPTS,
+        (None, RetryLimit::Short) => attempts >= SHORT_LIMIT_ATTEMPTS,
+        (None, RetryLimit::Long) => attempts >= LONG_LIMIT_ATTEMPTS,
     }
 }
 
@@ -175,7 +175,7 @@ pub(crate) fn retry<T>(mut call: impl FnMut() -> Result<T, Pkcs11Error>) -> Resu
         && let Some(longest) = longest_pause(error)
     {
         let recent = recent_refusals();
-        if is_conclusive(attempts, started.elapsed(), recent, PATIENCE.get()) {
+        if is_conclusive(attempts, started.elapsed(), recent, RETRY_LIMIT.get()) {
             break;
         }
         if is_past_deadline() {
@@ -277,14 +277,14 @@ mod tests {
     #[test]
     fn the_busier_the_hsm_the_later_an_error_stands() {
         let slow = OUTAGE_TIMEOUT * 2;
-        for (elapsed, recent, patience, expected) in [
-            (Duration::ZERO, None, Patience::Quick, 8),
-            (Duration::ZERO, None, Patience::Patient, 40),
-            (slow, None, Patience::Patient, 2),
-            (slow, Some(1), Patience::Quick, 44),
-            (slow, Some(30), Patience::Quick, 160),
+        for (elapsed, recent, limit, expected) in [
+            (Duration::ZERO, None, RetryLimit::Short, 8),
+            (Duration::ZERO, None, RetryLimit::Long, 40),
+            (slow, None, RetryLimit::Long, 2),
+            (slow, Some(1), RetryLimit::Short, 44),
+            (slow, Some(30), RetryLimit::Short, 160),
         ] {
-            let attempts = (1..999).find(|n| is_conclusive(*n, elapsed, recent, patience));
+            let attempts = (1..999).find(|n| is_conclusive(*n, elapsed, recent, limit));
             assert_eq!(attempts, Some(expected));
         }
     }

@@ -296,6 +296,7 @@ fn an_accepted_pin_outlasts_a_typo_and_an_outage() {
                 hsm.shutdown().await;
             }
             token.order("");
+            mistype_pin();
             let hsm = Hsm::start(token.chaos_config()).unwrap();
             until(&hsm, "the end of the outage", is_ok).await;
         });

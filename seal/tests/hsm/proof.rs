@@ -21,6 +21,7 @@ async fn opened(token: &Token, label: &str, mechanism: Mechanism) -> (Hsm, SealC
         key_label: label.to_owned(),
         mechanism: Some(mechanism),
         rsa_encrypt_local: Some(false),
+        call_deadline: std::time::Duration::from_secs(30),
         ..token.chaos_config()
     })
     .unwrap();

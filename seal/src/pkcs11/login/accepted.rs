@@ -33,6 +33,8 @@ pub(super) struct AcceptedPin {
     token_counts: bool,
     /// Failed logins since then that may have added to the token's count.
     suspect_logins: u8,
+    /// Failed logins since then whose code could mean a wrong PIN.
+    pub(super) doubtful_logins: u8,
 }
 
 impl AcceptedPin {
@@ -44,6 +46,7 @@ impl AcceptedPin {
             token_counts: flags == PinFlags::CountLow
                 || Self::read(guard, token).is_some_and(|earlier| earlier.token_counts),
             suspect_logins: 0,
+            doubtful_logins: 0,
         }
     }
 
@@ -79,14 +82,22 @@ impl AcceptedPin {
         flags == PinFlags::NoneCounted || (flags == PinFlags::Good && self.token_counts)
     }
 
-    /// Returns the record after a failed login, before which the token had `flags`.
-    pub(super) fn after_failure(mut self, flags: PinFlags, is_device_error: bool) -> Self {
-        self.suspect_logins = if flags == PinFlags::CountLow {
-            self.suspect_logins
-                .saturating_add(u8::from(!is_device_error))
-        } else {
-            // A count that appears now is probably this login's.
-            MAX_SUSPECT_LOGINS
+    /// Returns the record after a failed login, given the token's flags `before` and, if they could
+    /// be read, `after` it.
+    pub(super) fn after_failure(
+        mut self,
+        before: PinFlags,
+        after: Option<PinFlags>,
+        is_device_error: bool,
+    ) -> Self {
+        let doubtful = u8::from(!is_device_error);
+        self.doubtful_logins = self.doubtful_logins.saturating_add(doubtful);
+        self.suspect_logins = match (before, after) {
+            (PinFlags::CountLow, _) => self.suspect_logins.saturating_add(doubtful),
+            (_, Some(PinFlags::Good | PinFlags::NoneCounted | PinFlags::Ignored)) => 0,
+            (_, None) if is_device_error => 0,
+            // A count is probably this login's.
+            (_, Some(_) | None) => MAX_SUSPECT_LOGINS,
         };
         self
     }

@@ -66,9 +66,9 @@ const BACKOFF_SECONDS: [u64; 6] = [0, 5, 60, 120, 300, 900];
 const WRONG_PIN_OR_OUTAGE_BACKOFF_INDEX: usize = 2;
 /// The longest delay for an accepted PIN. With the connector's backoff, it stays below a minute.
 const ACCEPTED_PIN_DELAY: Duration = Duration::from_secs(30);
-/// How many [`HsmLoginOutcome::WrongPinOrOutage`] in a row get that delay on a token that may be
-/// counting them without showing it.
-const MAX_PROMPT_DOUBTFUL_LOGINS: u32 = 10;
+/// How many failed logins get that delay on a token that may be counting them without showing it.
+/// Those with `CKR_DEVICE_ERROR` are not among them.
+const MAX_PROMPT_DOUBTFUL_LOGINS: u8 = 10;
 /// How long a reset, or a write to another process's guard, waits for the lock. A node takes that
 /// lock at its connection attempts, even if the guard then allows no login.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -276,8 +276,6 @@ pub(crate) struct PinGuard {
     blocked_until: Option<(Instant, HsmError)>,
     /// Number of consecutive logins that found the token locked.
     locked_logins: u32,
-    /// Number of [`HsmLoginOutcome::WrongPinOrOutage`] since the last successful login.
-    doubtful_logins: u32,
     /// Index into [`BACKOFF_SECONDS`] for the next login that fails without showing whether the PIN
     /// is right.
     backoff_index: usize,
@@ -297,6 +295,8 @@ pub(crate) struct HsmLoginAttempt<'a> {
     file_before: PinGuardFile,
     accepted_before: Option<AcceptedPin>,
     flags: PinFlags,
+    /// The flags after a failed login, which tell its count from a later one of someone else.
+    pub(super) flags_after: Option<PinFlags>,
     /// Blocks other logins under this guard.
     _lock: fs::File,
 }
@@ -310,7 +310,6 @@ impl PinGuard {
             has_logged_in: false,
             blocked_until: None,
             locked_logins: 0,
-            doubtful_logins: 0,
             backoff_index: 0,
             last_error_code: String::new(),
             managed_key_pin_is_new: None,
@@ -387,6 +386,7 @@ impl PinGuard {
             file_before,
             accepted_before: accepted,
             flags,
+            flags_after: None,
             _lock: lock.file,
         })
     }
@@ -624,7 +624,6 @@ impl HsmLoginAttempt<'_> {
         }
         if outcome == HsmLoginOutcome::Accepted {
             guard.backoff_index = 0;
-            guard.doubtful_logins = 0;
             guard.has_logged_in = true;
         }
 
@@ -637,7 +636,6 @@ impl HsmLoginAttempt<'_> {
             }
             HsmLoginOutcome::PinNotChecked => guard.back_off(error, max_delay),
             HsmLoginOutcome::WrongPinOrOutage => {
-                guard.doubtful_logins = guard.doubtful_logins.saturating_add(1);
                 guard.backoff_index = guard.backoff_index.max(WRONG_PIN_OR_OUTAGE_BACKOFF_INDEX);
                 guard.back_off(error, max_delay)
             }
@@ -669,11 +667,9 @@ impl HsmLoginAttempt<'_> {
     fn max_delay(&self, outcome: HsmLoginOutcome) -> Duration {
         let is_prompt = self.accepted_before.as_ref().is_some_and(|pin| {
             let is_harmless = match outcome {
-                HsmLoginOutcome::Accepted
-                | HsmLoginOutcome::Locked
-                | HsmLoginOutcome::PinNotChecked => true,
-                HsmLoginOutcome::WrongPinOrOutage => {
-                    self.guard.doubtful_logins < MAX_PROMPT_DOUBTFUL_LOGINS
+                HsmLoginOutcome::Accepted | HsmLoginOutcome::Locked => true,
+                HsmLoginOutcome::PinNotChecked | HsmLoginOutcome::WrongPinOrOutage => {
+                    pin.doubtful_logins < MAX_PROMPT_DOUBTFUL_LOGINS
                 }
                 HsmLoginOutcome::Refused | HsmLoginOutcome::Unknown => false,
             };
@@ -706,7 +702,7 @@ impl HsmLoginAttempt<'_> {
                 let is_device_error =
                     matches!(result, Err(Pkcs11Error::Pkcs11(RvError::DeviceError, _)));
                 let before = self.accepted_before.clone();
-                before.map(|pin| pin.after_failure(self.flags, is_device_error))
+                before.map(|pin| pin.after_failure(self.flags, self.flags_after, is_device_error))
             }
         };
         if accepted != self.accepted_before
@@ -737,7 +733,12 @@ impl HsmLoginAttempt<'_> {
             HsmLoginOutcome::Locked
             | HsmLoginOutcome::PinNotChecked
             | HsmLoginOutcome::WrongPinOrOutage => {}
-            HsmLoginOutcome::Unknown => file = self.file_before.with_login_in_flight(),
+            HsmLoginOutcome::Unknown => {
+                let evidence = self.accepted_before.as_ref().zip(self.flags_after);
+                if !evidence.is_some_and(|(pin, flags)| pin.is_proved_uncounted(flags)) {
+                    file = self.file_before.with_login_in_flight();
+                }
+            }
         }
         file
     }
@@ -1126,9 +1127,20 @@ mod tests {
             RvError::UserTypeInvalid,
             VENDOR_CODE,
         ] {
-            let (_dir, mut guard) = accepted_under(PinFlags::Good);
-            assert!(log_in(&mut guard, "1", PinFlags::NoneCounted, login_error(code)).is_some());
-            blocked_message(&mut restarted(&guard), "1", PinFlags::CountLow);
+            for after in [PinFlags::CountLow, PinFlags::NoneCounted] {
+                let (_dir, mut guard) = accepted_under(PinFlags::Good);
+                let pin = SecretString::from("1");
+                let mut login = guard
+                    .begin_now("token", &pin, PinFlags::NoneCounted)
+                    .unwrap();
+                login.flags_after = Some(after);
+                login.record_outcome(login_error(code)).unwrap_err();
+
+                let is_foreign_count =
+                    after == PinFlags::NoneCounted && code != RvError::PinIncorrect;
+                let next = log_in(&mut restarted(&guard), "1", PinFlags::CountLow, OK);
+                assert_eq!(next.is_some(), is_foreign_count, "{code:?} {after:?}");
+            }
         }
     }
 
@@ -1143,6 +1155,7 @@ mod tests {
             (Good, CountLow, RvError::FunctionFailed, 3),
             (Good, NoneCounted, RvError::UserTypeInvalid, UNLIMITED),
             (Good, Good, RvError::UserTypeInvalid, 10),
+            (Good, Good, RvError::FunctionFailed, 10),
             (CountLow, Good, VENDOR_CODE, UNLIMITED),
             (CountLow, Ignored, VENDOR_CODE, 0),
             (Good, Good, VENDOR_CODE, 0),

@@ -99,7 +99,7 @@ pub(crate) fn log_in(
     }
 
     let was_accepted_before = guard.has_logged_in;
-    let login = match client_pin {
+    let mut login = match client_pin {
         None => guard.begin(lock, &token, pin, flags)?,
         Some(client_pin) => {
             guard.begin_for_managed_key(lock, &token, pin, flags, client_pin.is_new)?
@@ -132,6 +132,14 @@ pub(crate) fn log_in(
         && let Err(error) = slot_record::save(config, label)
     {
         tracing::error!(%error, "failed to record which token is in the configured slot");
+    }
+    let is_settled = matches!(
+        guard::classify_login(&result),
+        HsmLoginOutcome::Accepted | HsmLoginOutcome::Refused
+    );
+    if !is_settled && !config.ignore_pin_flags {
+        let info = token_info(pkcs11, lib, slot).ok();
+        login.flags_after = info.as_ref().map(PinFlags::from_token_info);
     }
     login.record_outcome(result)?;
     Ok(session)

@@ -42,7 +42,7 @@ use crate::{
         shutting_down, unavailable,
     },
     pkcs11::{
-        busy::{self, Patience},
+        busy::{self, RetryLimit},
         keys::{
             conn::{HsmConnection, ResolvedSealKey, SessionAccess},
             find::{self, KeySearch},
@@ -456,12 +456,12 @@ impl HsmConnector {
         conn: &HsmConnection,
         config: &SealConfig,
     ) -> Result<Vec<ResolvedSealKey>, HsmFault> {
-        let resolve = |patience| {
-            self.begin_step(patience);
+        let resolve = |limit| {
+            self.begin_step(limit);
             busy::end_step(find::resolve_keys(conn, config, &self.shared.config))
         };
-        match resolve(Patience::Quick) {
-            Err(fault) if busy::may_be_refusal(&fault) => resolve(Patience::Patient),
+        match resolve(RetryLimit::Short) {
+            Err(fault) if busy::may_be_refusal(&fault) => resolve(RetryLimit::Long),
             resolved => resolved,
         }
     }
@@ -530,12 +530,12 @@ impl HsmConnector {
 
     /// Restarts the timer with which the watcher thread detects that a call of the connector hangs.
     fn restart_hang_timer(&self) {
-        self.begin_step(Patience::Quick);
+        self.begin_step(RetryLimit::Short);
     }
 
     /// Restarts that timer, and the time for repeating the calls that a busy HSM refuses.
-    fn begin_step(&self, patience: Patience) {
-        busy::begin_step(Instant::now() + self.shared.config.call_deadline, patience);
+    fn begin_step(&self, limit: RetryLimit) {
+        busy::begin_step(Instant::now() + self.shared.config.call_deadline, limit);
         self.shared.set_connector_in_module(true);
     }
 

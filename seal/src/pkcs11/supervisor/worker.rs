@@ -41,7 +41,7 @@ use crate::{
         is_length_refused, misconfigured, unavailable,
     },
     mechanism::Mechanism,
-    pkcs11::busy::{self, Patience},
+    pkcs11::busy::{self, RetryLimit},
     pkcs11::keys::{
         conn::HsmConnection,
         proof::{ProvingCipher, check_key, is_failed_decryption},
@@ -216,12 +216,12 @@ impl HsmWorker {
         busy::bind_thread(&conn.pkcs11, conn.slot);
         loop {
             // A damaged blob must not occupy a worker for long.
-            let patience = if is_first_attempt || job.key_use.is_some_and(SealKeyUse::is_decrypt) {
-                Patience::Quick
+            let limit = if is_first_attempt || job.key_use.is_some_and(SealKeyUse::is_decrypt) {
+                RetryLimit::Short
             } else {
-                Patience::Patient
+                RetryLimit::Long
             };
-            busy::begin_step(job.deadline, patience);
+            busy::begin_step(job.deadline, limit);
             let outcome = self.run_once(conn, job);
             let Err(fault) = self.end_step(outcome) else {
                 self.shared.record_success();
@@ -369,7 +369,7 @@ impl HsmWorker {
 
         // The job may have used up its own time.
         let deadline = Instant::now() + self.shared.config.call_deadline / 2;
-        busy::begin_step(deadline, Patience::Patient);
+        busy::begin_step(deadline, RetryLimit::Long);
         let outcome = (0..count).try_for_each(|_| check_key(conn, self.session(conn)?, key));
         self.end_step(outcome)
     }
