@@ -9,7 +9,7 @@ use cryptoki::{
 
 use super::{
     crypto::KeyHandles,
-    find::{KeyObject, KeyObjectKind, SearchById, find_objects, missing_key, search},
+    objects::{KeyObject, KeyObjectKind, SearchById, find_objects, missing_key, search},
 };
 use crate::{
     config::{SealConfig, SealKey},

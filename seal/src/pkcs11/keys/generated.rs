@@ -14,8 +14,8 @@ use cryptoki::{
 
 use super::{
     conn::{HsmConnection, SessionAccess},
-    find::{KeyObjectKind, find_objects},
     generate::NewKey,
+    objects::{KeyObjectKind, find_objects},
     proof,
 };
 use crate::{

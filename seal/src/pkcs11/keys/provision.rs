@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     conn::HsmConnection,
-    find::{KeyObjectKind, SearchById, at_most_one, duplicate_key, find_objects, missing_key},
+    objects::{KeyObjectKind, SearchById, at_most_one, duplicate_key, find_objects, missing_key},
     proof,
 };
 use crate::{
