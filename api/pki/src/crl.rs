@@ -9,7 +9,7 @@
 //!   them. The exception is a request that finds the complete CRL about to expire: it records a
 //!   rebuild, and signs with the new number before that is committed.
 //! - Stored times never decrease, so a clock that was ahead leaves them in the future. Such a CRL is
-//!   [backdated](backdated_time) when it is signed, and keeps its number and expiry.
+//!   [backdated](backdated_time) when it is signed, and keeps its number.
 //! - A complete CRL lists the revocations up to its own time, and the delta CRL lists the later
 //!   ones. With the setting `disable`, both are empty.
 //!
@@ -254,6 +254,11 @@ async fn build_crl(
     }
     let validity = Duration::from_secs(duration_secs(&config.expiry));
     let changed_at = UnixMillis(version.position.changed_at_ms);
+    let mut valid_from = UnixMillis(crl_state.complete_at);
+    if let Some(backdated_to) = version.backdated_to {
+        // Verifiers would otherwise cache it for as long as the clock was ahead.
+        valid_from = valid_from.min(backdated_to + Duration::from_millis(MAX_TIME_LEAD_MS));
+    }
     let header = CrlHeader {
         issuer: x509::parse_certificate(&signer.certificate_der)?
             .subject()
@@ -261,7 +266,7 @@ async fn build_crl(
             .to_vec(),
         this_update: time::ms_to_secs(version.backdated_to.unwrap_or(changed_at).0),
         // A delta is of no use without its complete CRL, so both expire at the same time.
-        next_update: time::ms_to_secs((UnixMillis(crl_state.complete_at) + validity).0),
+        next_update: time::ms_to_secs((valid_from + validity).0),
         extensions,
     };
 

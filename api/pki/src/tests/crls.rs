@@ -75,6 +75,8 @@ fn a_crl_is_valid_after_a_clock_that_was_ahead_is_corrected() {
     assert_has(&crl(&mount), &[" 01:00:00 "]);
     mount.now_ms = correct_ms;
     assert_eq!(crl(&mount).matches(" 00:00:00 ").count(), 1);
+    // Its expiry.
+    assert_has(&crl(&mount), &[" 00:05:00 "]);
     revoke_new(&mount);
     // The CRL's own time, and that of the revocation.
     assert_eq!(crl(&mount).matches(" 00:00:00 ").count(), 2);
