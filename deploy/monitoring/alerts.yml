@@ -97,7 +97,7 @@ groups:
           summary: "{{ $labels.instance }} has no audit device, so another node records its requests"
           description: "Add the audit stanza to its configuration and image, and send SIGHUP."
       - alert: StrongroomNoAuditDevice
-        expr: strongroom_audit_device_missing == 1
+        expr: strongroom_audit_device_missing == 1 or increase(strongroom_unaudited_requests_total[10m]) > 0
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} is in an audited cluster, but reaches no node with an audit device"

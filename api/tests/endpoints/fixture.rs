@@ -185,6 +185,7 @@ impl Fixture {
             self.post(&format!("sys/config/auditing/request-headers/{header}"), json!({})).await;
         }
         self.values("sys/audit/", json!({ "type": "file", "options": { "file_path": "discard" } }));
+        self.values("POST sys/config/auditing/cluster", json!({ "required": true }));
         self.values("sys/audit-hash/", json!({ "path": "file", "input": SECRET }));
         self.create_with("sys/auth/{path}", json!({ "type": "userpass", "path": "x" })).await;
         self.create_with("sys/mounts/{path}", json!({ "type": "kv", "path": "x" })).await;

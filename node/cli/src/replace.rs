@@ -204,6 +204,13 @@ impl OperatorReplaceCommand {
                 return Ok(false);
             };
             for warning in items(&report, "/data/seal_warnings").filter_map(Value::as_str) {
+                if KnownServerError::from_message(warning)
+                    == Some(KnownServerError::LacksRequiredAudit)
+                {
+                    return Err(CliError::Remote(stopped_message(&format!(
+                        "{new}: {warning}"
+                    ))));
+                }
                 cx.print_stderr(&format!("WARNING! {new}: {warning}"));
                 printed.insert(warning.to_owned());
             }
@@ -291,7 +298,7 @@ fn check_successor(api: &mut CliClient, node: &str) -> Result<(), StepError> {
         Ok(None) => not_ready("was not checked"),
         Err(error) if error.status() == Some(StatusCode::BAD_REQUEST) => {
             // That is all the more reason to replace the others.
-            if error.known_error() == Some(KnownServerError::OnlyNodeThatCouldUnseal) {
+            if error.known_error() == Some(KnownServerError::IndispensableNode) {
                 return Ok(());
             }
             if error.known_error() == Some(KnownServerError::NoUnsealTrial) {

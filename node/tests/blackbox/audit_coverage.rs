@@ -54,11 +54,33 @@ fn nodes_without_a_device_are_audited_by_the_one_that_has_one() {
     let verify = ["audit", "verify", file.to_str().unwrap()];
     let _ = cluster.strongroom(3, &verify).ok();
 
+    let client = cluster.client(1);
+    assert_eq!(client.get("sys/audit").json()["main/"]["type"], "file");
+    let _ = client.put(AUDITING, &json!({"require": true})).expect(400);
+    let _ = client.put(AUDITING, &json!({"required": true})).expect(204);
+    wait_for("the check to object", TIMEOUT, || {
+        let check = client.get("sys/nodes/node-3/restart-check").text();
+        check
+            .contains("last node with an audit device")
+            .then_some(())
+    });
+    let _ = client
+        .put(AUDITING, &json!({"required": false}))
+        .expect(204);
+
+    // A working device with a filter is no substitute.
+    cluster.configure(2, |config| {
+        let options = "file_path = \"discard\"\nfilter = \"mount_type == pki\"";
+        config.extra = format!("audit \"file\" \"some\" {{ options {{\n{options}\n}} }}");
+    });
+    let _ = cluster.reload(2);
+
     // A full disk there does not turn auditing off for the others.
     fs::remove_file(&file).unwrap();
     symlink("/dev/full", &file).unwrap();
-    let _ = cluster.client(1).get("kv/a").expect(500);
+    let _ = client.get("sys/loggers").expect(500);
 
+    remove_stanza(&mut cluster, 2);
     assert!(cluster.terminate(3).success());
     cluster.wait_warning(1, "requests are not audited");
     cluster.wait_warning(2, "requests are not audited");

@@ -21,6 +21,7 @@ pub(super) struct AuditMetrics {
     pub(super) sink_successes: Counter,
     /// Records that a device has failed to write.
     pub(super) sink_failures: Counter,
+    pub(super) unaudited_requests: Counter,
 }
 
 pub(super) static METRICS: LazyLock<AuditMetrics> = LazyLock::new(|| {
@@ -52,6 +53,10 @@ pub(super) static METRICS: LazyLock<AuditMetrics> = LazyLock::new(|| {
         sink_successes: register_counter(
             "vault.audit.sink.success",
             "Successful writes of a record to an audit device",
+        ),
+        unaudited_requests: register_counter(
+            "strongroom.unaudited_requests_total",
+            "Requests that an audited cluster served without a record, because no node had a device",
         ),
         sink_failures: register_counter(
             "strongroom.audit_missed_total",

@@ -5,8 +5,8 @@
 //! itself, and a leader without a device.
 //!
 //! Invariants
-//! - A request goes unrecorded only if no member that responds has a device. A recipient whose
-//!   devices fail makes the request fail.
+//! - A request goes unrecorded only if no member that responds has a device without a filter. A
+//!   recipient whose devices fail makes the request fail.
 //! - The recipient writes a line only to a device with the options and salt that it was formatted
 //!   for.
 
@@ -23,7 +23,7 @@ use strongroom_kit::{Secret, StoredRecord, cpu_pool::offload_if_heavy};
 
 use super::{
     ActiveAuditDevice, ActiveAuditDevices, AuditBroker, AuditDeviceRecord, AuditError, AuditRecord,
-    AuditResponse, WRITE_TIMEOUT, any_written, is_large, settings::AuditDeviceSettings,
+    AuditResponse, METRICS, WRITE_TIMEOUT, any_written, is_large, settings::AuditDeviceSettings,
 };
 
 /// How long a member may take to list its devices.
@@ -51,7 +51,10 @@ pub enum AuditCoverage {
     /// To the node's own devices.
     Local,
     /// To the devices of another node.
-    Relayed,
+    Relayed {
+        /// Whether requests are refused once no node has a device.
+        is_required: bool,
+    },
     /// No node has a device, and requests are served without records.
     Unaudited,
     /// No node has a device, and requests are refused.
@@ -70,7 +73,13 @@ impl AuditCoverage {
     pub fn warning(self) -> Option<String> {
         let problem = match self {
             Self::Disabled | Self::Local => return None,
-            Self::Relayed => "this node has no audit device, so another node records its requests",
+            Self::Relayed { is_required: false } => {
+                "this node has no audit device, so another node records its requests"
+            }
+            Self::Relayed { is_required: true } => {
+                "this node has no audit device, so another node records its requests; auditing is \
+                 required, so they are refused once no node has one"
+            }
             Self::Unaudited => "no reachable node has an audit device, so requests are not audited",
             Self::Refusing => {
                 "no reachable node has an audit device, and auditing is required, so requests are \
@@ -78,8 +87,8 @@ impl AuditCoverage {
             }
         };
         Some(format!(
-            "{problem}; add an audit stanza and send SIGHUP. To end auditing instead, run \
-             `strongroom delete sys/config/auditing/cluster` when no node has a stanza"
+            "{problem}; add an audit stanza and send SIGHUP. If all stanzas were removed on \
+             purpose, run `strongroom delete sys/config/auditing/cluster`"
         ))
     }
 }
@@ -127,6 +136,13 @@ struct AuditRecipient {
 }
 
 impl AuditRecipient {
+    /// Whether it takes every record, and whether it works. The first matters more, because a
+    /// filter drops records in silence.
+    fn rank(&self) -> (bool, bool) {
+        let is_complete = self.devices.all.iter().any(|it| !it.is_filtered());
+        (is_complete, !self.is_failing)
+    }
+
     fn new(member: u64, reply: AuditRelayReply) -> Self {
         let all = reply.devices.iter().map(|(path, device)| {
             let settings = AuditDeviceSettings::parse(&device.kind, &device.options).ok();
@@ -177,7 +193,7 @@ impl AuditRelay {
         search
     }
 
-    /// The first member to report a working device, or else one with failing devices.
+    /// The member with the best [rank](AuditRecipient::rank) among those that respond.
     async fn find_recipient(&self) -> Option<AuditRecipient> {
         let peers = self.peers.get()?;
         let query = &RelayedAuditRecord::default();
@@ -185,17 +201,19 @@ impl AuditRelay {
         for member in peers.members() {
             replies.push(async move { (member, peers.call(member, query, SEARCH_TIMEOUT).await) });
         }
-        let mut failing = None;
+        let mut candidates = Vec::new();
         while let Some((member, reply)) = replies.next().await {
             if let Some(reply) = reply.filter(|reply| !reply.devices.is_empty()) {
                 let recipient = AuditRecipient::new(member, reply);
-                if !recipient.is_failing {
+                if recipient.rank() == (true, true) {
                     return Some(recipient);
                 }
-                failing = Some(recipient);
+                candidates.push(recipient);
             }
         }
-        failing
+        candidates
+            .into_iter()
+            .max_by_key(|it| (it.rank(), it.member))
     }
 }
 
@@ -240,7 +258,9 @@ impl AuditBroker {
         } else if !auditing.audited {
             AuditCoverage::Disabled
         } else if search.is_none_or(|search| search.recipient.is_some()) {
-            AuditCoverage::Relayed
+            AuditCoverage::Relayed {
+                is_required: auditing.required,
+            }
         } else if auditing.required {
             AuditCoverage::Refusing
         } else {
@@ -248,11 +268,23 @@ impl AuditBroker {
         }
     }
 
-    /// The device at `path` of the node that records this node's requests.
-    pub(crate) fn recipient_device(&self, path: &str) -> Option<AuditDeviceRecord> {
-        let search = self.relay.last_search.load_full()?;
-        let mut devices = search.recipient.as_ref()?.devices.all.iter();
-        Some(devices.find(|device| device.path == path)?.stored.clone())
+    /// The devices of the node that records this node's requests, with their paths.
+    pub(crate) fn recipient_devices(&self) -> Vec<(String, AuditDeviceRecord)> {
+        let search = self.relay.last_search.load_full();
+        let recipient = search.iter().flat_map(|search| &search.recipient);
+        let devices = recipient.flat_map(|recipient| &recipient.devices.all);
+        devices
+            .map(|it| (it.path.clone(), it.stored.clone()))
+            .collect()
+    }
+
+    /// Whether the other nodes would refuse their requests if this one stopped.
+    pub(crate) async fn is_only_recipient(&self) -> bool {
+        let has_stored_devices = !self.inputs().sources.stored.devices.is_empty();
+        self.relay.auditing.load().1.required
+            && self.has_declared_devices()
+            && !has_stored_devices
+            && self.relay.find_recipient().await.is_none()
     }
 
     /// Whether a node without devices must refuse its requests.
@@ -293,6 +325,9 @@ impl AuditBroker {
             let Some(recipient) = &search.recipient else {
                 if self.relay.auditing.load().1.required && !can_restore_auditing(record) {
                     break;
+                }
+                if response.is_none() {
+                    METRICS.unaudited_requests.increment(1);
                 }
                 return Ok(());
             };

@@ -106,14 +106,21 @@ async fn wait_for_audit_record<F: Future<Output = Result<(), ApiError>>>(
         drop(tokio::time::timeout(METRICS_TIMEOUT, write).await);
         return Ok(());
     }
-    write
-        .await
-        .map_err(|error| match routed.core.audit().coverage() {
-            refusing @ AuditCoverage::Refusing => {
-                refusing.warning().map_or(error, ApiError::Refused)
-            }
-            _ => secondary::explain_audit_failure(routed, error),
-        })
+    write.await.map_err(|error| explain_failure(routed, error))
+}
+
+/// Names the cause of an audit failure, if the client's operator can act on it.
+fn explain_failure(routed: &RoutedRequest<'_>, error: ApiError) -> ApiError {
+    let coverage = routed.core.audit().coverage();
+    if coverage != AuditCoverage::Refusing {
+        secondary::explain_audit_failure(routed, error)
+    } else if routed.is_dr_secondary {
+        let reason = "auditing is required, but no node of this DR secondary has an audit device; \
+                      add an audit stanza and send SIGHUP";
+        ApiError::Refused(reason.to_owned())
+    } else {
+        coverage.warning().map_or(error, ApiError::Refused)
+    }
 }
 
 /// Audits a refused request, and consumes a use of its token if that has `num_uses`.

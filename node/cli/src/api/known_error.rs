@@ -47,8 +47,10 @@ pub(crate) enum KnownServerError {
     NothingToOrphan,
     /// The cluster was initialized without recovery shares, and has none yet.
     NoRecoveryShares,
-    /// The only objection of `restart-check` is that no other voter could auto-unseal.
-    OnlyNodeThatCouldUnseal,
+    /// The only objection of `restart-check` is that no other voter could auto-unseal, or audit.
+    IndispensableNode,
+    /// A node's warning that it has no audit device, although the cluster requires one.
+    LacksRequiredAudit,
     /// `restart-check` got no result from the node, as while that is starting.
     NoUnsealTrial,
 }
@@ -80,8 +82,12 @@ impl KnownServerError {
             Some(Self::NothingToOrphan)
         } else if message.contains("no recovery shares yet") {
             Some(Self::NoRecoveryShares)
-        } else if message.ends_with("it is the last node that could auto-unseal") {
-            Some(Self::OnlyNodeThatCouldUnseal)
+        } else if message.ends_with("it is the last node that could auto-unseal")
+            || message.ends_with("it is the last node with an audit device")
+        {
+            Some(Self::IndispensableNode)
+        } else if message.contains("auditing is required, so") {
+            Some(Self::LacksRequiredAudit)
         } else if message.contains("cannot determine whether it could auto-unseal") {
             Some(Self::NoUnsealTrial)
         } else {

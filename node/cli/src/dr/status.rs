@@ -213,6 +213,8 @@ fn render(mode: DrMode, data: &Value) -> String {
 pub(super) fn why_not_promotable(secondary: &DrStatus) -> Option<&'static str> {
     if secondary.superseded {
         Some("another cluster has been promoted, and the secondary does not have its data yet")
+    } else if !secondary.promotable && secondary.lacks_audit_device {
+        Some("the secondary cannot be promoted; its \"strongroom operator dr status\" says why")
     } else if !secondary.promotable {
         Some("the secondary has no complete copy of the data, or cannot use its seal")
     } else {

@@ -165,7 +165,7 @@ fn add_node_gauges(gauges: &mut GaugeCollector, shared: &SharedNodeState) {
         gauges.add(
             "strongroom.audit_relayed",
             &[],
-            as_gauge(coverage == AuditCoverage::Relayed),
+            as_gauge(matches!(coverage, AuditCoverage::Relayed { .. })),
             "1 while this node has no audit device, and another node records its requests",
         );
         gauges.add(

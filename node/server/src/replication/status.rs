@@ -6,7 +6,10 @@
 use std::time::{Duration, Instant};
 
 use strongroom_base::{clock, errors::format_chain};
-use strongroom_core::ports::replication::{DrConnection, DrMode, DrPeer, DrState, DrStatus};
+use strongroom_core::{
+    audit::AuditCoverage,
+    ports::replication::{DrConnection, DrMode, DrPeer, DrState, DrStatus},
+};
 use strongroom_dr::{Health, Observation, PrimaryLink, Problem, SecondaryLink};
 use strongroom_kit::time::{format_timestamp, saturating_millis};
 use strongroom_raft::{LogIndex, RaftId};
@@ -172,6 +175,13 @@ pub(super) async fn report(
     let health = observation.health();
     add_health(&mut status, &health);
     status.promotable &= is_different.is_some();
+    if active.core.audit().coverage() == AuditCoverage::Refusing {
+        status.promotable = false;
+        status.problems.get_or_insert_default().push(
+            "auditing is required, but no node has an audit device, so requests and promotions are \
+             refused".to_owned(),
+        );
+    }
     Ok(StatusReport {
         status,
         lacks_promotable_copy: health.lacks_promotable_copy,

@@ -22,6 +22,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a health check waits for the first comparison. Load balancers allow a second or more.
 const FIRST_RESULT_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long a node stays in the load balancer after a shared fault. The first node to recover may
+/// have been removed, and the load balancer needs several checks to take it back.
+const RECOVERY_DELAY: Duration = Duration::from_secs(10);
 /// With every code set, the member reports its faults without comparing itself.
 const HEALTH_PATH: &str = "/v1/sys/health?standbyok=true&drsecondarycode=200&damagedcode=299\
     &auditunhealthycode=299&sealunhealthycode=299";
@@ -53,6 +56,7 @@ pub(crate) async fn run(
     serving: Arc<ServingHandle>,
     state: Arc<HealthComparison>,
 ) {
+    let mut stays_until = Instant::now();
     loop {
         let _ = timeout(POLL_INTERVAL, state.requested.notified()).await;
         let own = if serving.core().is_some_and(|core| core.audit().is_failing()) {
@@ -67,7 +71,7 @@ pub(crate) async fn run(
         };
 
         let deadline = Instant::now() + PEER_TIMEOUT;
-        let peers = FuturesUnordered::new();
+        let mut peers = FuturesUnordered::new();
         for member in transfer::other_members(&cluster) {
             peers.push(transfer::impairment(
                 &cluster,
@@ -76,7 +80,16 @@ pub(crate) async fn run(
                 deadline,
             ));
         }
-        let has_better_peer = peers.any(|peer| std::future::ready(peer < own)).await;
+        let mut best = Impairment::NotServing;
+        while best >= own
+            && let Some(peer) = peers.next().await
+        {
+            best = best.min(peer);
+        }
+        if (own..Impairment::NotServing).contains(&best) {
+            stays_until = Instant::now() + RECOVERY_DELAY;
+        }
+        let has_better_peer = best < own && Instant::now() >= stays_until;
         state.has_better_peer.send_replace(Some(has_better_peer));
     }
 }

@@ -411,6 +411,7 @@ fn a_secondary_without_the_audit_stanza_is_reported() {
         .client(1)
         .put("sys/config/auditing/cluster", &required));
     sites.secondary.wait_warning(1, "requests are refused");
+    assert_eq!(status(&sites.secondary)["promotable"], false);
     let refused = sites.secondary.client(1).get("sys/ha-status").expect(500);
     assert!(refused.text().contains("auditing is required"));
 }

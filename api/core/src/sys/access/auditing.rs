@@ -53,15 +53,12 @@ async fn read_auditing(cx: SysContext<'_>, (): ()) -> Result<Data<AuditingRespon
 struct WriteAuditingRequest {
     /// Whether to refuse requests while no node has an audit device. By default, the cluster then
     /// serves them and warns.
-    #[serde(default)]
-    required: Option<bool>,
+    required: bool,
 }
 
 async fn write_auditing(cx: SysContext<'_>, params: WriteAuditingRequest) -> Result<(), Failure> {
     let mut auditing: ClusterAuditing = cx.store.get("").await?.unwrap_or_default();
-    let Some(required) = params.required.filter(|it| *it != auditing.required) else {
-        return Ok(());
-    };
+    let required = params.required;
     Feature::RequiredAudit.require_for("required", required, cx.store.feature_level())?;
     if required && !has_any_device(cx).await? {
         return Err(Failure::bad_request(
@@ -70,6 +67,13 @@ async fn write_auditing(cx: SysContext<'_>, params: WriteAuditingRequest) -> Res
     }
     auditing.audited |= required;
     auditing.required = required;
+    store(cx, auditing)
+}
+
+/// Also logs the request, because no device may have recorded it.
+fn store(cx: SysContext<'_>, auditing: ClusterAuditing) -> Result<(), Failure> {
+    let client = &cx.request.client;
+    tracing::info!(?auditing, %client, "changing whether the cluster is audited");
     cx.store.put("", &auditing)
 }
 
@@ -79,7 +83,7 @@ async fn end_auditing(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
     let audit = cx.engine.core()?.audit();
     let audited = audit.has_any_node_declared_devices().await;
     let required = false;
-    cx.store.put("", &ClusterAuditing { audited, required })?;
+    store(cx, ClusterAuditing { audited, required })?;
     let response = Response::default();
     Ok(if audited {
         response.with_warning(

@@ -56,11 +56,20 @@ async fn load_with_declared(cx: Cx<'_, impl AuditContext>) -> Result<AuditTable,
     Ok(table)
 }
 
+/// The devices that record this node's requests, which may be those of another node.
+async fn load_in_use(cx: Cx<'_, impl AuditContext>) -> Result<AuditTable, Failure> {
+    let mut table = load_with_declared(cx).await?;
+    if table.devices.is_empty() {
+        table.devices.extend(cx.engine.audit()?.recipient_devices());
+    }
+    Ok(table)
+}
+
 async fn list_devices(
     cx: Cx<'_, impl AuditContext>,
     (): (),
 ) -> Result<TopLevelData<BTreeMap<String, AuditDeviceResponse>>, Failure> {
-    let devices = load_with_declared(cx)
+    let devices = load_in_use(cx)
         .await?
         .devices
         .into_iter()
@@ -212,9 +221,8 @@ async fn hash_input(
         return Err(Failure::bad_request("the \"input\" parameter is empty"));
     }
     let path = path.trim_matches('/');
-    let table = load_with_declared(cx).await?;
-    let borrowed = cx.engine.audit()?.recipient_device(path);
-    let Some(device) = table.devices.get(path).or(borrowed.as_ref()) else {
+    let table = load_in_use(cx).await?;
+    let Some(device) = table.devices.get(path) else {
         return Err(Failure::BadRequest(format!(
             "unknown audit backend \"{path}/\""
         )));

@@ -174,6 +174,9 @@ async fn read_all_nodes(cx: SysContext<'_>, (): ()) -> Result<Data<NodesHealthRe
 struct UnsealTrialResponse {
     /// Why the node could not auto-unseal. `null` if it could, or if it is unsealed manually.
     obstacle: Option<String>,
+    /// Whether auditing is required, and no other node has an audit device. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_last_audit_device: bool,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -209,12 +212,19 @@ async fn run_unseal_trial(
     if node.health().storage_damage().is_some() {
         return Err(NodeQueryError::StorageDamaged);
     }
+    let has_last_audit_device = match node.core() {
+        Some(core) => core.audit().is_only_recipient().await,
+        None => false,
+    };
     let obstacle = if node.seal_status().recovery_seal {
         node.health().try_unseal().await
     } else {
         None
     };
-    Ok(UnsealTrialResponse { obstacle })
+    Ok(UnsealTrialResponse {
+        obstacle,
+        has_last_audit_device,
+    })
 }
 
 async fn restart_check(
@@ -254,11 +264,17 @@ fn restart_blockers(
         )),
         Ok(UnsealTrialResponse {
             obstacle: Some(reason),
+            ..
         }) => reasons.push(format!("it would stay sealed: {reason}")),
         Ok(_)
             if !other_trials.is_empty() && serving.iter().all(|other| other.obstacle.is_some()) =>
         {
             reasons.push("it is the last node that could auto-unseal".to_owned());
+        }
+        Ok(trial) if trial.has_last_audit_device && !serving.is_empty() => {
+            reasons.push(
+                "auditing is required, and it is the last node with an audit device".to_owned(),
+            );
         }
         Ok(_) => {}
     }

@@ -1,8 +1,9 @@
 //! Removes the seal key of a failed self-initialization. Otherwise each node that has tried would
 //! keep a different key under the same label.
 //!
-//! Invariant: a key is destroyed only if this attempt has generated it, and no other node may have
-//! adopted it from a shared token. The attempt is still visible to peers, so none begins meanwhile.
+//! Invariant: a key is destroyed only if this attempt has generated it, and no `retry_join` peer
+//! may have adopted it from a shared token. The attempt is still visible to peers, so none begins
+//! meanwhile.
 
 use strongroom_base::errors::format_chain;
 use strongroom_config::RetryJoin;
@@ -40,18 +41,21 @@ pub(super) async fn discard(
         let peers = trigger::check_peers(shared, retry_join).await;
         peers.err().map(|obstacle| format_chain(&obstacle))
     };
-    if let Some(reason) = reason_to_keep {
-        let mut warnings = Vec::new();
-        for part in established.key.parts() {
-            if part.origin == KeyOrigin::Generated && !part.is_software_key() {
-                let warning = format!(
-                    "the generated key labeled `{}` with ID {} stays in the HSM, because {reason}",
-                    part.label, part.cka_id
-                );
+    let mut warnings = Vec::new();
+    for part in established.key.parts() {
+        if part.origin == KeyOrigin::Generated && !part.is_software_key() {
+            let (label, id) = (&part.label, &part.cka_id);
+            let key = format!("the generated key labeled `{label}` with ID {id}");
+            if let Some(reason) = &reason_to_keep {
+                let warning = format!("{key} stays in the HSM, because {reason}");
                 tracing::warn!("{warning}");
                 warnings.push(warning);
+            } else {
+                tracing::info!("destroying {key}");
             }
         }
+    }
+    if reason_to_keep.is_some() {
         return warnings;
     }
 
