@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Cx, Data, Failure, Feature, Lease, NamePath, PartialUpdate, Response, Secret, fields::StringMap,
+    Cx, Data, Failure, Lease, NamePath, PartialUpdate, Response, Secret, fields::StringMap,
 };
 use strongroom_responses::engines::DatabaseCredentialsResponse;
 
@@ -83,10 +83,6 @@ pub(crate) struct LeasedDatabaseUser {
     /// revocation statements.
     #[serde(default)]
     revocation_statements: Vec<String>,
-    /// The fingerprint of the server on which the user was created. `None` for a lease that is
-    /// provisional, imported, or from below feature level 4.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    server: Option<String>,
 }
 
 impl LeasedDatabaseUser {
@@ -164,12 +160,11 @@ pub(crate) async fn issue_credentials(
     if user_existed != Some(false) && is_blank(&revocation_statements) {
         revocation_statements = driver.exact_revocation_statements(&role.creation_statements);
     }
-    let mut leased_user = LeasedDatabaseUser {
+    let leased_user = LeasedDatabaseUser {
         username,
         role: name,
         db_name: role.db_name.clone(),
         revocation_statements,
-        server: None,
     };
     let lease = leased_user.to_lease(&role)?;
 
@@ -189,10 +184,6 @@ pub(crate) async fn issue_credentials(
         create_leased_user(cx, &*driver, &role, user, &lease).await?;
     }
 
-    if cx.store.feature_level() >= Feature::LeaseOrigins.level() {
-        leased_user.server = Some(connection.server_fingerprint());
-    }
-    let lease = leased_user.to_lease(&role)?;
     let response = Response::from_data(&DatabaseCredentialsResponse {
         username: leased_user.username,
         password,
@@ -281,17 +272,6 @@ pub(crate) async fn renew(cx: Cx<'_>, leased_user: LeasedDatabaseUser) -> Result
 pub(crate) async fn revoke(cx: Cx<'_>, leased_user: LeasedDatabaseUser) -> Result<(), Failure> {
     let connection = load_connection(cx, &leased_user.db_name).await?;
     let driver = drivers::cached_driver(cx, &leased_user.db_name, &connection)?;
-    if leased_user
-        .server
-        .as_ref()
-        .is_some_and(|server| *server != connection.server_fingerprint())
-        && driver.user_exists(&leased_user.username).await? == Some(false)
-    {
-        return Err(rejected(
-            "the user was created at another address, and does not exist at the current one; \
-             restore the connection's address, or drop the user yourself and force the revocation",
-        ));
-    }
 
     let role = cx.store.get::<DatabaseRole>(&leased_user.role).await?;
     // If the role now uses another connection, its statements are for another database.

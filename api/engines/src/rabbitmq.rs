@@ -19,8 +19,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::json;
 use strongroom_kit::{
-    Cx, Endpoints, Failure, Feature, Lease, NamePath, Placement, Response, Seconds, Secret,
-    StoredRecord, delete, delete_record, external_json, list, list_records, read, read_record,
+    Cx, Endpoints, Failure, Lease, NamePath, Placement, Response, Seconds, Secret, StoredRecord,
+    delete, delete_record, external_json, list, list_records, read, read_record,
     read_record_or_default,
     remote::{OutboundRequest, ServerTrust},
     response,
@@ -84,14 +84,6 @@ impl RabbitMqConnection {
                 "the RabbitMQ connection is not configured: write config/connection first",
             )
         })
-    }
-
-    /// `connection_uri` without scheme and credentials.
-    fn address(&self) -> &str {
-        let uri = self.connection_uri.trim_end_matches('/');
-        uri.rsplit_once('@')
-            .or_else(|| uri.split_once("://"))
-            .map_or(uri, |(_, rest)| rest)
     }
 
     fn parse_username_template(&self) -> Result<UsernameTemplate, Failure> {
@@ -216,7 +208,7 @@ async fn configure_connection(cx: Cx<'_>, connection: RabbitMqConnection) -> Res
     }
     let is_extended = connection.parse_username_template()?.is_extended();
     let level = cx.store.feature_level();
-    Feature::VaultSettings.require_for("username_template", is_extended, level)?;
+    strongroom_kit::Feature::VaultSettings.require_for("username_template", is_extended, level)?;
     if connection.verify_connection != Some(false) {
         connection.verify_login().await?;
     }
@@ -315,10 +307,6 @@ fn parse_json_field<T: DeserializeOwned + Default>(field: &str, json: &str) -> R
 #[derive(Serialize, Deserialize, JsonSchema)]
 struct RabbitMqLeaseData {
     username: String,
-    /// The address at which the user was created. `None` for a lease that is imported, or from
-    /// below feature level 4.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    server: Option<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -363,9 +351,7 @@ async fn generate_credentials(
             .generate_password(&connection.password_policy)
             .await?,
     };
-    let server = (cx.store.feature_level() >= Feature::LeaseOrigins.level())
-        .then(|| connection.address().to_owned());
-    let lease = build_lease(cx, RabbitMqLeaseData { username, server }).await?;
+    let lease = build_lease(cx, RabbitMqLeaseData { username }).await?;
     cx.store.commit_provisional_lease(&lease).await?;
     with_external_timeout(connection.create_user(&user, &role)).await?;
     Ok(Response::from_data(&user)?.with_lease(lease))
@@ -382,19 +368,11 @@ async fn build_lease(cx: Cx<'_>, lease_data: RabbitMqLeaseData) -> Result<Lease,
 
 async fn revoke_credentials(cx: Cx<'_>, lease_data: RabbitMqLeaseData) -> Result<(), Failure> {
     let connection = RabbitMqConnection::load(cx).await?;
-    let has_moved = lease_data
-        .server
-        .is_some_and(|server| server != connection.address());
     let (url, trust) = connection.url_and_trust(&["users", &lease_data.username]);
     match connection
         .send(OutboundRequest::delete(&url, &trust))
         .await?
     {
-        NOT_FOUND if has_moved => Err(Failure::Refused(
-            "the user was created at another address, and does not exist at the current one; \
-             restore connection_uri, or delete the user yourself and force the revocation"
-                .to_owned(),
-        )),
         // A 404 proves that the user is gone only if it comes from the broker and not from a proxy
         // or a wrong URL. A successful login confirms that.
         NOT_FOUND => connection.verify_login().await,

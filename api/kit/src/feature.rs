@@ -96,8 +96,6 @@ pub enum Feature {
     RootRotation,
     /// The cluster refuses the requests that no node can audit.
     RequiredAudit,
-    /// Database and RabbitMQ leases record the server of their user.
-    LeaseOrigins,
 }
 
 impl Feature {
@@ -135,7 +133,7 @@ impl Feature {
             | Self::SkippedConversions
             | Self::ManagedKeyCapabilities
             | Self::LoadedSnapshots => 3,
-            Self::RequiredAudit | Self::LeaseOrigins => 4,
+            Self::RequiredAudit => 4,
         }
     }
 
@@ -159,7 +157,6 @@ impl Feature {
             Self::QuotaGrouping => "this grouping",
             Self::BatchTokenLeases => "renewing the leases of batch tokens",
             Self::RequiredAudit => "refusing unaudited requests",
-            Self::LeaseOrigins => "recording the server of a lease",
             Self::StrictPolicies => "strict policies",
             Self::SealKeyUsage => "counting the encryptions of seal keys",
             Self::SourceRules => "enforcing the source's rules",

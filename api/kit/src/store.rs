@@ -134,6 +134,12 @@ pub trait StorageView: Send + Sync {
         crate::feature::MIN_LEVEL
     }
 
+    /// Identifies the history of the data. It changes with each event that can lose committed
+    /// writes: a restore, a quorum recovery or a DR promotion.
+    fn timeline(&self) -> String {
+        String::new()
+    }
+
     /// Whether an engine may keep the mount's secrets in memory for later requests. False for a
     /// mount with direct seal wrap whose cache of decrypted values is disabled.
     fn may_cache_secrets(&self) -> bool {
@@ -355,6 +361,12 @@ impl<'a> Transaction<'a> {
     #[must_use]
     pub fn feature_level(&self) -> u32 {
         self.storage.feature_level()
+    }
+
+    /// See [`StorageView::timeline`].
+    #[must_use]
+    pub fn timeline(&self) -> String {
+        self.storage.timeline()
     }
 
     /// See [`StorageView::may_cache_secrets`].

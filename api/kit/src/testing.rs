@@ -302,6 +302,7 @@ struct MemoryStorageState {
     values: BTreeMap<String, MemoryStorageEntry>,
     /// `None` means the highest level.
     feature_level: Option<u32>,
+    timeline: String,
     provisional_leases: Vec<Lease>,
 }
 
@@ -315,6 +316,11 @@ impl MemoryStorageView {
     /// Sets the cluster's feature level. The default is the highest level.
     pub fn set_feature_level(&self, level: u32) {
         self.state().feature_level = Some(level);
+    }
+
+    /// Sets the [timeline](StorageView::timeline), as a restore does.
+    pub fn set_timeline(&self, timeline: &str) {
+        timeline.clone_into(&mut self.state().timeline);
     }
 
     /// Returns the provisional leases that were committed since the last call and not discarded.
@@ -379,6 +385,10 @@ impl StorageView for MemoryStorageView {
         self.state()
             .feature_level
             .unwrap_or(crate::feature::MAX_LEVEL)
+    }
+
+    fn timeline(&self) -> String {
+        self.state().timeline.clone()
     }
 
     async fn get(&self, path: &str, seal_wrap: bool) -> Result<Option<StoredValue>, Failure> {

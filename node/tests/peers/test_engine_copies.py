@@ -207,6 +207,34 @@ def test_a_restore_locks_out_the_borrowers_that_it_forgets(sites, tmp_path):
         assert directory.binds("kept", kept)
 
 
+def test_a_restored_password_is_replaced_despite_a_restart_or_an_expired_lock(sites: list[Server], tmp_path: Path) -> None:
+    server, _ = sites
+
+    def check_out(name: str) -> str:
+        return str(server.write(f"ldap/library/{name}/check-out")["data"]["password"])
+
+    with openldap(pwdLockout="TRUE", pwdLockoutDuration=60) as directory:
+        server.write("sys/mounts/ldap", type="ldap")
+        server.write("ldap/config", **directory.config())
+        for name in ("wanted", "idle"):
+            directory.add_user(name)
+            server.write(f"ldap/library/{name}", service_account_names=[name])
+        file = str(tmp_path / "snapshot")
+        server.cli("operator", "raft", "snapshot", "save", file).check_returncode()
+        forgotten = check_out("wanted")
+        idle = directory.values("idle", "userPassword")
+        lock = "replace: pwdAccountLockedTime\npwdAccountLockedTime: 20200101000000Z"
+        directory.run("ldapmodify", ldif=f"dn: {directory.dn('idle')}\nchangetype: modify\n{lock}\n")
+        server.stop()
+        server.start()
+        eventually(lambda: server.read("ldap/config"))
+
+        server.cli("operator", "raft", "snapshot", "restore", "-force", file).check_returncode()
+        assert eventually(lambda: check_out("wanted")) != forgotten
+        # A bind would clear the lock.
+        eventually(lambda: directory.values("idle", "userPassword") != idle)
+
+
 @pytest.mark.parametrize("start", [partial(openldap, pwdLockout="TRUE"), pytest.param(active_directory, marks=pytest.mark.samba)])
 def test_a_restore_repairs_only_a_lost_rotation(start: Callable, sites: list[Server], tmp_path: Path) -> None:
     server, _ = sites

@@ -88,6 +88,22 @@ def test_a_rested_account_is_checked_in_under_a_minimum_password_age(server: Vau
     assert not directory.binds("shared", password)
 
 
+@pytest.mark.parametrize("directory", [{"pwdLockoutDuration": 60, "pwdMaxAge": 86400}], indirect=True)
+def test_a_check_out_skips_a_locked_account_and_replaces_an_expired_password(server: Vault, directory: Directory) -> None:
+    locked, expired = directory.add_user("locked"), directory.add_user("expired")
+    server.write("ldap/library/team", service_account_names=["locked", "expired"])
+    for dn, attribute, value in [
+        (locked, "pwdAccountLockedTime", "000001010000Z"),
+        (expired, "pwdChangedTime", "20200101000000Z"),
+        (expired, "pwdAccountLockedTime", "20200101000000Z"),
+    ]:
+        directory.run("ldapmodify", "-e", "relax", ldif=f"dn: {dn}\nchangetype: modify\nreplace: {attribute}\n{attribute}: {value}\n")
+    assert directory.binds("expired", server.write("ldap/library/team/check-out")["data"]["password"])
+    with pytest.raises(Refused, match="is locked"):
+        server.write("ldap/library/team/check-out")
+    assert directory.values("locked", "pwdAccountLockedTime")
+
+
 def check_wrong_bindpass(nodes: list[Vault], directory: Directory) -> None:
     def log_in(number: int) -> str:
         return str(nodes[number % len(nodes)].write("auth/ldap/login/ada", password=INITIAL_PASSWORD)["auth"]["client_token"])

@@ -257,4 +257,9 @@ pub trait Store: Send + Sync + 'static {
     /// `NotLeader` if another node has been the leader, or may have been; `NoQuorum` if that cannot
     /// be determined before `deadline`.
     async fn confirm_leader(&self, term: u64, deadline: Instant) -> Result<(), StoreError>;
+
+    /// See [`strongroom_kit::StorageView::timeline`].
+    fn timeline(&self) -> String {
+        String::new()
+    }
 }

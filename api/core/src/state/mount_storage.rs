@@ -268,6 +268,10 @@ impl StorageView for MountStorage<'_> {
         self.storage.feature_level()
     }
 
+    fn timeline(&self) -> String {
+        self.storage.timeline()
+    }
+
     fn may_cache_secrets(&self) -> bool {
         self.data_layer.may_be_cached()
     }

@@ -137,6 +137,10 @@ impl Storage {
         self.feature_level.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn timeline(&self) -> String {
+        self.store.timeline()
+    }
+
     /// Lets writes use `level`. The level never decreases: a restore creates a new `Storage`.
     pub fn raise_feature_level(&self, level: u32) {
         self.feature_level.fetch_max(level, Ordering::Relaxed);

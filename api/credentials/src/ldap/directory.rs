@@ -36,6 +36,15 @@ pub(super) enum PasswordAttempt {
     Repeated,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum BindOutcome {
+    Accepted,
+    /// The password is wrong or expired, or the account is restricted.
+    Refused,
+    /// The account has a lock, which a change of the password may lift.
+    Locked,
+}
+
 /// A bound connection.
 pub(super) struct LdapDirectory {
     connection: LdapConnection,
@@ -163,8 +172,23 @@ impl LdapDirectory {
         Ok(state.ok().and_then(|state| state.changed_ms))
     }
 
+    /// Reads the lock after the bind, which clears an expired one.
+    pub(super) async fn test_password(
+        &mut self,
+        dn: &str,
+        password: &Secret,
+    ) -> Result<BindOutcome, Failure> {
+        if !password.reveal().is_empty() && self.accepts(dn, password).await? {
+            Ok(BindOutcome::Accepted)
+        } else if self.read_password_state(dn).await?.shows_lock {
+            Ok(BindOutcome::Locked)
+        } else {
+            Ok(BindOutcome::Refused)
+        }
+    }
+
     /// Binds as `dn` on another connection. A refusal counts towards the account's lockout.
-    pub(super) async fn accepts(&mut self, dn: &str, password: &Secret) -> Result<bool, Failure> {
+    async fn accepts(&mut self, dn: &str, password: &Secret) -> Result<bool, Failure> {
         let mut connection = LdapConnection::open(&self.bind_account.connection)
             .await
             .map_err(unavailable)?;

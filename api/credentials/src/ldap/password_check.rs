@@ -10,7 +10,7 @@ use strongroom_kit::{Cx, Failure, Secret, StoredRecord};
 use super::{
     claims::username_key,
     config::LdapEngineConfig,
-    directory::{LdapAccount, LdapDirectory},
+    directory::{BindOutcome, LdapAccount, LdapDirectory},
 };
 
 /// The difference between two clocks that Kerberos tolerates.
@@ -23,31 +23,40 @@ const STILL_ACCEPTED: &str = "the directory shows a later change, but still acce
 
 /// The time of an account's last rotation by both clocks, so that they need not agree.
 #[derive(Serialize, Deserialize)]
-struct PasswordChangeTime {
+pub(super) struct PasswordChangeTime {
     rotated_ms: u64,
-    directory_ms: u64,
+    pub(super) directory_ms: Option<u64>,
+    pub(super) timeline: String,
 }
 
 impl StoredRecord for PasswordChangeTime {
     const FOLDER: &str = "password-change-time";
 }
 
-/// Records the directory's time of this request's rotation, if it has one.
+impl PasswordChangeTime {
+    /// That of the rotation at `rotated_ms`. An import and version 0.3.0 record none.
+    pub(super) async fn load(
+        cx: Cx<'_>,
+        username: &str,
+        rotated_ms: u64,
+    ) -> Result<Option<Self>, Failure> {
+        let recorded: Option<Self> = cx.store.get(&username_key(username)).await?;
+        Ok(recorded.filter(|time| time.rotated_ms == rotated_ms))
+    }
+}
+
+/// Records this request's rotation.
 pub(super) fn record_change(
     cx: Cx<'_>,
     username: &str,
     directory_ms: Option<u64>,
 ) -> Result<(), Failure> {
-    let rotated_ms = cx.request.now_ms;
-    directory_ms.map_or(Ok(()), |directory_ms| {
-        cx.store.put(
-            &username_key(username),
-            &PasswordChangeTime {
-                rotated_ms,
-                directory_ms,
-            },
-        )
-    })
+    let time = PasswordChangeTime {
+        rotated_ms: cx.request.now_ms,
+        directory_ms,
+        timeline: cx.store.timeline(),
+    };
+    cx.store.put(&username_key(username), &time)
 }
 
 pub(super) fn forget(cx: Cx<'_>, username: &str) {
@@ -65,11 +74,9 @@ pub(super) async fn verdict(
     if password.reveal().is_empty() {
         return Ok(CredentialVerdict::Current);
     }
-    let recorded: Option<PasswordChangeTime> =
-        cx.store.get(&username_key(account.username)).await?;
-    // An import and a rotation by version 0.3.0 record no time of the directory.
-    let (set_ms, tolerance_ms) = match recorded.filter(|time| time.rotated_ms == rotated_ms) {
-        Some(time) => (Some(time.directory_ms), 0),
+    let recorded = PasswordChangeTime::load(cx, account.username, rotated_ms).await?;
+    let (set_ms, tolerance_ms) = match recorded.and_then(|time| time.directory_ms) {
+        Some(directory_ms) => (Some(directory_ms), 0),
         None => (
             (1..=cx.request.now_ms)
                 .contains(&rotated_ms)
@@ -86,17 +93,13 @@ pub(super) async fn verdict(
     if later_by_ms == Some(0) {
         return Ok(CredentialVerdict::Current);
     }
-    if state.is_locked {
-        return Ok(CredentialVerdict::Unknown(LOCKED));
-    }
     let is_changed = later_by_ms > Some(tolerance_ms);
-    Ok(
-        match (is_changed, directory.accepts(&dn, password).await?) {
-            (false, true) => CredentialVerdict::Current,
-            (false, false) => CredentialVerdict::Unknown(REFUSED),
-            // Active Directory accepts the previous password for an hour.
-            (true, true) => CredentialVerdict::Unknown(STILL_ACCEPTED),
-            (true, false) => CredentialVerdict::Stale,
-        },
-    )
+    Ok(match directory.test_password(&dn, password).await? {
+        BindOutcome::Locked => CredentialVerdict::Unknown(LOCKED),
+        // Active Directory accepts the previous password for an hour.
+        BindOutcome::Accepted if is_changed => CredentialVerdict::Unknown(STILL_ACCEPTED),
+        BindOutcome::Accepted => CredentialVerdict::Current,
+        BindOutcome::Refused if is_changed => CredentialVerdict::Stale,
+        BindOutcome::Refused => CredentialVerdict::Unknown(REFUSED),
+    })
 }

@@ -10,8 +10,8 @@ const WINDOWS_EPOCH_OFFSET_MS: u64 = 11_644_473_600_000;
 pub(super) struct PasswordState {
     /// The last change by the directory's clock, in milliseconds since the Unix epoch.
     pub(super) changed_ms: Option<u64>,
-    /// Whether the account has a lock, which a change of the password may lift.
-    pub(super) is_locked: bool,
+    /// Whether the entry shows a lock. An expired one is shown until the next bind.
+    pub(super) shows_lock: bool,
 }
 
 impl PasswordState {
@@ -30,7 +30,7 @@ impl PasswordState {
             changed_ms: changed
                 .and_then(parse_generalized_time)
                 .or_else(|| parse_windows_time(last_set?)),
-            is_locked: locked.is_some() || lockout.is_some_and(|time| time != "0"),
+            shows_lock: locked.is_some() || lockout.is_some_and(|time| time != "0"),
         }
     }
 }

@@ -10,12 +10,14 @@ use strongroom_external::ldap::{
 };
 use strongroom_kit::{Operation, RequestFields, random, testing::TestMount};
 
+use super::{config::LdapEngineConfig, directory::LdapDirectory};
+
 pub(super) const BIND_DN: &str = "cn=manager,dc=example";
 pub(super) const BIND_PASSWORD: &str = "the first";
 const USER_DN: &str = "ou=people,dc=example";
 const PASSWORD: &str = "userPassword";
 
-/// A mount that is configured for a new directory.
+/// A mount that is configured for a new directory, and has bound to it.
 pub(super) async fn mount() -> (TestMount<'static>, FakeDirectory) {
     let directory = FakeDirectory::default();
     directory.add_entry(BIND_DN, "manager", BIND_PASSWORD);
@@ -27,6 +29,11 @@ pub(super) async fn mount() -> (TestMount<'static>, FakeDirectory) {
     let config =
         json!({"url": server.url, "binddn": BIND_DN, "bindpass": BIND_PASSWORD, "userdn": USER_DN});
     mount.run(Operation::Write, "config", config).await.unwrap();
+    let fields = RequestFields::default();
+    let bind = mount.with_transaction(&fields, async |cx| {
+        LdapDirectory::connect(cx, &LdapEngineConfig::load(cx).await?).await
+    });
+    bind.await.unwrap();
     (mount, directory)
 }
 
@@ -36,6 +43,7 @@ pub(super) async fn poll_on(mount: &TestMount<'_>, timeline: &str) {
 }
 
 pub(super) async fn poll_leading_since(mount: &TestMount<'_>, timeline: &str, since_ms: u64) {
+    mount.data.set_timeline(timeline);
     let fields = RequestFields::from(serde_json::Map::from_iter([
         ("timeline".to_owned(), timeline.into()),
         ("leading_since_ms".to_owned(), since_ms.into()),

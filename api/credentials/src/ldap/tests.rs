@@ -322,3 +322,22 @@ async fn a_retired_password_is_tried_once_and_works_again_after_a_reset() {
     directory.add_entry(BIND_DN, "manager", BIND_PASSWORD);
     assert!(works(&mount, &directory).await);
 }
+
+#[tokio::test]
+async fn a_password_that_has_never_worked_is_tried_twice_for_each_write() {
+    let (mut mount, directory) = mount().await;
+    let config = json!({"bindpass": "new"});
+    for binds in [2, 4] {
+        mount.run(Write, "config", &config).await.unwrap();
+        for _ in 0..4 {
+            assert!(!works(&mount, &directory).await);
+            mount.now_ms += 86_400_000;
+            // Another leader remembers nothing.
+            mount.accessor = strongroom_kit::random::uuid().unwrap().leak();
+        }
+        assert_eq!(directory.rejected_bind_count(), binds);
+    }
+    directory.add_entry(BIND_DN, "manager", "new");
+    mount.run(Write, "config", &config).await.unwrap();
+    assert!(works(&mount, &directory).await);
+}

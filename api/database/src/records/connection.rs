@@ -2,9 +2,8 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use strongroom_kit::{
-    Failure, Seconds, Secret, StoredRecord, crypto::Sha256, fields::StringMap, glob, random,
+    Failure, Seconds, Secret, StoredRecord, fields::StringMap, glob, random,
     template::UsernameTemplate,
 };
 
@@ -156,19 +155,6 @@ impl DatabaseConnection {
         } else {
             candidates
         }
-    }
-
-    /// A hash of the settings that select the server, without credentials, database and options.
-    pub(crate) fn server_fingerprint(&self) -> String {
-        let url = self.connection_url.as_deref().unwrap_or_default();
-        let location = url.rsplit_once('@').or_else(|| url.split_once("://"));
-        let authority = location.and_then(|(_, rest)| rest.split(['/', '?', ' ']).next());
-        let parameters = url
-            .split([' ', '?', '&'])
-            .filter(|word| word.starts_with("host") || word.starts_with("port"));
-        let address = json!([authority, Vec::from_iter(parameters), self.host, self.port]);
-        let [a, b, c, d, ..] = Sha256::digest(address.to_string());
-        format!("{:08x}", u32::from_be_bytes([a, b, c, d]))
     }
 
     pub(crate) fn bump_revision(&mut self) -> Result<(), Failure> {

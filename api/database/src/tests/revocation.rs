@@ -190,17 +190,33 @@ async fn a_failed_request_leaves_an_existing_redis_user() {
 
 #[tokio::test]
 #[ignore = "needs Redis"]
-async fn a_user_that_another_server_lacks_is_not_revoked() {
+async fn a_lease_ends_after_a_failover_to_a_redis_without_its_user() {
     let (first, second) = (Database::redis(), Database::redis());
     let mount = mount("moved-revocation");
     mount.run(Write, "config/db", redis(&first)).await.unwrap();
     set_role(&mount, json!({})).await;
     let lease = kept(&issue(&mount).await);
     mount.run(Write, "config/db", redis(&second)).await.unwrap();
-    assert_fails(revoke(&mount, &lease).await, "another address");
-
-    let renamed = merged(&redis(&first), json!({ "host": "localhost" }));
-    mount.run(Write, "config/db", renamed).await.unwrap();
     revoke(&mount, &lease).await.unwrap();
-    assert_eq!(first.users(), [""; 0]);
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn revocation_statements_run_at_a_new_address() {
+    let database = Database::postgresql();
+    let mount = mount("new-address");
+    let config = postgresql(&database).to_string();
+    mount.run(Write, "config/db", &config).await.unwrap();
+    let role = json!({
+        "creation_statements": r#"CREATE ROLE "{{name}}_ro" LOGIN"#,
+        "revocation_statements": r#"DROP ROLE "{{name}}_ro""#,
+    });
+    set_role(&mount, role).await;
+    let lease = kept(&issue(&mount).await);
+    let moved = config.replace("127.0.0.1", "localhost");
+    assert_ne!(moved, config);
+    mount.run(Write, "config/db", moved).await.unwrap();
+    assert_eq!(database.users().len(), 1);
+    revoke(&mount, &lease).await.unwrap();
+    assert_eq!(database.users(), [""; 0]);
 }

@@ -22,6 +22,8 @@ use tokio::{
 
 /// All of them fail if the password is changed at that moment, so this is below usual thresholds.
 const MAX_PARALLEL_BINDS: usize = 3;
+/// The second attempt is for a replica that lags.
+const MAX_UNPROVEN_BINDS: usize = 2;
 /// How long a bind that hangs holds up the others.
 const TURN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -38,6 +40,14 @@ struct RejectedBinds {
 
 impl StoredRecord for RejectedBinds {
     const FOLDER: &str = "rejected-binds";
+}
+
+/// Exists from an operator's change of `binddn` or `bindpass` until the next accepted bind.
+#[derive(Serialize, Deserialize)]
+pub(super) struct UnprovenBindPassword {}
+
+impl StoredRecord for UnprovenBindPassword {
+    const FOLDER: &str = "unproven-bindpass";
 }
 
 /// Admits the binds of one account.
@@ -92,6 +102,7 @@ impl BindGate {
         let store = cx.store.independent();
         store.contains::<C>("").await?;
         let stored: RejectedBinds = store.get("").await?.unwrap_or_default();
+        let is_unproven = store.contains::<UnprovenBindPassword>("").await?;
         let config_version = store.finish().reads.first().and_then(|(_, index)| *index);
         let mut history = self.history.lock();
         if history.config_version != config_version || stored.count > history.rejected.count {
@@ -104,6 +115,7 @@ impl BindGate {
             _slot: slot,
             config_version,
             rejected: history.rejected,
+            is_unproven,
         })
     }
 }
@@ -115,9 +127,15 @@ pub(super) struct BindPermit<'a> {
     _slot: SemaphorePermit<'a>,
     config_version: Option<u64>,
     rejected: RejectedBinds,
+    pub(super) is_unproven: bool,
 }
 
 impl BindPermit<'_> {
+    /// Whether the pause has no end. Some directories never forget a failure.
+    pub(super) fn is_stopped(&self) -> bool {
+        self.is_unproven && self.rejected.count >= MAX_UNPROVEN_BINDS
+    }
+
     /// The end of the current pause, if there is one. The last of `pause_seconds` repeats.
     pub(super) fn paused_until_ms(&self, pause_seconds: &[u64], now_ms: u64) -> Option<u64> {
         let RejectedBinds { count, last_ms } = self.rejected;

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Failure, Feature, Response, Secret, StoredRecord, time::rfc3339};
 
 use super::{
-    bind_backoff::{self, BindGate},
+    bind_backoff::{self, BindGate, UnprovenBindPassword},
     change::LdapResultCode,
     connection::{LdapConnection, unavailable},
     filter,
@@ -48,6 +48,12 @@ pub enum BindError {
         /// The end of the pause, in RFC 3339 format.
         until: String,
     },
+    /// No bind was sent, because the password has never worked.
+    #[error(
+        "{}, and has never accepted them; to avoid a lockout, they are not tried again until config is written",
+        REJECTED
+    )]
+    Stopped,
     /// The directory or this cluster is unavailable.
     #[error(transparent)]
     Failed(#[from] Failure),
@@ -158,6 +164,9 @@ pub async fn store_config<C: BindAccountConfig>(
     let old = cx.store.get::<C>("").await?.as_ref().and_then(credentials);
     let new = credentials(config);
     let mut response = Response::default();
+    if old != new && new.is_some() {
+        cx.store.put("", &UnprovenBindPassword {})?;
+    }
     if old != new
         && let Some((name, password)) = old
     {
@@ -180,6 +189,7 @@ pub async fn store_config<C: BindAccountConfig>(
 /// Deletes the configuration, and all that is stored about its password.
 pub async fn delete_config<C: BindAccountConfig>(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     cx.store.remove::<C>("");
+    cx.store.remove::<UnprovenBindPassword>("");
     cx.store.remove::<PreviousBindPassword>("");
     remove_pending(cx);
     bind_backoff::clear(cx);
@@ -317,13 +327,19 @@ impl BindAccount {
         let gate = BindGate::for_account(cx, &self.connection.url, &self.name);
         let mut permit = gate.acquire::<C>(cx).await?;
         let mut has_fallbacks = gate.is_wrong(&self.password);
-        if let Some(until_ms) = permit.paused_until_ms(C::PAUSE_SECONDS, cx.request.now_ms) {
+        let pause = if permit.is_stopped() {
+            Some(BindError::Stopped)
+        } else {
+            let until_ms = permit.paused_until_ms(C::PAUSE_SECONDS, cx.request.now_ms);
+            until_ms
+                .map(rfc3339)
+                .map(|until| BindError::Paused { until })
+        };
+        if let Some(pause) = pause {
             // A rotation may have a password that the rejected requests did not try.
             passwords.retain(|password| gate.is_wrong(&self.password) && !gate.is_wrong(password));
             if passwords.is_empty() {
-                return Err(BindError::Paused {
-                    until: rfc3339(until_ms),
-                });
+                return Err(pause);
             }
         } else if has_fallbacks {
             passwords.extend(fallbacks::<C>(cx, &self.name, self.password.reveal()).await?);
@@ -335,6 +351,10 @@ impl BindAccount {
             let code = connection.bind_result(&self.name, password.reveal()).await;
             match code.map_err(unavailable)? {
                 LdapResultCode(0) => {
+                    if permit.is_unproven {
+                        // If this fails, the next success repeats it.
+                        let _ = self.mark_proven::<C>(cx).await;
+                    }
                     permit.record_success(cx, &password).await;
                     return Ok(password);
                 }
@@ -363,6 +383,22 @@ impl BindAccount {
             permit.store(Cx { store, ..cx }).await;
         }
         Err(BindError::Rejected)
+    }
+
+    /// Records that the configuration has worked, unless it has been replaced meanwhile.
+    async fn mark_proven<C: BindAccountConfig>(&self, cx: Cx<'_>) -> Result<(), Failure> {
+        let store = cx.store.independent();
+        let current = store
+            .get::<C>("")
+            .await?
+            .and_then(|config| config.bind_account());
+        if current
+            .is_some_and(|current| current.name == self.name && current.password == self.password)
+        {
+            store.remove::<UnprovenBindPassword>("");
+            store.commit_now().await?;
+        }
+        Ok(())
     }
 
     async fn find_dn(&self, connection: &mut LdapConnection) -> Result<String, Failure> {

@@ -55,6 +55,6 @@ pub use self::{
     scheduler::{POLL_INTERVAL, rotate_due},
     stale_check::{
         CredentialVerdict, StaleCredentialCheck, UnscheduledCredentialRepair, check_for_stale,
-        is_repair_unfinished, repair_unscheduled, was_set_in_new_mount,
+        repair_unscheduled, was_set_in_new_mount,
     },
 };

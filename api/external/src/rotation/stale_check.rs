@@ -114,12 +114,6 @@ pub async fn repair_unscheduled(
     Ok(())
 }
 
-/// Whether [`repair_unscheduled`] has begun on a timeline, and has not finished.
-pub async fn is_repair_unfinished(cx: Cx<'_>) -> Result<bool, Failure> {
-    let progress = cx.store.get::<StaleCheckProgress>(UNSCHEDULED).await?;
-    Ok(progress.is_some_and(|progress| progress.due.is_some()))
-}
-
 /// Ends the pause after an outage, and restarts a check that has skipped a credential, because the
 /// mount's configuration was written.
 pub(super) async fn resume(cx: Cx<'_>) -> Result<(), Failure> {

@@ -653,6 +653,8 @@ async fn only_a_rejected_bindpass_pauses_logins_and_at_first_briefly() {
         .await;
         mount.data.set_feature_level(feature_level);
         groups(&mount).await.unwrap_err();
+        state.lock().unwrap().0 = 0;
+        groups(&mount).await.unwrap();
         *state.lock().unwrap() = (49, 0);
         for (seconds, binds) in [(0, 1), (14, 1), (1, 2), (60, 3), (300, 4), (2099, 4)] {
             mount.now_ms += seconds * 1000;

@@ -252,6 +252,10 @@ impl Store for StorePort {
             Err(error) => Err(read_error(error)),
         }
     }
+
+    fn timeline(&self) -> String {
+        hex::encode(self.state.timeline())
+    }
 }
 
 /// Converts the outcome of a command. `first` is the stored response of the original request, if

@@ -113,19 +113,20 @@ async fn create_user(
     changes: &[LdapChange],
     user: &LdapUserLease,
 ) -> Result<(), Failure> {
+    let after =
+        |count: usize| rollback::limit_cleanup(user, changes.split_at(count), cx.request.now_ms);
     // Rendered first, so that no user is created who could not be deleted.
     let cleanup = cleanup_changes(user, cx.request.now_ms)?;
     let mut directory = LdapDirectory::connect(cx, config).await?;
     rollback::require_new(&mut directory, changes, &cleanup).await?;
-    let lease = lease::for_user(user.clone())?;
+    let lease = lease::for_user(after(changes.len())?)?;
     cx.store.commit_provisional_lease(&lease).await?;
 
     for (number, change) in (1_usize..).zip(changes) {
         match directory.apply(change).await {
             Ok(()) => {}
             Err(LdapChangeError::Rejected(code)) => {
-                let undo =
-                    rollback::changes(user, changes.split_at(number - 1), cx.request.now_ms)?;
+                let undo = cleanup_changes(&after(number - 1)?, cx.request.now_ms)?;
                 // If the cleanup fails, the revocation of the provisional lease repeats it.
                 if number == 1 || apply_cleanup(cx, &mut directory, undo, None).await.is_ok() {
                     cx.store.discard_provisional_lease().await?;

@@ -21,6 +21,10 @@ use crate::ldap::{
     user_lease::LdapUserLease,
 };
 
+/// The key in a provisional lease's `template_data` that selects the parts of its cleanup, with a `1`
+/// or `0` for each. It is no field of the lease, because version 0.3.0 would refuse that.
+pub(super) const SELECTED_PARTS: &str = "SelectedCleanupParts";
+
 /// By progress key. A client and the leader's queue can revoke a lease at the same time.
 static REVOCATION_LOCKS: WeakMap<String, Mutex<()>> = WeakMap::empty();
 
@@ -73,6 +77,18 @@ pub(in crate::ldap) fn cleanup_changes(
     for template in user.rollback_ldif.iter().chain([&user.deletion_ldif]) {
         changes.extend(render_changes(template, &user.template_data, None, now_ms)?);
     }
+    if let Some(selection) = user.template_data.get(SELECTED_PARTS) {
+        let mut flags = selection.chars();
+        let mut is_next_selected = || flags.next() != Some('0');
+        changes.retain_mut(|change| {
+            let LdapChange::Modify { changes: parts, .. } = change else {
+                return is_next_selected();
+            };
+            *parts = split_values(parts);
+            parts.retain(|_| is_next_selected());
+            !parts.is_empty()
+        });
+    }
     Ok(changes)
 }
 
@@ -96,7 +112,7 @@ pub(super) async fn apply_cleanup(
         if matches!(change, LdapChange::Delete { .. }) {
             deleted.push(change.dn().to_owned());
         }
-        match (rejection, split_modification(&change)) {
+        match (rejection, split_change(&change)) {
             (None, _) => has_changed = true,
             // A modification is atomic: one part that is already done blocks the others.
             (Some(_), parts) if parts.len() > 1 => remaining.extend(to_stack(&id, parts)),
@@ -180,11 +196,10 @@ async fn send_recorded(
     Ok((rejection, false))
 }
 
-/// Returns one change for each replaced attribute, and for each added or deleted value.
-pub(super) fn split_modification(change: &LdapChange) -> Vec<LdapChange> {
-    let LdapChange::Modify { dn, changes } = change else {
-        return Vec::new();
-    };
+/// Returns one modification for each replaced attribute, and for each added or deleted value.
+fn split_values(
+    changes: &[(ModifyOperation, LdapAttribute)],
+) -> Vec<(ModifyOperation, LdapAttribute)> {
     let mut parts = Vec::new();
     for (operation, attribute) in changes {
         if *operation == ModifyOperation::Replace || attribute.values.is_empty() {
@@ -199,11 +214,19 @@ pub(super) fn split_modification(change: &LdapChange) -> Vec<LdapChange> {
             parts.push((*operation, single));
         }
     }
+    parts
+}
+
+/// Returns the smallest changes of which `change` consists.
+pub(super) fn split_change(change: &LdapChange) -> Vec<LdapChange> {
+    let LdapChange::Modify { dn, changes } = change else {
+        return vec![change.clone()];
+    };
     let to_change = |part| LdapChange::Modify {
         dn: dn.clone(),
         changes: vec![part],
     };
-    parts.into_iter().map(to_change).collect()
+    split_values(changes).into_iter().map(to_change).collect()
 }
 
 /// The attribute and the value of a change with a single part, if that part is an `operation`.

@@ -4,7 +4,7 @@ use strongroom_external::ldap::{LdapChange, ModifyOperation};
 use strongroom_kit::Failure;
 
 use super::{
-    revocation::{is_same_dn, single_value, split_modification},
+    revocation::{SELECTED_PARTS, is_same_dn, single_value, split_change},
     template::render_changes,
 };
 use crate::ldap::{directory::LdapDirectory, user_lease::LdapUserLease};
@@ -16,7 +16,7 @@ pub(super) async fn require_new(
     creation: &[LdapChange],
     cleanup: &[LdapChange],
 ) -> Result<(), Failure> {
-    let cleanup: Vec<_> = cleanup.iter().flat_map(split_modification).collect();
+    let cleanup: Vec<_> = cleanup.iter().flat_map(split_change).collect();
     let mut deleted = Vec::new();
     let mut replaced = Vec::new();
     for (number, change) in (1_usize..).zip(creation) {
@@ -30,7 +30,7 @@ pub(super) async fn require_new(
                 "the entry {dn:?} already exists; the role must generate unique names"
             )));
         }
-        for part in split_modification(change) {
+        for part in split_change(change) {
             let Some((attribute, value)) = single_value(&part, ModifyOperation::Add) else {
                 replaced.push(part);
                 continue;
@@ -53,28 +53,46 @@ pub(super) async fn require_new(
     Ok(())
 }
 
-/// The changes of `rollback_ldif` and `deletion_ldif` that undo the `applied` records of a creation.
-pub(super) fn changes(
+/// Returns `user` with its cleanup limited to what undoes the `applied` records of its creation.
+pub(super) fn limit_cleanup(
     user: &LdapUserLease,
     (applied, unapplied): (&[LdapChange], &[LdapChange]),
     now_ms: u64,
-) -> Result<Vec<LdapChange>, Failure> {
+) -> Result<LdapUserLease, Failure> {
     let render = |template: &str| render_changes(template, &user.template_data, None, now_ms);
     let names =
         |records: &[LdapChange], dn: &str| records.iter().any(|record| is_same_dn(record.dn(), dn));
-    let mut rollback = render(user.rollback_ldif.as_deref().unwrap_or_default())?;
-    rollback.retain(|change| names(applied, change.dn()) || !names(unapplied, change.dn()));
+    let rollback = render(user.rollback_ldif.as_deref().unwrap_or_default())?;
+    let rollback = rollback.iter().flat_map(split_change);
+    let deletion = render(&user.deletion_ldif)?;
+    let deletion = deletion.iter().flat_map(split_change);
+    let selection: String = rollback
+        .map(|part| names(applied, part.dn()) || !names(unapplied, part.dn()))
+        .chain(deletion.map(|part| undoes(&part, applied)))
+        .map(|is_selected| if is_selected { '1' } else { '0' })
+        .collect();
+    let mut limited = user.clone();
+    limited
+        .template_data
+        .insert(SELECTED_PARTS.to_owned(), selection);
+    Ok(limited)
+}
 
-    let mut deletion = render(&user.deletion_ldif)?;
-    deletion.retain_mut(|change| match change {
-        LdapChange::Modify { dn, changes } => {
-            changes.retain(|(_, attribute)| touches(applied, dn, &attribute.name));
-            !changes.is_empty()
-        }
-        LdapChange::Add { dn, .. } | LdapChange::Delete { dn } => touches(applied, dn, ""),
-    });
-    rollback.extend(deletion);
-    Ok(rollback)
+/// Whether `part` changes an entry, attribute or value that one of `records` has changed.
+fn undoes(part: &LdapChange, records: &[LdapChange]) -> bool {
+    let LdapChange::Modify { dn, changes } = part else {
+        return touches(records, part.dn(), "");
+    };
+    let mut records: Vec<_> = records.iter().flat_map(split_change).collect();
+    if let Some((_, deleted)) = single_value(part, ModifyOperation::Delete) {
+        records.retain(|record| {
+            single_value(record, ModifyOperation::Add)
+                .is_none_or(|(_, added)| is_same_dn(added, deleted))
+        });
+    }
+    changes
+        .iter()
+        .any(|(_, attribute)| touches(&records, dn, &attribute.name))
 }
 
 /// Whether one of `records` adds or deletes the entry `dn`, or modifies its `attribute`.

@@ -381,3 +381,21 @@ async fn a_rollback_leaves_what_the_creation_did_not_change() {
         assert!(directory.accepts(GROUP, "first"));
     }
 }
+
+#[tokio::test]
+async fn an_interrupted_creation_removes_only_what_it_could_have_added() {
+    let (mut mount, directory) = mount_with_role().await;
+    let other = directory.add_user("other", "first");
+    let creation = format!("dn: {GROUP}\nchangetype: modify\nadd: cn\ncn: added\n");
+    let deletion = format!(
+        "dn: {other}\nchangetype: delete\n\ndn: {GROUP}\nchangetype: modify\ndelete: cn\ncn: staff\ncn: added\n"
+    );
+    let role = json!({"creation_ldif": creation, "deletion_ldif": deletion});
+    write_role(&mount, role).await.unwrap();
+    directory.fail_change(0, DirectoryFault::DropResponse);
+    issue(&mount).await.unwrap_err();
+    assert_eq!(directory.values(GROUP, "cn"), ["staff", "added"]);
+    expire_provisional_leases(&mut mount).await;
+    assert_eq!(directory.values(GROUP, "cn"), ["staff"]);
+    assert!(directory.accepts(&other, "first"));
+}

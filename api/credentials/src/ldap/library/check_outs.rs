@@ -93,7 +93,6 @@ async fn lend(
     let lease = lease.with_ttl(ttl, set.max_ttl.0);
     // The response is committed only after the lock is released.
     cx.store.commit_provisional_lease(&lease).await?;
-    lost_check_outs::remember_loan(cx, &account).await;
     let response = Response::from_data(&CheckOutResponse {
         service_account_name: username.clone(),
         password: account.password,

@@ -3,26 +3,18 @@
 //!
 //! A check-out leaves no trace in the directory, so any available account may have a borrower.
 
-use std::collections::BTreeMap;
-
 use async_trait::async_trait;
 use strongroom_external::rotation::{
-    CredentialVerdict, RotationLock, UnscheduledCredentialRepair, is_repair_unfinished,
-    was_set_in_new_mount,
+    CredentialVerdict, RotationLock, UnscheduledCredentialRepair, was_set_in_new_mount,
 };
-use strongroom_kit::{Cx, Failure, Page, crypto::Sha256, with_external_timeout};
-use tokio::sync::Mutex;
+use strongroom_kit::{Cx, Failure, Page, with_external_timeout};
 
 use super::accounts::{LibraryAccount, LibraryRotator};
 use crate::ldap::{
     config::LdapEngineConfig,
-    directory::LdapDirectory,
-    password_check::{self, LOCKED},
+    directory::{BindOutcome, LdapDirectory},
+    password_check::{self, LOCKED, PasswordChangeTime},
 };
-
-/// The hash of the last password that this node has lent, by mount accessor and username. It covers
-/// the seconds between a restore and its repair.
-static LAST_LOANS: Mutex<BTreeMap<[String; 2], [u8; 32]>> = Mutex::const_new(BTreeMap::new());
 
 #[async_trait]
 impl UnscheduledCredentialRepair for LibraryRotator {
@@ -78,36 +70,36 @@ pub(super) async fn rotate_if_in_doubt(
 ) -> Result<(), Failure> {
     let store = &cx.store.independent();
     let cx = Cx { store, ..cx };
-    let (key, hash) = loan(cx, account);
-    let was_lent = LAST_LOANS.lock().await.get(&key) == Some(&hash);
-    let is_in_doubt = was_lent
-        || account.is_new()
-        || account.credential().has_unfinished_rotation(cx).await?
-        || is_repair_unfinished(cx).await?
-        || verdict(cx, account).await? != CredentialVerdict::Current;
-    if !is_in_doubt {
+    if with_external_timeout(Box::pin(may_lend_stored(cx, account))).await? {
         return Ok(());
     }
-    if is_locked(cx, account).await? {
-        return Err(Failure::Refused(format!(
-            "cannot lend {:?}: {LOCKED}",
-            account.username
-        )));
-    }
+    // If the rotation fails, later check-outs must not repeat the bind until the account is locked.
+    password_check::forget(cx, &account.username);
+    store.commit_now().await?;
     account.credential().rotate_locked(cx, lock).await
 }
 
-pub(super) async fn remember_loan(cx: Cx<'_>, account: &LibraryAccount) {
-    let (key, hash) = loan(cx, account);
-    LAST_LOANS.lock().await.insert(key, hash);
-}
-
-fn loan(cx: Cx<'_>, account: &LibraryAccount) -> ([String; 2], [u8; 32]) {
-    let key = [
-        cx.request.mount.accessor.to_owned(),
-        account.username.clone(),
-    ];
-    (key, Sha256::digest(account.password.reveal()))
+/// Whether the stored password works and has never been lent. Fails for a locked account.
+async fn may_lend_stored(cx: Cx<'_>, account: &LibraryAccount) -> Result<bool, Failure> {
+    let mut directory = LdapDirectory::connect(cx, &LdapEngineConfig::load(cx).await?).await?;
+    let (dn, state) = directory.password_state(account.entry()).await?;
+    // Only on the timeline on which a password was set are all its check-outs known.
+    let change = PasswordChangeTime::load(cx, &account.username, account.confirmed_ms).await?;
+    let is_unused = !account.credential().has_unfinished_rotation(cx).await?
+        && change.is_some_and(|change| {
+            change.timeline == cx.store.timeline() && state.changed_ms <= change.directory_ms
+        });
+    if !is_unused && !state.shows_lock {
+        return Ok(false);
+    }
+    match directory.test_password(&dn, &account.password).await? {
+        BindOutcome::Accepted => Ok(is_unused),
+        BindOutcome::Refused => Ok(false),
+        BindOutcome::Locked => Err(Failure::Refused(format!(
+            "cannot lend {:?}: {LOCKED}",
+            account.username
+        ))),
+    }
 }
 
 async fn verdict(cx: Cx<'_>, account: &LibraryAccount) -> Result<CredentialVerdict, Failure> {
@@ -118,6 +110,7 @@ async fn verdict(cx: Cx<'_>, account: &LibraryAccount) -> Result<CredentialVerdi
 
 async fn is_locked(cx: Cx<'_>, account: &LibraryAccount) -> Result<bool, Failure> {
     let mut directory = LdapDirectory::connect(cx, &LdapEngineConfig::load(cx).await?).await?;
-    let (_, state) = directory.password_state(account.entry()).await?;
-    Ok(state.is_locked)
+    let (dn, state) = directory.password_state(account.entry()).await?;
+    Ok(state.shows_lock
+        && directory.test_password(&dn, &account.password).await? == BindOutcome::Locked)
 }

@@ -388,23 +388,26 @@ async fn a_corrected_userdn_restarts_the_check() {
 }
 
 #[tokio::test]
-async fn a_check_out_changes_only_a_password_that_was_lent_before() {
+async fn a_check_out_changes_only_a_password_of_another_timeline() {
     let library = Library::with_set("ada").await;
-    let fields = strongroom_kit::RequestFields::default();
-    let saved = library.mount.with_transaction(&fields, async |cx| {
-        super::accounts::LibraryAccount::get(cx, "ada").await
-    });
-    let saved = saved.await.unwrap().unwrap();
-    let forgotten = library.check_out().await.unwrap();
+    library.check_out().await.unwrap();
     assert_eq!(library.directory.change_count(), 1);
+    library.write("team/check-in", "").await.unwrap();
 
-    library
-        .mount
-        .with_transaction(&fields, async |cx| saved.put(cx))
-        .await
-        .unwrap();
+    // The repair has not begun.
+    library.mount.data.set_timeline("restored");
     let loan = library.check_out().await.unwrap();
-    assert!(library.accepts(&loan) && !library.accepts(&forgotten));
+    assert_eq!(library.directory.change_count(), 3);
+    assert!(library.accepts(&loan));
+}
+
+#[tokio::test]
+async fn a_check_out_skips_a_locked_account_and_replaces_an_expired_password() {
+    let library = Library::with_set("ada,bob").await;
+    library.directory.refuse_binds(&dn("ada"), true);
+    library.directory.refuse_binds(&dn("bob"), false);
+    assert_eq!(library.check_out().await.unwrap().name, "bob");
+    assert_eq!(library.directory.change_count(), 3);
 }
 
 #[tokio::test]
@@ -417,4 +420,21 @@ async fn a_new_timeline_unlocks_no_account_and_ends_no_restricted_check_out() {
     assert!(library.check_out().await.is_err());
     assert_eq!(library.directory.change_count(), 2);
     renew(&library.mount, &loan.lease).await.unwrap();
+}
+
+#[tokio::test]
+async fn failing_check_outs_send_at_most_one_wrong_password() {
+    for hides_times in [false, true] {
+        let library = Library::with_set("ada").await;
+        let directory = &library.directory;
+        directory.add_user("ada", "reset");
+        if hides_times {
+            directory.hide_change_times();
+        }
+        for _ in 0..3 {
+            directory.fail_change(0, DirectoryFault::Code(INSUFFICIENT_ACCESS));
+            assert!(library.check_out().await.is_err());
+        }
+        assert_eq!(directory.rejected_bind_count(), usize::from(hides_times));
+    }
 }

@@ -282,7 +282,7 @@ async fn a_refused_bind_alone_rotates_nothing() {
         assert_eq!(fixture.directory.change_count(), 1);
         assert_eq!(
             fixture.directory.rejected_bind_count(),
-            usize::from(!has_times)
+            usize::from(is_reported)
         );
         fixture.advance(1).await;
         assert!(!fixture.warns_on("restored").await);
