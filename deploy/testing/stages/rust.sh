@@ -128,8 +128,8 @@ prepare_quick_tests() {
 }
 run_quick_tests() {
   local test
-  # The profile counts in thirds of a core.
-  nextest --profile quick --test-threads $((STAGE_CORES * 3)) -E "$(regular_filter) and ($(quick_filter))"
+  # The profile counts in thirds of a core. With `--profile`, deploy/cargo would compile everything again for a release.
+  nextest -P quick --test-threads $((STAGE_CORES * 3)) -E "$(regular_filter) and ($(quick_filter))"
   for test in "${QUICK_TESTS[@]}"; do
     grep -qE "^(passed|flaky).* $test\$" "$STAGE_REPORT" || record failed "$test is in QUICK_TESTS, but does not exist"
   done
