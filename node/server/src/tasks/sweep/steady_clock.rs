@@ -1,6 +1,6 @@
 //! The time by which the leader removes what has expired.
 //!
-//! A clock that is ahead for one second would revoke every lease and token for good, whereas a late
+//! A clock that is ahead for one second would permanently revoke every lease and token, but a late
 //! revocation only leaves a credential valid for longer. So the sweep follows a forward step of the
 //! wall clock only once the step has lasted.
 
