@@ -111,6 +111,14 @@ pub enum Feature {
     /// A leader announces each backup in the state before it writes it, so that the files of a copy
     /// of the cluster can be recognized.
     AnnouncedBackups,
+    /// The KMIP secrets engine.
+    KmipEngine,
+    /// The seal key is wrapped by a KMIP server.
+    KmipSeal,
+    /// PKI keys, certificates and roles use ML-DSA.
+    MlDsaCertificates,
+    /// A longer response is stored for retries.
+    LongStoredResponses,
 }
 
 impl Feature {
@@ -154,6 +162,10 @@ impl Feature {
             | Self::BatchTokenRevocation
             | Self::ExtendedControlGroups
             | Self::LenientSyntax
+            | Self::KmipEngine
+            | Self::KmipSeal
+            | Self::MlDsaCertificates
+            | Self::LongStoredResponses
             | Self::SynchronousDr => 4,
         }
     }
@@ -187,7 +199,10 @@ impl Feature {
             Self::SourceRules => "enforcing the source's rules",
             Self::ControlGroups => "a control group",
             Self::ExtendedControlGroups => "this setting of a control group",
-            Self::CredentialEngines => "this secrets engine",
+            Self::CredentialEngines | Self::KmipEngine => "this secrets engine",
+            Self::KmipSeal => "a KMIP seal",
+            Self::MlDsaCertificates => "ML-DSA in PKI",
+            Self::LongStoredResponses => "storing long responses",
             Self::RootRotation => "this rotation of root credentials",
             Self::ExtendedSyntax | Self::LenientSyntax => "this syntax",
             Self::OutageExtension => "extending TTLs by the outage",

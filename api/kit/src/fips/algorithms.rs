@@ -37,6 +37,10 @@ pub(super) const DEFAULT_BUILD: &[NonFipsAlgorithm] = &[
         "key generation, signing and verification for certificates, SSH, JWTs and transit"),
     algorithm("AES-GCM, AES-KWP, ECDH, ML-DSA, ML-KEM", &["transit"],
         "transit keys, and their import and export"),
+    algorithm("ML-DSA", &["pki"],
+        "keys and signatures of certificates, CSRs, CRLs and OCSP responses"),
+    algorithm("AES-GCM, AES-CBC, AES-CFB, AES-CTR, AES-ECB, AES-KW", &["kmip"],
+        "the Encrypt and Decrypt operations of KMIP, and wrapped keys"),
 ];
 
 /// The uses in [`DEFAULT_BUILD`] that are not an approved service even in the `fips` build.
@@ -46,6 +50,8 @@ pub(super) const FIPS_BUILD: &[NonFipsAlgorithm] = &[
         "encryption of seal wrap envelopes, whose key is derived from the IV; runs in the module, but not as an approved service"),
     algorithm("AES-GCM with a derived IV", &["transit"],
         "existing convergent transit keys; runs in the module, but not as an approved service"),
+    algorithm("AES-GCM with an IV from outside the module", &["kmip"],
+        "the Encrypt operation of KMIP; runs in the module, but not as an approved service"),
     algorithm("RSA and ECDSA over a separate hash", &["transit", "pki"],
         "transit and PKI signatures of prehashed input, or by ECDSA with another hash than the curve's; run in the module, but not as an approved service"),
     algorithm("RSA-PSS with a salt that is not as long as the hash", &["transit"],
@@ -56,8 +62,8 @@ pub(super) const FIPS_BUILD: &[NonFipsAlgorithm] = &[
         "the hash endpoints and transit signatures"),
     algorithm("HMAC-SHA-3", &["transit"],
         "transit HMACs"),
-    algorithm("Ed25519 and ML-DSA keys from a seed", &["transit", "ssh"],
-        "generation of transit and SSH keys from the module's random numbers, instead of by its key generation service"),
+    algorithm("Ed25519 and ML-DSA keys from a seed", &["transit", "pki", "ssh"],
+        "generation of transit, PKI and SSH keys from the module's random numbers, instead of by its key generation service"),
     algorithm("ECDH with HKDF and no context", &["transit"],
         "transit key agreement; runs in the module, but not as an approved service"),
     algorithm("X25519 together with ML-KEM", &[],
