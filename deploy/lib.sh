@@ -15,6 +15,8 @@ STRONGROOM_BIN=${STRONGROOM_TEST_BIN:-$CARGO_TARGET_DIR/debug/strongroom}
 # The Python client, and the directory that its own tests are in once they are needed.
 STRONGROOM_CERTBOT=$STRONGROOM_CACHE/certbot
 STRONGROOM_MOTO=$STRONGROOM_CACHE/moto
+STRONGROOM_PYKMIP=$STRONGROOM_CACHE/pykmip
+PYKMIP_VERSION=0.11.0
 HVAC_VERSION=2.4.0
 HVAC_SOURCE=$STRONGROOM_CACHE/hvac-$HVAC_VERSION
 # The test oracle; the same as `VERSION` in api/tests/oracle/harness/vault.rs.
@@ -192,6 +194,14 @@ ensure_moto() {
   say "installing moto into $STRONGROOM_MOTO"
   python3 -m venv "$STRONGROOM_MOTO"
   "$STRONGROOM_MOTO/bin/pip" install -q --disable-pip-version-check --no-compile 'moto==5.2.7' 'boto3==1.45.8' 'Flask==3.1.3' 'flask-cors==6.0.5' >&2
+}
+
+# PyKMIP's client and server, in an environment of their own.
+ensure_pykmip() {
+  [ -x "$STRONGROOM_PYKMIP/bin/pykmip-server" ] && return
+  say "installing PyKMIP into $STRONGROOM_PYKMIP"
+  python3 -m venv "$STRONGROOM_PYKMIP"
+  "$STRONGROOM_PYKMIP/bin/pip" install -q --disable-pip-version-check "pykmip==$PYKMIP_VERSION" 'cryptography==51.0.1' 'SQLAlchemy==2.1.10' >&2
 }
 
 # A browser with its driver, and what the console's tests drive it by. The accessibility checker, axe-core, is inside a Python package that is

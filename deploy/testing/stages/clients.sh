@@ -99,13 +99,15 @@ prepare_peers() {
   ensure_packages "${RUN_PACKAGES[@]}" ldap-utils slapd
   need_pytest
   ensure_moto
+  ensure_pykmip
   # Without Vault, the migration tests that need it are skipped.
   ensure_vault || true
 }
 # peer_tests MARKERS: the tests that `pytest -m` selects.
 peer_tests() {
   ensure_vault || true
-  python_tests pytest STRONGROOM_TEST_MOTO="$STRONGROOM_MOTO/bin/moto_server" -- -p no:warnings --timeout=300 -m "$1" node/tests/peers
+  python_tests pytest STRONGROOM_TEST_MOTO="$STRONGROOM_MOTO/bin/moto_server" STRONGROOM_TEST_PYKMIP="$STRONGROOM_PYKMIP/bin" -- \
+    -p no:warnings --timeout=300 -m "$1" node/tests/peers
 }
 run_peers() { use_memory_for_files; peer_tests 'not full_tier'; }
 
