@@ -50,10 +50,12 @@ SETS = {
 }
 SETS |= {path.stem: yaml.safe_load(path.read_text()) for path in sorted(CHART.parent.glob("examples/*.yaml"))}
 SETS["self-init"] = SETS["hsm"] | {"selfInit": SETS["self-init"]["selfInit"] | {"newCluster": True}}
+SETS["kmip"] = SETS["hsm"] | {"kmip": {"enabled": True, "mount": "team/kmip", "port": 15696}}
 # What is missing must be said, not rendered.
 REFUSED = {
     "a new cluster without initialize blocks": SETS["hsm"] | {"selfInit": {"newCluster": True}},
     "a shutdown delay above an hour": SETS["hsm"] | {"shutdownDelaySeconds": 3601},
+    "a misspelled KMIP setting": SETS["hsm"] | {"kmip": {"enable": True}},
     "without a certificate": {"seal": {"type": "static", "static": {"secretName": "key"}}},
     "without a seal": {"tls": {"secretName": "certificate"}},
     "with a seal that there is not": {"tls": {"secretName": "certificate"}, "seal": {"type": "shamir"}},
@@ -128,7 +130,20 @@ def check_shutdown_delay() -> None:
         assert by_kind["StatefulSet"]["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] == grace_period
 
 
+def check_kmip() -> None:
+    """The port is absent by default. Otherwise it leads from the service, through the network policy, to the listener."""
+    assert "kmip" not in yaml.safe_dump_all(render(SETS["hsm"]))
+    found = {(manifest["kind"], manifest["metadata"]["name"]): manifest for manifest in render(SETS["kmip"])}
+    assert {"name": "kmip", "port": 15696, "targetPort": "kmip"} in found["Service", "strongroom"]["spec"]["ports"]
+    assert {"ports": [{"port": "https"}, {"port": "kmip"}]} in found["NetworkPolicy", "strongroom"]["spec"]["ingress"]
+    container = found["StatefulSet", "strongroom"]["spec"]["template"]["spec"]["containers"][0]
+    assert {"name": "kmip", "containerPort": 5696} in container["ports"]
+    config = " ".join(found["ConfigMap", "strongroom"]["data"]["strongroom.hcl"].split())
+    assert 'listener "kmip" { address = "[::]:5696" mount = "team/kmip" }' in config
+
+
 def main(directory):
+    check_kmip()
     check_shutdown_delay()
     check_self_init()
     check_scaling()

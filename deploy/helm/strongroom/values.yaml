@@ -71,6 +71,14 @@ service:
   port: 8200
   annotations: {}
 
+kmip:
+  # Adds a listener "kmip" to every pod, and its port to the service: see docs/secrets/kmip.md. Needs an image of version 0.4.0 or later.
+  enabled: false
+  # The path of the KMIP secrets engine, including its namespace.
+  mount: kmip
+  # The port of the service.
+  port: 5696
+
 resources:
   requests:
     cpu: 250m

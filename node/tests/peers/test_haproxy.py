@@ -192,6 +192,26 @@ def test_slots_follow_the_addresses_of_a_name(testbed: Testbed, config: str) -> 
         testbed.wait_for_traffic(nodes[listed])
 
 
+def test_kmip_connections_reach_only_nodes_whose_api_is_healthy(testbed: Testbed) -> None:
+    class Handler(socketserver.BaseRequestHandler):
+        def handle(self) -> None:
+            self.request.sendall("{}:{}".format(*self.request.getsockname()).encode())
+
+    listeners = [testbed.serve(socketserver.TCPServer(("127.0.0.1", 0), Handler)) for _ in range(3)]
+    nodes = [testbed.start_node(), f"127.0.0.1:{free_port()}", testbed.start_node()]
+    port = free_port()
+    env = {"STRONGROOM_LB_KMIP_BIND": f"127.0.0.1:{port}"}
+    for slot, (listener, node) in enumerate(zip(listeners, nodes, strict=True), 1):
+        env |= {f"STRONGROOM_KMIP_{slot}": listener, f"STRONGROOM_KMIP_CHECK_{slot}": node.split(":")[1]}
+    testbed.start_haproxy("haproxy.cfg", nodes, **env)
+
+    def reached() -> str:
+        with socket.create_connection(("127.0.0.1", port), timeout=90) as connection:
+            return connection.recv(100).decode()
+
+    launcher.wait_for("only healthy nodes to be reached", 90, lambda: {reached() for _ in range(20)} == {listeners[0], listeners[2]})
+
+
 def test_only_a_refusal_without_an_effect_is_retried(testbed: Testbed) -> None:
     nodes = [testbed.start_node() for _ in range(3)]
     testbed.start_haproxy("haproxy.cfg", nodes)

@@ -24,6 +24,13 @@ data:
       x_forwarded_for_authorized_addrs = {{ . | toJson }}
       {{- end }}
     }
+    {{- if (.Values.kmip).enabled }}
+
+    listener "kmip" {
+      address = "[::]:5696"
+      mount   = {{ .Values.kmip.mount | default "kmip" | quote }}
+    }
+    {{- end }}
 
     # Names and addresses of a node come from the environment. Nothing here depends on the number of nodes, so adding one restarts no other.
     storage "raft" {

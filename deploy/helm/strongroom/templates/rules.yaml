@@ -72,6 +72,9 @@ spec:
   ingress:
     - ports:
         - port: https
+        {{- if (.Values.kmip).enabled }}
+        - port: kmip
+        {{- end }}
     - ports:
         - port: cluster
       from:

@@ -15,6 +15,11 @@ spec:
     - name: https
       port: {{ .Values.service.port }}
       targetPort: https
+    {{- if (.Values.kmip).enabled }}
+    - name: kmip
+      port: {{ .Values.kmip.port | default 5696 }}
+      targetPort: kmip
+    {{- end }}
 ---
 # Gives each pod a DNS name, even if it is not ready. Nodes use it to find each other, and operators to initialize.
 apiVersion: v1

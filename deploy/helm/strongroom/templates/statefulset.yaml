@@ -102,6 +102,10 @@ spec:
               containerPort: 8200
             - name: cluster
               containerPort: 8201
+            {{- if (.Values.kmip).enabled }}
+            - name: kmip
+              containerPort: 5696
+            {{- end }}
           securityContext: {{- include "strongroom.containerSecurity" . | nindent 12 }}
           # Fails only if the process does not respond. A restart does not fix a seal, a lost quorum or an unavailable HSM.
           livenessProbe:
