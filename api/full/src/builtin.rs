@@ -16,12 +16,14 @@ impl EngineCatalog for BuiltinCatalog {
         strongroom_engines::table(kind, options)
             .or_else(|| strongroom_database::table(kind))
             .or_else(|| strongroom_credentials::table(kind))
+            .or_else(|| (kind == "kmip").then(strongroom_kmip::table))
     }
 
     fn engines(&self) -> Vec<(&'static str, &'static Endpoints)> {
         let mut kinds = strongroom_engines::kinds().to_vec();
         kinds.extend(strongroom_database::table("database").map(|table| ("database", table)));
         kinds.extend(strongroom_credentials::kinds());
+        kinds.push(("kmip", strongroom_kmip::table()));
         kinds
     }
 

@@ -17,6 +17,7 @@ use std::{env, fs, sync::LazyLock};
 use strongroom_api::fuzz::{self as api, FuzzTarget};
 use strongroom_backup::{chain, snapshot};
 use strongroom_config as config;
+use strongroom_kmip::fuzz as kmip;
 use strongroom_methods::fuzz as methods;
 use strongroom_pki::fuzz as pki;
 use strongroom_raft::fuzz as raft;
@@ -30,6 +31,7 @@ static PARSERS: LazyLock<Vec<FuzzTarget>> = LazyLock::new(|| {
         "jose" => &[methods::JOSE, pki::JOSE],
         "der" => &[methods::DER, pki::DER, methods::AWS],
         "ldap" => &[methods::LDAP],
+        "kmip" => &[&[(kmip::seeds, kmip::check)]],
         "frames" => &[raft::FRAMES],
         "replication" => &[strongroom_server::fuzz::PARSERS],
         "segments" => &[raft::SEGMENTS],
