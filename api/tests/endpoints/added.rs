@@ -16,6 +16,7 @@ const HARMLESS: &[(&str, &str)] = &[
     ("auth/approle/role/{name}/{setting}",  "serves only the settings that have a path in Vault"),
     ("identity/entity/name/{name}",         "LIST is refused unless the name is empty, which is Vault's listing"),
     ("identity/group/name/{name}",          "LIST is refused unless the name is empty, which is Vault's listing"),
+    ("kmip/*",                              "Vault Enterprise has these paths"),
     ("kv-v1/{path}",                        "Vault's `kv`, which is not recorded"),
     ("kv-v2/{path}",                        "only returns an error"),
     ("sys/check",                           "returns only what follows from endpoints that the caller may read"),

@@ -313,6 +313,13 @@ impl Fixture {
         self.create_with("totp/keys/{name}", json!({ "generate": true, "issuer": "x", "account_name": "x", "qr_size": 0, "url": null })).await;
         self.values("totp/code/", json!({ "code": "123456" }));
 
+        self.create_with("kmip/config", json!({ "tls_ca_key_bits": 256, "default_tls_client_key_bits": 256 })).await;
+        self.create("kmip/scope/{scope}").await;
+        self.create_with("kmip/scope/{scope}/role/{role}", json!({ "operation_all": true })).await;
+        let issued = self.create("kmip/scope/{scope}/role/{role}/credential/generate").await["data"].take();
+        let csr = self.values_for("POST", "pki/")["csr"].clone();
+        self.values("kmip/scope/", json!({ "serial_number": issued["serial_number"], "csr": csr }));
+
         self.create_with("rabbitmq/config/connection", json!({ "username": "x", "password": SECRET })).await;
         self.create_with("rabbitmq/roles/{name}", json!({ "tags": "x" })).await;
 
