@@ -11,7 +11,22 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from launcher import HAPROXY_CONFIG, UNSEALED, Cluster, Error, Node, PortInUse, Site, Timeout, haproxy, listens, make_certificates, run, wait_for
+from launcher import (
+    HAPROXY_CONFIG,
+    UNSEALED,
+    Cluster,
+    Error,
+    Node,
+    PortInUse,
+    Site,
+    Timeout,
+    haproxy,
+    kmip_balancer_env,
+    listens,
+    make_certificates,
+    run,
+    wait_for,
+)
 from traffic import CLIENTS, Traffic
 
 SCRIPT, BINARY, COMMAND, ARGUMENT, *_ = (*sys.argv[1:], "")
@@ -21,6 +36,8 @@ PORT = int(os.environ.get("STRONGROOM_DEMO_PORT") or 8200)
 # Only a directory with this file is ever deleted.
 MARKER = HOME / "strongroom-demo"
 DR_TOKEN = HOME / "dr-token"
+KMIP_MARKER = HOME / "kmip"
+HAS_KMIP = bool(os.environ.get("STRONGROOM_DEMO_KMIP")) or KMIP_MARKER.exists()
 CA = HOME / "tls/ca.pem"
 DR = "sys/replication/dr"
 UPGRADE_MOUNT = "try-it-upgrade"
@@ -49,12 +66,15 @@ def write_atomically(path: Path, text: str) -> None:
 class DemoSite(Site):
     """A site behind HAProxy, whose processes outlive this program."""
 
-    def __init__(self, name: str, numbers: range, suffix: str, port: int) -> None:
+    def __init__(self, name: str, numbers: range, suffix: str, port: int, kmip_port: int) -> None:
         super().__init__(BINARY, HOME, PORT, numbers, suffix)
+        self.kmip_port = kmip_port
         self.name, self.numbers, self.url = name, numbers, f"https://127.0.0.1:{port}"
         self.complete, self.keys = HOME / f"complete{suffix}", HOME / f"init{suffix}.json"
-        slots = [node.host_port for generation in (1, 2) for node in self.generation(generation).nodes]
-        self.balancer = haproxy(HOME / "haproxy.cfg", port, CA.parent, slots, HOME / f"haproxy{suffix}.log")
+        slots = [node for generation in (1, 2) for node in self.generation(generation).nodes]
+        self.balancer = haproxy(HOME / "haproxy.cfg", port, CA.parent, [node.host_port for node in slots], HOME / f"haproxy{suffix}.log")
+        if HAS_KMIP:
+            self.balancer.env |= kmip_balancer_env(kmip_port, slots)
         self.balancer.pid_file = HOME / f"haproxy{suffix}.pid"
         # The current generation, followed by the previous one until that has been replaced.
         self.generations = HOME / f"generations{suffix}"
@@ -62,6 +82,8 @@ class DemoSite(Site):
 
     def generation(self, number: int) -> Site:
         site = Site(BINARY, HOME, PORT, self.numbers, self.suffix, number)
+        if HAS_KMIP:
+            site.add_kmip_listeners()
         for node in site.nodes:
             node.pid_file = node.home / "pid"
         return site
@@ -155,10 +177,11 @@ class DemoSite(Site):
             lines.append(f"node {self.numbers[index]}   pid {node.live_pid() or '-':<8} {node.url}   {state}")
         if self.old:
             lines.append(f"An upgrade has not yet deleted the old nodes. If it was interrupted, run {SCRIPT} to complete it.")
-        return "\n".join([*lines, f"HAProxy  pid {self.balancer.live_pid() or '-':<8} {self.url}"])
+        kmip = f"   KMIP on 127.0.0.1:{self.kmip_port}" if KMIP_MARKER.exists() else ""
+        return "\n".join([*lines, f"HAProxy  pid {self.balancer.live_pid() or '-':<8} {self.url}{kmip}"])
 
 
-A, B = DemoSite("A", range(1, 4), "", PORT), DemoSite("B", range(4, 7), "-b", PORT + 70)
+A, B = DemoSite("A", range(1, 4), "", PORT, PORT + 1), DemoSite("B", range(4, 7), "-b", PORT + 70, PORT + 2)
 
 
 def status() -> str:
@@ -232,6 +255,9 @@ def up(has_dr: bool) -> None:
         MARKER.touch()
         make_certificates(CA.parent)
         (HOME / "port").write_text(f"{PORT}\n")
+        if HAS_KMIP:
+            KMIP_MARKER.touch()
+    require(KMIP_MARKER.exists() == HAS_KMIP, f"{HOME} was created without STRONGROOM_DEMO_KMIP; unset it, or run {SCRIPT} stop")
     shutil.copyfile(HAPROXY_CONFIG, HOME / "haproxy.cfg")
     for site in (A, B) if has_dr else (A,):
         if not site.complete.exists():

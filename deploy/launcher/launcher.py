@@ -274,6 +274,9 @@ class Node(Process):
     `tls` is a directory of `make_certificates`, or None for plain HTTP.
     """
 
+    # If set before `configure`, the node also serves the mount `kmip` to KMIP clients.
+    kmip_port: int | None = None
+
     def __init__(self, program: str | Path, home: Path, port: int, tls: Path | None, env: Environment, config: str = "strongroom.hcl") -> None:
         self.home, self.name, self.tls, self.config = home, home.name, tls, home / config
         self.host_port = f"127.0.0.1:{port}"
@@ -285,6 +288,8 @@ class Node(Process):
         join = [peer.url for peer in peers if peer is not self]
         raft = {"path": f"{self.home}/data", "node_id": self.name, **(raft or {})}
         config = node_settings(self.host_port, f"127.0.0.1:{self.port + 1}", self.tls, join, raft, listener or {}, settings)
+        if self.kmip_port:
+            config["listener"]["kmip"] = {"address": f"127.0.0.1:{self.kmip_port}", "mount": "kmip"}
         (self.home / "data").mkdir(0o700, parents=True, exist_ok=True)
         self.config.write_text(json.dumps(config) if self.config.suffix == ".json" else "\n".join([*hcl_lines(config), ""]))
 
@@ -294,6 +299,14 @@ def haproxy(config: Path, port: int, tls: Path, addresses: Sequence[str], log: P
     env = {f"STRONGROOM_NODE_{n}": address for n, address in enumerate(addresses, 1)}
     env |= {"STRONGROOM_LB_BIND": f"127.0.0.1:{port}", "STRONGROOM_LB_CERT": f"{tls}/lb.pem", "STRONGROOM_LB_CA": f"{tls}/ca.pem"}
     return Process([shutil.which("haproxy") or "/usr/sbin/haproxy", "-db", "-f", config], port, log, env)
+
+
+def kmip_balancer_env(port: int, nodes: Sequence[Node]) -> dict[str, str]:
+    """With these further variables, `haproxy` also passes KMIP connections on `port` to the healthy ones among `nodes`."""
+    env = {"STRONGROOM_LB_KMIP_BIND": f"127.0.0.1:{port}"}
+    for n, node in enumerate(nodes, 1):
+        env |= {f"STRONGROOM_KMIP_{n}": f"127.0.0.1:{node.kmip_port}", f"STRONGROOM_KMIP_CHECK_{n}": str(node.port)}
+    return env
 
 
 class Api:
@@ -411,6 +424,11 @@ class Site(Cluster):
         self.hsms = [SoftHsm(home / f"hsm/tokens-{n}{tag}", home / f"hsm/node-{n}{tag}.conf") for n in numbers]
         nodes = zip(numbers, self.hsms, strict=True)
         super().__init__([Node(program, home / f"node-{n}{tag}", port + 10 * n, home / "tls", os.environ | hsm.env) for n, hsm in nodes])
+
+    def add_kmip_listeners(self) -> None:
+        """Five ports below each node's API. Call it before `create` or `configure`."""
+        for node in self.nodes:
+            node.kmip_port = node.port - 5
 
     def create(self, **more_seal_settings: object) -> None:
         """Writes the tokens and the configuration, replacing those of an interrupted attempt."""

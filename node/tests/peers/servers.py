@@ -125,9 +125,10 @@ class Server(launcher.Node, Vault):
     `tls` is a folder of `make_certificates`. `raft`, `listener` and `settings` add to the configuration, as does the text `hcl`. None omits a setting.
     """
 
-    def __init__(self, home, tls=None, raft=(), listener=(), hcl="", program=None, **settings):
+    def __init__(self, home, tls=None, raft=(), listener=(), hcl="", program=None, kmip_port=None, **settings):
         launcher.Node.__init__(self, program or os.environ["STRONGROOM_BIN"], home, free_port(), tls, {}, "node.json")
         Vault.__init__(self, self.url, log=self.log, ca=f"{tls}/ca.pem" if tls else True)
+        self.kmip_port = kmip_port
         self.configure(raft=raft, listener=listener, **settings)
         if hcl:
             (home / "more.hcl").write_text(hcl)
