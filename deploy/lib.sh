@@ -17,6 +17,8 @@ STRONGROOM_CERTBOT=$STRONGROOM_CACHE/certbot
 STRONGROOM_MOTO=$STRONGROOM_CACHE/moto
 STRONGROOM_PYKMIP=$STRONGROOM_CACHE/pykmip
 PYKMIP_VERSION=0.11.0
+PYKMIP_SOURCE_SHA256=eb42e2d9674e470935d98474b8502e675894cc8489362d8419fdd957319f2b3e
+PYKMIP_TESTS=$STRONGROOM_CACHE/pykmip-tests-$PYKMIP_VERSION
 HVAC_VERSION=2.4.0
 HVAC_SOURCE=$STRONGROOM_CACHE/hvac-$HVAC_VERSION
 # The test oracle; the same as `VERSION` in api/tests/oracle/harness/vault.rs.
@@ -25,6 +27,7 @@ TERRAFORM_VERSION=1.15.5
 TERRAFORM_PROVIDER_VERSION=5.9.0
 KUBERNETES_VERSION=1.34
 SEAWEEDFS_VERSION=4.18
+OPENSSL_VERSION=4.0.1
 ACTIONLINT_VERSION=1.7.12
 SOPS_VERSION=3.13.1
 COSIGN_VERSION=3.0.4
@@ -32,6 +35,7 @@ OPENTOFU_VERSION=1.11.5
 CONSUL_VERSION=1.7.3
 OLD_VAULT_VERSION=v1.1.3
 NOMAD_VERSION=1.11.3
+MONGODB_VERSION=8.3.7
 # Oldest compiler that builds the workspace; the same as `rust-version` in Cargo.toml.
 RUST_MINIMUM=1.90
 # The one that is installed where there is none: the lints are those of this version.
@@ -204,6 +208,35 @@ ensure_pykmip() {
   "$STRONGROOM_PYKMIP/bin/pip" install -q --disable-pip-version-check "pykmip==$PYKMIP_VERSION" 'cryptography==51.0.1' 'SQLAlchemy==2.1.10' >&2
 }
 
+# What node/tests/kmip needs in PyKMIP's environment.
+ensure_pykmip_pytest() {
+  ensure_pykmip
+  "$STRONGROOM_PYKMIP/bin/python" -c 'import pytest, pytest_timeout, testtools' 2>/dev/null && return
+  say "installing pytest into $STRONGROOM_PYKMIP"
+  "$STRONGROOM_PYKMIP/bin/pip" install -q --disable-pip-version-check --no-compile 'pytest==7.4.4' 'pytest-timeout==2.4.0' 'testtools==2.9.2' >&2
+}
+
+# PyKMIP's integration tests, which are in its source archive only.
+ensure_pykmip_tests() {
+  local work
+  ensure_pykmip_pytest
+  [ -d "$PYKMIP_TESTS" ] && return
+  say "fetching PyKMIP's own tests into $PYKMIP_TESTS"
+  work=$(mktemp -d "$PYKMIP_TESTS.XXXXXX")
+  echo "pykmip==$PYKMIP_VERSION --hash=sha256:$PYKMIP_SOURCE_SHA256" >"$work/requirements.txt"
+  "$STRONGROOM_PYKMIP/bin/pip" download -q --disable-pip-version-check --no-deps --no-binary pykmip -d "$work" -r "$work/requirements.txt" >&2
+  tar -xzf "$work"/*.tar.gz -C "$work" --strip-components=3 "pykmip-$PYKMIP_VERSION/kmip/tests/integration"
+  mv "$work" "$PYKMIP_TESTS"
+}
+
+# MongoDB's driver with field encryption, in PyKMIP's environment.
+ensure_pymongo() {
+  ensure_pykmip
+  "$STRONGROOM_PYKMIP/bin/python" -c 'import pymongo, pymongocrypt' 2>/dev/null && return
+  say "installing MongoDB's driver into $STRONGROOM_PYKMIP"
+  "$STRONGROOM_PYKMIP/bin/pip" install -q --disable-pip-version-check --no-compile 'pymongo==4.20.3' 'pymongocrypt==1.21.4' >&2
+}
+
 # A browser with its driver, and what the console's tests drive it by. The accessibility checker, axe-core, is inside a Python package that is
 # made for another driver.
 ensure_browser() {
@@ -315,7 +348,10 @@ ensure_test_program() {
 }
 
 ensure_vault() { ensure_test_program vault vault "$VAULT_VERSION"; }
+ensure_mongodb() { ensure_test_program mongod mongodb "$MONGODB_VERSION"; }
 ensure_seaweedfs() { ensure_test_program weed seaweedfs "$SEAWEEDFS_VERSION"; }
+# An OpenSSL with ML-DSA, which Debian 12's lacks.
+ensure_ml_dsa_openssl() { ensure_test_program openssl openssl "$OPENSSL_VERSION"; }
 
 # The sources of the full tier's import tests, which are skipped without them.
 ensure_import_sources() {

@@ -69,6 +69,9 @@ STAGES = (
     # Longest first, so that the last two stages end at about the same time.
     Stage("peers", CLIENTS, "the server with slapd, moto and OpenBao", BUILD, tier="integration"),
     Stage("console", CLIENTS, "the console in Chromium, against three nodes behind HAProxy", BUILD, tier="integration"),
+    Stage("kmip", CLIENTS, "OpenBao's KMIP seal through HAProxy, with a killed leader", BUILD, tier="integration"),
+    Stage("pykmip", CLIENTS, "the integration tests of PyKMIP's client", BUILD, tier="integration"),
+    Stage("kmip-oasis", CLIENTS, "the KMIP test cases of OASIS; needs their directory in STRONGROOM_TEST_OASIS_CASES", BUILD, tier="integration"),
     Stage("operator", FAULTS, "one short random sequence of operator procedures, kills and bit flips", BUILD, tier="integration"),
     # Alone, because it adds network interfaces, and Chromium then aborts its requests (ERR_NETWORK_CHANGED).
     Stage("faults", FAULTS, "every workload under kills, pauses, partitions and power loss", BUILD, tier="integration", alone=True),
@@ -93,6 +96,7 @@ STAGES = (
     Stage("engine-faults", CLIENTS, "a killed leader and an outage at each call that an engine makes", BUILD, tier="full"),
     Stage("oracle", RUST, "generated access-control cases against real Vault; needs conda-forge", BUILD, tier="full"),
     Stage("clients", CLIENTS, "Terraform, Nomad, sops, cosign, OpenTofu and Vault's own clients; needs conda-forge", BUILD, tier="full"),
+    Stage("kmip-full", CLIENTS, "MongoDB and OpenBao as KMIP clients, across a failover, a replacement and a promotion; needs conda-forge", BUILD, tier="full"),
     Stage("buckets", CLIENTS, "snapshots in SeaweedFS, an S3 server that checks signatures; needs conda-forge", BUILD, tier="full"),
     Stage("simulation", FAULTS, "the deterministic simulation of Raft, and Clippy on it", tier="full", alone=True),
     Stage("modules", CLIENTS, "the PKCS#11 modules of p11-kit, NSS, Yubico and a software TPM; needs root", BUILD, tier="full"),

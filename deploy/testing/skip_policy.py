@@ -12,6 +12,8 @@ NOT_APPLICABLE = (
     # An upgrade to a release that adds no feature level.
     "both builds report the same feature level",
 )
+# The reason of the one stage that stays skipped. No script fetches these files, so the release workflow does not have them.
+WITHOUT_OASIS_CASES = "needs OASIS's test cases in STRONGROOM_TEST_OASIS_CASES"
 
 
 def missing_tests(result: Result) -> list[str]:
@@ -22,7 +24,7 @@ def missing_tests(result: Result) -> list[str]:
 def forbid_skips(result: Result) -> None:
     skipped = result.of("skipped")
     missing = missing_tests(result)
-    if result.status == "skipped":
+    if result.status == "skipped" and result.remark != WITHOUT_OASIS_CASES:
         result.remark = f"--no-skip: {result.remark}"
     elif not missing:
         return

@@ -67,6 +67,7 @@ prepare_docs() {
   need_pytest
   ensure_certbot
   ensure_moto
+  ensure_pykmip
   ensure_sshd
 }
 run_docs() {
@@ -95,6 +96,51 @@ run_hvac() {
   require_passed ${#tests[@]}
 }
 
+# kmip_tests [NAME=VALUE…] -- ARGUMENT…: python_tests in PyKMIP's environment.
+kmip_tests() { STRONGROOM_VENV=$STRONGROOM_PYKMIP python_tests pytest "$@" -p no:warnings --timeout=600; }
+
+prepare_pykmip() {
+  ensure_packages python3 python3-venv
+  ensure_pykmip_tests
+}
+# Its third file, test_kmip_client.py, starts PyKMIP's own server.
+run_pykmip() {
+  cd "$PYKMIP_TESTS" || exit
+  kmip_tests PYTHONPATH="$STRONGROOM_REPO/node/tests/kmip:$STRONGROOM_REPO/node/tests/peers" -- \
+    -p pykmip_plugin integration/services/test_{integration,proxykmipclient}.py
+  # The 37 tests of these files, without those that the plugin excludes.
+  require_passed 32
+}
+
+prepare_kmip_oasis() {
+  [ -n "${STRONGROOM_TEST_OASIS_CASES:-}" ] || skip "needs OASIS's test cases in STRONGROOM_TEST_OASIS_CASES"
+  [ -d "$STRONGROOM_TEST_OASIS_CASES" ] || die "STRONGROOM_TEST_OASIS_CASES is not a directory: $STRONGROOM_TEST_OASIS_CASES"
+  ensure_packages python3 python3-venv
+  ensure_pykmip_pytest
+}
+run_kmip_oasis() {
+  kmip_tests -- node/tests/kmip/test_oasis.py
+  require_passed 44
+  record summary '41 of 44 cases pass; 3 need other GCM lengths, which are refused'
+}
+
+prepare_kmip() {
+  ensure_packages "${RUN_PACKAGES[@]}"
+  need_venv
+  ensure_pykmip_pytest
+}
+run_kmip() { kmip_tests -- -m 'not full_tier' --ignore node/tests/kmip/test_oasis.py node/tests/kmip; }
+
+prepare_kmip_full() {
+  ensure_mongodb || skip "needs MongoDB $MONGODB_VERSION: micromamba and conda-forge, or the path of mongod in STRONGROOM_TEST_MONGOD"
+  prepare_kmip
+  ensure_pymongo
+}
+run_kmip_full() {
+  ensure_mongodb
+  kmip_tests -- -m full_tier node/tests/kmip
+}
+
 prepare_peers() {
   ensure_packages "${RUN_PACKAGES[@]}" ldap-utils slapd
   need_pytest
@@ -102,10 +148,12 @@ prepare_peers() {
   ensure_pykmip
   # Without Vault, the migration tests that need it are skipped.
   ensure_vault || true
+  ensure_ml_dsa_openssl || true
 }
 # peer_tests MARKERS: the tests that `pytest -m` selects.
 peer_tests() {
   ensure_vault || true
+  ensure_ml_dsa_openssl || true
   python_tests pytest STRONGROOM_TEST_MOTO="$STRONGROOM_MOTO/bin/moto_server" STRONGROOM_TEST_PYKMIP="$STRONGROOM_PYKMIP/bin" -- \
     -p no:warnings --timeout=300 -m "$1" node/tests/peers
 }

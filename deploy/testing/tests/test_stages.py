@@ -137,6 +137,7 @@ def test_a_command_skips_its_stage_by_exit_code_77(runner):
     [
         ("record passed one", "passed", "1 passed, 0 failed, 0 skipped"),
         ("skip 'no root'", "FAILED", "0 passed, 1 failed, 0 skipped"),
+        ('skip "needs OASIS\'s test cases in STRONGROOM_TEST_OASIS_CASES"', "skipped", "0 passed, 0 failed, 1 skipped"),
         ("record passed one; record skipped 'two: no root'", "FAILED", "1 passed, 1 failed, 0 skipped"),
         ("record passed one; record skipped 'two: Vault has no namespaces'", "passed", "1 passed, 0 failed, 1 skipped"),
     ],

@@ -10,7 +10,13 @@ from pathlib import Path
 import pytest
 
 FAMILIES = Path(__file__).parent / "terraform"
-NO_CONTROL = {"enterprise", "managed_keys", "namespaces", "raft", "root_rotation"}
+NO_CONTROL = {"enterprise", "kmip", "managed_keys", "namespaces", "raft", "root_rotation"}
+# The resources of these types are also imported into a new state, which must then have the same values, except for these attributes.
+# The provider does not read them from the server.
+IMPORTED = {
+    "vault_kmip_secret_backend": {"disable_remount"},
+    "vault_kmip_secret_role": {"path", "role", "scope"},
+}
 PROVIDER = """
 terraform {
   required_providers {
@@ -56,6 +62,17 @@ def failure(step, output):
     return f"{step}: {', '.join(resources)}\n{details[:8000]}"
 
 
+def importable(state):
+    """By address, the attributes that an import must restore."""
+    resources = [resource for resource in json.loads(state.read_text())["resources"] if resource["type"] in IMPORTED]
+    return {
+        f"{resource['type']}.{resource['name']}": {
+            name: value for name, value in resource["instances"][0]["attributes"].items() if value and name not in IMPORTED[resource["type"]]
+        }
+        for resource in resources
+    }
+
+
 @pytest.mark.parametrize("family", families())
 def test_family(family, request, prefix, initialized, client_env, mock, material, peers_in, tmp_path):
     source = (FAMILIES / f"{family}.tf").read_text()
@@ -68,7 +85,7 @@ def test_family(family, request, prefix, initialized, client_env, mock, material
     failures = []
 
     def terraform(step, *arguments):
-        command = [prefix / "bin/terraform", *arguments, "-no-color", "-input=false", "-compact-warnings"]
+        command = [prefix / "bin/terraform", arguments[0], "-no-color", "-input=false", "-compact-warnings", *arguments[1:]]
         env = client_env | {"TF_CLI_CONFIG_FILE": "terraformrc"}
         result = subprocess.run(command, cwd=home, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
         if result.returncode != 0:
@@ -83,6 +100,10 @@ def test_family(family, request, prefix, initialized, client_env, mock, material
             if " 0 changed" in update.stdout:
                 failures.append("update: no resource was changed in place")
             terraform("plan after update", "plan", "-detailed-exitcode", "-var=updated=true")
+            applied = importable(home / "terraform.tfstate")
+            imports = [terraform("import", "import", "-state=imported.tfstate", address, values["id"]) for address, values in applied.items()]
+            if imports and not failures and (imported := importable(home / "imported.tfstate")) != applied:
+                failures.append(f"import: expected {applied}, got {imported}")
     terraform("destroy", "destroy", "-auto-approve", "-refresh=false", "-var=updated=true")
     if failures:
         pytest.fail("\n\n".join(failures), pytrace=False)
