@@ -167,6 +167,67 @@ async fn a_response_that_cannot_be_wrapped_is_returned_but_not_stored() {
     assert_eq!(lab.cluster.applied(), applied);
 }
 
+/// Ten ML-DSA-87 CAs in one mount, each signed by the one before, and the role `r` of the last.
+async fn mount_deep_ml_dsa_chain(lab: &Lab) {
+    lab.set("sys/mounts/pki", json!({ "type": "pki" })).await;
+    let follow = json!({ "default": "default", "default_follows_latest_issuer": true });
+    let ca = |name: &str| json!({ "common_name": name, "key_type": "mldsa", "key_bits": 87 });
+    lab.set("pki/root/generate/internal", ca("0")).await;
+    lab.set("pki/config/issuers", follow).await;
+    for depth in 1..10 {
+        let generate = "pki/intermediate/generate/internal";
+        let csr = lab.set(generate, ca(&depth.to_string())).await;
+        let csr = json!({ "csr": csr["data"]["csr"] });
+        let signed = lab.set("pki/root/sign-intermediate", csr).await;
+        let signed = json!({ "certificate": signed["data"]["certificate"] });
+        lab.set("pki/intermediate/set-signed", signed).await;
+    }
+    let role = json!({ "allow_any_name": true, "key_type": "mldsa", "key_bits": 87, "ttl": "1h" });
+    lab.set("pki/roles/r", role).await;
+}
+
+#[tokio::test]
+async fn a_retry_gets_its_certificate_with_a_deep_ml_dsa_chain() {
+    let lab = Lab::new(2).await;
+    lab.raise_level(4);
+    mount_deep_ml_dsa_chain(&lab).await;
+    let body = r#"{"common_name":"a","format":"pem_bundle"}"#;
+    let issue = async |node| post_once(&lab, node, "pki/issue/r", &lab.root, body).await;
+    lab.cluster.fail_next_commits(&[Fault::AppliedButUnknown]);
+    let first = issue(0).await.json();
+    assert_eq!(first["data"]["ca_chain"].as_array().unwrap().len(), 10);
+
+    let applied = lab.cluster.applied();
+    lab.cluster.set_leader(Some(1));
+    for node in [0, 1] {
+        assert_eq!(issue(node).await.json(), first);
+    }
+    assert_eq!(lab.cluster.applied(), applied);
+}
+
+#[tokio::test]
+async fn a_long_response_is_omitted_below_level_4_and_if_its_entry_would_be_too_large() {
+    // The response repeats the role, so each is about 50,000 bytes.
+    let role = json!({ "ou": ["x".repeat(50_000)] }).to_string();
+    for (level, max_entry_size, is_stored) in
+        [(3, 1 << 20, false), (4, 1 << 20, true), (4, 80_000, false)]
+    {
+        let lab = Lab::new(1).await;
+        lab.raise_level(level);
+        lab.set("sys/mounts/pki", json!({ "type": "pki" })).await;
+        let limit = &lab.cluster.max_entry_size;
+        limit.store(max_entry_size, Ordering::SeqCst);
+        let write = async || post_once(&lab, 0, "pki/roles/r", &lab.root, &role).await;
+        assert_eq!(write().await.code(), 200, "{level} {max_entry_size}");
+
+        let applied = lab.cluster.applied();
+        lab.cluster.set_short_timeout(!is_stored);
+        let is_replayed = write().await.code() == 200;
+        assert_eq!(is_replayed, is_stored, "{level} {max_entry_size}");
+        assert_eq!(lab.cluster.applied(), applied);
+    }
+}
+
 #[tokio::test]
 async fn a_write_to_a_direct_key_value_mount_costs_no_second_hsm_call() {
     let lab = lab(3, "direct").await;

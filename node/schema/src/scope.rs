@@ -103,6 +103,7 @@ pub(crate) const NOT_STORED: &[&str] = &[
     "api PolicySubject",
     "api/identity/src/effective_policies.rs",
     "kit KeyList",
+    "kmip RoleFields",
     "methods JwtLeeways",
     "pki PkiIssuersConfig",
     "pki PkiKeysConfig",
@@ -139,9 +140,11 @@ pub(crate) const EXTRA_CONSTANTS: &[&str] = &[
     "engines SUBGROUP_FOLDER",
     "engines SEAL_WRAPPED",
     "kit FOLDER_VERSION_FOLDER",
+    "api/kmip/src/layout.rs",
     "methods EXPIRY_INDEX_FOLDER",
     "methods USED_STATE_FOLDER",
     "node FILE",
+    "node KMIP_IV_SEPARATOR",
     "node LEFT_MARKER_FILE",
     "node META",
     "node STATE",
@@ -150,10 +153,12 @@ pub(crate) const EXTRA_CONSTANTS: &[&str] = &[
     "pki USED_NONCES_FOLDER",
     "raft FAMILIES",
     "raft FILE",
+    "raft MAX_LONG_RESPONSE_BYTES",
     "raft MAX_RESPONSE_BYTES",
     "raft MAX_FRAME",
     "raft IDEMPOTENCY_WINDOW_ENTRIES",
     "raft/src/disk/keys.rs",
+    "seal KMIP_KEY_PREFIX",
 ];
 
 /// Constants that the rules find, and that are no part of a stored format.
@@ -178,8 +183,9 @@ pub(crate) const EXCLUDED_CONSTANTS: &[&str] = &[
     "node FORMAT0_SOFTWARE_VERSION",
     "node NON_PROMOTING_VERSION",
     "seal FIRST_KEY_VERSION",
-    // X.509.
+    // X.509 and KMIP.
     "api/engines/src/transit/certificates.rs",
+    "api/kmip/src/spec.rs",
 ];
 
 /// Functions that determine stored bytes or storage paths, although the rules do not find them.
@@ -204,6 +210,8 @@ pub(crate) const EXTRA_ENCODINGS: &[&str] = &[
     "engines otp_path",
     "engines version_data_path",
     "engines version_path",
+    "kmip index_name",
+    "kmip indexed_part",
     "methods minute_folder",
     "pki crl_entries_folder",
     "raft segment_file",
@@ -248,6 +256,7 @@ pub(crate) const EXCLUDED_ENCODINGS: &[&str] = &[
     "api/kit/src/encoding.rs",
     "api/kit/src/external_json.rs",
     "api/kit/src/pem.rs",
+    "api/kmip/src/ttlv.rs",
     "api/methods/src/cert/",
     "api/methods/src/jose/",
     "api/methods/src/ldap/",

@@ -17,8 +17,11 @@ use crate::types::{error::ProposeError, restore::RestoreStep};
 /// Changing this number makes older nodes stop with a clear message at the first newer command.
 const FORMAT: u32 = 1;
 
-/// Maximum size of [`Command::answer`]: enough for a certificate with its key and chain.
+/// Maximum size of a [`Command::answer`] that versions up to 0.3.0 propose. The limits are checked
+/// only before a command is proposed, so apply does not depend on them.
 const MAX_RESPONSE_BYTES: usize = 32 << 10;
+/// Maximum size of [`Command::answer`]: enough for a post-quantum certificate with its chain.
+const MAX_LONG_RESPONSE_BYTES: usize = 8 * MAX_RESPONSE_BYTES;
 
 /// A condition on a key that must hold for a command to be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,7 +90,7 @@ pub struct Command {
     /// added to [`crate::RaftState::put_count`], which counts those uses, whatever this command's
     /// outcome.
     pub lost_puts: u64,
-    /// The opaque response to the request, at most [32 KiB](crate::ProposeError::TooLarge); empty
+    /// The opaque response to the request, at most [256 KiB](crate::ProposeError::TooLarge); empty
     /// if there is none. If the command is applied, the response is stored as long as the request
     /// ID is, and returned to any caller that proposes that ID again.
     pub answer: Bytes,
@@ -287,7 +290,7 @@ impl Command {
     /// Rejects a response that is too large to store.
     pub(crate) fn check_response_size(&self) -> Result<(), ProposeError> {
         let len = self.answer.len();
-        let max = MAX_RESPONSE_BYTES;
+        let max = MAX_LONG_RESPONSE_BYTES;
         if len > max {
             return Err(ProposeError::TooLarge { len, max });
         }

@@ -192,7 +192,7 @@ async fn what_cannot_be_written_is_told_apart() {
     );
     let fits = raft.propose(put("k", &big[..1_000_000]), soon()).await;
     assert!(fits.is_ok(), "{fits:?}");
-    let answers = [32 << 10, (32 << 10) + 1].map(|len| Command {
+    let answers = [256 << 10, (256 << 10) + 1].map(|len| Command {
         answer: vec![0; len].into(),
         ..Command::default()
     });
@@ -200,7 +200,7 @@ async fn what_cannot_be_written_is_told_apart() {
     assert!(fits.await.is_ok());
     assert!(matches!(
         large.await,
-        Err(ProposeError::TooLarge { max: 0x8000, .. })
+        Err(ProposeError::TooLarge { max: 0x4_0000, .. })
     ));
     let late = raft.propose(put("k", "v"), Instant::now()).await;
     assert!(matches!(late, Err(ProposeError::Busy)), "{late:?}");

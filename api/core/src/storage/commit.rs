@@ -177,7 +177,7 @@ impl Storage {
     }
 
     /// Like [`Storage::commit`], for a request whose response has generated values, such as a new
-    /// token. `response`, at most 32 KiB minus the encryption overhead, is stored with the outcome.
+    /// token. `response` is stored with the outcome, unless it is too long (`responses.rs`).
     /// Returns the log index and, if the request was executed before, the original response. In
     /// that case nothing of `batch` was written, and the client must get the original response
     /// instead of this one.
@@ -257,12 +257,13 @@ impl Storage {
             mut batch,
             unwrapped,
         } = encrypted;
-        if !response.is_empty() {
-            let encrypted_response = self.encrypt_response(request_id, response, layer).await?;
-            batch.answer = encrypted_response.into();
-        }
-        if !(batch.puts.is_empty() && batch.deletes.is_empty() && batch.answer.is_empty()) {
+        if !(batch.puts.is_empty() && batch.deletes.is_empty() && response.is_empty()) {
             batch.checks.extend(keyring_precondition);
+        }
+        if !response.is_empty() {
+            let max_bytes = self.max_response_bytes(&batch, response);
+            let encrypted_response = self.encrypt_response(request_id, response, layer, max_bytes);
+            batch.answer = encrypted_response.await?.into();
         }
 
         let mut wrapped_count = 0;

@@ -7,37 +7,73 @@
 //! so seal-wrapping responses needs no feature level.
 
 use bytes::Bytes;
+use strongroom_kit::Feature;
 use zeroize::Zeroizing;
 
 use super::{Layer, Storage, StorageError};
-use crate::ports::{BarrierError, RequestId, StoreError};
+use crate::ports::{BarrierError, RequestId, StoreError, StoredBatch};
 
-/// The longest seal-wrapped response that a command carries, in bytes. A longer one is omitted.
+/// The longest encrypted response that a command carries, in bytes. A longer one is omitted.
 const MAX_STORED_RESPONSE_BYTES: usize = 32 << 10;
-/// Replaces a response that could not be seal-wrapped, or is too long once it is. It is too short
-/// to be decoded as a response.
+/// The same with [`Feature::LongStoredResponses`]: enough for an ML-DSA-87 certificate in a
+/// `pem_bundle`, which repeats its chain, below ten CAs.
+const MAX_LONG_STORED_RESPONSE_BYTES: usize = 256 << 10;
+/// A response of up to this size counts toward `max_entry_size`. A longer one is omitted if its
+/// command would exceed that limit with it.
+const SHORT_RESPONSE_BYTES: usize = 24_000;
+/// Upper bounds of what the encoding of a command adds to each operation, and to the whole.
+const OPERATION_OVERHEAD_BYTES: usize = 24;
+const COMMAND_OVERHEAD_BYTES: usize = 128;
+/// Replaces a response that could not be seal-wrapped, or is too long. It is too short to be
+/// decoded as a response.
 const OMITTED_MARKER: [u8; 1] = [0xff];
 
 impl Storage {
-    /// Encrypts `response` in `layer`, with an envelope for `HsmSealed`. If the seal wrap fails,
-    /// the response is omitted: a request must not fail only because a retry could not get its
-    /// response. The exception is uncached direct seal wrap, whose secrets are not returned without
-    /// the HSM.
+    /// The size to which `response` may grow by encryption, and still be stored with `batch`.
+    pub(super) fn max_response_bytes(&self, batch: &StoredBatch, response: &[u8]) -> usize {
+        let limit = if self.feature_level() >= Feature::LongStoredResponses.level() {
+            MAX_LONG_STORED_RESPONSE_BYTES
+        } else {
+            MAX_STORED_RESPONSE_BYTES
+        };
+        if response.len() <= SHORT_RESPONSE_BYTES {
+            return limit;
+        }
+
+        let checks = batch.checks.iter().map(|(key, _)| key.len());
+        let puts = batch.puts.iter();
+        let puts = puts.map(|(key, value)| key.len() + value.len());
+        let operations = checks.chain(puts).chain(batch.deletes.iter().map(Vec::len));
+        let used_bytes: usize = operations.map(|len| len + OPERATION_OVERHEAD_BYTES).sum();
+        let max_entry_size = self.store.max_entry_size();
+        limit.min(max_entry_size.saturating_sub(used_bytes + COMMAND_OVERHEAD_BYTES))
+    }
+
+    /// Encrypts `response` in `layer`, with an envelope for `HsmSealed`. If the result exceeds
+    /// `max_bytes` or the seal wrap fails, the response is omitted: a request must not fail only
+    /// because a retry could not get its response. The exception is a failure of uncached direct
+    /// seal wrap, whose secrets are not returned without the HSM.
     pub(super) async fn encrypt_response(
         &self,
         request_id: &RequestId,
         response: &[u8],
         layer: Layer,
+        max_bytes: usize,
     ) -> Result<Vec<u8>, BarrierError> {
         let path = response_path(request_id);
+        let response = if response.len() > max_bytes {
+            &OMITTED_MARKER
+        } else {
+            response
+        };
         let ciphertext = self.barrier.encrypt(&path, response)?;
         let wrapped = match layer {
-            Layer::Barrier => return Ok(ciphertext),
+            Layer::Barrier => Ok(ciphertext),
             Layer::SealWrapped | Layer::HsmSealed => self.seal_wrap.wrap(&path, &ciphertext).await,
             Layer::Direct { .. } => self.seal_wrap.wrap_direct(&path, &ciphertext).await,
         };
         match wrapped {
-            Ok(wrapped) if wrapped.len() <= MAX_STORED_RESPONSE_BYTES => Ok(wrapped),
+            Ok(wrapped) if wrapped.len() <= max_bytes => Ok(wrapped),
             Err(error) if !layer.may_be_cached() => Err(error),
             Ok(_) | Err(_) => self.barrier.encrypt(&path, &OMITTED_MARKER),
         }
