@@ -1,14 +1,14 @@
 //! Parses a client's certificate, and checks whether a role trusts it.
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
-use rustls_pki_types::{CertificateDer, TrustAnchor, UnixTime};
+use rustls_pki_types::{CertificateDer, SubjectPublicKeyInfoDer, TrustAnchor, UnixTime};
 use std::time::Duration;
 use strongroom_kit::{
     encoding::colon_hex,
     pem,
     tls::{CertificatePurpose, direct_issuer},
 };
-use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage};
+use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage, RawPublicKeyEntity};
 use x509_parser::{
     asn1_rs::Tag,
     certificate::X509Certificate,
@@ -145,6 +145,16 @@ pub(super) fn is_ca(certificate: &[u8]) -> bool {
     x509_parser::parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| parsed.is_ca())
 }
 
+/// Whether the key of `signer` has signed `data`. It complements the verification of `x509_parser`,
+/// which has SHA-1, but lacks P-521, ECDSA with SHA-512, and ML-DSA.
+pub(super) fn is_signature_of(signer: &X509Certificate<'_>, data: &[u8], signature: &[u8]) -> bool {
+    let info = SubjectPublicKeyInfoDer::from(signer.public_key().raw);
+    RawPublicKeyEntity::try_from(&info).is_ok_and(|key| {
+        let mut algorithms = ALL_VERIFICATION_ALGS.iter();
+        algorithms.any(|algorithm| key.verify_signature(*algorithm, data, signature).is_ok())
+    })
+}
+
 /// Finds the issuer of a client certificate that a role trusts directly, among the `configured`
 /// certificates and those `presented` by the client.
 pub(super) fn find_issuer(
@@ -165,10 +175,15 @@ pub(super) fn find_issuer(
     };
     let has_issued = |candidate: &&[u8]| {
         x509_parser::parse_x509_certificate(candidate).is_ok_and(|(_, candidate)| {
+            let (data, signature) = (
+                parsed.tbs_certificate.as_ref(),
+                &parsed.signature_value.data,
+            );
             candidate.subject().as_raw() == parsed.issuer().as_raw()
-                && parsed
+                && (parsed
                     .verify_signature(Some(candidate.public_key()))
                     .is_ok()
+                    || is_signature_of(&candidate, data, signature))
         })
     };
 

@@ -1,16 +1,16 @@
 //! Decides whether a fetched CRL may replace the stored one, and so lift revocations. CRLs are
 //! usually served over plain HTTP, where they can be forged, replayed or swapped for others.
 
-use rustls_pki_types::SubjectPublicKeyInfoDer;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{StoredRecord, crypto::Sha256};
-use webpki::{ALL_VERIFICATION_ALGS, RawPublicKeyEntity};
 use x509_parser::{
     certificate::X509Certificate,
     oid_registry::{OID_X509_EXT_DELTA_CRL_INDICATOR, OID_X509_EXT_ISSUER_DISTRIBUTION_POINT},
     parse_x509_certificate, parse_x509_crl,
     revocation_list::CertificateRevocationList,
 };
+
+use super::chain::is_signature_of;
 
 /// Why a fetched CRL cannot lift revocations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -110,14 +110,6 @@ impl VerifiedCrlVersion {
 }
 
 fn has_signed(ca: &X509Certificate<'_>, crl: &CertificateRevocationList<'_>) -> bool {
-    // The parser's own verification has SHA-1, but lacks P-521 and ECDSA with SHA-512.
-    if crl.verify_signature(ca.public_key()).is_ok() {
-        return true;
-    }
-    let (data, signature) = (crl.tbs_cert_list.as_ref(), &crl.signature_value.data);
-    let info = SubjectPublicKeyInfoDer::from(ca.public_key().raw);
-    RawPublicKeyEntity::try_from(&info).is_ok_and(|key| {
-        let mut algorithms = ALL_VERIFICATION_ALGS.iter();
-        algorithms.any(|algorithm| key.verify_signature(*algorithm, data, signature).is_ok())
-    })
+    crl.verify_signature(ca.public_key()).is_ok()
+        || is_signature_of(ca, crl.tbs_cert_list.as_ref(), &crl.signature_value.data)
 }
