@@ -228,7 +228,7 @@ pub(crate) fn decode_certificate(base64: &str) -> Result<Vec<u8>, Failure> {
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct PkiKeyMetadata {
-    /// `rsa`, `ec` or `ed25519`.
+    /// `rsa`, `ec`, `ed25519` or `mldsa`.
     pub(crate) kind: String,
     pub(crate) bits: u32,
     /// The DER-encoded `SubjectPublicKeyInfo`, in base64.
@@ -316,6 +316,7 @@ pub(crate) async fn store_key_if_new(
 pub(crate) fn put_key(cx: Cx<'_>, id: &str, key: &PkiPrivateKey) -> Result<(), Failure> {
     let public = BASE64_STANDARD.encode(key.public_key_der()?);
     let key_type = key.key_type();
+    key_type.require_level(cx)?;
     let kind = key_type.name().to_owned();
     let bits = key_type.bits();
     let secret = PkiKeySecret {

@@ -21,7 +21,7 @@ use crate::{
     issue::{self, CertificateDraft, certificate_request_type},
     issuer_revocation,
     keys::{PkiKeyType, PkiPrivateKey},
-    revocation,
+    ml_dsa, revocation,
     role::{self, PkiRole},
     settings::PkiUrlsConfig,
     template::{self, CertificateTemplate, RequestedCertificateFields},
@@ -184,10 +184,10 @@ ca_certificate_request_type! {
         /// ID of the managed key to use with the type `kms`, instead of `managed_key_name`.
         managed_key_id: String,
         /// Type of the key to generate.
-        #[schemars(extend("enum" = ["rsa", "ec", "ed25519"], "default" = "rsa"))]
+        #[schemars(extend("enum" = ["rsa", "ec", "ed25519", "mldsa"], "default" = "rsa"))]
         key_type: String,
-        /// Key size in bits: 2048, 3072, 4096 or 8192 for `rsa`; 256, 384 or 521 for `ec`. 0
-        /// selects 2048 or 256. Ignored for `ed25519`.
+        /// Key size in bits: 2048, 3072, 4096 or 8192 for `rsa`; 256, 384 or 521 for `ec`; 44, 65
+        /// or 87 for `mldsa`. 0 selects the smallest. Ignored for `ed25519`.
         key_bits: u32,
     }
 }
@@ -210,10 +210,10 @@ ca_request_type! {
         /// ID of the managed key to use with the type `kms`, instead of `managed_key_name`.
         managed_key_id: String,
         /// Type of the key to generate.
-        #[schemars(extend("enum" = ["rsa", "ec", "ed25519"], "default" = "rsa"))]
+        #[schemars(extend("enum" = ["rsa", "ec", "ed25519", "mldsa"], "default" = "rsa"))]
         key_type: String,
-        /// Key size in bits: 2048, 3072, 4096 or 8192 for `rsa`; 256, 384 or 521 for `ec`. 0
-        /// selects 2048 or 256. Ignored for `ed25519`.
+        /// Key size in bits: 2048, 3072, 4096 or 8192 for `rsa`; 256, 384 or 521 for `ec`; 44, 65
+        /// or 87 for `mldsa`. 0 selects the smallest. Ignored for `ed25519`.
         key_bits: u32,
         /// Adds a Basic Constraints extension with `CA:TRUE` to the CSR, which some CAs require.
         add_basic_constraints: bool,
@@ -299,7 +299,8 @@ async fn resolve_ca_key(
         request.managed_key_name,
         request.managed_key_id,
     )? {
-        let key = PkiPrivateKey::from_managed_key(cx, managed_key_ref).await?;
+        let key = PkiPrivateKey::from_requested_managed_key(cx, managed_key_ref, request.key_type)
+            .await?;
         let id = store_key_if_new(cx, registry, &key, request.key_name)
             .await?
             .id;
@@ -365,7 +366,7 @@ pub(crate) struct GenerateRootResponse {
     /// Private key. Returned only once, and only for the type `exported`.
     #[serde(skip_serializing_if = "Option::is_none")]
     private_key: Option<Secret>,
-    /// Type of the private key: `rsa`, `ec` or `ed25519`.
+    /// Type of the private key: `rsa`, `ec`, `ed25519` or `mldsa`.
     #[serde(skip_serializing_if = "Option::is_none")]
     private_key_type: Option<&'static str>,
     /// Serial number of the certificate, in colon-separated hexadecimal.
@@ -434,6 +435,7 @@ async fn create_root(
         is_exported,
     } = resolve_ca_key(cx, &mut registry, params.key_request()).await?;
     let public_key_der = key.public_key_der()?;
+    ml_dsa::restrict_key_usage(&public_key_der, &mut extensions)?;
     extensions.extend(root_key_extensions(&role, &public_key_der)?);
     let urls = cx.store.get::<PkiUrlsConfig>("").await?.unwrap_or_default();
     // A URL template may contain the issuer ID, which does not exist yet, and a root certificate
@@ -592,8 +594,9 @@ async fn generate_csr(
     extensions.extend(template.san_extension()?);
 
     let scheme = key.signature_scheme(role.signature_bits, role.use_pss);
-    let subject =
-        ca_subject::subject_der_for_key(cx, &template.subject, &key.public_key_der()?).await?;
+    let public_key_der = key.public_key_der()?;
+    ml_dsa::restrict_key_usage(&public_key_der, &mut extensions)?;
+    let subject = ca_subject::subject_der_for_key(cx, &template.subject, &public_key_der).await?;
     let der = x509::build_csr(&subject, &extensions, &key, scheme).await?;
 
     let private_key = if is_exported {

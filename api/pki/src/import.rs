@@ -102,8 +102,8 @@ impl PkiMountImport {
             .find_map(|block| PkiPrivateKey::parse_der_blocking(&block.der));
         let key = key.ok_or_else(|| {
             Failure::bad_request(
-                "the key is not RSA of at least 2048 bits, P-256, P-384, P-521 or Ed25519; its \
-                 issuers cannot sign",
+                "the key is not RSA of at least 2048 bits, P-256, P-384, P-521, Ed25519 or ML-DSA; \
+                 its issuers cannot sign",
             )
         })?;
         put_key(cx, id, &key)?;

@@ -17,6 +17,7 @@ use crate::{
     authorities::{LeafNotAfterBehavior, SigningIssuer, effective_urls, issuer_in_path},
     cert_store, constraints,
     keys::{PkiKeyType, PkiPrivateKey},
+    ml_dsa,
     origin::PkiMountOrigin,
     revocation,
     role::{self, PkiRole},
@@ -201,10 +202,10 @@ certificate_request_type! {
         remove_roots_from_chain: bool,
         /// Type of the key to generate. Required if the role's `key_type` is `any`, and ignored
         /// otherwise.
-        #[schemars(extend("enum" = ["rsa", "ec", "ed25519"]))]
+        #[schemars(extend("enum" = ["rsa", "ec", "ed25519", "mldsa"]))]
         key_type: String,
         /// Size of the key to generate, in bits, if the role's `key_type` is `any`. 0 selects 2048
-        /// for `rsa` and 256 for `ec`.
+        /// for `rsa`, 256 for `ec` and 44 for `mldsa`.
         key_bits: u32,
     }
 }
@@ -366,8 +367,8 @@ pub(crate) fn check_csr_key(role: &PkiRole, csr: &VerifiedCsr<'_>) -> Result<(),
     let min_bits = match (key_type, role.key_type.as_str()) {
         (PkiKeyType::Rsa(_), "any") => 2048,
         (PkiKeyType::Rsa(_), _) => role.key_bits.max(2048),
-        (PkiKeyType::Ec(_), "any") | (PkiKeyType::Ed25519, _) => 0,
-        (PkiKeyType::Ec(_), _) => role.key_bits,
+        (PkiKeyType::Ec(_) | PkiKeyType::MlDsa(_), "any") | (PkiKeyType::Ed25519, _) => 0,
+        (PkiKeyType::Ec(_) | PkiKeyType::MlDsa(_), _) => role.key_bits,
     };
     if key_type.bits() < min_bits {
         return Err(Failure::BadRequest(format!(
@@ -589,6 +590,9 @@ impl CertificateDraft<'_> {
 
         let (_, spki) = SubjectPublicKeyInfo::from_der(self.public_key_der)
             .map_err(|_| Failure::bad_request("failed to parse the public key"))?;
+        if let Some(key_type) = PkiKeyType::from_spki(&spki) {
+            key_type.require_level(cx)?;
+        }
         extensions.push(template::computed_skid_extension(&spki));
         let urls = effective_urls(cx, &self.signer.id, &self.signer.issuer).await?;
         extensions.extend(template::issuer_extensions(self.signer, &urls)?);
@@ -606,6 +610,7 @@ impl CertificateDraft<'_> {
             extensions.retain(|extension| extension.oid != extra.oid);
             extensions.push(extra.clone());
         }
+        ml_dsa::restrict_key_usage(self.public_key_der, &mut extensions)?;
         Ok(extensions)
     }
 

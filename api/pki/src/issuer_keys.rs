@@ -34,7 +34,7 @@ pub(crate) struct PkiKeyResponse {
     key_id: String,
     /// Name of the key. Empty if it has none.
     key_name: String,
-    /// Type of the key: `rsa`, `ec` or `ed25519`.
+    /// Type of the key: `rsa`, `ec`, `ed25519` or `mldsa`.
     key_type: String,
     /// Subject key identifier, in colon-separated hexadecimal.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -149,10 +149,10 @@ pub(crate) struct GeneratePkiKeyRequest {
     /// Name for the key. Must be unique in the mount, and cannot be `default`.
     key_name: String,
     /// Type of the key to generate.
-    #[schemars(extend("enum" = ["rsa", "ec", "ed25519"], "default" = "rsa"))]
+    #[schemars(extend("enum" = ["rsa", "ec", "ed25519", "mldsa"], "default" = "rsa"))]
     key_type: String,
-    /// Key size in bits: 2048, 3072, 4096 or 8192 for `rsa`; 256, 384 or 521 for `ec`. 0 selects
-    /// 2048 or 256. Ignored for `ed25519`.
+    /// Key size in bits: 2048, 3072, 4096 or 8192 for `rsa`; 256, 384 or 521 for `ec`; 44, 65 or
+    /// 87 for `mldsa`. 0 selects the smallest. Ignored for `ed25519`.
     key_bits: u32,
     /// Name of the managed key to use with the type `kms`.
     managed_key_name: String,
@@ -175,7 +175,9 @@ pub(crate) async fn generate_key(
         &params.managed_key_name,
         &params.managed_key_id,
     )? {
-        Some(reference) => PkiPrivateKey::from_managed_key(cx, reference).await?,
+        Some(reference) => {
+            PkiPrivateKey::from_requested_managed_key(cx, reference, &params.key_type).await?
+        }
         None => PkiPrivateKey::generate(key_type).await?,
     };
 
@@ -224,9 +226,7 @@ pub(crate) async fn import_key(
             "pem_bundle must contain exactly one key",
         ));
     };
-    let key = PkiPrivateKey::parse_der(der).await?.ok_or_else(|| {
-        Failure::bad_request("the key in pem_bundle is malformed or of an unsupported type")
-    })?;
+    let key = PkiPrivateKey::parse_imported(der, "the key in pem_bundle").await?;
 
     let mut registry = IssuerKeyRegistry::load(cx).await?;
     check_name(&registry.keys, &params.key_name, "", "key")?;

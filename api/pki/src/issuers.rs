@@ -70,7 +70,8 @@ pub(crate) struct PkiIssuerSettings {
     /// certificates.
     ocsp_servers: Vec<String>,
     /// Signature algorithm for CRLs and OCSP responses, such as `SHA256WithRSA`,
-    /// `SHA384WithRSAPSS`, `ECDSAWithSHA256` or `Ed25519`. Empty selects one for the key.
+    /// `SHA384WithRSAPSS`, `ECDSAWithSHA256`, `Ed25519` or `MLDSA65`. Empty selects one for the
+    /// key.
     revocation_signature_algorithm: String,
     /// Whether the issuer is revoked. Read-only.
     revoked: bool,
@@ -282,7 +283,7 @@ async fn apply_issuer_settings(
     };
     issuer.usage = validate_usages(&issuer, &settings.usage)?;
     issuer.revocation_signature_algorithm =
-        validate_signature_algorithm(&issuer, &settings.revocation_signature_algorithm)?;
+        validate_signature_algorithm(cx, &issuer, &settings.revocation_signature_algorithm)?;
 
     issuer.urls = PkiUrlsConfig {
         issuing_certificates: settings.issuing_certificates,
@@ -348,7 +349,11 @@ fn validate_usages(issuer: &PkiIssuer, text: &str) -> Result<Vec<String>, Failur
 
 /// Checks that the issuer's key supports a `revocation_signature_algorithm`, and returns the name
 /// in Vault's spelling.
-fn validate_signature_algorithm(issuer: &PkiIssuer, name: &str) -> Result<String, Failure> {
+fn validate_signature_algorithm(
+    cx: Cx<'_>,
+    issuer: &PkiIssuer,
+    name: &str,
+) -> Result<String, Failure> {
     if name.is_empty() || name == issuer.revocation_signature_algorithm {
         return Ok(name.to_owned());
     }
@@ -356,12 +361,13 @@ fn validate_signature_algorithm(issuer: &PkiIssuer, name: &str) -> Result<String
         .ok_or_else(|| Failure::BadRequest(format!("Unknown signature algorithm: {name}")))?;
     let key_type =
         PkiKeyType::from_spki(x509::parse_certificate(&issuer.certificate_der()?)?.public_key());
-    if !key_type.is_some_and(|key_type| key_type.supports(scheme)) {
+    let Some(key_type) = key_type.filter(|key_type| key_type.supports(scheme)) else {
         return Err(Failure::BadRequest(format!(
             "the issuer's key cannot sign with {}",
             scheme.name()
         )));
-    }
+    };
+    key_type.require_level(cx)?;
     Ok(scheme.name())
 }
 
@@ -543,9 +549,7 @@ pub(crate) async fn import_issuers(
                 "this endpoint accepts no private keys; import them with issuers/import/bundle",
             ));
         }
-        let key = PkiPrivateKey::parse_der(&der).await?.ok_or_else(|| {
-            Failure::bad_request("a key in the PEM bundle is malformed or of an unsupported type")
-        })?;
+        let key = PkiPrivateKey::parse_imported(&der, "a key in the PEM bundle").await?;
         let StoredPkiItem { id, is_new } = store_key_if_new(cx, &mut registry, &key, "").await?;
         let ids = if is_new {
             &mut imported.imported_keys

@@ -20,7 +20,7 @@ use aws_lc_rs::{
     },
 };
 use strongroom_kit::{
-    Cx, Failure,
+    Cx, Failure, Feature,
     cpu_pool::{run_long, run_on_cpu_pool},
     fips,
     managed::{ManagedKey, ManagedKeyRef, ManagedKeyType},
@@ -35,6 +35,7 @@ use zeroize::Zeroizing;
 use crate::{
     asn1::{StaticOid, sequence, to_oid},
     cpu_work,
+    ml_dsa::{MlDsaKey, MlDsaParameters},
 };
 
 /// Private key material, zeroized on drop.
@@ -168,6 +169,7 @@ pub(crate) enum PkiKeyType {
     /// The curve size in bits.
     Ec(u32),
     Ed25519,
+    MlDsa(MlDsaParameters),
 }
 
 impl PkiKeyType {
@@ -179,6 +181,7 @@ impl PkiKeyType {
             ("ec", 0) => Ok(Self::Ec(256)),
             ("ec", 256 | 384 | 521) => Ok(Self::Ec(bits)),
             ("ed25519", _) => Ok(Self::Ed25519),
+            ("mldsa", _) => MlDsaParameters::from_bits(bits).map(Self::MlDsa),
             ("" | "rsa" | "ec", _) => Err(Failure::BadRequest(format!(
                 "unsupported bit length for {} key: {bits}",
                 if name == "ec" { "EC" } else { "RSA" }
@@ -192,6 +195,7 @@ impl PkiKeyType {
             Self::Rsa(_) => "rsa",
             Self::Ec(_) => "ec",
             Self::Ed25519 => "ed25519",
+            Self::MlDsa(_) => "mldsa",
         }
     }
 
@@ -199,6 +203,15 @@ impl PkiKeyType {
         match self {
             Self::Rsa(bits) | Self::Ec(bits) => bits,
             Self::Ed25519 => 0,
+            Self::MlDsa(parameters) => parameters.bits,
+        }
+    }
+
+    /// Rejects a key type that some node of the cluster may not know.
+    pub(crate) fn require_level(self, cx: Cx<'_>) -> Result<(), Failure> {
+        match self {
+            Self::Rsa(_) | Self::Ec(_) | Self::Ed25519 => Ok(()),
+            Self::MlDsa(_) => Feature::MlDsaCertificates.require(cx.store.feature_level()),
         }
     }
 
@@ -208,6 +221,7 @@ impl PkiKeyType {
             (Self::Rsa(_), PkiSignatureScheme::Rsa(_) | PkiSignatureScheme::Pss(_))
             | (Self::Ec(_), PkiSignatureScheme::Ecdsa(_))
             | (Self::Ed25519, PkiSignatureScheme::Ed25519) => true,
+            (Self::MlDsa(parameters), _) => scheme == PkiSignatureScheme::MlDsa(parameters),
             (Self::Rsa(_) | Self::Ec(_) | Self::Ed25519, _) => false,
         }
     }
@@ -227,6 +241,9 @@ impl PkiKeyType {
         }
         if oid_equals(id, ED25519) {
             return Some(Self::Ed25519);
+        }
+        if let Some(parameters) = MlDsaParameters::from_spki(spki) {
+            return Some(Self::MlDsa(parameters));
         }
         named_curve(&spki.algorithm).map(|curve| Self::Ec(curve.bits))
     }
@@ -254,6 +271,7 @@ enum PkiKeyPair {
     UnparsedRsa(u32, PkiKeyBytes),
     Ec(&'static PkiCurve, EcdsaKeyPair),
     Ed25519(Ed25519KeyPair),
+    MlDsa(MlDsaKey),
     /// A key that stays in an HSM.
     Managed(ManagedKey),
 }
@@ -261,8 +279,8 @@ enum PkiKeyPair {
 /// A private key.
 pub(crate) struct PkiPrivateKey(Arc<PkiKeyPair>);
 
-/// A DER length that separates key types: every EC or Ed25519 key is shorter, and every supported
-/// RSA key is at least as long.
+/// A DER length that separates key types: every EC or Ed25519 key and ML-DSA seed is shorter, and
+/// every supported RSA key and expanded ML-DSA key is at least as long.
 const MIN_RSA_DER_LEN: usize = 600;
 
 /// A signature algorithm, as a certificate, CSR or CRL names it.
@@ -272,6 +290,7 @@ pub(crate) enum PkiSignatureScheme {
     Pss(PkiHash),
     Ecdsa(PkiHash),
     Ed25519,
+    MlDsa(MlDsaParameters),
 }
 
 impl PkiSignatureScheme {
@@ -284,6 +303,7 @@ impl PkiSignatureScheme {
             }
             Self::Ecdsa(hash) => der.next().write_oid(&to_oid(hash.ecdsa_signature_oid())),
             Self::Ed25519 => der.next().write_oid(&to_oid(ED25519)),
+            Self::MlDsa(parameters) => der.next().write_oid(&to_oid(parameters.oid)),
             Self::Pss(hash) => {
                 let hash_identifier = sequence(|der| {
                     der.next().write_oid(&to_oid(hash.oid()));
@@ -313,6 +333,7 @@ impl PkiSignatureScheme {
             Self::Pss(hash) => format!("SHA{}WithRSAPSS", hash.bits()),
             Self::Ecdsa(hash) => format!("ECDSAWithSHA{}", hash.bits()),
             Self::Ed25519 => "Ed25519".to_owned(),
+            Self::MlDsa(parameters) => format!("MLDSA{}", parameters.bits),
         }
     }
 
@@ -321,7 +342,8 @@ impl PkiSignatureScheme {
         let schemes = PkiHash::ALL.into_iter();
         let mut schemes = schemes
             .flat_map(|hash| [Self::Rsa(hash), Self::Pss(hash), Self::Ecdsa(hash)])
-            .chain([Self::Ed25519]);
+            .chain([Self::Ed25519])
+            .chain(MlDsaParameters::ALL.map(Self::MlDsa));
         schemes.find(|scheme| scheme.name().eq_ignore_ascii_case(name))
     }
 }
@@ -361,8 +383,27 @@ impl PkiPrivateKey {
             PkiKeyType::Ed25519 => {
                 PkiKeyPair::Ed25519(Ed25519KeyPair::generate().map_err(crypto_failure)?)
             }
+            PkiKeyType::MlDsa(parameters) => {
+                PkiKeyPair::MlDsa(MlDsaKey::generate(parameters).map_err(crypto_failure)?)
+            }
         };
         Ok(Self::new(pair))
+    }
+
+    /// Like [`Self::from_managed_key`], for a request that adds the key. The key determines its own
+    /// type, but a request for a post-quantum key must not silently get another.
+    pub(crate) async fn from_requested_managed_key(
+        cx: Cx<'_>,
+        reference: ManagedKeyRef<'_>,
+        requested_type: &str,
+    ) -> Result<Self, Failure> {
+        if requested_type == "mldsa" {
+            return Err(Failure::bad_request(
+                "a managed key cannot be an ML-DSA key; use the type internal, whose key is \
+                 seal-wrapped",
+            ));
+        }
+        Self::from_managed_key(cx, reference).await
     }
 
     /// Looks up a managed key, which stays in an HSM. Fails if the mount may not use it.
@@ -381,7 +422,8 @@ impl PkiPrivateKey {
             PkiKeyPair::Rsa(_)
             | PkiKeyPair::UnparsedRsa(..)
             | PkiKeyPair::Ec(..)
-            | PkiKeyPair::Ed25519(_) => None,
+            | PkiKeyPair::Ed25519(_)
+            | PkiKeyPair::MlDsa(_) => None,
         }
     }
 
@@ -394,8 +436,24 @@ impl PkiPrivateKey {
         .await
     }
 
+    /// Like [`PkiPrivateKey::parse_der`], but fails with an error about `subject`.
+    pub(crate) async fn parse_imported(der: &[u8], subject: &str) -> Result<Self, Failure> {
+        Self::parse_der(der).await?.ok_or_else(|| {
+            Failure::BadRequest(match MlDsaParameters::from_pkcs8(der) {
+                Some(_) => format!(
+                    "{subject} is a malformed ML-DSA key, or its parts do not belong to the same key"
+                ),
+                None => format!("{subject} is malformed or of an unsupported type"),
+            })
+        })
+    }
+
     /// Like [`PkiPrivateKey::parse_der`], on the calling thread.
     pub(crate) fn parse_der_blocking(der: &[u8]) -> Option<Self> {
+        if let Some(parameters) = MlDsaParameters::from_pkcs8(der) {
+            let key = MlDsaKey::parse(parameters, der)?;
+            return Some(Self::new(PkiKeyPair::MlDsa(key)));
+        }
         for curve in &CURVES {
             let pair = EcdsaKeyPair::from_pkcs8(curve.signing, der)
                 .or_else(|_| EcdsaKeyPair::from_private_key_der(curve.signing, der));
@@ -448,6 +506,7 @@ impl PkiPrivateKey {
             PkiKeyPair::UnparsedRsa(bits, _) => PkiKeyType::Rsa(*bits),
             PkiKeyPair::Ec(curve, _) => PkiKeyType::Ec(curve.bits),
             PkiKeyPair::Ed25519(_) => PkiKeyType::Ed25519,
+            PkiKeyPair::MlDsa(key) => PkiKeyType::MlDsa(key.parameters),
             PkiKeyPair::Managed(key) => match key.key_type {
                 ManagedKeyType::Rsa(bits) => PkiKeyType::Rsa(bits),
                 ManagedKeyType::Ec(bits) => PkiKeyType::Ec(bits),
@@ -463,6 +522,7 @@ impl PkiPrivateKey {
                 der.as_ref().to_vec()
             }
             PkiKeyPair::UnparsedRsa(_, der) => der.to_vec(),
+            PkiKeyPair::MlDsa(key) => key.pkcs8.to_vec(),
             PkiKeyPair::Ec(_, pair) => pair.to_pkcs8v1().map_err(crypto_failure)?.as_ref().to_vec(),
             PkiKeyPair::Managed(_) => {
                 return Err(Failure::bad_request(
@@ -476,7 +536,7 @@ impl PkiPrivateKey {
     }
 
     /// Returns the PEM label and the key in its type's own format: PKCS#1 for RSA, SEC 1 for EC,
-    /// and PKCS#8 for Ed25519.
+    /// and PKCS#8 for Ed25519 and ML-DSA.
     pub(crate) fn to_traditional_der(&self) -> Result<(&'static str, PkiKeyBytes), Failure> {
         match &*self.0 {
             PkiKeyPair::Rsa(_) | PkiKeyPair::UnparsedRsa(..) => {
@@ -491,7 +551,7 @@ impl PkiPrivateKey {
                     pair.private_key().as_der().map_err(crypto_failure)?;
                 Ok(("EC PRIVATE KEY", Zeroizing::new(der.as_ref().to_vec())))
             }
-            PkiKeyPair::Managed(_) | PkiKeyPair::Ed25519(_) => {
+            PkiKeyPair::Managed(_) | PkiKeyPair::Ed25519(_) | PkiKeyPair::MlDsa(_) => {
                 Ok(("PRIVATE KEY", self.to_pkcs8()?))
             }
         }
@@ -503,6 +563,7 @@ impl PkiPrivateKey {
             PkiKeyPair::Rsa(pair) => pair.public_key().as_der(),
             PkiKeyPair::Ec(_, pair) => pair.public_key().as_der(),
             PkiKeyPair::Ed25519(pair) => pair.public_key().as_der(),
+            PkiKeyPair::MlDsa(key) => key.pair.public_key().as_der(),
             PkiKeyPair::UnparsedRsa(_, der) => return parse_rsa_pkcs8(der)?.public_key_der(),
             PkiKeyPair::Managed(key) => return Ok(key.public.clone()),
         }
@@ -532,6 +593,7 @@ impl PkiPrivateKey {
                 PkiSignatureScheme::Ecdsa(PkiHash::from_bits(bits).unwrap_or(PkiHash::Sha512))
             }
             PkiKeyType::Ed25519 => PkiSignatureScheme::Ed25519,
+            PkiKeyType::MlDsa(parameters) => PkiSignatureScheme::MlDsa(parameters),
         }
     }
 
@@ -582,10 +644,14 @@ impl PkiPrivateKey {
             (PkiKeyPair::Ed25519(pair), PkiSignatureScheme::Ed25519) => {
                 Ok(pair.sign(message).as_ref().to_vec())
             }
+            (PkiKeyPair::MlDsa(key), _) if self.supports(scheme) => {
+                key.sign(message).map_err(crypto_failure)
+            }
             (
                 PkiKeyPair::Rsa(_)
                 | PkiKeyPair::Ec(..)
                 | PkiKeyPair::Ed25519(_)
+                | PkiKeyPair::MlDsa(_)
                 | PkiKeyPair::Managed(_),
                 _,
             ) => Err(crypto_failure(())),
@@ -633,7 +699,8 @@ impl PkiPrivateKey {
             .await;
         }
 
-        let is_heavy = is_large || matches!(self.key_type(), PkiKeyType::Rsa(_));
+        let is_heavy =
+            is_large || matches!(self.key_type(), PkiKeyType::Rsa(_) | PkiKeyType::MlDsa(_));
         let key = Self(Arc::clone(&self.0));
         let signing = move || {
             let signature = key.sign_blocking(scheme, &tbs);
@@ -677,6 +744,9 @@ pub(crate) fn verify_signature(
             .is_ok()
     };
 
+    if let Some(parameters) = MlDsaParameters::from_spki(spki) {
+        return parameters.verifies(key, algorithm, message, signature);
+    }
     if oid_equals(id, ED25519) {
         return oid_equals(&spki.algorithm.algorithm, ED25519) && verify_with(&signature::ED25519);
     }
@@ -755,12 +825,15 @@ pub(crate) fn verify_csr_signature(
 mod tests {
     use super::*;
 
-    const KINDS: [PkiKeyType; 5] = [
+    const KINDS: [PkiKeyType; 8] = [
         PkiKeyType::Rsa(2048),
         PkiKeyType::Ec(256),
         PkiKeyType::Ec(384),
         PkiKeyType::Ec(521),
         PkiKeyType::Ed25519,
+        PkiKeyType::MlDsa(MlDsaParameters::ALL[0]),
+        PkiKeyType::MlDsa(MlDsaParameters::ALL[1]),
+        PkiKeyType::MlDsa(MlDsaParameters::ALL[2]),
     ];
 
     #[tokio::test]

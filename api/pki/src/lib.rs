@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `table.rs` | the endpoints |
 //! | `asn1.rs`, `x509.rs` | DER encoding; parsing and building certificates, CSRs and CRLs |
-//! | `keys.rs` | private keys, signatures |
+//! | `keys.rs`, `ml_dsa.rs` | private keys, signatures; what is specific to ML-DSA |
 //! | `name_syntax.rs`, `time.rs` | the syntax of host names and URIs; time formats |
 //! | `settings.rs`, `config.rs` | the stored settings of a mount; their endpoints |
 //! | `cert_store.rs`, `revocation_store.rs` | stored certificates and revocations |
@@ -30,7 +30,7 @@
 //!
 //! Feature level 1 is the stored format of version 0.1.0. Level 2 adds
 //! [`Feature::VaultSettings`](strongroom_kit::Feature::VaultSettings), and with it the time
-//! indexes, the CRL log and some stored fields.
+//! indexes, the CRL log and some stored fields. Level 4 adds ML-DSA.
 //!
 //! Invariants
 //! - Stored private keys are seal-wrapped, whatever the mount's `seal_wrap` setting, unless the
@@ -77,6 +77,7 @@ mod issuer_keys;
 mod issuer_revocation;
 mod issuers;
 mod keys;
+mod ml_dsa;
 mod name_rules;
 mod name_syntax;
 mod ocsp;

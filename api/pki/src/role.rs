@@ -83,15 +83,15 @@ pub(crate) struct PkiRole {
     /// ID or name of the issuer that signs the role's certificates.
     pub(crate) issuer_ref: String,
     /// Size of generated keys in bits, and minimum size of keys in CSRs: 2048, 3072, 4096 or 8192
-    /// for `rsa`; 256, 384 or 521 for `ec`. 0 selects 2048 or 256.
+    /// for `rsa`; 256, 384 or 521 for `ec`; 44, 65 or 87 for `mldsa`. 0 selects the smallest.
     pub(crate) key_bits: u32,
     /// Type of generated keys, and required type of keys in CSRs. `any` accepts every supported
     /// type.
-    #[schemars(extend("enum" = ["rsa", "ec", "ed25519", "any"]))]
+    #[schemars(extend("enum" = ["rsa", "ec", "ed25519", "mldsa", "any"]))]
     pub(crate) key_type: String,
     /// Key usages of certificates: `DigitalSignature`, `ContentCommitment`, `KeyEncipherment`,
     /// `DataEncipherment`, `KeyAgreement`, `CertSign`, `CRLSign`, `EncipherOnly`, `DecipherOnly`.
-    /// Unknown names are ignored.
+    /// Unknown names are ignored, and so are the usages for encryption if the key is ML-DSA.
     pub(crate) key_usage: Vec<String>,
     /// Locality (L) values of the subject.
     pub(crate) locality: Vec<String>,
@@ -445,7 +445,9 @@ async fn validate_and_store_role(
         role.policy_identifiers = policies;
     }
     role.normalize_and_validate()?;
-    role.normalize_serial_number_source(cx.store.feature_level())?;
+    let level = cx.store.feature_level();
+    role.normalize_serial_number_source(level)?;
+    Feature::MlDsaCertificates.require_for("key_type", role.key_type == "mldsa", level)?;
     // A certificate that is not stored could not be revoked through its lease, which has only the
     // serial number.
     let ignores_generate_lease = role.no_store && std::mem::take(&mut role.generate_lease);

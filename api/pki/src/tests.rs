@@ -4,6 +4,7 @@ mod cas;
 pub(crate) mod costs;
 mod crls;
 mod leaves;
+mod ml_dsa;
 mod reimport;
 mod tidying;
 

@@ -28,7 +28,7 @@ pub struct IssueCertificateResponse {
     /// Generated private key. It is not stored, and is returned only once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub private_key: Option<Secret>,
-    /// Type of the private key: `rsa`, `ec` or `ed25519`.
+    /// Type of the private key: `rsa`, `ec`, `ed25519` or `mldsa`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub private_key_type: Option<Cow<'static, str>>,
     /// Serial number of the certificate, in colon-separated hexadecimal.
@@ -145,7 +145,7 @@ pub struct GenerateIntermediateResponse {
     /// Private key. Returned only once, and only for the type `exported`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub private_key: Option<Secret>,
-    /// Type of the private key: `rsa`, `ec` or `ed25519`.
+    /// Type of the private key: `rsa`, `ec`, `ed25519` or `mldsa`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub private_key_type: Option<Cow<'static, str>>,
 }

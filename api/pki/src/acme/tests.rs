@@ -9,7 +9,7 @@ use std::{
 use aws_lc_rs::{
     digest::{SHA256, digest},
     hmac,
-    signature::{Ed25519KeyPair, KeyPair as _},
+    signature::{Ed25519KeyPair, KeyPair as _, ML_DSA_87_SIGNING, PqdsaKeyPair},
 };
 use serde_json::{Value, json};
 use strongroom_kit::{
@@ -249,12 +249,17 @@ impl<'t> Setup<'t> {
 
     /// Completes an order with a CSR for `key`.
     async fn finalize(&self, directory: &str, key: &Ed25519KeyPair) -> Response {
+        let key = key.to_pkcs8v1().unwrap();
+        self.finalize_with_pkcs8(directory, key.as_ref()).await
+    }
+
+    async fn finalize_with_pkcs8(&self, directory: &str, key: &[u8]) -> Response {
         let order = self.order(directory).await;
         let challenge = self.challenge(&order).await;
         self.publish(&challenge);
         let validated = self.post(text(&challenge["url"]), json!({})).await;
         assert_eq!(validated.body["status"], "valid", "{}", validated.body);
-        let key = pem::encode("PRIVATE KEY", key.to_pkcs8v1().unwrap().as_ref());
+        let key = pem::encode("PRIVATE KEY", key);
         let imported = self
             .call(Write, "keys/import", json!({"pem_bundle": *key}))
             .await;
@@ -321,6 +326,25 @@ impl<'t> Setup<'t> {
     fn id(&self) -> &str {
         self.account.rsplit('/').next().unwrap()
     }
+}
+
+#[tokio::test]
+async fn an_order_is_finalized_with_an_ml_dsa_csr() {
+    let table = endpoints();
+    let mut setup = Setup::new(&table).await;
+    assert_eq!(setup.register("", None).await, 201);
+    let key = PqdsaKeyPair::generate(&ML_DSA_87_SIGNING).unwrap();
+    let pkcs8 = key.to_pkcs8v1().unwrap();
+    let order = setup.finalize_with_pkcs8("", pkcs8.as_ref()).await;
+    assert_eq!(order.status, 200, "{}", order.body);
+
+    let chain = setup.post(text(&order.body["certificate"]), Value::Null);
+    let der = pem::first(text(&chain.await.body)).unwrap();
+    let certificate = x509::parse_certificate(&der).unwrap();
+    let public_key = &certificate.public_key().subject_public_key.data;
+    assert_eq!(&**public_key, key.public_key().as_ref());
+    let usage = certificate.key_usage().unwrap().unwrap().value;
+    assert!(usage.digital_signature() && !usage.key_encipherment());
 }
 
 #[tokio::test]

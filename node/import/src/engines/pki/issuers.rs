@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use strongroom_kit::{Secret, random};
+use strongroom_kit::{Feature, Secret, random};
 use strongroom_pki::import::{ImportedPkiIssuer, PkiMountImport};
 
 use super::{settings, take_revocation_ms};
@@ -112,7 +112,8 @@ fn parse_issuer(
         .get(stored.take::<usize>("not_after_behavior")?)
         .copied()
         .ok_or_else(|| ConversionError::skipped("its leaf_not_after_behavior is not supported"))?;
-    let algorithm = signature_algorithm(stored.take("revocation_signature_algorithm")?);
+    let algorithm = stored.take("revocation_signature_algorithm")?;
+    let algorithm = signature_algorithm(algorithm, job.context.feature_level);
     if algorithm.is_none() {
         let reason =
             "its revocation_signature_algorithm is not supported; the default for its key is used";
@@ -148,7 +149,8 @@ fn parse_issuer(
 
 /// Returns the name of a value of Go's `x509.SignatureAlgorithm`: empty for the default, and `None`
 /// if it is not supported.
-fn signature_algorithm(number: u64) -> Option<&'static str> {
+fn signature_algorithm(number: u64, feature_level: u32) -> Option<&'static str> {
+    let has_ml_dsa = feature_level >= Feature::MlDsaCertificates.level();
     Some(match number {
         0 => "",
         4 => "SHA256WithRSA",
@@ -161,6 +163,9 @@ fn signature_algorithm(number: u64) -> Option<&'static str> {
         14 => "SHA384WithRSAPSS",
         15 => "SHA512WithRSAPSS",
         16 => "Ed25519",
+        17 if has_ml_dsa => "MLDSA44",
+        18 if has_ml_dsa => "MLDSA65",
+        19 if has_ml_dsa => "MLDSA87",
         _ => return None,
     })
 }

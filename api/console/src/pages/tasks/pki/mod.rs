@@ -23,6 +23,9 @@ const ROLE_KEY_TYPES: SelectOptions = &[
     ("rsa:3072", "RSA 3072"),
     ("rsa:4096", "RSA 4096"),
     ("ed25519:0", "Ed25519"),
+    ("mldsa:44", "ML-DSA-44"),
+    ("mldsa:65", "ML-DSA-65"),
+    ("mldsa:87", "ML-DSA-87"),
     ("any:0", "Any"),
 ];
 /// The key types that can be generated: all but "Any".

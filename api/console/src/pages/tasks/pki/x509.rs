@@ -161,6 +161,9 @@ fn describe_key(info: &SubjectPublicKeyInfo<'_>) -> String {
         // `key_size` is in bits, rounded up to whole bytes, so it is 528 for P-521.
         (Ok(PublicKey::EC(point)), _) => format!("ECDSA P-{}", point.key_size().min(521)),
         (_, "1.3.101.112") => "Ed25519".to_owned(),
+        (_, "2.16.840.1.101.3.4.3.17") => "ML-DSA-44".to_owned(),
+        (_, "2.16.840.1.101.3.4.3.18") => "ML-DSA-65".to_owned(),
+        (_, "2.16.840.1.101.3.4.3.19") => "ML-DSA-87".to_owned(),
         (_, oid) => format!("Algorithm {oid}"),
     }
 }
