@@ -78,10 +78,11 @@ const BUTTON_PATHS: [&str; 4] = [
 ];
 /// Mount types that use seal wrap without the mount's `seal_wrap` setting. It should match
 /// `Mount::wants_seal_wrap` in the core.
-const TYPES_SEAL_WRAPPED_BY_DEFAULT: [&str; 11] = [
+const TYPES_SEAL_WRAPPED_BY_DEFAULT: [&str; 12] = [
     "aws",
     "database",
     "identity",
+    "kmip",
     "kubernetes",
     "ldap",
     "openldap",

@@ -436,7 +436,8 @@ impl Mount {
 
     /// Fails if a cluster at feature level `level` may have nodes that lack the mount's type.
     pub fn require_level(&self, level: u32) -> Result<(), Failure> {
-        Feature::CredentialEngines.require_for(&self.kind, self.is_credential_engine(), level)
+        Feature::CredentialEngines.require_for(&self.kind, self.is_credential_engine(), level)?;
+        Feature::KmipEngine.require_for(&self.kind, self.kind == "kmip", level)
     }
 
     /// Whether the mount does not use seal wrap, and never has.

@@ -121,7 +121,7 @@ impl Mount {
             || self.is_credential_engine()
             || matches!(
                 self.kind.as_str(),
-                "database" | "identity" | "pki" | "rabbitmq" | "ssh" | "totp" | "transit"
+                "database" | "identity" | "kmip" | "pki" | "rabbitmq" | "ssh" | "totp" | "transit"
             )
     }
 
