@@ -395,3 +395,34 @@ async fn users_must_be_enrolled_where_mfa_is_enforced() {
         .await;
     team.passes(ID).await;
 }
+
+#[tokio::test]
+async fn kmip_certificates_must_not_expire_soon() {
+    const CLIENT: &str = "kmip-client-expiring";
+    const CA: &str = "kmip-ca-expiring";
+    const HOUR: u64 = 3600;
+    let team = Team::with(&["mounts/kmip"]).await;
+    team.passes(CA).await;
+    let (role, none) = ("kmip/scope/s/role/r", || json!({}));
+    for path in ["kmip/config", "kmip/scope/s", role] {
+        team.set(path, none()).await;
+    }
+    let generate = format!("{role}/credential/generate");
+    let serial_number = team.set(&generate, none()).await["serial_number"].take();
+    team.passes(CLIENT).await;
+    team.0.cluster.advance_secs(20 * HOUR);
+    team.fires(CLIENT, serial_number.as_str().unwrap()).await;
+    team.0.cluster.advance_secs(5 * HOUR);
+    team.set(&generate, none()).await;
+    team.fires(CLIENT, "expired at").await;
+    let revocation = json!({ "serial_number": serial_number });
+    team.set(&format!("{role}/credential/revoke"), revocation)
+        .await;
+    team.passes(CLIENT).await;
+
+    team.passes(CA).await;
+    team.0.cluster.advance_secs(3600 * 24 * HOUR);
+    team.fires(CA, "kmip/config").await;
+    team.set("kmip/config", none()).await;
+    team.passes(CA).await;
+}

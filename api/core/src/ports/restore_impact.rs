@@ -34,13 +34,20 @@ pub(crate) enum ImpactKind {
     KeysNotRestored,
     KeysInBothStates,
     TransitVersionsLost,
+    KmipObjectsLost,
+    KmipCaLost,
     KeysLost,
     PasswordsLost,
     LeasesLost,
     LeasesExpired,
     RevocationsLost,
     CertificatesLost,
+    KmipClientsLost,
     TransitVersionsRevived,
+    KmipObjectsRevived,
+    KmipObjectsChanged,
+    KmipClientsRevived,
+    KmipRolesChanged,
     KeysRevived,
     PasswordsRevived,
     TokensRevived,
@@ -70,7 +77,11 @@ impl ImpactKind {
     pub(crate) fn loses_keys(self) -> bool {
         matches!(
             self,
-            Self::TransitVersionsLost | Self::KeysLost | Self::PasswordsLost
+            Self::TransitVersionsLost
+                | Self::KmipObjectsLost
+                | Self::KmipCaLost
+                | Self::KeysLost
+                | Self::PasswordsLost
         )
     }
 
@@ -131,6 +142,14 @@ impl ImpactKind {
             Self::TransitVersionsLost => {
                 "{n} transit key version(s) are lost: what they have encrypted cannot be decrypted"
             }
+            Self::KmipObjectsLost => {
+                "{n} KMIP object(s) are lost: what other systems have encrypted with them becomes \
+                 unreadable"
+            }
+            Self::KmipCaLost => {
+                "{n} KMIP mount(s) lose their current CA certificate: clients that trust only that \
+                 one may be unable to connect"
+            }
             Self::KeysLost => "{n} CA, OIDC, TOTP, MFA or managed key(s) are lost",
             Self::PasswordsLost => {
                 "{n} password(s) of external systems are lost or revert to a value that the \
@@ -153,6 +172,18 @@ impl ImpactKind {
             Self::TransitVersionsRevived => {
                 "{n} deleted, trimmed or restricted transit key(s) or version(s) are usable again"
             }
+            Self::KmipClientsLost => {
+                "{n} newer KMIP client certificate(s) stop working: issue new ones"
+            }
+            Self::KmipObjectsRevived => "{n} destroyed KMIP object(s) return: destroy them again",
+            Self::KmipObjectsChanged => {
+                "{n} KMIP object(s) get their earlier attributes and state, so a revoked key may \
+                 be active again"
+            }
+            Self::KmipClientsRevived => {
+                "{n} revoked KMIP client certificate(s) are valid again: revoke them"
+            }
+            Self::KmipRolesChanged => "{n} KMIP role(s) get their earlier operations and settings",
             Self::KeysRevived => "{n} deleted CA, OIDC, TOTP, MFA or managed key(s) return",
             Self::PasswordsRevived => {
                 "{n} deleted static role(s) or connection(s) return, and may at once overwrite \

@@ -44,6 +44,8 @@ pub(super) enum Condition {
 enum Label {
     /// The mount's path and the record's name.
     Record,
+    /// Like `Record`, without the random suffixes that the folders of scopes and roles have.
+    KmipRecord,
     /// Only the mount's path, because the record's name is confidential or is only a hash.
     Mount,
     /// The path that issued the lease.
@@ -64,7 +66,7 @@ type ImpactRule = (
 const RULES: &[ImpactRule] = {
     use Condition::{Changed, Created, Deleted, DeletedUnexpired};
     use ImpactKind::*;
-    use Label::{LeasePath, Mount, Nothing, Record};
+    use Label::{KmipRecord, LeasePath, Mount, Nothing, Record};
     const LDAP: &[&str] = &["ldap", "openldap"];
     const UNEXPIRED: Condition = DeletedUnexpired("/expires_ms", 1);
     &[
@@ -72,6 +74,14 @@ const RULES: &[ImpactRule] = {
         (&["transit"],  "archive",          Changed(&["/key"]),              TransitVersionsLost,    Record),
         (&["transit"],  "archive",          Deleted,                         TransitVersionsRevived, Record),
         (&["transit"],  "policy",           Changed(&["/min_decryption_version", "/soft_deleted"]), TransitVersionsRevived, Record),
+        (&["kmip"],     "key",              Created,                         KmipObjectsLost,        KmipRecord),
+        (&["kmip"],     "key",              Deleted,                         KmipObjectsRevived,     KmipRecord),
+        (&["kmip"],     "object",           Changed(&[]),                    KmipObjectsChanged,     KmipRecord),
+        (&["kmip"],     "authority",        Created,                         KmipCaLost,             Mount),
+        (&["kmip"],     "config",           Changed(&["/ca_certificate"]),   KmipCaLost,             Mount),
+        (&["kmip"],     "credential",       Created,                         KmipClientsLost,        KmipRecord),
+        (&["kmip"],     "credential",       DeletedUnexpired("/not_after", 1000), KmipClientsRevived, KmipRecord),
+        (&["kmip"],     "role",             Changed(&[]),                    KmipRolesChanged,       KmipRecord),
         (&["pki"],      "key",              Created,                         KeysLost,               Record),
         (&["pki"],      "key",              Deleted,                         KeysRevived,            Record),
         (&["pki"],      "revoked",          Created,                         RevocationsLost,        Record),
@@ -165,6 +175,7 @@ pub(super) fn find_rule(
             let record = strip_folder(path, folder)?;
             let name = match label {
                 Label::Record => Some([&mount.path, record].concat()),
+                Label::KmipRecord => Some(kmip_record_name(mount, record)),
                 Label::Mount => Some(mount.path.clone()),
                 // The folder also indexes tokens, which have their own rules.
                 Label::LeasePath if !is_secret_lease_id(record) => return None,
@@ -177,6 +188,18 @@ pub(super) fn find_rule(
                 name,
             })
         })
+}
+
+/// For example, `kmip/finance/db/17` for the record `finance.0a1b2c3d/db.4e5f6a7b/17`.
+fn kmip_record_name(mount: &MountSummary, record: &str) -> String {
+    let mut name = mount.path.clone();
+    let mut rest = record;
+    while let Some((folder, below)) = rest.split_once('/') {
+        name.push_str(folder.rsplit_once('.').map_or(folder, |(name, _)| name));
+        name.push('/');
+        rest = below;
+    }
+    name + rest
 }
 
 /// In KV version 1, each secret is one stored value. In version 2, new or changed metadata means

@@ -293,6 +293,7 @@ fn add_folder(
             StoredValueClass::RootToken => (Some("root_tokens"), "root tokens", Layer::HsmSealed),
             StoredValueClass::Token => (Some("tokens"), "other tokens", Layer::Barrier),
             StoredValueClass::Secret => (None, secrets.name(), required),
+            StoredValueClass::KmipSupport => (None, secrets::KMIP_SUPPORT_NAME, required),
             StoredValueClass::Other | StoredValueClass::UndecryptableName => {
                 (None, ProtectionGroup::OTHER_DATA, Layer::Barrier)
             }

@@ -43,6 +43,8 @@ pub(super) enum StoredValueClass {
     WrappedDirect,
     /// A response that is stored for a retry. It has no path.
     StoredResponse,
+    /// Like `Secret`, for what a KMIP mount seal-wraps besides the material of its objects.
+    KmipSupport,
 }
 
 /// A pseudo-folder name in a [`SealReportPosition`], for the responses that are stored for retries
@@ -203,6 +205,8 @@ impl SealReportPosition {
             StoredValueClass::Token
         } else if secrets.contains(relative_path) {
             StoredValueClass::Secret
+        } else if secrets.is_kmip_support(relative_path) {
+            StoredValueClass::KmipSupport
         } else {
             StoredValueClass::Other
         }
@@ -246,6 +250,7 @@ impl SealReportPosition {
         #[rustfmt::skip]
         let classes = [
             C::RootToken, C::Token, C::Secret, C::Other, C::UndecryptableName, C::WrappedBarrier, C::WrappedEnvelope, C::WrappedDirect, C::StoredResponse,
+            C::KmipSupport,
         ];
         #[rustfmt::skip]
         let outers = [O::Unrecognized, O::Barrier, O::Envelope, O::EnvelopeOnly, O::Whole, O::Direct];

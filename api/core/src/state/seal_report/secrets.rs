@@ -34,12 +34,19 @@ const CREDENTIAL_ENGINE_FOLDERS: &[(&[&str], &str, &[&str])] = &[
     (&["ldap", "openldap"], "directory passwords",   &["config", "library-account", "pending-bindpass", "previous-bindpass", "static-role"]),
 ];
 
+/// What a KMIP mount seal-wraps besides the material of its objects. These values are a group of
+/// their own, so that the report has the number of objects.
+const KMIP_SUPPORT_FOLDERS: [&str; 3] = ["authority", "object", "server"];
+pub(super) const KMIP_SUPPORT_NAME: &str = "attributes, CA key and server key";
+
 /// The secrets of one type of mount.
 #[derive(Clone, Copy)]
 pub(super) enum MountSecretPaths {
     /// Everything except the metadata of KV version 2. That version stores all its data under `./`,
     /// and its secrets under `./versions`.
     KeyValue,
+    /// The material of the objects that are not destroyed.
+    Kmip,
     /// The values in `folders`, which the report calls `name`.
     Folders {
         name: &'static str,
@@ -52,6 +59,9 @@ impl MountSecretPaths {
         let kind = mount.map_or("", |mount| &mount.kind);
         if matches!(kind, "kv" | "generic" | "cubbyhole") {
             return Self::KeyValue;
+        }
+        if kind == "kmip" {
+            return Self::Kmip;
         }
         let table = if mount.is_some_and(Mount::is_credential_engine) {
             CREDENTIAL_ENGINE_FOLDERS
@@ -70,6 +80,7 @@ impl MountSecretPaths {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::KeyValue => "secrets",
+            Self::Kmip => "KMIP keys",
             Self::Folders { name, .. } => name,
         }
     }
@@ -78,10 +89,17 @@ impl MountSecretPaths {
     pub(super) fn contains(self, path: &str) -> bool {
         match self {
             Self::KeyValue => !is_in_folder(path, ".") || is_in_folder(path, "./versions"),
+            Self::Kmip => is_in_folder(path, "key"),
             Self::Folders { folders, .. } => {
                 folders.iter().any(|folder| is_in_folder(path, folder))
             }
         }
+    }
+
+    /// Whether the value at `path` is in one of the [`KMIP_SUPPORT_FOLDERS`].
+    pub(super) fn is_kmip_support(self, path: &str) -> bool {
+        let is_in = |folder: &&str| is_in_folder(path, folder);
+        matches!(self, Self::Kmip) && KMIP_SUPPORT_FOLDERS.iter().any(is_in)
     }
 }
 
@@ -116,6 +134,8 @@ mod tests {
         let rows = SECRET_FOLDERS.iter().chain(CREDENTIAL_ENGINE_FOLDERS);
         let listed = rows.flat_map(|(_, _, folders)| *folders);
         let mut listed: Vec<_> = listed.copied().collect();
+        // A KMIP object is not a JSON record, so the schema lacks it.
+        listed.extend(KMIP_SUPPORT_FOLDERS.iter().filter(|it| **it != "object"));
         listed.sort_unstable();
         // An engine and its auth method share the types of these records.
         let shared = ["pending-bindpass", "pending-root-key", "previous-bindpass"];

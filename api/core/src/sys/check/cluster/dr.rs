@@ -17,8 +17,8 @@ const SHOW_STATUS: &str = "strongroom operator dr status  # at both sites";
 const ADD_SECONDARY: &str =
     "strongroom operator dr rejoin -secondary-address=URL -secondary-token=TOKEN";
 /// The engines that generate keys or rotate root credentials, which nobody could enter again.
-const KEY_ENGINES: [&str; 8] = [
-    "aws", "database", "ldap", "openldap", "pki", "ssh", "totp", "transit",
+const KEY_ENGINES: [&str; 9] = [
+    "aws", "database", "kmip", "ldap", "openldap", "pki", "ssh", "totp", "transit",
 ];
 
 pub(super) async fn load(

@@ -176,7 +176,7 @@ fn dr_rules() {
     for (state, mounts, expected) in [("active", 1, ""), ("disabled", 0, ""), ("disabled", 1, "cluster"), ("blocked", 1, "cluster")] {
         assert_eq!(on(dr::synchronous_inactive, json!({ "state": state, "mounts": vec!["m/"; mounts] })), expected);
     }
-    let mut mounts = [("a/", "transit"), ("b/", "transit"), ("c/", "kv")].map(|(path, kind)| Mount::new(path, kind, ""));
+    let mut mounts = [("a/", "transit"), ("b/", "transit"), ("c/", "kv"), ("d/", "kmip")].map(|(path, kind)| Mount::new(path, kind, ""));
     mounts[0].dr_synchronous = true;
-    assert_eq!(outline(dr::asynchronous_keys, &mounts.each_ref()[..]), "b/");
+    assert_eq!(outline(dr::asynchronous_keys, &mounts.each_ref()[..]), "b/ d/");
 }

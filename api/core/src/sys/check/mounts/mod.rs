@@ -5,6 +5,7 @@ mod bypasses;
 mod certificates;
 mod control_groups;
 mod ec2_nonces;
+mod kmip;
 mod mfa;
 mod objects;
 mod policies;
@@ -31,4 +32,6 @@ pub(super) const RULES: &[Rule] = &[
     rule!("cert-role-expiring",             Warning,  certificates::expiring_cert_roles),
     rule!("pki-issuer-expiring",            Warning,  certificates::expiring_issuers),
     rule!("pki-backdating",                 Warning,  certificates::backdating_roles),
+    rule!("kmip-ca-expiring",               Warning,  kmip::expiring_cas),
+    rule!("kmip-client-expiring",           Warning,  kmip::expiring_clients),
 ];
