@@ -642,6 +642,21 @@ def test_a_token_that_expires_stops_the_run(source, target, side):
         assert migrate(source, Vault(url, writer), codes=[2])["not_moved"] == {}
 
 
+@pytest.mark.parametrize("source", ["BAO"], indirect=True)
+def test_a_kmip_mount_is_reported_and_not_enabled(source, target):
+    def add_mount(request):
+        answer = forward(source, request)
+        if request.path != "/v1/sys/mounts":
+            return answer.status_code, answer.content
+        return 200, {"data": answer.json()["data"] | {"kmip/": {"type": "kmip"}}}
+
+    with stand_in(add_mount) as url:
+        enterprise = Vault(url, source.token)
+        enterprise.reader = source.reader
+        assert "not enabled" in migrate(enterprise, target)["not_moved"]["kmip/"][0]
+    assert "kmip/" not in target.read("sys/mounts")
+
+
 def test_settings_that_are_not_copied_are_reported(source, target):
     settings = {
         "identity/oidc/assignment/a": {},

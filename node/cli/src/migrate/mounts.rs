@@ -215,6 +215,13 @@ impl ServerMigration {
         mount: &MigratedMount,
         existing: Option<&MigratedMount>,
     ) -> Result<(), MigrateError> {
+        // An empty mount would look like a working one, and tell clients that their keys are gone.
+        if mount.kind == "kmip" {
+            return Err(MigrateError::ItemFailed(
+                "not enabled: the API does not return the objects or the CA key of a KMIP engine"
+                    .to_owned(),
+            ));
+        }
         match existing {
             Some(existing) if mount.matches(existing) => {}
             Some(_) => {

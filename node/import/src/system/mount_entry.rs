@@ -111,6 +111,13 @@ impl SourceMountEntry {
                 self.mount_type
             )));
         }
+        // An empty mount would look like a working one, and tell clients that their keys are gone.
+        if self.mount_type == "kmip" {
+            return Err(ConversionError::skipped(
+                "the stored format of Vault Enterprise's KMIP engine is not supported; keep its \
+                 clients on the source until they have moved their keys",
+            ));
+        }
         let new_mount = if self.is_auth {
             layout::auth_method(namespace, &self.path, &self.mount_type)
         } else {

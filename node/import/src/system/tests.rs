@@ -129,6 +129,7 @@ fn legacy_types_are_renamed_and_foreign_mounts_are_left_out() {
         { "path": "fork/", "type": "kv", "uuid": "3", "running_sha256": "ab" },
         { "path": "going/", "type": "kv", "uuid": "4", "tainted": true },
         { "path": "agent-registry/", "type": "agent_registry", "uuid": "5" },
+        { "path": "kmip/", "type": "kmip", "uuid": "7" },
     ]});
     let methods = json!({ "entries": [{ "path": "ec2/", "type": "aws-ec2", "uuid": "6" }] });
     let records = [
@@ -149,7 +150,7 @@ fn legacy_types_are_renamed_and_foreign_mounts_are_left_out() {
     assert_eq!(mounts[5].folder, "auth/6/");
     assert_eq!(
         outcome.subjects(FindingEffect::NotImported),
-        ["nomad/", "fork/", "going/"]
+        ["nomad/", "fork/", "going/", "kmip/"]
     );
 }
 
