@@ -13,7 +13,7 @@ use crate::{client::api::ApiResponse, request::user::ConsoleUser};
 /// Mount types, and the path prefixes at which a write keeps the fields that it omits. Any other
 /// write is assumed to reset them.
 #[rustfmt::skip]
-const PARTIAL_WRITE_PREFIXES: [(&str, &[&str]); 17] = [
+const PARTIAL_WRITE_PREFIXES: [(&str, &[&str]); 18] = [
     ("approle", &["role/"]),
     ("aws", &["config/client", "config/identity", "role/"]),
     ("azure", &["role/"]),
@@ -25,6 +25,7 @@ const PARTIAL_WRITE_PREFIXES: [(&str, &[&str]); 17] = [
         "oidc/key/", "oidc/provider/", "oidc/scope/", "persona/",
     ]),
     ("jwt", &["role/"]),
+    ("kmip", &["config", "scope/"]),
     ("kubernetes", &["role/"]),
     ("kv", &["config"]),
     ("ldap", &["config"]),

@@ -71,7 +71,10 @@ pub(super) const PAUSE_ROOT_ROTATION_FIELD: TaskField = TaskField::new(
 .only_in(FieldScope::Edit);
 
 /// Serves roles that generate a username and a password at `creds/NAME`.
-pub(super) async fn serve_dynamic_roles(task: &TaskRequest, roles: &TaskResource) -> PageResult {
+pub(super) async fn serve_dynamic_roles(
+    task: &TaskRequest,
+    roles: &TaskResource<'_>,
+) -> PageResult {
     let path = format!("creds/{}", task.item_name);
     match task.item_action() {
         Some("") => {
@@ -87,7 +90,7 @@ pub(super) async fn serve_dynamic_roles(task: &TaskRequest, roles: &TaskResource
 /// Serves roles whose password is read in `credentials_folder` and rotated at `rotate-role/NAME`.
 pub(super) async fn serve_static_roles(
     task: &TaskRequest,
-    roles: &TaskResource,
+    roles: &TaskResource<'_>,
     credentials_folder: &str,
 ) -> PageResult {
     let read_path = format!("{credentials_folder}/{}", task.item_name);

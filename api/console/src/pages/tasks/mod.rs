@@ -24,6 +24,7 @@ mod identity;
 mod inputs;
 mod jwt;
 mod key_values;
+mod kmip;
 mod kubernetes;
 mod kubernetes_auth;
 mod ldap;
@@ -85,6 +86,7 @@ async fn serve(task: &TaskRequest) -> PageResult {
     match task.engine {
         TaskEngine::Pki => Box::pin(pki::serve(task)).await,
         TaskEngine::Transit => Box::pin(transit::serve(task)).await,
+        TaskEngine::Kmip => Box::pin(kmip::serve(task)).await,
         TaskEngine::Database => Box::pin(database::serve(task)).await,
         TaskEngine::Ldap => Box::pin(ldap::serve(task)).await,
         TaskEngine::Kubernetes => Box::pin(kubernetes::serve(task)).await,

@@ -47,12 +47,12 @@ pub(super) enum ResourceUpdateMethod {
 }
 
 /// A type of named item.
-pub(super) struct TaskResource {
+pub(super) struct TaskResource<'a> {
     /// The API path of its listing, below the mount.
-    pub(super) folder: &'static str,
+    pub(super) folder: &'a str,
     pub(super) title: &'static str,
     pub(super) noun: &'static str,
-    pub(super) description: &'static str,
+    pub(super) description: &'a str,
     /// The consequence of deleting one.
     pub(super) deletion_warning: &'static str,
     /// The fields of an item with this data.
@@ -162,7 +162,7 @@ pub(super) fn require_form_submission(task: &TaskRequest) -> Result<(), EarlyRes
     }
 }
 
-impl TaskResource {
+impl TaskResource<'_> {
     /// Serves the pages that all resources have.
     pub(super) async fn serve(&self, task: &TaskRequest) -> PageResult {
         match (task.item_name.as_str(), task.action()) {

@@ -48,6 +48,7 @@ const NOTICES: [(&str, &str); 15] = [
 pub(super) enum TaskEngine {
     Pki,
     Transit,
+    Kmip,
     Database,
     Ldap,
     Kubernetes,
@@ -79,6 +80,7 @@ impl TaskEngine {
             "ssh" => Some(Self::Ssh),
             "pki" => Some(Self::Pki),
             "transit" => Some(Self::Transit),
+            "kmip" => Some(Self::Kmip),
             "database" => Some(Self::Database),
             "ldap" | "openldap" => Some(Self::Ldap),
             "kubernetes" => Some(Self::Kubernetes),
@@ -91,6 +93,7 @@ impl TaskEngine {
         match self {
             Self::Pki => "PKI secrets engine",
             Self::Transit => "Transit secrets engine",
+            Self::Kmip => "KMIP secrets engine",
             Self::Database => "Database secrets engine",
             Self::Ldap => "LDAP secrets engine",
             Self::Kubernetes => "Kubernetes secrets engine",
@@ -118,6 +121,11 @@ impl TaskEngine {
                 ("urls", "URLs"),
             ],
             Self::Transit => &[("keys", "Keys")],
+            Self::Kmip => &[
+                ("config", "Configuration"),
+                ("ca", "CA"),
+                ("scope", "Scopes"),
+            ],
             Self::Database => &[
                 ("connections", "Connections"),
                 ("roles", "Roles"),
@@ -172,6 +180,7 @@ impl TaskEngine {
         match self {
             Self::Pki
             | Self::Transit
+            | Self::Kmip
             | Self::Database
             | Self::Ldap
             | Self::Kubernetes
@@ -200,7 +209,7 @@ pub(super) struct TaskRequest {
     pub(super) engine: TaskEngine,
     /// Ends with a slash. An auth method's begins with `auth/`.
     pub(super) mount: String,
-    /// The tab of the mount, such as `roles`.
+    /// The tab of the mount, such as `roles`. The roles of a KMIP scope have `scope/NAME/role`.
     pub(super) section: String,
     /// The item in the section; empty for the section itself.
     pub(super) item_name: String,
@@ -243,8 +252,12 @@ impl TaskRequest {
         };
 
         let mut segments = rest.split_terminator('/');
+        let mut section = segments.next().unwrap_or(engine.first_section()).to_owned();
+        if engine == TaskEngine::Kmip && segments.clone().nth(1) == Some("role") {
+            section.extend(segments.by_ref().take(2).flat_map(|segment| ["/", segment]));
+        }
         let task = Self {
-            section: segments.next().unwrap_or(engine.first_section()).to_owned(),
+            section,
             item_name: segments.collect::<Vec<_>>().join("/"),
             user,
             engine,
@@ -410,6 +423,7 @@ impl TaskRequest {
         let is_landing = self.section == self.engine.first_section()
             && self.item_name.is_empty()
             && self.action().is_empty();
+        let current_tab = self.section.split('/').next();
 
         html! {
             div.mount {
@@ -422,7 +436,7 @@ impl TaskRequest {
             nav.tabs aria-label="Pages of this mount" {
                 @for (section, label) in self.engine.tabs() {
                     a href=(self.section_url(section, ""))
-                        aria-current=[(*section == self.section).then_some("page")]
+                        aria-current=[(Some(*section) == current_tab).then_some("page")]
                     {
                         (label)
                     }
