@@ -21,6 +21,8 @@ const SAFE_PHRASES: &[&str] = &[
     "wrapping token is not valid or does not exist",
     "invalid username or password",
     "invalid role or secret ID",
+    "the client certificate is revoked or unknown",
+    "the client certificate has expired",
     "no handler for route",
     "path disabled in replication DR secondary mode",
     "this DR primary is fenced",

@@ -45,7 +45,7 @@ fn audit_subject<'a>(
     AuditSubject {
         request: routed.request,
         namespace: routed.namespace,
-        mount: routed.target.map(|target| target.mount),
+        mount: routed.mount,
         caller,
         creates,
         now_ms: routed.now_ms,

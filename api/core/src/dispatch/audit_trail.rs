@@ -15,7 +15,7 @@ use strongroom_kit::{
     time::UnixMillis,
 };
 
-use super::{ApiRequest, outcome::PipelineResponse, replay};
+use super::{ApiRequest, kmip, outcome::PipelineResponse, replay};
 use crate::{
     audit::{
         AuditAuth, AuditBroker, AuditControlGroup, AuditMount, AuditRecord, AuditResponse,
@@ -57,6 +57,8 @@ pub(super) struct AuditTrail<'a> {
     policies: Cow<'a, [String]>,
     /// The request fields that are recorded without an HMAC.
     plain_request_keys: Cow<'a, [String]>,
+    /// For a KMIP request, the fields that are recorded in place of its own.
+    kmip_fields: Option<RequestFields>,
     auth_key: Option<AuthKey>,
     request_record: OnceLock<LoggedRequest>,
     /// Set by [`AuditTrail::unauthenticated`]: how many such requests before this one were not
@@ -109,12 +111,16 @@ impl<'a> AuditTrail<'a> {
         if !audit.is_enabled() {
             return None;
         }
+        let request = subject.request;
+        let is_kmip =
+            request.client.is_kmip() || kmip::is_for_protocol_endpoint(request, subject.mount);
         Some(Self {
             audit,
             subject,
             id: subject.request.request_id.to_string(),
             policies: subject.caller.map(all_policies).unwrap_or_default(),
             plain_request_keys: plain_request_keys(&subject),
+            kmip_fields: is_kmip.then(|| kmip::audited_request_fields(request)),
             auth_key: subject.caller.map(|caller| {
                 let token = &caller.cached_token;
                 let policy_version = caller.policy_version().unwrap_or_default();
@@ -150,9 +156,12 @@ impl<'a> AuditTrail<'a> {
     /// The trail of a request that has no valid token and changes nothing. Any client can send
     /// those, so their records are abbreviated and have no request data, and this returns `None`
     /// once the client's address or this node has exceeded its rate limit for such records
-    /// (`AuditBudget`).
+    /// (`AuditBudget`). A KMIP client is always recorded in full: the mount's CA has certified it.
     pub(super) fn unauthenticated(core: &'a Core, subject: AuditSubject<'a>) -> Option<Self> {
         let trail = Self::new(core.audit(), subject)?;
+        if subject.request.client.is_kmip() {
+            return Some(trail);
+        }
         let budget = core.audit_budget();
         Some(Self {
             suppressed_count: Some(
@@ -195,7 +204,7 @@ impl<'a> AuditTrail<'a> {
             }
         });
 
-        let mount = subject.mount.map(|mount| AuditMount {
+        let mut mount = subject.mount.map(|mount| AuditMount {
             path: &mount.path,
             kind: &mount.kind,
             is_versioned: mount.is_kv_v2(),
@@ -204,6 +213,12 @@ impl<'a> AuditTrail<'a> {
             plain_request_keys: &self.plain_request_keys,
             plain_response_keys: &mount.config.audit_non_hmac_response_keys,
         });
+        if request.client.is_kmip() {
+            // The client is named even if the mount is gone.
+            let mount = mount.get_or_insert_default();
+            mount.plain_request_keys = &kmip::PLAINTEXT_KEYS;
+            mount.plain_response_keys = &kmip::PLAINTEXT_KEYS;
+        }
 
         let mut record = AuditRecord {
             time_ms: subject.now_ms,
@@ -218,7 +233,7 @@ impl<'a> AuditTrail<'a> {
             path: subject.namespace.local_path(&request.path),
             namespace: subject.namespace.path(),
             namespace_id: subject.namespace.id(),
-            fields: Some(&request.fields),
+            fields: Some(self.kmip_fields.as_ref().unwrap_or(&request.fields)),
             headers: Some(&request.headers),
             client: Some(SocketAddr::new(request.client.ip(), 0)),
             wrap_ttl: request.wrap_ttl.unwrap_or_default(),
@@ -423,6 +438,13 @@ impl<'a> AuditTrail<'a> {
         response: &AuditResponse<'_>,
         control_group: Option<&AuditControlGroup>,
     ) -> Result<(), ApiError> {
+        let mut response = *response;
+        let kmip_data;
+        if self.kmip_fields.is_some() {
+            kmip_data = response.data.and_then(kmip::audited_response_data);
+            response.data = kmip_data.as_ref().map(|data| data.as_slice());
+        }
+
         let request_record = self.request_record.get();
         let record = AuditRecord {
             allowed: request_record.and_then(|logged| logged.allowed),
@@ -431,7 +453,7 @@ impl<'a> AuditTrail<'a> {
         };
         let written = self.audit.log_response(
             &record,
-            response,
+            &response,
             request_record.map(|logged| &logged.formatted),
             control_group.or(self.control_group.as_deref()),
         );

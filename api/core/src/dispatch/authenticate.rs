@@ -38,6 +38,9 @@ pub(super) async fn authenticate<'a>(
     }
     let caller = match (routed.mode, routed.auth_requirement()) {
         (DispatchMode::Reject(error), _) => Err(error.clone()),
+        _ if routed.request.client.is_kmip() && routed.target.is_none() => {
+            Err(routed.no_target_error())
+        }
         (_, AuthRequirement::None) => Ok(None),
         (_, AuthRequirement::ValidIfPresent) if routed.request.token.is_none() => Ok(None),
         (_, AuthRequirement::Optional) => Ok(authenticate_token(routed).await?.ok()),

@@ -2,9 +2,10 @@
 //!
 //! Each stage takes the type that the one before it returns, and only that stage can construct it.
 //! So a handler, a snapshot stream or a replayed response cannot be reached without passing every
-//! earlier stage, and its response passes through [`AuditedRequest::finish`]. Three things bypass
+//! earlier stage, and its response passes through [`AuditedRequest::finish`]. Four things bypass
 //! the stages: the endpoints that work on a sealed node ([`serve_node_local`]), metrics on a
-//! listener that serves them without a token, and a restore into a node that has no cluster.
+//! listener that serves them without a token, a restore into a node that has no cluster, and what
+//! a KMIP listener [reads for itself](crate::http::LocalKmipMount).
 //!
 //! A request that a [control group](control_group) must approve is [held](hold) instead of handled.
 //! Completing or unwrapping it [releases](release) it into the pipeline again.
@@ -55,6 +56,7 @@ mod forwarded_audit;
 mod handle;
 mod hold;
 mod import;
+mod kmip;
 mod loaded_snapshot;
 mod login;
 mod namespace_boundary;
@@ -90,6 +92,7 @@ use self::{
 pub(crate) use self::{
     context::serve_node_local,
     forwarded_audit::audit_forwarding,
+    kmip::KMIP_MOUNT_TYPE,
     loaded_snapshot::unsupported_error as snapshot_unsupported_error,
     namespace_boundary::root_only_error,
     outcome::{FinalResponse, Replay},

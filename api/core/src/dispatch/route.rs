@@ -9,7 +9,7 @@ use strongroom_kit::{
 };
 use zeroize::Zeroizing;
 
-use super::{ApiRequest, DispatchMode, namespace_boundary};
+use super::{ApiRequest, DispatchMode, kmip, namespace_boundary};
 use crate::{
     message::error::ApiError,
     state::{
@@ -213,8 +213,8 @@ pub(super) struct RoutedRequest<'a> {
     pub(super) target: Option<RouteTarget<'a>>,
     /// The cluster is a DR secondary.
     pub(super) is_dr_secondary: bool,
-    /// The mount of the path, even if this software version cannot serve it.
-    mount: Option<&'a Mount>,
+    /// The mount of the path, even if the request cannot be routed to it.
+    pub(super) mount: Option<&'a Mount>,
 }
 
 /// Reads the mount table, brings the audit devices up to date, and rewrites the request if
@@ -303,6 +303,8 @@ impl ResolvedRequest {
         let route = route.filter(|(mount, path)| {
             !mount.tainted || repairs_connection(mount, request.operation, path)
         });
+        let mount = route.map(|(mount, _)| &**mount);
+        let route = route.filter(|_| kmip::refusal(request, mount).is_none());
         let target = route.and_then(|(mount, relative_path)| {
             let table = MountEndpoints::for_mount(mount)?;
             Some(RouteTarget {
@@ -330,7 +332,7 @@ impl ResolvedRequest {
             namespace,
             target,
             is_dr_secondary: self.is_dr_secondary,
-            mount: route.map(|(mount, _)| &**mount),
+            mount,
         })
     }
 }
@@ -397,6 +399,7 @@ impl RoutedRequest<'_> {
         // not exist.
         let unsupported = self.mount.and_then(|mount| mount.check_supported().err());
         unsupported
+            .or_else(|| kmip::refusal(self.request, self.mount))
             .unwrap_or_else(|| sys::no_handler_error(self.namespace.local_path(&self.request.path)))
     }
 }

@@ -72,7 +72,7 @@ pub(super) struct AdmittedRequest<'s> {
 /// The capacity that an admitted request holds until it is done.
 pub(super) enum AdmissionPermit<'s> {
     /// The request has a valid token, or one that exists but cannot be decrypted without this
-    /// node's HSM.
+    /// node's HSM, or it comes from a KMIP listener.
     Authenticated(RequestPermit<'s>),
     Unauthenticated(FairSlot),
     /// A query for the node's status. It is never limited, or an overloaded node would be mistaken
@@ -132,6 +132,10 @@ impl HttpServer {
             return Ok(admitted);
         }
 
+        if admission.client.is_kmip() {
+            return Box::pin(self.admit_kmip_client(deadline)).await;
+        }
+
         if !admission.needs_no_token(endpoint) {
             if let (Some(core), Some(token)) = (core, admission.token)
                 && let Some(cached_token) =
@@ -173,6 +177,19 @@ impl HttpServer {
             cached_token: None,
             permit,
             has_waited: false,
+        })
+    }
+
+    /// A verified certificate counts as a token, so that a flood of logins cannot keep a database
+    /// from getting its key.
+    async fn admit_kmip_client(&self, deadline: Instant) -> Result<AdmittedRequest<'_>, ApiError> {
+        let pool = self.settings.limits.pool(self.from_follower);
+        let permit = AdmissionPermit::Authenticated(pool.try_acquire()?);
+        Ok(AdmittedRequest {
+            has_waited: self.node.core().is_none(),
+            core: Some(self.wait_for_core(deadline).await?),
+            cached_token: None,
+            permit,
         })
     }
 

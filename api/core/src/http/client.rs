@@ -52,6 +52,14 @@ impl ApiConnection {
         self
     }
 
+    /// The same connection, as that of a KMIP listener.
+    pub(super) fn for_kmip(&self) -> Self {
+        Self {
+            address: self.address.for_kmip(),
+            ..self.clone()
+        }
+    }
+
     pub(super) fn certificates(&self) -> Certificates {
         Arc::clone(&self.certificates)
     }
@@ -77,6 +85,15 @@ impl ApiConnection {
         if let Some(slot) = &self.slot {
             // Fails if it was evicted at this very moment; the client then reconnects.
             let _ = slot.protect();
+        }
+    }
+
+    /// Protects the connection from eviction, unless `credential` already has its share of the
+    /// listener's connections: half of those that other credentials leave. Call it at most once.
+    pub fn mark_authenticated_as(&self, credential: &str) {
+        if let Some(slot) = &self.slot {
+            // A connection beyond the share is still served, until its slot is needed.
+            let _ = slot.protect_in_group(credential);
         }
     }
 }
@@ -176,13 +193,32 @@ pub(super) fn forwarded_client_address(
     headers: &mut HeaderMap,
 ) -> ClientAddr {
     let header = headers.remove(&CLIENT_ADDR_HEADER);
-    let address = header.and_then(|value| value.to_str().ok()?.parse::<IpAddr>().ok());
-    address.map_or(connection.address, ClientAddr::from)
+    let address = header.as_ref().and_then(ClientAddr::from_header_value);
+    address.unwrap_or(connection.address)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_forwarding_node_can_mark_a_kmip_client() {
+        let connection = ApiConnection::new([10, 0, 0, 1].into(), None);
+        for address in ["192.0.2.7", "2001:db8::7"] {
+            let plain = ClientAddr::from(address.parse::<IpAddr>().unwrap());
+            for client in [plain, plain.for_kmip()] {
+                let header = (
+                    CLIENT_ADDR_HEADER.clone(),
+                    client.to_header_value().unwrap(),
+                );
+                let mut headers = HeaderMap::from_iter([header]);
+                let forwarded = forwarded_client_address(&connection, &mut headers.clone());
+                assert_eq!(forwarded, client);
+                let direct = client_address(&connection, &ForwardedFor::default(), &mut headers);
+                assert!(!direct.unwrap().is_kmip() && headers.is_empty());
+            }
+        }
+    }
 
     #[test]
     fn only_authorized_load_balancers_are_trusted() {

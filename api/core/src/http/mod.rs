@@ -26,6 +26,7 @@ mod form;
 mod forward;
 mod head;
 mod json_limits;
+mod kmip;
 mod limits;
 mod metrics;
 mod monitor;
@@ -69,6 +70,7 @@ pub use self::{
     client::{ApiConnection, ForwardedFor, is_in_networks},
     custom_headers::{CustomHeaderError, CustomResponseHeaders},
     json_limits::JsonLimits,
+    kmip::{KmipMountError, KmipService, LocalKmipMount},
     limits::RequestLimits,
     metrics::MetricsAccess,
     options::{ListenerApiOptions, NodeApiOptions},

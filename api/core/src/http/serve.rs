@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
+use http_body_util::Limited;
 use serde_json::{Map, Value};
 use strongroom_kit::{
     Feature, Operation, Placement, cpu_pool::offload_if_heavy_throttled, future::box_in_place,
@@ -25,7 +26,7 @@ use crate::{
         error::{ApiError, is_unauthenticated},
         headers::{CLIENT_CHOSEN_ID, CONSISTENCY, VAULT_INDEX},
         hsm_outage,
-        response::HttpResponse,
+        response::{HttpResponse, collect_zeroizing},
     },
     ports::{BodyStream, NodeRole},
     state::{core::Core, namespaces},
@@ -169,6 +170,12 @@ impl HttpServer {
     ) -> Result<(Bytes, Map<String, Value>), ApiError> {
         let has_body = expects_body(head);
         let body = match body.take_if(|_| has_body) {
+            // It may hold keys. The KMIP listener has already accounted for its memory.
+            Some(body) if head.client.is_kmip() => {
+                let body = Limited::new(body, self.settings.max_request_size);
+                let body = Box::pin(collect_zeroizing(body)).await;
+                body.map_err(|_| ApiError::bad_request("failed to read the request body"))?
+            }
             Some(body) => admitted.permit.read_body(self, body).await?,
             None => Bytes::new(),
         };

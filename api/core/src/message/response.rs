@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use http_body::{Body, Frame, SizeHint};
-use http_body_util::Full;
+use http_body_util::{BodyExt as _, Full};
 use serde::Serialize;
 use serde_json::{Map, Value};
 use strongroom_kit::{
@@ -30,8 +30,8 @@ pub use crate::compat::http_response::*;
 use crate::ports::{BodyStream, BoxError};
 
 /// Maximum size of a response that is stored with its command. A longer one is stored as
-/// [`TOO_LONG_MARKER`].
-const MAX_RECORDED_RESPONSE_BYTES: usize = 24_000;
+/// [`TOO_LONG_MARKER`]. `storage/responses.rs` may omit a shorter one too.
+const MAX_RECORDED_RESPONSE_BYTES: usize = 250_000;
 /// The whole record of a response that is too long to store.
 const TOO_LONG_MARKER: u8 = 0xff;
 /// Set in the first byte of a stored response, the high byte of its status, if headers follow.
@@ -455,6 +455,19 @@ fn push_field(body: &mut Vec<u8>, name: &str, value: &[u8]) {
     body.extend_from_slice(name.as_bytes());
     body.extend_from_slice(b"\":");
     body.extend_from_slice(value);
+}
+
+/// Reads all of `body` without leaving a copy in freed memory.
+pub(crate) async fn collect_zeroizing<B: Body<Data = Bytes>>(body: B) -> Result<Bytes, B::Error> {
+    let mut body = std::pin::pin!(body);
+    let mut parts = Vec::new();
+    while let Some(frame) = body.frame().await {
+        parts.extend(frame?.into_data());
+    }
+    Ok(match parts.as_slice() {
+        [whole] => whole.clone(),
+        parts => zeroizing_bytes(parts.concat()),
+    })
 }
 
 /// A body that is wiped when it has been sent.
