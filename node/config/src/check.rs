@@ -86,7 +86,11 @@ pub(super) fn build_config(
     report: &mut ConfigReport,
 ) -> Option<ServerConfig> {
     let mut top = ConfigSection::top_level(entries, environment);
-    let (listeners, unix_listeners) = listener::parse_stanzas(&mut top, report);
+    let listener::Listeners {
+        tcp: listeners,
+        unix: unix_listeners,
+        kmip: kmip_listeners,
+    } = listener::parse_stanzas(&mut top, report);
     let mut advertised = storage::AdvertisedAddresses::default();
     let storage = storage::parse_stanza(&mut top, &mut advertised, report);
     let data_dir = storage.as_ref().map(|storage| storage.path.clone());
@@ -147,6 +151,7 @@ pub(super) fn build_config(
         paths: Vec::new(),
         listeners,
         unix_listeners,
+        kmip_listeners,
         storage: storage?,
         seal: seals.preferred.seal,
         seal_name: seals.preferred.name,

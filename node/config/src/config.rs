@@ -22,6 +22,8 @@ pub struct ServerConfig {
     pub listeners: Vec<ListenerConfig>,
     /// `listener "unix"`.
     pub unix_listeners: Vec<UnixListenerConfig>,
+    /// `listener "kmip"`. These do not serve the HTTP API.
+    pub kmip_listeners: Vec<crate::KmipListenerConfig>,
     /// `storage "raft"`.
     pub storage: RaftStorageConfig,
     /// The seal that protects the root key. With multi-seal, the first by priority.

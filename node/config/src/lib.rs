@@ -27,6 +27,7 @@ mod google_seal;
 mod ignored_settings;
 mod initialize;
 mod json_limits;
+mod kmip_listener;
 mod kms;
 mod limited_file;
 mod listener;

@@ -1,4 +1,4 @@
-//! Parses `listener "tcp"`, and the settings that `listener "unix"` shares with it.
+//! Parses `listener "tcp"`, and the settings that the other types of listeners share with it.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -10,9 +10,9 @@ use ipnet::IpNet;
 use strongroom_core::{ForwardedFor, UnauthenticatedShareAccess};
 
 use super::{
-    HttpTimeouts, ListenerConfig, ProxyProtocolPolicy, UnixListenerConfig,
+    HttpTimeouts, KmipListenerConfig, ListenerConfig, ProxyProtocolPolicy, UnixListenerConfig,
     addresses::{expand_and_parse, parse_bind_address},
-    ignored_settings, listener_api, listener_tls,
+    ignored_settings, kmip_listener, listener_api, listener_tls,
     report::{ConfigReport, SettingOrigin},
     requests::{ListenerDefaults, take_listener_defaults},
     section::{ConfigSection, LabelledBlock},
@@ -83,13 +83,18 @@ settings! {
 /// Maximum number of chained load balancers.
 const MAX_HOP_SKIPS: u64 = 100;
 
-/// Parses all listeners. It is an error to configure none, or to use an address twice.
-pub(super) fn parse_stanzas(
-    top: &mut ConfigSection,
-    report: &mut ConfigReport,
-) -> (Vec<ListenerConfig>, Vec<UnixListenerConfig>) {
+/// The listeners of each type.
+pub(super) struct Listeners {
+    pub(super) tcp: Vec<ListenerConfig>,
+    pub(super) unix: Vec<UnixListenerConfig>,
+    pub(super) kmip: Vec<KmipListenerConfig>,
+}
+
+/// Parses all listeners. It is an error to configure none for the API, or to use an address twice.
+pub(super) fn parse_stanzas(top: &mut ConfigSection, report: &mut ConfigReport) -> Listeners {
     let defaults = take_listener_defaults(top, report);
-    let blocks = top.take_labelled("listener", report);
+    let blocks = top.take_labelled("listener", report).into_iter();
+    let (kmip_blocks, blocks): (Vec<_>, Vec<_>) = blocks.partition(|block| block.label == "kmip");
     if blocks.is_empty() {
         report.add_error(
             &SettingOrigin::Unlocated,
@@ -158,7 +163,51 @@ pub(super) fn parse_stanzas(
             init, unseal, join or the other endpoints of the root namespace";
         report.add_warning(&SettingOrigin::Unlocated, message);
     }
-    (listeners, unix_listeners)
+    Listeners {
+        kmip: parse_kmip_listeners(top, kmip_blocks, &listeners, report),
+        tcp: listeners,
+        unix: unix_listeners,
+    }
+}
+
+fn parse_kmip_listeners(
+    top: &ConfigSection,
+    blocks: Vec<LabelledBlock>,
+    tcp_listeners: &[ListenerConfig],
+    report: &mut ConfigReport,
+) -> Vec<KmipListenerConfig> {
+    let mut used: Vec<_> = tcp_listeners
+        .iter()
+        .flat_map(|listener| [listener.address, listener.cluster_address])
+        .collect();
+    let mut listeners = Vec::new();
+    for block in blocks {
+        let origin = block.origin.clone();
+        let mut section = top.subsection("listener \"kmip\"", block.origin, block.entries);
+        let address = take_address(&mut section, kmip_listener::ADDRESS, report);
+        let idle_timeout = take_timeout(&mut section, kmip_listener::IDLE_TIMEOUT, report);
+        let mount = kmip_listener::take_mount(&mut section, report);
+        let max_connections = kmip_listener::take_max_connections(&mut section, report);
+        let proxy_protocol = take_proxy_protocol(&mut section, report);
+        section.finish(&[], report);
+
+        let Some(address) = address else {
+            continue;
+        };
+        if used.contains(&address) {
+            let message = format!("{address} is used by more than one listener");
+            report.add_error(&origin, message);
+        }
+        used.push(address);
+        listeners.push(KmipListenerConfig {
+            address,
+            mount,
+            idle_timeout: idle_timeout.unwrap_or(kmip_listener::IDLE_TIMEOUT.default),
+            max_connections,
+            proxy_protocol,
+        });
+    }
+    listeners
 }
 
 fn parse_unix_listener(
@@ -190,7 +239,7 @@ fn parse_tcp_listener(
         report.add_error(
             &block.origin,
             format!(
-                "listener {:?} is not supported; use listener \"tcp\" or \"unix\"",
+                "listener {:?} is not supported; use listener \"tcp\", \"unix\" or \"kmip\"",
                 block.label
             ),
         );
@@ -198,7 +247,7 @@ fn parse_tcp_listener(
     }
 
     let mut section = top.subsection("listener \"tcp\"", block.origin, block.entries);
-    let address = take_api_address(&mut section, report);
+    let address = take_address(&mut section, ADDRESS, report);
     let configured_cluster_address = take_bind_address(&mut section, CLUSTER_ADDRESS, report);
     let tls = listener_tls::take_tls(&mut section, report);
     let origin = section.origin.clone();
@@ -338,10 +387,15 @@ fn take_bind_address(
     }
 }
 
-fn take_api_address(section: &mut ConfigSection, report: &mut ConfigReport) -> Option<SocketAddr> {
-    match take_bind_address(section, ADDRESS, report) {
+/// Takes a listener's `address`, or returns its default. `None` means that an error was reported.
+fn take_address(
+    section: &mut ConfigSection,
+    setting: Setting<SocketAddr>,
+    report: &mut ConfigReport,
+) -> Option<SocketAddr> {
+    match take_bind_address(section, setting, report) {
         SettingState::Value(address) => Some(address),
-        SettingState::Absent => Some(ADDRESS.default),
+        SettingState::Absent => Some(setting.default),
         SettingState::Invalid => None,
     }
 }

@@ -42,6 +42,7 @@ fn stanzas() -> Vec<StanzaDoc> {
         stanza("Request limits of a listener", "listener \"tcp\" {@}", super::json_limits::table()),
         stanza("`telemetry` in a listener", "listener \"tcp\" {\ntelemetry {@}\n}", telemetry::listener_table()),
         stanza("`listener \"unix\"`", "listener \"unix\" {@}", unix_listener::table()),
+        stanza("`listener \"kmip\"`", "listener \"kmip\" {@}", super::kmip_listener::table()),
         stanza("`telemetry`", "telemetry {@}", telemetry::table()),
         stanza("`service_registration \"kubernetes\"`", "service_registration \"kubernetes\" {@}", service_registration::kubernetes_table()),
         stanza("`service_registration \"consul\"`", "service_registration \"consul\" {@}", service_registration::consul_table()),

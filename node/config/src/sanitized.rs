@@ -20,6 +20,15 @@ impl ServerConfig {
             json!({ "type": "unix", "config": config })
         });
 
+        let kmip_listeners = self.kmip_listeners.iter().map(|listener| {
+            let config = json!({
+                "address": listener.address.to_string(),
+                "mount": listener.mount,
+            });
+            json!({ "type": "kmip", "config": config })
+        });
+        let listeners = listeners.chain(sockets).chain(kmip_listeners);
+
         let log_format = match self.log_format {
             LogFormat::Standard => "standard",
             LogFormat::Json => "json",
@@ -54,7 +63,7 @@ impl ServerConfig {
             ("disable_mlock".to_owned(), self.disable_mlock.into()),
             ("hsm_generate_key".to_owned(), hsm_generate_key.into()),
             ("ui".to_owned(), self.ui.into()),
-            ("listeners".to_owned(), listeners.chain(sockets).collect()),
+            ("listeners".to_owned(), listeners.collect()),
             ("log_format".to_owned(), log_format.into()),
             ("log_level".to_owned(), self.log_level.as_str().into()),
             ("max_lease_ttl".to_owned(), self.lease_limits.longest.into()),

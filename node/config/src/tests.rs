@@ -15,6 +15,7 @@ use strongroom_telemetry::log_file::LogFileOptions;
 use super::*;
 
 mod cloud_seals;
+mod kmip_listeners;
 mod top_level;
 mod vault_files;
 
@@ -761,7 +762,7 @@ fn single_mistakes() {
         (
             "listener \"tcp\"",
             "listener \"udp\"",
-            "c.hcl:2:10: listener \"udp\" is not supported; use listener \"tcp\" or \"unix\"",
+            "c.hcl:2:10: listener \"udp\" is not supported; use listener \"tcp\", \"unix\" or \"kmip\"",
         ),
         (
             "storage \"raft\"",

@@ -9,7 +9,7 @@ use std::{io, panic::AssertUnwindSafe, process::ExitCode, sync::Arc, time::Durat
 
 use strongroom_base::errors::format_chain;
 use strongroom_config::ServerConfig;
-use strongroom_core::Service;
+use strongroom_core::{Service, http::KmipService};
 use strongroom_raft::RaftIdentity;
 use strongroom_seal::hsm::{Hsm, HsmError};
 use tokio::{
@@ -31,7 +31,7 @@ use crate::{
         stage::FatalError,
     },
     net::{
-        cluster_ciphers, listen,
+        cluster_ciphers, kmip, listen,
         listener_tls::{ListenTlsError, ReloadableTls, TlsReloadTrigger},
         unix,
     },
@@ -138,6 +138,7 @@ async fn serve(
     let mut listener_tasks = JoinSet::new();
     let certificates = start_tcp_listeners(&shared, &mut listener_tasks, &stop_listeners).await?;
     start_unix_listeners(&shared, &mut listener_tasks, &stop_listeners).await?;
+    start_kmip_listeners(&shared, &mut listener_tasks, &stop_listeners).await?;
 
     let signals = watch_signals(
         shared.stop_requested.clone(),
@@ -293,6 +294,33 @@ async fn start_unix_listeners(
             shared.stop_requested.clone(),
             stop.clone(),
         ));
+    }
+    Ok(())
+}
+
+/// Binds each KMIP listener and spawns it into `tasks`.
+async fn start_kmip_listeners(
+    shared: &Arc<SharedNodeState>,
+    tasks: &mut JoinSet<()>,
+    stop: &CancellationToken,
+) -> Result<(), ServeError> {
+    for listener in &shared.config.kmip_listeners {
+        let address = listener.address;
+        let socket = kmip::bind(listener)
+            .await
+            .map_err(|source| ServeError::Listen {
+                address: address.to_string(),
+                source,
+            })?;
+        tracing::info!(%address, "listening for KMIP");
+
+        let service = KmipService::new(
+            Arc::new(NodePort(Arc::clone(shared))),
+            &listener.mount,
+            shared.limits.clone(),
+            node_api_options(&shared.config),
+        );
+        tasks.spawn(kmip::serve(socket, listener.clone(), service, stop.clone()));
     }
     Ok(())
 }

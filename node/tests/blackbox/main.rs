@@ -44,6 +44,7 @@ mod init;
 mod integrity;
 mod interrupted;
 mod join;
+mod kmip;
 mod limits;
 mod loaded_snapshot;
 mod managed_keys;

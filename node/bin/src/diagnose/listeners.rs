@@ -95,8 +95,10 @@ pub(super) async fn check(
 ) {
     let api_addresses = api_listeners(config).map(|(address, _)| ("Listener", address));
     let cluster_addresses = config.cluster_listen_addresses().into_iter();
-    for (kind, address) in
-        api_addresses.chain(cluster_addresses.map(|address| ("Cluster listener", address)))
+    let kmip_listeners = config.kmip_listeners.iter();
+    for (kind, address) in api_addresses
+        .chain(cluster_addresses.map(|address| ("Cluster listener", address)))
+        .chain(kmip_listeners.map(|listener| ("KMIP listener", listener.address)))
     {
         let (status, message) = check_port(address, server).await;
         report.add(&format!("{kind} {address}"), status, message);

@@ -1,4 +1,4 @@
-//! The settings of a TCP listener.
+//! The settings of a TCP listener, for HTTP or KMIP.
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
@@ -37,6 +37,20 @@ pub struct ListenerConfig {
     pub proxy_protocol: Option<ProxyProtocolPolicy>,
     /// The settings that change what the API accepts and returns.
     pub api_options: ListenerApiOptions,
+}
+
+/// One `listener "kmip"`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KmipListenerConfig {
+    /// The address to listen on for KMIP clients.
+    pub address: SocketAddr,
+    /// The full path of the KMIP mount, without a leading or trailing slash.
+    pub mount: String,
+    /// Time after which a connection without messages is closed.
+    pub idle_timeout: Duration,
+    pub max_connections: usize,
+    /// Which sources are trusted to send a PROXY header. `None` disables the protocol.
+    pub proxy_protocol: Option<ProxyProtocolPolicy>,
 }
 
 /// How long a listener waits for a client.

@@ -15,9 +15,8 @@ use super::{handshake_failures::HandshakeError, prefixed_stream::PrefixedStream}
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The length of a TLS record's header, which is enough to tell the protocols apart.
 const OPENING_BYTES: usize = 5;
-/// How long, and how much of, a plain request is discarded after its response. Closing a socket
-/// with unread input resets it, and the client could lose the response.
-const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long, and how much of, the input is discarded after the last response.
+pub(super) const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_DISCARDED_BYTES: u64 = 32 << 20;
 /// Clients and scripts match on "HTTP request to an HTTPS server".
 const PLAIN_HTTP_BODY: &str =
@@ -52,10 +51,10 @@ impl OpeningProtocol {
 }
 
 /// Performs the handshake. Returns `None` for a client that sends nothing, as a TCP health check
-/// does.
+/// does. `config` is awaited only for a client that may speak TLS.
 pub(super) async fn accept_tls<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
-    config: Arc<ServerConfig>,
+    config: impl Future<Output = Result<Arc<ServerConfig>, HandshakeError>>,
 ) -> Result<Option<ClientTlsStream<S>>, HandshakeError> {
     let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
     let mut stream = PrefixedStream::new(Vec::new(), ReadAhead::new(stream));
@@ -75,8 +74,10 @@ pub(super) async fn accept_tls<S: AsyncRead + AsyncWrite + Unpin>(
             Err(HandshakeError::PlainHttp)
         }
         OpeningProtocol::Tls | OpeningProtocol::Unknown => {
-            let accepting = TlsAcceptor::from(config).accept(stream);
-            let accepted = timeout_at(deadline, accepting)
+            // Waiting for the configuration does not count against the client's time.
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            let accepting = TlsAcceptor::from(config.await?).accept(stream);
+            let accepted = timeout(remaining, accepting)
                 .await
                 .map_err(|_| HandshakeError::Timeout)?;
             accepted.map(Some).map_err(HandshakeError::from_tls)
@@ -92,6 +93,12 @@ async fn reject_plain_http(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> i
     );
     stream.write_all(response.as_bytes()).await?;
     stream.shutdown().await?;
+    discard_input(stream).await
+}
+
+/// Reads until the client closes its side. Closing a socket with unread input resets it, and the
+/// client could lose the last response.
+pub(super) async fn discard_input(stream: impl AsyncRead + Unpin) -> io::Result<u64> {
     tokio::io::copy(
         &mut stream.take(MAX_DISCARDED_BYTES),
         &mut tokio::io::sink(),

@@ -18,7 +18,7 @@ const FAILURES: &str = "strongroom.listener.handshake_failures_total";
 const LOG_WINDOW: Duration = Duration::from_secs(60);
 const LINES_PER_WINDOW: u32 = 5;
 
-/// Why a connection did not get as far as HTTP, or why its handshake no longer holds.
+/// Why a connection did not get as far as its first request, or why its handshake no longer holds.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HandshakeError {
     #[error("the client sent plain HTTP to a TLS listener; it must use https://")]
@@ -45,6 +45,10 @@ pub(super) enum HandshakeError {
     Disconnected(io::Error),
     #[error("the client did not complete the handshake in time")]
     Timeout,
+    #[error("the listener has reached its limit of connections")]
+    TooManyConnections,
+    #[error("KMIP is unavailable: {0}")]
+    KmipUnavailable(Box<dyn std::error::Error + Send + Sync>),
 }
 
 impl HandshakeError {
@@ -88,6 +92,8 @@ impl HandshakeError {
             Self::Malformed(_) => "malformed",
             Self::Disconnected(_) => "disconnected",
             Self::Timeout => "timeout",
+            Self::TooManyConnections => "connection_limit",
+            Self::KmipUnavailable(_) => "kmip_unavailable",
         }
     }
 }

@@ -6,67 +6,35 @@
 //!   connections (those that have sent no valid token) has one of them closed (*evicted*).
 //! - A peer that stalls in the handshake or in the request head is disconnected.
 
-use std::{io, net::IpAddr, sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use rustix::process::{Resource, getrlimit};
-use strongroom_config::{ListenerConfig, ProxyProtocolPolicy};
-use strongroom_core::{ApiConnection, Service, slots::FairSlotPool};
+use strongroom_config::ListenerConfig;
+use strongroom_core::{Service, slots::FairSlotPool};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    net::{TcpListener, TcpStream},
     sync::watch,
 };
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    accept::{ClientListener, ConnectionGate, accept_until},
     activity::HttpProtocol,
     connection::{self, AcceptedConnection, ListenerContext},
-    handshake::{HANDSHAKE_TIMEOUT, OpeningProtocol, accept_tls},
-    handshake_failures::{HandshakeError, HandshakeFailureLog},
+    handshake::{OpeningProtocol, accept_tls},
+    handshake_failures::HandshakeError,
     listener_tls::ReloadableTls,
     prefixed_stream::PrefixedStream,
-    proxy,
 };
 
 /// Open connections per listener. Each holds a slot of a [`FairSlotPool`], which divides them among
 /// client addresses.
 const MAX_CONNECTIONS: usize = 8192;
 
-/// A listening socket.
-pub(crate) trait ClientListener: Send + Sync {
-    type Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static;
-
-    /// Accepts the next connection, and returns it with the peer's address.
-    fn next_client(&self) -> impl Future<Output = io::Result<(Self::Stream, IpAddr)>> + Send;
-}
-
-/// Bytes that the kernel queues for a client beyond its receive window. Without a limit, a socket
-/// becomes writable only after megabytes have drained, and a client that reads slowly looks like
-/// one that reads nothing.
-const MAX_UNSENT_BYTES: u32 = 128 << 10;
-
-impl ClientListener for TcpListener {
-    type Stream = TcpStream;
-
-    async fn next_client(&self) -> io::Result<(TcpStream, IpAddr)> {
-        let (stream, peer_addr) = self.accept().await?;
-        if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(%error, "TCP_NODELAY could not be set");
-        }
-        if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT_BYTES)
-        {
-            tracing::debug!(%error, "TCP_NOTSENT_LOWAT could not be set");
-        }
-        Ok((stream, peer_addr.ip()))
-    }
-}
-
 /// What a listener needs to take a connection as far as its first request.
 struct ClientAcceptor {
-    proxies: Option<ProxyProtocolPolicy>,
+    gate: ConnectionGate,
     tls: Option<Arc<ReloadableTls>>,
-    slots: FairSlotPool,
-    failures: HandshakeFailureLog,
     context: Arc<ListenerContext>,
     stop: CancellationToken,
 }
@@ -94,30 +62,21 @@ pub(crate) async fn serve(
         stop_requested,
         idle_close_threshold,
     });
+    let slots = FairSlotPool::new(MAX_CONNECTIONS, "connections");
     let acceptor = Arc::new(ClientAcceptor {
-        proxies: config.proxy_protocol,
+        gate: ConnectionGate::new(name, config.proxy_protocol, slots),
         tls,
-        slots: FairSlotPool::new(MAX_CONNECTIONS, "connections"),
-        failures: HandshakeFailureLog::new(name),
         context: Arc::clone(&context),
         stop: stop.clone(),
     });
 
-    loop {
-        let accepted = tokio::select! {
-            () = stop.cancelled() => break,
-            accepted = accept(&listener) => accepted,
-        };
-        let Some((stream, peer_ip)) = accepted else {
-            continue;
-        };
-
+    accept_until(listener, &stop, |stream, peer_ip| {
         let shutdown = context.shutdown_sender.subscribe();
         tokio::spawn(Arc::clone(&acceptor).serve_client(stream, peer_ip, shutdown));
-    }
+    })
+    .await;
 
-    // Stop accepting, signal every connection, and wait until all have closed.
-    drop(listener);
+    // Signal every connection, and wait until all have closed.
     context.shutdown_sender.send_replace(());
     context.shutdown_sender.closed().await;
 }
@@ -140,7 +99,7 @@ impl ClientAcceptor {
     ) where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let Some((stream, client_ip, client)) = self.admit(stream, peer_ip).await else {
+        let Some((stream, client_ip, client)) = self.gate.admit(stream, peer_ip).await else {
             return;
         };
         let accepted = AcceptedConnection {
@@ -155,45 +114,9 @@ impl ClientAcceptor {
         });
         match client.run_until_evicted(serving).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => self.failures.record(client_ip, &error),
+            Ok(Err(error)) => self.gate.failures.record(client_ip, &error),
             Err(_) => tracing::debug!("closed an unauthenticated connection to admit a new one"),
         }
-    }
-
-    /// Determines the client's address and acquires a slot for it. Returns `None` if the connection
-    /// must be closed.
-    async fn admit<S: AsyncRead + Unpin>(
-        &self,
-        stream: S,
-        peer_ip: IpAddr,
-    ) -> Option<(PrefixedStream<S>, IpAddr, ApiConnection)> {
-        let slot = self.slots.acquire(peer_ip)?;
-        let read_address = proxy::read_client_address(stream, peer_ip, self.proxies.as_ref());
-        let resolved =
-            slot.run_until_evicted(tokio::time::timeout(HANDSHAKE_TIMEOUT, read_address));
-        let (client_ip, stream) = match resolved.await {
-            Ok(Ok(Ok(resolved))) => resolved,
-            Ok(Ok(Err(error))) => {
-                // Any other error is a disconnect, such as that of a TCP health check.
-                if matches!(
-                    error.kind(),
-                    io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidData
-                ) {
-                    self.failures.record(peer_ip, &HandshakeError::Proxy(error));
-                }
-                return None;
-            }
-            Ok(Err(_)) | Err(_) => return None,
-        };
-
-        let slot = if client_ip == peer_ip {
-            slot
-        } else {
-            // The slot was charged to the load balancer; charge the client instead.
-            drop(slot);
-            self.slots.acquire(client_ip)?
-        };
-        Some((stream, client_ip, ApiConnection::new(client_ip, Some(slot))))
     }
 
     /// Terminates TLS, and serves the connection for as long as its client is trusted.
@@ -207,7 +130,8 @@ impl ClientAcceptor {
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let active = tls.active();
-        let Some(stream) = Box::pin(accept_tls(stream, Arc::clone(&active.config))).await? else {
+        let config = std::future::ready(Ok(Arc::clone(&active.config)));
+        let Some(stream) = Box::pin(accept_tls(stream, config)).await? else {
             return Ok(());
         };
         let (_, session) = stream.get_ref();
@@ -281,19 +205,6 @@ fn is_http_version_known(head: &[u8]) -> bool {
     head.len() >= HTTP2_PREFACE.len() || !HTTP2_PREFACE.starts_with(head)
 }
 
-async fn accept<L: ClientListener>(listener: &L) -> Option<(L::Stream, IpAddr)> {
-    match listener.next_client().await {
-        Ok(accepted) => Some(accepted),
-        Err(error) => {
-            // Usually the process is out of descriptors: wait for a connection to close instead of
-            // spinning.
-            tracing::warn!(%error, "accepting a client connection failed");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            None
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -353,20 +264,5 @@ mod tests {
             assert_eq!(read, expected);
             assert_eq!(stream.prefix.capacity(), 0);
         }
-    }
-
-    #[tokio::test]
-    async fn the_kernel_queues_less_than_a_mebibyte_for_a_client_that_does_not_read() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let _client = TcpStream::connect(listener.local_addr().unwrap())
-            .await
-            .unwrap();
-        let (stream, _) = listener.next_client().await.unwrap();
-        let mut queued = 0;
-        stream.writable().await.unwrap();
-        while let Ok(written) = stream.try_write(&[0; 16 << 10]) {
-            queued += written;
-        }
-        assert!((1..1 << 20).contains(&queued), "{queued}");
     }
 }

@@ -1,5 +1,6 @@
 //! Listeners, TLS, and forwarding to the leader.
 
+mod accept;
 mod activity;
 mod client_stream;
 pub(crate) mod cluster_ciphers;
@@ -9,10 +10,11 @@ pub(crate) mod forward;
 pub(crate) mod forwarded;
 mod handshake;
 mod handshake_failures;
+pub(crate) mod kmip;
 pub(crate) mod listen;
 pub(crate) mod listener_tls;
 pub(crate) mod member_call;
 mod prefixed_stream;
 pub(crate) mod proxy;
-mod tls_expiry;
+pub(crate) mod tls_expiry;
 pub(crate) mod unix;

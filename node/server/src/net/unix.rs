@@ -13,7 +13,7 @@ use std::{
 use strongroom_config::{self as config, SocketFile};
 use tokio::net::{UnixListener, UnixSocket, UnixStream};
 
-use super::listen::ClientListener;
+use super::accept::ClientListener;
 
 const BACKLOG: u32 = 1024;
 
