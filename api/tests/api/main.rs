@@ -33,6 +33,7 @@ mod idempotency;
 mod identity_growth;
 mod import;
 mod invalid_token;
+mod kmip_product;
 mod large;
 mod leases;
 mod level_1;

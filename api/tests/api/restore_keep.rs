@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Stages `saved` as a node does. `meanwhile` runs between the first copy and the last.
-async fn stage(
+pub(crate) async fn stage(
     lab: &Lab,
     saved: &Rows,
     keep: &[&str],
@@ -96,7 +96,7 @@ async fn stage(
     Ok((staged.into_inner().unwrap(), impact))
 }
 
-fn commit(lab: &Lab, mut staged: Rows) {
+pub(crate) fn commit(lab: &Lab, mut staged: Rows) {
     let mut state = lab.cluster.state.lock().unwrap();
     state.index += 1;
     for (index, _) in staged.values_mut() {

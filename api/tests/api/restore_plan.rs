@@ -64,7 +64,7 @@ async fn compare_with(lab: &Lab, saved: &Rows, current: StoredRows, timeout: Dur
     findings.into()
 }
 
-async fn compare(lab: &Lab, saved: &Rows) -> Value {
+pub(crate) async fn compare(lab: &Lab, saved: &Rows) -> Value {
     compare_with(lab, saved, stream_of(&save(lab), &[Vec::new()]), TIMEOUT).await
 }
 
