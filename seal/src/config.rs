@@ -36,6 +36,10 @@ const FORMAT_WITH_LEVEL: u32 = 2;
 pub const FEATURE_LEVELS: RangeInclusive<u32> = 1..=4;
 /// The feature level from which a key's capabilities are recorded, and chunks follow them.
 pub(crate) const CAPABILITIES_LEVEL: u32 = 3;
+/// The first feature level at which a KMIP server may protect a seal key.
+const KMIP_LEVEL: u32 = 4;
+/// Precedes the unique identifier in the name of a key on a KMIP server.
+pub const KMIP_KEY_PREFIX: &str = "kmip:";
 /// Maximum number of seals that a cluster can have at once.
 pub const MAX_SEALS: usize = 3;
 /// This and the following limits bound a configuration received from a peer.
@@ -119,7 +123,8 @@ pub enum KeyProtectorKind {
     Shares,
     /// A static key in the configuration.
     Static,
-    /// A key of another cluster's transit engine.
+    /// A key of another cluster's transit engine, or one on a KMIP server if its name begins with
+    /// [`KMIP_KEY_PREFIX`].
     Remote,
     /// A key in AWS KMS.
     #[serde(rename = "awskms")]
@@ -146,7 +151,7 @@ impl KeyProtectorKind {
     /// Returns the seal type, as written in a `seal` stanza.
     #[must_use]
     pub fn seal_type(self) -> &'static str {
-        seal_type_name(Some(self))
+        seal_type_name(Some(self), "")
     }
 }
 
@@ -172,6 +177,11 @@ impl ProtectedSealKey {
     /// Whether `name` is the ID or the configured name of the encrypting key.
     pub(crate) fn is_named(&self, name: &str) -> bool {
         self.id == name || (!name.is_empty() && self.configured_as == name)
+    }
+
+    /// Whether a KMIP server has the encrypting key.
+    pub(crate) fn is_kmip(&self) -> bool {
+        self.by == KeyProtectorKind::Remote && kmip_key_id(&self.id).is_some()
     }
 
     /// Returns the decoded blob if another seal key wraps this one.
@@ -261,13 +271,25 @@ pub struct BreakGlass {
     pub used_ms: Option<u64>,
 }
 
+/// Returns the unique identifier in `name`, if that names a [remote](KeyProtectorKind::Remote) key
+/// on a KMIP server. The name of a transit key always contains `/keys/`, however it begins.
+#[must_use]
+pub fn kmip_key_id(name: &str) -> Option<&str> {
+    name.strip_prefix(KMIP_KEY_PREFIX)
+        .filter(|id| !id.contains("/keys/"))
+}
+
 /// Returns the seal type, as written in a `seal` stanza. A `protector_kind` of `None` means an HSM.
 /// No stanza has the type `former`, which marks an older key that another seal key wraps.
-pub(crate) fn seal_type_name(protector_kind: Option<KeyProtectorKind>) -> &'static str {
+pub(crate) fn seal_type_name(
+    protector_kind: Option<KeyProtectorKind>,
+    key_name: &str,
+) -> &'static str {
     match protector_kind {
         None => "pkcs11",
         Some(KeyProtectorKind::Shares) => "shamir",
         Some(KeyProtectorKind::Static) => "static",
+        Some(KeyProtectorKind::Remote) if kmip_key_id(key_name).is_some() => "kmip",
         Some(KeyProtectorKind::Remote) => "transit",
         Some(KeyProtectorKind::AwsKms) => "awskms",
         Some(KeyProtectorKind::GcpCkms) => "gcpckms",
@@ -286,7 +308,7 @@ impl SealKey {
     #[must_use]
     pub fn seal_name(&self) -> &str {
         match self.seal.as_str() {
-            "" => seal_type_name(self.protector_kind()),
+            "" => self.seal_type(),
             name => name,
         }
     }
@@ -294,13 +316,7 @@ impl SealKey {
     /// Returns the seals of all parts, each as `TYPE/NAME`, sorted.
     #[must_use]
     pub fn seals(&self) -> Vec<String> {
-        let id = |part: &Self| {
-            format!(
-                "{}/{}",
-                seal_type_name(part.protector_kind()),
-                part.seal_name()
-            )
-        };
+        let id = |part: &Self| format!("{}/{}", part.seal_type(), part.seal_name());
         let mut seals: Vec<_> = self.parts().map(id).collect();
         seals.sort_unstable();
         seals
@@ -320,6 +336,12 @@ impl SealKey {
 
     pub(crate) fn protector_kind(&self) -> Option<KeyProtectorKind> {
         self.protected_key().map(|protected| protected.by)
+    }
+
+    /// Returns the type of the seal that holds this part.
+    pub(crate) fn seal_type(&self) -> &'static str {
+        let key_name = self.protected_key().map_or("", |protected| &protected.id);
+        seal_type_name(self.protector_kind(), key_name)
     }
 
     /// Returns the part held by the seal `name`, as a standalone key.
@@ -806,6 +828,10 @@ impl SealConfig {
         if self.level.is_none() && self.parts().any(is_in_cloud) {
             return invalid("a cloud seal needs feature level 2");
         }
+        let mut protected_keys = self.parts().filter_map(SealKey::protected_key);
+        if self.level() < KMIP_LEVEL && protected_keys.any(ProtectedSealKey::is_kmip) {
+            return invalid("a KMIP seal needs feature level 4");
+        }
 
         if self.keys.len() > MAX_KEYS {
             return invalid("it has too many keys");
@@ -1010,6 +1036,22 @@ mod tests {
             assert!(config.to_json().is_err());
             let json = String::from_utf8(config.at_level(2).to_json().unwrap()).unwrap();
             assert!(json.contains(&format!(r#""by":"{}""#, by.seal_type())));
+        }
+    }
+
+    #[test]
+    fn a_remote_key_is_a_kmip_key_by_its_name_and_then_needs_level_four() {
+        for (id, seal_type) in [("kmip:7", "kmip"), ("kmip:mount/keys/7", "transit")] {
+            let mut config = sample();
+            config.keys[0].kept = Some(ProtectedSealKey {
+                by: KeyProtectorKind::Remote,
+                id: id.to_owned(),
+                configured_as: String::new(),
+                blob: "AA==".to_owned(),
+            });
+            assert_eq!(config.keys[0].seal_name(), seal_type);
+            assert_eq!(config.at_level(3).to_json().is_err(), seal_type == "kmip");
+            assert!(config.at_level(4).to_json().is_ok());
         }
     }
 

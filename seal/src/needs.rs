@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    config::{KeyProtectorKind, ProtectedSealKey, SealConfig, SealKey, seal_type_name},
+    config::{KeyProtectorKind, ProtectedSealKey, SealConfig, SealKey},
     envelope, slots,
 };
 
@@ -124,7 +124,7 @@ impl NeededKey {
     /// Returns the type of the key's seal, as written in a `seal` stanza.
     #[must_use]
     pub fn seal_type(&self) -> &'static str {
-        seal_type_name(self.key.protector_kind())
+        self.key.seal_type()
     }
 
     /// The label in the HSM, or the name of the static, transit or cloud key.

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     config::{
         KeyOrigin, KeyProtectorKind, ProtectedSealKey, SealConfig, SealKey, SealKeyState,
-        seal_type_name,
+        kmip_key_id, seal_type_name,
     },
     slots::wrapped_by,
 };
@@ -39,8 +39,8 @@ pub struct PhysicalKeyName {
     pub seal: String,
     /// The type of that seal, as written in a `seal` stanza.
     pub seal_type: String,
-    /// `CKA_LABEL`, the ID of a static key, the path of a transit key, the ARN of an AWS key, or
-    /// the name of a Google or Azure key version.
+    /// `CKA_LABEL`, the ID of a static key, the path of a transit key, the ARN of an AWS key,
+    /// the name of a Google or Azure key version, or `kmip:` and a unique identifier.
     pub label: String,
     /// `CKA_ID` in hex; for unseal keys, the number of rekeys before them; otherwise empty.
     pub id: String,
@@ -130,7 +130,7 @@ impl ConfiguredKey {
         id: &str,
     ) -> Self {
         Self {
-            key: PhysicalKeyName::new(seal, seal_type_name(protector_kind), label, id),
+            key: PhysicalKeyName::new(seal, seal_type_name(protector_kind, label), label, id),
             secondary: Vec::new(),
             disabled: false,
         }
@@ -224,12 +224,7 @@ fn physical_key_name(part: &SealKey, rekeys: u32) -> PhysicalKeyName {
                 KeyProtectorKind::Shares | KeyProtectorKind::SealKey
             ) =>
         {
-            PhysicalKeyName::new(
-                part.seal_name(),
-                seal_type_name(Some(protected.by)),
-                &protected.id,
-                "",
-            )
+            PhysicalKeyName::new(part.seal_name(), part.seal_type(), &protected.id, "")
         }
         Some(_) | None => original_key_name(part, rekeys),
     }
@@ -242,9 +237,12 @@ fn original_key_name(part: &SealKey, rekeys: u32) -> PhysicalKeyName {
         (_, Some(cloud)) => cloud,
         (UNSEAL_KEY_LABEL, None) => return PhysicalKeyName::unseal_keys(rekeys),
         (label, None) if label.contains("/keys/") => KeyProtectorKind::Remote,
+        (label, None) if kmip_key_id(label).is_some() && part.seal_name() != "static" => {
+            KeyProtectorKind::Remote
+        }
         (_, None) => KeyProtectorKind::Static,
     };
-    let seal_type = seal_type_name(Some(protector_kind));
+    let seal_type = seal_type_name(Some(protector_kind), &part.label);
     let seal = Some(part.seal.as_str()).filter(|name| !name.is_empty());
     PhysicalKeyName::new(seal.unwrap_or(seal_type), seal_type, &part.label, "")
 }

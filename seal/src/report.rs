@@ -7,7 +7,7 @@ use crate::{
     barrier,
     blob::MAX_WHOLE_VALUE_BYTES,
     capabilities::{KeyStrength, KeyWeakness, TokenIdentity},
-    config::{SealKey, seal_type_name},
+    config::SealKey,
     direct,
     envelope::{self, EnvelopeSuite, SealBlob},
     mechanism::Mechanism,
@@ -116,7 +116,7 @@ fn outermost_layer(blob: &SealBlob<'_>) -> OutermostLayer {
 /// Returns the type of the seal that holds `part`, as written in a `seal` stanza.
 #[must_use]
 pub fn seal_type(part: &SealKey) -> &'static str {
-    seal_type_name(part.protector_kind())
+    part.seal_type()
 }
 
 /// Returns the name of the algorithm that `part` is used with.

@@ -109,7 +109,7 @@ pub struct PhysicalKey {
     /// The name of the seal that uses the key, or used it last.
     pub seal: String,
     /// The type of the key's seal: `pkcs11`, `awskms`, `gcpckms`, `azurekeyvault`, `static`,
-    /// `transit` or `shamir`.
+    /// `transit`, `kmip` or `shamir`.
     #[serde(rename = "type")]
     pub seal_type: String,
     /// The label in the HSM, the ID of a static key, the path of a transit key, the ARN of an AWS

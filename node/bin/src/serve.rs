@@ -347,6 +347,7 @@ impl RunCommand for ResetPinGuardCommand {
             seal @ (SealSettings::Static(_)
             | SealSettings::Transit(_)
             | SealSettings::Cloud(_)
+            | SealSettings::Kmip(_)
             | SealSettings::Shamir) => {
                 let reason = format!("seal {:?} has no PIN", seal.seal_type());
                 return Err(CliError::Local(reason));

@@ -17,6 +17,6 @@ pub use self::{
     client::{HttpClient, HttpClientSettings, send_once},
     error::HttpClientError,
     proxy::OutboundProxies,
-    tls::{ClientTlsError, ClientTlsSettings, PemSource},
+    tls::{ClientTlsError, ClientTlsSettings, PemSource, describe_handshake_error},
     transport::UNIX_SOCKET_URL,
 };

@@ -5,7 +5,11 @@ use std::{
     sync::Arc,
 };
 
-use rustls::{AlertDescription, CertificateError, ClientConfig, Error, sign::CertifiedKey};
+use rustls::{
+    AlertDescription, CertificateError, ClientConfig, Error, SupportedCipherSuite,
+    crypto::{CryptoProvider, aws_lc_rs},
+    sign::{CertifiedKey, SingleCertAndKey},
+};
 use rustls_pki_types::CertificateDer;
 use strongroom_kit::{
     pem::{self, PemError},
@@ -129,6 +133,41 @@ impl ClientTlsSettings {
         Ok(config)
     }
 
+    /// Builds the rustls configuration for a protocol other than HTTP.
+    ///
+    /// # Errors
+    /// As [`ClientTlsSettings::validate`], or there is no trusted CA.
+    pub fn config_with_cipher_suites(
+        &self,
+        cipher_suites: &[SupportedCipherSuite],
+    ) -> Result<ClientConfig, ClientTlsError> {
+        let verifier = self.verifier()?.with_names(self.server_name.as_slice())?;
+        let provider = CryptoProvider {
+            cipher_suites: cipher_suites.to_vec(),
+            ..aws_lc_rs::default_provider()
+        };
+        let builder = ClientConfig::builder_with_provider(Arc::new(provider))
+            .with_safe_default_protocol_versions()
+            .map_err(|_| tls::TlsSetupError::Versions)?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
+        Ok(match self.identity()? {
+            Some(identity) => {
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))
+            }
+            None => builder.with_no_client_auth(),
+        })
+    }
+
+    /// Reads the client's certificate chain, which is empty if there is none.
+    ///
+    /// # Errors
+    /// The chain is unreadable or invalid.
+    pub fn client_chain(&self) -> Result<Vec<CertificateDer<'static>>, ClientTlsError> {
+        let identity = self.client_identity.as_ref();
+        identity.map_or(Ok(Vec::new()), |(chain, _)| read_certificates(chain))
+    }
+
     /// A configuration for plain HTTP, where reqwest still requires one. It reads no file and
     /// trusts no server.
     pub(super) fn placeholder_config() -> Result<ClientConfig, ClientTlsError> {
@@ -171,7 +210,8 @@ impl ClientTlsSettings {
 }
 
 /// Explains a handshake failure to the user. rustls prints several of its errors as Rust values.
-pub(super) fn describe_handshake_error(error: &Error) -> String {
+#[must_use]
+pub fn describe_handshake_error(error: &Error) -> String {
     if let Error::InvalidCertificate(certificate_error) = error {
         let Some(reason) = describe_certificate_error(certificate_error) else {
             return error.to_string();

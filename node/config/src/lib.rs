@@ -28,6 +28,7 @@ mod ignored_settings;
 mod initialize;
 mod json_limits;
 mod kmip_listener;
+mod kmip_seal;
 mod kms;
 mod limited_file;
 mod listener;
@@ -74,6 +75,7 @@ pub use self::{
     addresses::without_path,
     config::ServerConfig,
     initialize::{InitializePlan, InvalidPlanError, PlanEvaluationError, PlanRun, PlannedRequest},
+    kmip_seal::KmipSealConfig,
     limited_file::FileError,
     load::{
         LoadedConfig, NodeFiles, find_node_files, load, load_development, load_seals_alone,

@@ -57,6 +57,7 @@ fn stanzas() -> Vec<StanzaDoc> {
         stanza("`seal \"awskms\"`", "seal \"awskms\" {@}", aws_seal::table()),
         stanza("`seal \"gcpckms\"`", "seal \"gcpckms\" {@}", google_seal::table()),
         stanza("`seal \"azurekeyvault\"`", "seal \"azurekeyvault\" {@}", azure_seal::table()),
+        stanza("`seal \"kmip\"`", "seal \"kmip\" {@}", super::kmip_seal::table()),
     ]
 }
 

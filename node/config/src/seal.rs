@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc};
 
 use super::seal_reader::SealStanzaReader;
 use super::{
-    SealSettings, aws_seal, azure_seal, google_seal,
+    SealSettings, aws_seal, azure_seal, google_seal, kmip_seal,
     report::{ConfigReport, SettingOrigin},
     section::ConfigSection,
     static_seal, transit_seal,
@@ -28,13 +28,15 @@ pub(super) fn parse_by_type(
         "awskms" => aws_seal::parse_stanza(SealStanzaReader { section, report }),
         "gcpckms" => google_seal::parse_stanza(SealStanzaReader { section, report }),
         "azurekeyvault" => azure_seal::parse_stanza(SealStanzaReader { section, report }),
+        "kmip" => kmip_seal::parse_stanza(SealStanzaReader { section, report })
+            .map(|seal| SealSettings::Kmip(Arc::new(seal))),
         "shamir" => {
             section.finish(&[], report);
             Some(SealSettings::Shamir)
         }
         _ => {
             let message = "is not supported; use seal \"pkcs11\", \"awskms\", \"gcpckms\", \
-                \"azurekeyvault\", \"transit\", \"static\" or \"shamir\"";
+                \"azurekeyvault\", \"kmip\", \"transit\", \"static\" or \"shamir\"";
             report.add_error(&section.origin, format!("{} {message}", section.title));
             None
         }

@@ -29,16 +29,25 @@ impl SealStanzaReader<'_> {
         let configured = self
             .section
             .take_secret_text(setting.keep_leading_zeros(), self.report)?;
-        if let Some(files) = &mut self.report.secret_files
-            && let Some(path) = configured.value.strip_prefix("file://")
+        if let Some(path) = configured.value.strip_prefix("file://")
+            && self.list_secret_file(path, &configured.origin)
         {
-            files.push(SecretFile {
-                path: path.into(),
-                is_in_configuration: !matches!(configured.origin, SettingOrigin::Env(_)),
-            });
             return None;
         }
         (!configured.value.is_empty()).then_some(configured)
+    }
+
+    /// If the caller only lists the secret files, adds `path` and returns true. The file must then
+    /// not be read.
+    pub(super) fn list_secret_file(&mut self, path: &str, origin: &SettingOrigin) -> bool {
+        let Some(files) = &mut self.report.secret_files else {
+            return false;
+        };
+        files.push(SecretFile {
+            path: path.into(),
+            is_in_configuration: !matches!(origin, SettingOrigin::Env(_)),
+        });
+        true
     }
 
     pub(super) fn take_string(

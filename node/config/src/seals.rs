@@ -73,12 +73,19 @@ impl SealStanzas {
 
     /// Fails if a cluster at feature level `level` cannot use the enabled seals.
     pub fn require_feature_level(&self, level: u32) -> Result<(), String> {
-        let mut enabled = self.iter_named().filter(|named| !named.disabled);
-        let Some(cloud) = enabled.find(|named| matches!(named.seal, SealSettings::Cloud(_))) else {
-            return Ok(());
-        };
-        let allowed = Feature::CloudSeals.require(level);
-        allowed.map_err(|reason| format!("seal {:?}: {reason}", cloud.seal.seal_type()))
+        for named in self.iter_named().filter(|named| !named.disabled) {
+            let feature = match named.seal {
+                SealSettings::Cloud(_) => Feature::CloudSeals,
+                SealSettings::Kmip(_) => Feature::KmipSeal,
+                SealSettings::Pkcs11(_)
+                | SealSettings::Static(_)
+                | SealSettings::Transit(_)
+                | SealSettings::Shamir => continue,
+            };
+            let allowed = feature.require(level);
+            allowed.map_err(|reason| format!("seal {:?}: {reason}", named.seal.seal_type()))?;
+        }
+        Ok(())
     }
 }
 
@@ -138,7 +145,7 @@ pub(super) fn parse_stanzas(
         report.add_error(
             &SettingOrigin::Unlocated,
             "break_glass needs a seal to migrate to: \"pkcs11\", \"transit\" or \"static\", or a \
-             cloud seal",
+             cloud or KMIP seal",
         );
     }
     Some(SealStanzas {
@@ -230,12 +237,14 @@ fn validate_enabled(stanzas: &[ParsedSealStanza], multiseal: bool, report: &mut 
                 &stanza.origin,
                 "with multi-seal, each seal needs a priority",
             ),
-            SealSettings::Static(_) | SealSettings::Transit(_) | SealSettings::Cloud(_) => report
-                .add_warning(
-                    &stanza.origin,
-                    "this seal alone can decrypt all data with a key in the node's memory, so seal \
+            SealSettings::Static(_)
+            | SealSettings::Transit(_)
+            | SealSettings::Cloud(_)
+            | SealSettings::Kmip(_) => report.add_warning(
+                &stanza.origin,
+                "this seal alone can decrypt all data with a key in the node's memory, so seal \
                      wrap adds no protection, regardless of the other seals",
-                ),
+            ),
             SealSettings::Pkcs11(_) => {}
         }
     }

@@ -16,6 +16,7 @@ use super::*;
 
 mod cloud_seals;
 mod kmip_listeners;
+mod kmip_seal;
 mod top_level;
 mod vault_files;
 
@@ -88,6 +89,7 @@ fn hsm(config: &ServerConfig) -> &HsmSeal {
         SealSettings::Static(_)
         | SealSettings::Transit(_)
         | SealSettings::Cloud(_)
+        | SealSettings::Kmip(_)
         | SealSettings::Shamir => panic!("no HSM"),
     }
 }
@@ -772,7 +774,7 @@ fn single_mistakes() {
         (
             "seal \"pkcs11\"",
             "seal \"ocikms\"",
-            "c.hcl:10:6: seal \"ocikms\" is not supported; use seal \"pkcs11\", \"awskms\", \"gcpckms\", \"azurekeyvault\", \"transit\", \"static\" or \"shamir\"",
+            "c.hcl:10:6: seal \"ocikms\" is not supported; use seal \"pkcs11\", \"awskms\", \"gcpckms\", \"azurekeyvault\", \"kmip\", \"transit\", \"static\" or \"shamir\"",
         ),
         (
             "tls_disable = true",
@@ -994,6 +996,7 @@ fn keys_without_an_hsm() {
         SealSettings::Pkcs11(_)
         | SealSettings::Transit(_)
         | SealSettings::Cloud(_)
+        | SealSettings::Kmip(_)
         | SealSettings::Shamir => Vec::new(),
     };
     let more = |lines: &str| STATIC.replace("KEY\"", &format!("{hex}\"\n{lines}"));

@@ -33,6 +33,7 @@ pub use self::{
         adapters::{BarrierPort, SealWrapPort},
         bundle::{BundlePosition, KEYRING, OpenKeyringError, RECOVERY_KEY, ROOT_KEY, SealBundle},
         cloud::CloudKmsKey,
+        kmip::KmipSealKey,
         seals::{build_seals, in_process_hsm_config},
         transit::TransitSealKey,
     },

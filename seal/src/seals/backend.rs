@@ -107,7 +107,7 @@ impl SealBackend {
 
     pub(super) fn new(name: Option<String>, disabled: bool, location: SealKeyLocation) -> Self {
         Self {
-            name: name.unwrap_or_else(|| seal_type_name(location.protector_kind()).to_owned()),
+            name: name.unwrap_or_else(|| location.seal_type().to_owned()),
             disabled,
             location,
             pinned: Arc::default(),
@@ -117,11 +117,7 @@ impl SealBackend {
 
     /// Returns the seal's `TYPE/NAME`, as in [`SealKey::seals`].
     pub(super) fn type_and_name(&self) -> String {
-        format!(
-            "{}/{}",
-            seal_type_name(self.location.protector_kind()),
-            self.name
-        )
+        format!("{}/{}", self.location.seal_type(), self.name)
     }
 
     pub(super) fn module(&self) -> Option<&Pkcs11Module> {
@@ -140,7 +136,7 @@ impl SealBackend {
 
     /// Whether `part` is recorded as belonging to this seal.
     pub(super) fn owns(&self, part: &SealKey) -> bool {
-        self.name == part.seal_name() && self.location.protector_kind() == part.protector_kind()
+        self.name == part.seal_name() && self.location.seal_type() == part.seal_type()
     }
 
     /// Whether this seal owns `part` and, for a software key, is configured with the key that
@@ -334,5 +330,13 @@ impl SealKeyLocation {
             Self::Hsm(_) => None,
             Self::Software(protector) => Some(protector.kind()),
         }
+    }
+
+    fn seal_type(&self) -> &'static str {
+        let key_name = match self {
+            Self::Hsm(_) => String::new(),
+            Self::Software(protector) => protector.current_key_id().unwrap_or_default(),
+        };
+        seal_type_name(self.protector_kind(), &key_name)
     }
 }

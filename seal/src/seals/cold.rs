@@ -28,7 +28,7 @@ use super::{
     handle::Hsm,
 };
 use crate::{
-    config::{SealConfig, SealKey, seal_type_name},
+    config::{SealConfig, SealKey},
     error::{HsmError, misconfigured, unavailable},
     needs::{SealKeyRequirements, Wrapping, physical_key_label},
     pkcs11::{config::HsmConfig, keys::find::KeySearch, module::Pkcs11Module},
@@ -62,7 +62,7 @@ impl SealKeyFailure {
             return format!("seal key version {version}");
         };
         let label = physical_key_label(part);
-        let kind = seal_type_name(part.protector_kind());
+        let kind = part.seal_type();
         let name = part.seal_name();
         if name == kind {
             format!("key `{label}` (version {version}, {kind} seal)")

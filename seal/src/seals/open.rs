@@ -24,7 +24,7 @@ use super::{
     race::{self, GraceStart},
 };
 use crate::{
-    config::{KeyProtectorKind, ProtectedSealKey, SealConfig, SealKey, seal_type_name},
+    config::{KeyProtectorKind, ProtectedSealKey, SealConfig, SealKey},
     error::{HsmError, SealHealth, misconfigured},
     pkcs11::{keys::find::KeySearch, module::Pkcs11Module},
     software::{
@@ -430,7 +430,7 @@ impl Hsm {
 }
 
 pub(super) fn seal_not_configured_error(part: &SealKey) -> HsmError {
-    let kind = seal_type_name(part.protector_kind());
+    let kind = part.seal_type();
     let name = part.seal_name();
     misconfigured(match part.protected_key() {
         None => format!(

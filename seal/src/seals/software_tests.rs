@@ -212,6 +212,9 @@ fn a_protector_is_the_same_only_across_the_versions_of_one_key() {
     };
     for (by, own, other, expected) in [
         (Kind::Remote, "a", "a", true),
+        (Kind::Remote, "kmip:1", "kmip:1", true),
+        (Kind::Remote, "kmip:1", "kmip:2", false),
+        (Kind::Remote, "a", "kmip:1", false),
         (Kind::Static, "current", "previous", true),
         (Kind::AwsKms, "arn:key/a", "arn:key/a", true),
         (Kind::AwsKms, "arn:key/a", "arn:key/b", false),

@@ -24,7 +24,7 @@ use zeroize::Zeroizing;
 use super::key::SoftwareKey;
 use crate::{
     blob,
-    config::{KeyProtectorKind, ProtectedSealKey, SealKey},
+    config::{KeyProtectorKind, ProtectedSealKey, SealKey, kmip_key_id},
     envelope,
     error::{HsmError, into_hsm_error, misconfigured},
     hmac_sha256,
@@ -174,7 +174,8 @@ impl KeyProtector {
             && match self {
                 Self::Static(keys) => keys.iter().any(|key| key.id == protected.id),
                 Self::Shamir(_) => true,
-                // A cloud decrypts with the recorded key, whichever is configured.
+                // A cloud or a KMIP server decrypts with the recorded key, whichever is configured.
+                Self::Remote(key) if protected.is_kmip() => kmip_key_id(&key.name()).is_some(),
                 Self::Remote(key) => protected.by.is_cloud() || key.name() == protected.id,
             }
     }
@@ -305,6 +306,8 @@ pub(crate) fn is_same_protector(own: &ProtectedSealKey, other: &ProtectedSealKey
     }
     own.by == other.by
         && match own.by {
+            // A KMIP server decrypts with whichever key the record names.
+            KeyProtectorKind::Remote if own.is_kmip() || other.is_kmip() => own.id == other.id,
             // These decrypt only with configured keys.
             KeyProtectorKind::Static | KeyProtectorKind::Remote => true,
             // A cloud service decrypts with whichever key the record names.

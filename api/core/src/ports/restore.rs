@@ -113,7 +113,7 @@ pub struct RestoredPointInTime {
 pub struct SnapshotKey {
     /// The name of the seal.
     pub seal: String,
-    /// `pkcs11`, `awskms`, `gcpckms`, `azurekeyvault`, `static`, `transit` or `shamir`.
+    /// `pkcs11`, `awskms`, `gcpckms`, `azurekeyvault`, `static`, `transit`, `kmip` or `shamir`.
     #[serde(rename = "type")]
     pub seal_type: &'static str,
     /// The label in the HSM, or the name of the static, transit or cloud key.

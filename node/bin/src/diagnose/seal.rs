@@ -19,7 +19,7 @@ use strongroom_seal::{
     hsm::{self, Hsm, HsmError, RemoteKey as _, SealHealth},
 };
 use strongroom_server::{
-    CloudKmsKey, MemoryLocking, SealBundle, TransitSealKey, build_seals, harden,
+    CloudKmsKey, KmipSealKey, MemoryLocking, SealBundle, TransitSealKey, build_seals, harden,
 };
 
 use super::{CheckStatus, DiagnoseReport, LocalServerState, listeners};
@@ -287,6 +287,13 @@ async fn test_seal(
             let service = CloudKmsKey::new(settings);
             let encrypted = service.encrypt_keyed(b"diagnose").await?;
             service.decrypt_keyed(&encrypted).await?;
+            format!("the key {:?} encrypts and decrypts", encrypted.key)
+        }
+        SealSettings::Kmip(settings) => {
+            // Its encryption includes a decryption.
+            let encrypted = KmipSealKey::new(settings)
+                .encrypt_keyed(b"diagnose")
+                .await?;
             format!("the key {:?} encrypts and decrypts", encrypted.key)
         }
         SealSettings::Static(_) | SealSettings::Shamir => "the key is loaded".to_owned(),

@@ -26,7 +26,7 @@ use strongroom_seal::{
     hsm::{HsmError, RemoteKey as _},
     secret::SecretBytes,
 };
-use strongroom_server::{CloudKmsKey, TransitSealKey};
+use strongroom_server::{CloudKmsKey, KmipSealKey, TransitSealKey};
 use zeroize::Zeroizing;
 
 /// A snapshot whose keyring has been decrypted, so that its records can be read.
@@ -125,6 +125,12 @@ fn open_with_seal(
                 into_plaintext(runtime.block_on(service.decrypt_imported(key_id, wrapped)))
             };
             snapshot.open(&SourceSealKey::Cloud(&decrypt))
+        }
+        SealSettings::Kmip(settings) => {
+            let server = KmipSealKey::new(settings);
+            snapshot.open_with_kmip(&|key_id, iv, ciphertext| {
+                into_plaintext(runtime.block_on(server.decrypt_with_key(key_id, iv, ciphertext)))
+            })
         }
         SealSettings::Pkcs11(seal) => hsm::open(snapshot, seal, flags.reset_pin_guard, &runtime),
         SealSettings::Shamir => Err(ImportError::Unsupported(format!(

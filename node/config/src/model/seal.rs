@@ -3,7 +3,7 @@
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use super::CloudSealConfig;
-use crate::TransitSealConfig;
+use crate::{KmipSealConfig, TransitSealConfig};
 use strongroom_seal::hsm::{StaticKey, TokenFilter};
 use zeroize::Zeroizing;
 
@@ -18,6 +18,8 @@ pub enum SealSettings {
     Transit(Arc<TransitSealConfig>),
     /// `seal "awskms"`, `"gcpckms"` or `"azurekeyvault"`: a cloud KMS has the key that encrypts it.
     Cloud(Arc<CloudSealConfig>),
+    /// `seal "kmip"`: a KMIP server has the key that encrypts it.
+    Kmip(Arc<KmipSealConfig>),
     /// `seal "shamir"`, or no stanza: operators have the key, in shares.
     Shamir,
 }
@@ -27,7 +29,9 @@ impl SealSettings {
     pub fn hsm(&self) -> Option<&HsmSeal> {
         match self {
             Self::Pkcs11(seal) => Some(seal),
-            Self::Static(_) | Self::Transit(_) | Self::Cloud(_) | Self::Shamir => None,
+            Self::Static(_) | Self::Transit(_) | Self::Cloud(_) | Self::Kmip(_) | Self::Shamir => {
+                None
+            }
         }
     }
 
@@ -38,6 +42,7 @@ impl SealSettings {
             Self::Static(_) => "static",
             Self::Transit(_) => "transit",
             Self::Cloud(seal) => seal.kind().seal_type(),
+            Self::Kmip(_) => "kmip",
             Self::Shamir => "shamir",
         }
     }
@@ -48,6 +53,7 @@ impl SealSettings {
             Self::Pkcs11(_) => "waiting for the HSM",
             Self::Transit(_) => "waiting for the transit seal's server",
             Self::Cloud(_) => "waiting for the cloud's key service",
+            Self::Kmip(_) => "waiting for the KMIP server",
             Self::Static(_) => "initializing the seal",
             Self::Shamir => "the node is waiting for unseal keys (`operator unseal`)",
         }
@@ -56,7 +62,11 @@ impl SealSettings {
     /// Whether operators must unseal each node with key shares.
     pub fn needs_unseal_keys(&self) -> bool {
         match self {
-            Self::Pkcs11(_) | Self::Static(_) | Self::Transit(_) | Self::Cloud(_) => false,
+            Self::Pkcs11(_)
+            | Self::Static(_)
+            | Self::Transit(_)
+            | Self::Cloud(_)
+            | Self::Kmip(_) => false,
             Self::Shamir => true,
         }
     }

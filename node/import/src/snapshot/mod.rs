@@ -158,6 +158,18 @@ impl EncryptedSourceSnapshot {
         self.open_barrier(&root_key)
     }
 
+    /// Like [`Self::open`], for a `kmip` seal. `kmip` decrypts at most two values with AES-GCM. It
+    /// gets the key's unique identifier, the IV, and the ciphertext with its tag.
+    pub fn open_with_kmip(
+        self,
+        kmip: &seal::KmipDecryptFn<'_>,
+    ) -> Result<SourceSnapshot, ImportError> {
+        let decrypt = |blob: &SealBlobProto| blob.decrypt_with_kmip(kmip).map(Some);
+        let root_key = self.decrypt_root_key(&decrypt)?;
+        self.authenticate(&decrypt)?;
+        self.open_barrier(&root_key)
+    }
+
     fn open_barrier(self, root_key: &[u8]) -> Result<SourceSnapshot, ImportError> {
         let kind = match self.checksums {
             Some(_) => SourceStorageKind::Raft,

@@ -16,13 +16,14 @@ pub(super) const SEAL_CONFIG_PATH: &str = "core/seal-config";
 pub(super) const STORED_KEYS_PATH: &str = "core/hsm/barrier-unseal-keys";
 const RECOVERY_KEY_PATH: &str = "core/recovery-key";
 /// The auto-unseal types that the import supports.
-const AUTO_UNSEAL_TYPES: [&str; 6] = [
+const AUTO_UNSEAL_TYPES: [&str; 7] = [
     "transit",
     "static",
     "pkcs11",
     "awskms",
     "gcpckms",
     "azurekeyvault",
+    "kmip",
 ];
 
 /// The seal that protects a snapshot.
@@ -40,6 +41,10 @@ pub enum SourceSeal {
 /// Decrypts a data key with a cloud's key management service, given the recorded key ID and the
 /// wrapped key.
 type UnwrapDataKeyFn<'a> = dyn Fn(&str, &[u8]) -> Result<ZeroizingVec, String> + 'a;
+
+/// Decrypts with AES-GCM on a KMIP server, given the key's unique identifier, the IV, and the
+/// ciphertext with its tag.
+pub(super) type KmipDecryptFn<'a> = dyn Fn(&str, &[u8], &[u8]) -> Result<ZeroizingVec, String> + 'a;
 
 /// The key of a [`SourceSeal`], or a function that uses it. The errors of these functions are shown
 /// to the operator.
@@ -122,7 +127,15 @@ impl SourceSeal {
         let is_matching = match self {
             Self::Shamir { .. } => blob.iv.is_empty() && !is_transit,
             Self::Auto("transit") => is_transit,
-            Self::Auto("static") => !blob.iv.is_empty() && !is_envelope,
+            Self::Auto("kmip") if blob.key_info().mechanism != 0 && !is_envelope => {
+                return Err(ImportError::Unsupported(
+                    "the snapshot's \"kmip\" seal uses an RSA key, which is not supported: change \
+                     the source to an AES key with encrypt_alg = \"AES_GCM\", restart it, and \
+                     take a new snapshot"
+                        .to_owned(),
+                ));
+            }
+            Self::Auto("static" | "kmip") => !blob.iv.is_empty() && !is_envelope,
             Self::Auto("pkcs11") => return blob.to_hsm_blob().map(drop),
             Self::Auto(_) => is_envelope,
         };
@@ -153,6 +166,9 @@ pub(super) struct SealBlobProto {
 
 #[derive(Clone, prost::Message)]
 pub(super) struct SealKeyInfoProto {
+    /// With a KMIP seal: 0 for AES-GCM, and otherwise a variant of RSA-OAEP.
+    #[prost(uint64, tag = "1")]
+    pub(super) mechanism: u64,
     #[prost(string, tag = "3")]
     pub(super) id: String,
     /// With a cloud seal: the data key that encrypts the blob, itself encrypted by the key
@@ -204,12 +220,22 @@ impl SealBlobProto {
         })
     }
 
+    /// Decrypts a blob of OpenBao's KMIP seal, which the server has encrypted as a whole.
+    pub(super) fn decrypt_with_kmip(
+        &self,
+        kmip: &KmipDecryptFn<'_>,
+    ) -> Result<ZeroizingVec, ImportError> {
+        kmip(&self.key_info().id, &self.iv, &self.ciphertext).map_err(ImportError::WrongKey)
+    }
+
     /// Decrypts the blob. Returns `None` if `key` did not encrypt it.
     pub(super) fn decrypt(
         &self,
         key: &SourceSealKey<'_>,
     ) -> Result<Option<ZeroizingVec>, ImportError> {
-        let SealKeyInfoProto { id, wrapped_key } = self.key_info();
+        let SealKeyInfoProto {
+            id, wrapped_key, ..
+        } = self.key_info();
         let decrypt = |key: &[u8], nonce: &[u8], ciphertext: &[u8]| {
             SourceCipher::new(key)?.decrypt(nonce, &[], ciphertext)
         };

@@ -18,6 +18,7 @@ pub(crate) mod bundle;
 pub(crate) mod cloud;
 pub(crate) mod core_parameters;
 pub(crate) mod encryption_counter;
+pub(crate) mod kmip;
 pub(crate) mod kms;
 pub(crate) mod replication;
 pub(crate) mod seals;

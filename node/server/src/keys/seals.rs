@@ -5,7 +5,7 @@ use std::sync::Arc;
 use strongroom_config::{self as config, HsmSeal, SealSettings, SealStanzas, ServerConfig};
 use strongroom_seal::hsm::{self, HsmConfig, Mechanism, OaepHash};
 
-use super::{cloud::CloudKmsKey, transit::TransitSealKey};
+use super::{cloud::CloudKmsKey, kmip::KmipSealKey, transit::TransitSealKey};
 use crate::process::hsm_helper;
 
 /// Builds the seals of `seals`. A transit seal starts renewing its token in the background.
@@ -24,6 +24,7 @@ fn build_seal(configured: &SealSettings, config: &ServerConfig) -> hsm::Seal {
         SealSettings::Static(keys) => hsm::Seal::Static(keys.clone()),
         SealSettings::Transit(seal) => hsm::Seal::Remote(Arc::new(TransitSealKey::start(seal))),
         SealSettings::Cloud(seal) => hsm::Seal::Remote(Arc::new(CloudKmsKey::new(seal))),
+        SealSettings::Kmip(seal) => hsm::Seal::Remote(Arc::new(KmipSealKey::new(seal))),
         SealSettings::Shamir => hsm::Seal::Shares,
     }
 }

@@ -18,7 +18,7 @@ fn first_to_expire<'a>(certificates: &'a [CertificateDer<'_>]) -> Option<X509Cer
 }
 
 /// The earliest expiry among `certificates`, in milliseconds since the Unix epoch.
-pub(super) fn earliest_ms(certificates: &[CertificateDer<'_>]) -> Option<u64> {
+pub(crate) fn earliest_ms(certificates: &[CertificateDer<'_>]) -> Option<u64> {
     let seconds = first_to_expire(certificates)?
         .validity()
         .not_after

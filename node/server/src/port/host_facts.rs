@@ -3,10 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
-use strongroom_config::{ListenerConfig, ServerConfig, TlsClientAuth, TlsVersion};
+use strongroom_config::{ListenerConfig, SealSettings, ServerConfig, TlsClientAuth, TlsVersion};
 use strongroom_core::{MetricsAccess, ports::HostFacts};
 
-use crate::shared::{NO_HSM_WARNING, NO_RECOVERY_KEYS_WARNING, SharedNodeState};
+use crate::{
+    net::tls_expiry,
+    shared::{NO_HSM_WARNING, NO_RECOVERY_KEYS_WARNING, SharedNodeState},
+};
 
 /// Reads files, and so may block.
 pub(super) fn collect(shared: &SharedNodeState) -> HostFacts {
@@ -28,6 +31,18 @@ pub(super) fn collect(shared: &SharedNodeState) -> HostFacts {
         facts
             .tls_errors
             .extend(tls.test_files().err().map(|error| error.to_string()));
+    }
+    let seals = shared.seals.borrow().clone();
+    for seal in seals.iter() {
+        if let SealSettings::Kmip(kmip) = seal
+            && let Some((file, _)) = &kmip.tls.client_identity
+        {
+            let chain = kmip.tls.client_chain().unwrap_or_default();
+            let expiry_ms = tls_expiry::earliest_ms(&chain);
+            facts
+                .certificate_expiry_ms
+                .insert(format!("{file:?}"), expiry_ms);
+        }
     }
     // Two warnings have rules of their own, so that an operator can ignore them separately.
     for warning in shared.warnings(&shared.phase.load()) {

@@ -487,6 +487,7 @@ impl ClusterHealthView {
                             "awskms" => "AWS KMS",
                             "gcpckms" => "Google Cloud KMS",
                             "azurekeyvault" => "Azure Key Vault",
+                            "kmip" => "KMIP server",
                             other => (other),
                         }
                     }
