@@ -40,7 +40,7 @@ pub(crate) struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         Self {
-            listen_addrs: vec!["127.0.0.1:5696".to_owned()],
+            listen_addrs: Vec::new(),
             connection_timeout: Seconds(1),
             server_hostnames: vec!["localhost".to_owned()],
             server_ips: Vec::new(),
@@ -154,4 +154,15 @@ impl StoredRecord for Purge {
 /// Generates the name of the folder of a new scope or role.
 pub(crate) fn new_folder(name: &str) -> Result<String, Failure> {
     Ok(format!("{name}.{}", hex::encode(random::bytes(4)?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Settings;
+
+    /// Terraform's provider plans to remove an address that its configuration does not have.
+    #[test]
+    fn no_listen_address_is_reported_unless_one_was_written() {
+        assert!(Settings::default().listen_addrs.is_empty());
+    }
 }
