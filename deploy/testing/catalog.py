@@ -96,7 +96,7 @@ STAGES = (
     Stage("engine-faults", CLIENTS, "a killed leader and an outage at each call that an engine makes", BUILD, tier="full"),
     Stage("oracle", RUST, "generated access-control cases against real Vault; needs conda-forge", BUILD, tier="full"),
     Stage("clients", CLIENTS, "Terraform, Nomad, sops, cosign, OpenTofu and Vault's own clients; needs conda-forge", BUILD, tier="full"),
-    Stage("kmip-full", CLIENTS, "MongoDB and OpenBao as KMIP clients, across a failover, a replacement and a promotion; needs conda-forge", BUILD, tier="full"),
+    Stage("kmip-full", CLIENTS, "MongoDB and OpenBao across a failover, a replacement and a promotion; needs conda-forge", BUILD, tier="full", alone=True),
     Stage("buckets", CLIENTS, "snapshots in SeaweedFS, an S3 server that checks signatures; needs conda-forge", BUILD, tier="full"),
     Stage("simulation", FAULTS, "the deterministic simulation of Raft, and Clippy on it", tier="full", alone=True),
     Stage("modules", CLIENTS, "the PKCS#11 modules of p11-kit, NSS, Yubico and a software TPM; needs root", BUILD, tier="full"),

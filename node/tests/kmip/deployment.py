@@ -46,12 +46,15 @@ class Site(launcher.Cluster):
 
 
 class Deployment:
-    def __init__(self, home: Path) -> None:
+    def __init__(self, home: Path, check_interval: str | None) -> None:
+        """`check_interval` replaces the sample's, which is also the time limit of a health check."""
         launcher.make_certificates(home)
         self.home, self.port, self.first, self.second = home, free_port(), Site(home, "first"), Site(home, "second")
         self.hsm = launcher.SoftHsm(home / "tokens", home / "hsm.conf")
         self.nodes = [*self.first.nodes, *self.second.nodes]
-        self.balancer = launcher.haproxy(launcher.HAPROXY_CONFIG, free_port(), home, [node.host_port for node in self.nodes], home / "haproxy.log")
+        sample, config = launcher.HAPROXY_CONFIG.read_text(), home / "haproxy.cfg"
+        config.write_text(re.sub(r" inter \w+", f" inter {check_interval}", sample) if check_interval else sample)
+        self.balancer = launcher.haproxy(config, free_port(), home, [node.host_port for node in self.nodes], home / "haproxy.log")
         self.balancer.env |= launcher.kmip_balancer_env(self.port, self.nodes)
 
     def start(self) -> None:
@@ -107,8 +110,8 @@ def status(site: Site, path: str) -> Any:
 
 
 @contextmanager
-def running_deployment(home: Path) -> Iterator[Deployment]:
-    deployment = Deployment(home)
+def running_deployment(home: Path, check_interval: str | None) -> Iterator[Deployment]:
+    deployment = Deployment(home, check_interval)
     try:
         deployment.start()
         yield deployment

@@ -7,8 +7,9 @@ from key_traffic import CLIENTS, KeyTraffic
 
 
 @pytest.fixture
-def deployment(tmp_path):
-    with running_deployment(tmp_path) as started:
+def deployment(request, tmp_path):
+    # The integration tier runs other stages meanwhile, and a busy machine must not look like three that are gone.
+    with running_deployment(tmp_path, None if request.node.get_closest_marker("full_tier") else "20s") as started:
         yield started
 
 
