@@ -23,7 +23,8 @@ from launcher import Process, listens, make_certificates
 from report import number, print_table
 
 PYKMIP_PORT = 18500
-BATCH_ITEMS = 1000
+# A message is one Raft entry, which may have 1 MiB, and a Create stores about 2 KiB.
+BATCH_ITEMS = 400
 # The keys that the repeated Get reads.
 HOT_KEYS = 100
 WARM_UP_SECONDS = 1
