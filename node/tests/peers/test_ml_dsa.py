@@ -9,7 +9,7 @@ from itertools import count
 
 import pytest
 from importing import imported, raft_server
-from servers import Server, free_port, launcher
+from servers import Server, free_port, wait_for
 from three_nodes import eventually, three_nodes
 
 MOUNTS = count()
@@ -181,9 +181,9 @@ def test_tls_and_cert_login_with_crl_and_ocsp(server, openssl, tmp_path):
 
     with node.started(graceful=False):
         node.init()
-        launcher.Cluster([node]).wait_ready()
+        wait_for(lambda: node.http("GET", "/v1/sys/health").status_code == 200)
         for mount in ["plain", "crl", "ocsp", "pinned"]:
-            eventually(lambda mount=mount: node.write(f"sys/auth/{mount}", type="cert") or True)
+            node.write(f"sys/auth/{mount}", type="cert")
         node.write("auth/plain/certs/r", certificate=root)
         node.write("auth/crl/certs/r", certificate=root)
         node.write("auth/crl/crls/r", url=f"{ca.url}/crl")
@@ -207,7 +207,7 @@ def test_the_imported_cas_of_openbao_sign(openssl):
         earlier = old.issue()
         with imported(source, "-activate") as result:
             for mount in [parent, old]:
-                assert not result.findings(f"{mount.path}/")
+                assert set(result.findings(f"{mount.path}/")) == {f"{mount.path}/"}, "only the note that every PKI mount gets"
                 for issuer in source.ask("LIST", f"{mount.path}/issuers")["data"]["keys"]:
                     assert not result.differences(f"{mount.path}/issuer/{issuer}")
             ca = Ca(result.target, old.path)
