@@ -170,9 +170,10 @@ async fn a_response_that_cannot_be_wrapped_is_returned_but_not_stored() {
 /// Ten ML-DSA-87 CAs in one mount, each signed by the one before, and the role `r` of the last.
 async fn mount_deep_ml_dsa_chain(lab: &Lab) {
     lab.set("sys/mounts/pki", json!({ "type": "pki" })).await;
-    let follow = json!({ "default": "default", "default_follows_latest_issuer": true });
     let ca = |name: &str| json!({ "common_name": name, "key_type": "mldsa", "key_bits": 87 });
-    lab.set("pki/root/generate/internal", ca("0")).await;
+    let root = lab.set("pki/root/generate/internal", ca("0")).await;
+    let root_id = &root["data"]["issuer_id"];
+    let follow = json!({ "default": root_id, "default_follows_latest_issuer": true });
     lab.set("pki/config/issuers", follow).await;
     for depth in 1..10 {
         let generate = "pki/intermediate/generate/internal";
