@@ -47,7 +47,7 @@ pub(crate) fn endpoints() -> impl Iterator<Item = Endpoint> {
         .map(|row| row.unauthenticated().undocumented())
 }
 
-/// The listener also sends `client` and `operations`, which are only for audit devices.
+/// The fields for audit devices are declared so that no record warns of unknown parameters.
 #[derive(Deserialize, JsonSchema)]
 struct MessageRequest {
     /// The request in TTLV and base64.
@@ -55,6 +55,12 @@ struct MessageRequest {
     /// Get does not record that an object has been served.
     #[serde(default)]
     skips_bookkeeping: bool,
+    /// The client's name, for audit devices.
+    #[serde(default, rename = "client")]
+    _client: serde_json::Value,
+    /// The message's operations, for audit devices.
+    #[serde(default, rename = "operations")]
+    _operations: serde_json::Value,
 }
 
 #[derive(Serialize)]
