@@ -55,6 +55,7 @@ SLOW_TESTS=(
   feature_level::replacing_nodes_by_the_same_version_keeps_quorum
   'interrupted::every_step_.*'
   interrupted::three_nodes_start_at_once_fifty_times
+  kmip::the_largest_messages_pass_through_a_follower
   model::longer_sequences_keep_the_invariants
   recovery::a_peers_file_that_is_put_back_removes_only_members_that_are_lost
   replace::three_nodes_are_replaced_by_a_newer_version_and_back

@@ -49,6 +49,10 @@ async fn every_endpoint_has_help() {
         enable(&nodes[0], &token, &part).await;
         let applied = cluster.applied();
         for row in &part.rows {
+            if part.kind == Some("kmip") && row.pattern.starts_with("protocol/") {
+                // Only KMIP listeners reach these.
+                continue;
+            }
             let path = format!("{}{}?help=1", part.path, example(row.pattern));
             let response = nodes[0].call("GET", &path, &token, "").await;
             let help = response.json()["help"]

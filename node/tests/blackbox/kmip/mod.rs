@@ -157,7 +157,6 @@ fn three_nodes_serve_kmip_clients_and_no_others() {
         site,
         [
             every_node_reads_the_writes_of_its_peers,
-            large_messages_pass_through_a_follower,
             http_clients_never_reach_the_protocol_endpoints,
             a_revocation_ends_open_connections,
             a_stopping_node_closes_connections_between_messages,
@@ -176,36 +175,6 @@ fn every_node_reads_the_writes_of_its_peers(site: &mut Site) {
             assert_eq!(clients[reader % 3].get(&id), secret.as_bytes());
         }
     }
-}
-
-fn large_messages_pass_through_a_follower(site: &mut Site) {
-    let credential = site.credential();
-    let follower = site.cluster.follower();
-    let mut client = site.connect(follower, &credential);
-    let secret = vec![7; 60 << 10];
-    let id = client.register(&secret);
-
-    // The first Get of an object writes, so the leader executes this one.
-    let count = 270;
-    let gets = request((0..count).map(|_| client::get(&id)));
-    client.send(&gets).unwrap();
-    let results = client.receive().unwrap();
-    assert_eq!(results.len(), count);
-    assert!(results.iter().all(|it| client::secret(it) == secret));
-
-    // The largest request reaches the engine, which refuses an object of this size.
-    let padding = MAX_MESSAGE_BYTES - request([client::register(&[])]).len();
-    let result = client.call(client::register(&vec![7; padding])).unwrap();
-    assert_ne!(
-        failure(&result),
-        Some(reason::GENERAL_FAILURE),
-        "{result:?}"
-    );
-    assert_ne!(
-        failure(&result),
-        Some(reason::INVALID_MESSAGE),
-        "{result:?}"
-    );
 }
 
 fn http_clients_never_reach_the_protocol_endpoints(site: &mut Site) {
@@ -345,6 +314,7 @@ fn audit_records_name_the_operations_and_hold_no_message(site: &mut Site) {
         for record in &records {
             assert!(!record.to_string().contains("\"message\""), "{record}");
             assert_eq!(record["request"]["data"]["client"], name);
+            assert_eq!(record["response"]["warnings"], Value::Null);
             assert_eq!(record["request"]["remote_address"], "192.0.2.7");
         }
         let requested = json!([{"operation": "get", "unique_identifier": id}]);
@@ -470,4 +440,29 @@ fn a_node_that_has_lost_its_hsm_keeps_its_identity() {
     assert_eq!(client.get(&id), b"before");
     let id = client.register(b"during");
     assert_eq!(site.connect(follower, &credential).get(&id), b"during");
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn the_largest_messages_pass_through_a_follower() {
+    let mut site = Site::with_engine(3, "");
+    let credential = site.credential();
+    let follower = site.cluster.follower();
+    let mut client = site.connect(follower, &credential);
+    let secret = vec![7; 60 << 10];
+    let id = client.register(&secret);
+
+    // The first Get of an object writes, so the leader executes this one.
+    let count = 270;
+    let gets = request((0..count).map(|_| client::get(&id)));
+    client.send(&gets).unwrap();
+    let results = client.receive().unwrap();
+    assert_eq!(results.len(), count);
+    assert!(results.iter().all(|it| client::secret(it) == secret));
+
+    // The largest request is executed too, but its object does not fit into a log entry.
+    let padding = MAX_MESSAGE_BYTES - request([client::register(&[])]).len();
+    let result = client.call(client::register(&vec![7; padding])).unwrap();
+    let explanation = result.get(tag::RESULT_MESSAGE).unwrap().as_text().unwrap();
+    assert!(explanation.contains("max_entry_size"), "{explanation}");
 }
