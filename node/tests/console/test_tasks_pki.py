@@ -155,6 +155,14 @@ def test_more_options(admin, server):
     assert admin.fact("Key") == "RSA 2048" and "URI: spiffe://a.example/www" in admin.fact("SANs")
 
 
+def test_an_ml_dsa_ca_issues_an_ml_dsa_certificate(admin, server):
+    submit(admin.go(mount(server, "pki", "quantum")).press("Generate a root CA").press("More options").fill(common_name="Root", key_type="mldsa:87"))
+    assert server.read("quantum/issuer/default")["revocation_signature_algorithm"] == "MLDSA87"
+    submit(admin.press("Roles").press("Create role").press("More options").fill(name="web", allowed_domains="a.example", key_type="mldsa:65"))
+    submit(admin.press("Issue certificate").fill(common_name="www.a.example"))
+    assert admin.fact("Key") == "ML-DSA-65"
+
+
 def test_certificates_are_issued_listed_and_revoked_without_access_to_the_ca(browser, server):
     page = ca(server, "delegated")
     rights = {"roles": "list", "roles/*": "read", "issue/web": "update", "certs/detailed": "list", "certs/revoked": "list", "revoke": "update"}
