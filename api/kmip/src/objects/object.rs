@@ -179,6 +179,17 @@ impl Object {
         }
     }
 
+    /// Checks that the bytes of an AES key are as many as the object declares.
+    pub(crate) fn check_length(&self, material: &[u8]) -> Result<(), Refusal> {
+        let bits = self.get(name::LENGTH).and_then(Value::as_integer);
+        if bits.is_some_and(|bits| usize::try_from(bits) != Ok(8 * material.len())) {
+            return Err(Refusal::invalid(
+                "the key does not have its Cryptographic Length",
+            ));
+        }
+        Ok(())
+    }
+
     pub(crate) fn check_size(&self) -> Result<(), Refusal> {
         let size = |it: &Attribute| it.name.len() + it.value.len();
         if self.attributes.len() > MAX_ATTRIBUTES

@@ -10,7 +10,7 @@ use crate::{
         object::Object,
         rules::{self, Access, name},
     },
-    spec::{algorithm, link, object_type, state, tag},
+    spec::{algorithm, key_format, link, object_type, state, tag},
     ttlv::{self, Item, Tag, Value},
 };
 
@@ -18,6 +18,7 @@ const SHA_256: u32 = 6;
 const UNSPECIFIED_GENERATOR: u32 = 1;
 /// How long a client should keep an object before it gets it again, in seconds.
 const LEASE_SECS: u32 = 3600;
+const MAX_FOLLOWED_REPLACEMENTS: usize = 100;
 const LIFECYCLE_DATES: [&str; 4] = [
     name::ACTIVATION_DATE,
     name::PROCESS_START_DATE,
@@ -236,13 +237,13 @@ pub(super) fn register(session: &mut Session<'_>, payload: &Value) -> Result<Vec
     let template = with_templates(template, payload, &[tag::TEMPLATE_ATTRIBUTE])?;
     let object = complete(session, template, &body, Origin::Registered)?;
 
-    let bits = object.get(name::LENGTH).and_then(Value::as_integer);
+    // Only the client knows the encoding of an opaque key. Rook's has 128 bytes for 256 bits.
     if code == object_type::SYMMETRIC_KEY
         && object.enumeration(name::ALGORITHM) == Some(algorithm::AES)
+        && formats::format_of(&body.value) != Some(key_format::OPAQUE)
         && let Some(material) = formats::material(&body.value).and_then(formats::plain_bytes)
-        && bits.is_some_and(|bits| usize::try_from(bits) != Ok(8 * material.len()))
     {
-        return Err(Refusal::invalid("the key does not have its Cryptographic Length").into());
+        object.check_length(material)?;
     }
     Ok(vec![insert(session, object, body, tag::UNIQUE_IDENTIFIER)])
 }
@@ -291,6 +292,36 @@ fn inherited(old: &Object, offset: Option<u32>, now: i64) -> Result<Object, Refu
     Ok(template)
 }
 
+/// The ID of the latest key that has replaced `key`.
+fn replacement_id(key: &Object) -> Option<String> {
+    let wanted = Value::Enumeration(link::REPLACEMENT_OBJECT);
+    let links = key.values(name::LINK);
+    let latest = links
+        .filter(|it| it.get(tag::LINK_TYPE) == Some(&wanted))
+        .last()?;
+    let id = latest.get(tag::LINKED_OBJECT_IDENTIFIER)?.as_text()?;
+    Some(id.to_owned())
+}
+
+/// After a Re-key, the names belong to the replacement. A second replacement would have none, so a
+/// client that encrypted with it would later locate the first one, and could not decrypt.
+async fn refuse_if_names_have_moved(session: &Session<'_>, old: &Object) -> Result<(), Error> {
+    let mut next = replacement_id(old);
+    // The replacement may have been re-keyed too. Clients can write links, also in a circle.
+    for _ in 0..MAX_FOLLOWED_REPLACEMENTS {
+        let Some(id) = next else { break };
+        let Some(new) = session.objects.peek(&id).await? else {
+            break;
+        };
+        if new.get(name::NAME).is_some() && !new.is_destroyed() {
+            let message = format!("the key is already replaced; re-key {id}, which has its name");
+            return Err(Refusal::denied(message).into());
+        }
+        next = replacement_id(&new);
+    }
+    Ok(())
+}
+
 /// The old key keeps its state and its material, and its names move to the new one.
 pub(super) async fn rekey(session: &mut Session<'_>, payload: &Value) -> Result<Vec<Item>, Error> {
     let mut old = session.target(payload).await?;
@@ -307,6 +338,9 @@ pub(super) async fn rekey(session: &mut Session<'_>, payload: &Value) -> Result<
     let offset = optional(payload, tag::OFFSET, Value::as_interval)?;
     let template = inherited(&old, offset, session.now())?;
     let template = with_templates(template, payload, &[tag::TEMPLATE_ATTRIBUTE])?;
+    if template.get(name::NAME).is_none() {
+        refuse_if_names_have_moved(session, &old).await?;
+    }
     let body = generate::symmetric_key(&template)?;
     let mut new = complete(session, template, &body, Origin::Generated)?;
     new.link(link::REPLACED_OBJECT, old.id());

@@ -193,12 +193,14 @@ pub(super) async fn locate(session: &mut Session<'_>, payload: &Value) -> Result
         if !counts && found.len() >= search.offset.saturating_add(limit) {
             break;
         }
-        if session
-            .objects
-            .peek(&id)
-            .await?
-            .is_some_and(|object| search.matches(object))
-        {
+        let object = session.objects.peek(&id).await?;
+        let mut is_match = object.is_some_and(|object| search.matches(object));
+        // The rest of the batch may act on the first result, so it must still match at the commit.
+        // Otherwise, two clients that each get a fresh member of a group could get the same one.
+        if is_match && session.is_batch && found.len() == search.offset {
+            is_match = search.matches(session.objects.load(&id).await?);
+        }
+        if is_match {
             found.push(id);
         }
         if reads % READS_BETWEEN_YIELDS == 0 {

@@ -49,6 +49,7 @@ pub(crate) async fn execute(
         objects: ObjectStore::new(cx, client.scope_folder),
         minor: request.minor,
         placeholder: None,
+        is_batch: request.items.len() > 1,
         skips_bookkeeping: client.skips_bookkeeping,
         is_paused: cx.store.is_import_rehearsal(),
     };

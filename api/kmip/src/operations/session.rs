@@ -16,6 +16,8 @@ pub(super) struct Session<'a> {
     pub(super) minor: i32,
     /// KMIP's ID Placeholder: the object of operations that name none.
     pub(super) placeholder: Option<String>,
+    /// The message has more than one operation.
+    pub(super) is_batch: bool,
     pub(super) skips_bookkeeping: bool,
     /// An import or a restore awaits activation.
     pub(super) is_paused: bool,
@@ -54,6 +56,7 @@ impl Session<'_> {
         let material = material.ok_or_else(|| {
             Refusal::unsupported("the key was registered wrapped, so the server cannot use it")
         })?;
+        key.check_length(material)?;
         Ok(Zeroizing::new(material.to_vec()))
     }
 

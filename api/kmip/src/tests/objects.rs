@@ -1,8 +1,13 @@
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use serde_json::json;
+use strongroom_kit::Operation;
+
 use super::{active, id, ids, revocation};
 use crate::{
-    spec::{operation, reason, state, tag},
-    testing::{Server, aes_key, attribute, named},
-    ttlv::{Item, Tag, Value},
+    exchange::WRITE_PATH,
+    spec::{algorithm, key_format, mode, object_type, operation, reason, state, tag},
+    testing::{Server, aes_key, attribute, named, ready, registered, request},
+    ttlv::{self, Item, Tag, Value},
 };
 
 fn text(name: &str, value: &str) -> Item {
@@ -324,4 +329,92 @@ fn a_replacement_takes_the_name_and_the_old_key_remains() {
     assert_eq!(state_of(&server, &third), state::PRE_ACTIVE);
     server.mount.now_ms += 3_600_000;
     assert_eq!(state_of(&server, &third), state::ACTIVE);
+}
+
+#[test]
+fn a_key_whose_name_has_moved_is_not_replaced_again() {
+    let mut server = Server::new();
+    let (first, unnamed) = (server.create(&[named("disk")]), server.create(&[]));
+    let rekey = |key: &str| {
+        server
+            .run(operation::REKEY, &[id(key)])
+            .map(|it| ids(&it).remove(0))
+    };
+    let second = rekey(&first).unwrap();
+    assert_eq!(rekey(&first), Err(reason::PERMISSION_DENIED));
+    let third = rekey(&second).unwrap();
+    assert_eq!(rekey(&first), Err(reason::PERMISSION_DENIED));
+    assert_eq!(server.locate(&[named("disk")]), [third]);
+
+    // No client finds these by a name that another key has.
+    assert_ne!(rekey(&unnamed).unwrap(), rekey(&unnamed).unwrap());
+    let renamed = Item::structure(tag::TEMPLATE_ATTRIBUTE, [named("other")]);
+    server
+        .run(operation::REKEY, &[id(&first), renamed])
+        .unwrap();
+}
+
+#[test]
+fn an_opaque_key_is_stored_whatever_its_length_but_not_used_as_another() {
+    let server = Server::new();
+    let attributes = [
+        attribute(
+            "Cryptographic Algorithm",
+            Value::Enumeration(algorithm::AES),
+        ),
+        attribute("Cryptographic Length", Value::Integer(256)),
+        active(),
+    ];
+    let register = |format, material: &[u8]| {
+        let kind = object_type::SYMMETRIC_KEY;
+        server.run(
+            operation::REGISTER,
+            &registered(kind, tag::SYMMETRIC_KEY, format, material, &attributes),
+        )
+    };
+    let ecb = Item::enumeration(tag::BLOCK_CIPHER_MODE, mode::ECB);
+    for material in [&[7; 128][..], &[7; 16]] {
+        assert_eq!(
+            register(key_format::RAW, material),
+            Err(reason::INVALID_FIELD)
+        );
+        let key = id(&ids(&register(key_format::OPAQUE, material).unwrap())[0]);
+        let response = server
+            .run(operation::GET, std::slice::from_ref(&key))
+            .unwrap();
+        let path = [
+            tag::SYMMETRIC_KEY,
+            tag::KEY_BLOCK,
+            tag::KEY_VALUE,
+            tag::KEY_MATERIAL,
+        ];
+        let served = path.into_iter().try_fold(&response, Value::get);
+        assert_eq!(served.and_then(Value::as_bytes), Some(material));
+
+        let parameters = Item::structure(tag::CRYPTOGRAPHIC_PARAMETERS, [ecb.clone()]);
+        let request = [key, parameters, Item::bytes(tag::DATA, &[0; 16])];
+        assert_eq!(
+            server.run(operation::ENCRYPT, &request),
+            Err(reason::INVALID_FIELD)
+        );
+    }
+}
+
+#[test]
+fn a_batch_commits_only_if_the_object_that_it_has_located_is_unchanged() {
+    let mut server = Server::new();
+    let key = server.create(&[text("Object Group", "tapes")]);
+    let fresh = vec![Item::enumeration(tag::OBJECT_GROUP_MEMBER, 1)];
+    let batch = [
+        (operation::LOCATE, fresh),
+        (operation::CREATE, aes_key(&[])),
+    ];
+    let body = json!({ "message": BASE64.encode(ttlv::encode(&request(4, &[], &batch))) });
+    let running = server
+        .mount
+        .run_uncommitted(Operation::Write, WRITE_PATH, body);
+    let (_, changes) = ready(running).unwrap();
+
+    server.run(operation::GET, &[id(&key)]).unwrap();
+    assert!(!server.mount.data.commit(changes));
 }
