@@ -11,7 +11,7 @@ use strongroom_client::{ClientTlsSettings, PemSource};
 use strongroom_seal::config::{KMIP_KEY_PREFIX, kmip_key_id};
 
 use super::{
-    TlsVersion,
+    KmipSealConfig, TlsVersion,
     listener_algorithms::{find_cipher_suite, select_cipher_suites, version_of},
     seal_reader::SealStanzaReader,
     setting::{Setting, settings},
@@ -44,21 +44,6 @@ const DEFAULT_PORT: u16 = 5696;
 const MAX_TIMEOUT: Duration = Duration::from_secs(300);
 /// With its prefix, it must fit in the 255 bytes that the stored seal configuration allows.
 const MAX_KEY_ID_BYTES: usize = 220;
-
-/// The settings of `seal "kmip"`.
-#[derive(Debug, PartialEq)]
-pub struct KmipSealConfig {
-    /// A DNS name, or an IP address without brackets.
-    pub host: String,
-    pub port: u16,
-    /// The key's unique identifier.
-    pub key_id: String,
-    /// Always has a client certificate, and always verifies the server.
-    pub tls: ClientTlsSettings,
-    /// Those of TLS 1.2 and 1.3.
-    pub cipher_suites: Vec<SupportedCipherSuite>,
-    pub timeout: Duration,
-}
 
 pub(super) fn parse_stanza(mut reader: SealStanzaReader<'_>) -> Option<KmipSealConfig> {
     let initial_error_count = reader.report.errors.len();

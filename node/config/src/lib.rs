@@ -75,7 +75,6 @@ pub use self::{
     addresses::without_path,
     config::ServerConfig,
     initialize::{InitializePlan, InvalidPlanError, PlanEvaluationError, PlanRun, PlannedRequest},
-    kmip_seal::KmipSealConfig,
     limited_file::FileError,
     load::{
         LoadedConfig, NodeFiles, find_node_files, load, load_development, load_seals_alone,

@@ -11,16 +11,18 @@ from servers import Refused, Server, free_port, listens, make_certificates, wait
 from test_import_seals import assert_opens, assert_refused, dry_run, filled_snapshot, stanza
 
 CLIENT = """
-import sys
+import os, sys
 from kmip.core.enums import CryptographicAlgorithm, CryptographicUsageMask as Usage, RevocationReasonCode
 from kmip.pie.client import ProxyKmipClient
+from kmip.pie.objects import SymmetricKey
 
 port, tls, action, *arguments = sys.argv[1:]
 files = {"cert": f"{tls}/server.pem", "key": f"{tls}/server-key.pem", "ca": f"{tls}/ca.pem"}
 with ProxyKmipClient("127.0.0.1", int(port), **files, ssl_version="PROTOCOL_TLSv1_2", config_file="/dev/null") as client:
     if action == "create":
         for kind in arguments:
-            key = client.create(CryptographicAlgorithm.AES, 256, cryptographic_usage_mask=[Usage.ENCRYPT] + [Usage.DECRYPT] * (kind != "encrypt-only"))
+            usages = [Usage.ENCRYPT] if kind == "encrypt-only" else [Usage.ENCRYPT, Usage.DECRYPT]
+            key = client.register(SymmetricKey(CryptographicAlgorithm.AES, 256, os.urandom(32), usages))
             if kind != "pre-active":
                 client.activate(key)
             print(key)
@@ -35,7 +37,7 @@ class PyKmip:
 
     def __init__(self, home):
         self.home, self.port, self.bin = home, free_port(), Path(os.environ["STRONGROOM_TEST_PYKMIP"])
-        make_certificates(home)
+        make_certificates(home, days=7)
         (home / "policies").mkdir()
         files = {"certificate": "server.pem", "key": "server-key.pem", "ca": "ca.pem", "database": "keys.db", "policy": "policies"}
         paths = "".join(f"{name}_path={home}/{file}\n" for name, file in files.items())
@@ -71,7 +73,7 @@ def kms(tmp_path_factory):
     server = PyKmip(tmp_path_factory.mktemp("pykmip"))
     try:
         server.start()
-        kinds = ["active", "first", "second", "pre-active", "encrypt-only"]
+        kinds = ["active", "first", "second", "third", "pre-active", "encrypt-only"]
         server.keys = dict(zip(kinds, server.client("create", *kinds), strict=True))
         yield server
     finally:
@@ -100,8 +102,15 @@ def keys(vault):
         return {}
 
 
+def is_migrated(vault, seal):
+    if not is_active(vault):
+        return False
+    rewrap = vault.read("sys/sealwrap/rewrap")
+    return rewrap["fully_wrapped"] and [key["type"] for key in rewrap["seal_keys"] if key["state"] == "active"] == [seal]
+
+
 def test_a_node_waits_for_the_server_and_changes_its_key(kms, tmp_path):
-    first, second = kms.keys["first"], kms.keys["second"]
+    first, second, third = (kms.keys[name] for name in ["first", "second", "third"])
     server = Server(tmp_path / "one", seal=kms.seal(first))
     with server.started() as vault:
         with pytest.raises(Refused, match=r"400 .*needs feature level 4"):
@@ -109,7 +118,7 @@ def test_a_node_waits_for_the_server_and_changes_its_key(kms, tmp_path):
         write_secret(vault.init())
         status = vault.ask("GET", "sys/seal-status")
         assert (status["type"], status["recovery_seal"]) == ("kmip", True)
-        # The client certificate is valid for less than 30 days.
+        # The client certificate expires soon.
         assert f"{kms.home}/server.pem" in vault.cli("operator", "check").stdout
         kms.stop()
         vault.write("kv/b", value="2")
@@ -124,8 +133,15 @@ def test_a_node_waits_for_the_server_and_changes_its_key(kms, tmp_path):
     kms.client("destroy", first)
     with server.started() as vault:
         assert_readable(vault)
+        # A running node outlives its key.
+        kms.client("destroy", second)
+        server.configure(seal=kms.seal(third))
+        os.kill(server.pid, signal.SIGHUP)
+        wait_for(lambda: keys(vault).get(f"kmip:{third}") and keys(vault).get(f"kmip:{second}", ("kmip", True))[1])
+    with server.started() as vault:
+        assert_readable(vault)
 
-    kms.client("destroy", second)
+    kms.client("destroy", third)
     with server.started("the server has no key with this ID", graceful=False) as vault:
         assert vault.ask("GET", "sys/seal-status")["sealed"]
 
@@ -141,14 +157,14 @@ def test_a_cluster_migrates_from_shamir_and_back(kms, tmp_path):
     server.configure(seal=kms.seal(key))
     with server.started() as vault:
         vault.write("sys/unseal", key=share, migrate=True)
-        wait_for(lambda: keys(vault).get("unseal-key") == ("shamir", True))
+        wait_for(lambda: is_migrated(vault, "kmip"))
     with server.started() as vault:
         assert_readable(vault)
 
     server.configure(seal=kms.seal(key, disabled=True))
     with server.started() as vault:
         vault.write("sys/unseal", key=share, migrate=True)
-        wait_for(lambda: keys(vault).get(f"kmip:{key}", ("", False))[0] == "kmip" and not vault.ask("GET", "sys/seal-status")["migration"])
+        wait_for(lambda: is_migrated(vault, "shamir"))
         assert_readable(vault)
 
 

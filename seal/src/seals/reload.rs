@@ -8,7 +8,8 @@
 //! - A new or changed HSM runs in a helper process. In this process its library may already be
 //!   logged in, and would accept any PIN.
 //! - A node whose keys are open never switches to a set of seals that could not unseal it. Keys are
-//!   *open* once they are found or decrypted, and proved by their canaries.
+//!   *open* once they are found or decrypted, and proved by their canaries. The exception is a
+//!   node whose KMIP key is lost: it may switch to another key, which then protects the seal key.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -23,7 +24,7 @@ use super::{
     race,
 };
 use crate::{
-    config::{KeyProtectorKind, SealConfig},
+    config::{KeyProtectorKind, ProtectedSealKey, SealConfig},
     error::{HsmError, SealHealth, misconfigured},
     pkcs11::keys::find::KeySearch,
     sync::write_lock,
@@ -94,11 +95,18 @@ impl Hsm {
 
         let _guard = self.0.pinning_lock.lock().await;
         if let Some(opened) = self.opened() {
+            let mut replaces_lost_key = false;
             for backend in started {
+                if self.replaces_lost_key(backend, &opened.config).await {
+                    replaces_lost_key = true;
+                    continue;
+                }
                 let proved = self.prove_new_backend(backend, &opened.config).await;
                 proved.map_err(|error| backend_error(backend, error))?;
             }
-            require_unsealable(&new_backends, &opened.config).await?;
+            if !replaces_lost_key {
+                require_unsealable(&new_backends, &opened.config).await?;
+            }
         }
 
         // The operators' consent to a seal migration applied only to the previously configured
@@ -107,6 +115,26 @@ impl Hsm {
         *write_lock(&self.0.backends) = Arc::from(new_backends);
         self.0.keys_or_seals_changed.send_replace(());
         Ok(())
+    }
+
+    /// Whether `backend` names a working successor of a KMIP key that the current seal reports as
+    /// lost. A KMIP server does not reuse an ID, so this is the only way to save the seal key that
+    /// is still in memory.
+    async fn replaces_lost_key(&self, backend: &SealBackend, config: &SealConfig) -> bool {
+        let part = config.active_parts().find(|part| backend.owns(part));
+        let part = part.filter(|part| part.protected_key().is_some_and(ProtectedSealKey::is_kmip));
+        let Some((part, protector)) = part.zip(backend.protector()) else {
+            return false;
+        };
+        let Ok(current) = self.backend_for(part) else {
+            return false;
+        };
+        let proof = current.prove(part).boxed().await;
+        if backend.disabled || !matches!(proof, Err(HsmError::Misconfigured { .. })) {
+            return false;
+        }
+        let rewrapped = self.0.software_keys.rewrap(protector, part).boxed().await;
+        matches!(rewrapped, Ok(Some(_)))
     }
 
     async fn prove_new_backend(

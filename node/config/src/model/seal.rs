@@ -3,7 +3,9 @@
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use super::CloudSealConfig;
-use crate::{KmipSealConfig, TransitSealConfig};
+use crate::TransitSealConfig;
+use rustls::SupportedCipherSuite;
+use strongroom_client::ClientTlsSettings;
 use strongroom_seal::hsm::{StaticKey, TokenFilter};
 use zeroize::Zeroizing;
 
@@ -70,6 +72,21 @@ impl SealSettings {
             Self::Shamir => true,
         }
     }
+}
+
+/// The settings of `seal "kmip"`.
+#[derive(Debug, PartialEq)]
+pub struct KmipSealConfig {
+    /// A DNS name, or an IP address without brackets.
+    pub host: String,
+    pub port: u16,
+    /// The key's unique identifier.
+    pub key_id: String,
+    /// Always has a client certificate, and always verifies the server.
+    pub tls: ClientTlsSettings,
+    /// Those of TLS 1.2 and 1.3.
+    pub cipher_suites: Vec<SupportedCipherSuite>,
+    pub timeout: Duration,
 }
 
 /// `seal "pkcs11"`.

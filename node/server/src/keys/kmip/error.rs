@@ -123,7 +123,7 @@ fn describe_reason(code: u32) -> &'static str {
         reason::CRYPTOGRAPHIC_FAILURE => {
             "the cryptographic operation failed: the key of this ID may have been replaced"
         }
-        _ => "the operation failed on the server, whose log may have the cause",
+        _ => "the operation failed: see the server's log, and check that the key was not replaced",
     }
 }
 
