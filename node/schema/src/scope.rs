@@ -99,6 +99,7 @@ pub(crate) const EXTRA_JSON_TYPES: &[&str] = &["raft IdentityFileVersion"];
 /// nodes.
 pub(crate) const NOT_STORED: &[&str] = &[
     // Requests, responses and values in memory.
+    "api AuditedData",
     "api NamespaceUnlockKey",
     "api PolicySubject",
     "api/identity/src/effective_policies.rs",
