@@ -12,7 +12,7 @@ import pytest
 FAMILIES = Path(__file__).parent / "terraform"
 NO_CONTROL = {"enterprise", "kmip", "managed_keys", "namespaces", "raft", "root_rotation"}
 # The resources of these types are also imported into a new state, which must then have the same values, except for these attributes.
-# The provider does not read them from the server.
+# The provider does not read them from the server. It cannot import a KMIP scope, because it takes neither the mount nor the name from the ID.
 IMPORTED = {
     "vault_kmip_secret_backend": {"disable_remount"},
     "vault_kmip_secret_role": {"path", "role", "scope"},
