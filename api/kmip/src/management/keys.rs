@@ -151,7 +151,7 @@ pub(super) fn key_of_csr(csr: &str) -> Result<(SubjectPublicKeyInfo, &'static st
     KeyKind::parse("the CSR's key", key_type, bits)?;
     if !is_signed {
         return Err(Failure::bad_request(
-            "the signature of the CSR is not valid",
+            "the signature of the CSR is not valid, or its algorithm is not supported",
         ));
     }
     let key = SubjectPublicKeyInfo::from_der(key.raw).map_err(|_| unreadable())?;

@@ -172,6 +172,13 @@ async fn denied_is_denied() {
     let mut world = AuthorizationFixture::new().await;
     for (at, (part, row)) in all().enumerate() {
         let (asked, needs, at) = (request_for(&part, row), needed(row.operation), at % 2);
+        if part.kind == Some("kmip") && row.pattern.starts_with("protocol/") {
+            // Only KMIP listeners reach these.
+            for token in [None, Some(world.root.as_str())] {
+                assert_eq!(world.call(at, &asked, token).await.0.code(), 403);
+            }
+            continue;
+        }
         let needs_token = !matches!(
             row.auth,
             AuthRequirement::None | AuthRequirement::ValidIfPresent | AuthRequirement::Optional

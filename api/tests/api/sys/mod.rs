@@ -220,7 +220,7 @@ async fn what_a_node_waits_for_is_shown() {
 #[tokio::test]
 async fn the_catalog_has_what_can_be_enabled() {
     let (_cluster, nodes, token) = Cluster::start(1).await;
-    nodes[0].core().unwrap().storage().raise_feature_level(3);
+    nodes[0].core().unwrap().storage().raise_feature_level(4);
     let none = || Value::Null;
     let response = nodes[0]
         .call("GET", "sys/plugins/catalog", &token, "")
