@@ -317,15 +317,9 @@ impl LdapConnection {
             {
                 Some((_, LdapResponse::Entry(entry))) => entries.push(entry),
                 Some((_, LdapResponse::Reference)) => {}
-                Some((
-                    _,
-                    LdapResponse::Done {
-                        tag,
-                        code,
-                        diagnostic,
-                        cookie,
-                    },
-                )) if tag == request.tags().1 => {
+                Some((_, LdapResponse::Done(tag, code, cookie, diagnostic)))
+                    if tag == request.tags().1 =>
+                {
                     return Ok(LdapResult {
                         result_code: code,
                         diagnostic,

@@ -218,17 +218,9 @@ pub enum LdapResponse {
     Entry(LdapEntry),
     /// A reference to another server.
     Reference,
-    /// The final response.
-    Done {
-        /// The kind of response.
-        tag: Tag,
-        /// The result code.
-        code: i64,
-        /// The directory's message, which may quote the request.
-        diagnostic: String,
-        /// The cookie for the next page, which is empty if there is none.
-        cookie: Vec<u8>,
-    },
+    /// The final response: its tag, its result code, the cookie for the next page, which is empty
+    /// if there is none, and the directory's message, which may quote the request.
+    Done(Tag, i64, Vec<u8>, String),
 }
 
 /// An entry that a search has found.
@@ -302,7 +294,7 @@ pub fn decode(message: &[u8]) -> ASN1Result<(u32, LdapResponse)> {
                 })
             })?;
 
-            if let LdapResponse::Done { cookie, .. } = &mut response {
+            if let LdapResponse::Done(_, _, cookie, _) = &mut response {
                 *cookie = controls
                     .into_iter()
                     .flatten()
@@ -342,12 +334,7 @@ fn read_result(tag: Tag, input: &mut BERReaderSeq<'_, '_>) -> ASN1Result<LdapRes
         let is_named = |code: &i64| diagnostic.contains(&format!(", data {code},"));
         code = ACCOUNT_CODES.into_iter().find(is_named).unwrap_or(code);
     }
-    Ok(LdapResponse::Done {
-        tag,
-        code,
-        diagnostic,
-        cookie: Vec::new(),
-    })
+    Ok(LdapResponse::Done(tag, code, Vec::new(), diagnostic))
 }
 
 /// The cookie of a paged results control; `None` for any other control.
@@ -408,7 +395,7 @@ mod tests {
     fn long_form_lengths_decode_and_corrupt_messages_do_not_panic() {
         assert!(matches!(
             decode(BIND_RESPONSE),
-            Ok((1, LdapResponse::Done { code: 0, .. }))
+            Ok((1, LdapResponse::Done(_, 0, ..)))
         ));
         for at in 0..BIND_RESPONSE.len() {
             assert!(decode(&BIND_RESPONSE[..at]).is_err());
@@ -426,7 +413,7 @@ mod tests {
         for (text, expected) in [(", data 775,", 775), (", data 52e,", 49)] {
             let decoded = decode(&[header, text.as_bytes()].concat());
             assert!(
-                matches!(decoded, Ok((1, LdapResponse::Done { code, .. })) if code == expected)
+                matches!(decoded, Ok((1, LdapResponse::Done(_, code, ..))) if code == expected)
             );
         }
     }
