@@ -1,4 +1,4 @@
-//! The primary's side of a connection: authenticates the secondary, and transmits what [`send`]
+//! The primary's side of a connection: authenticates the secondary, and transmits what `send`
 //! produces.
 //!
 //! A *probe* asks whether this cluster is demoted; a *report* says that the caller has been
