@@ -146,7 +146,8 @@ async fn call(
     let body = to_json_bytes(request).map_err(|failure| server_error(failure.to_string()))?;
     let (status, body) = pipeline.call(path, body).await;
     let response: PipelineResponse<'_> = serde_json::from_slice(body.as_ref()).unwrap_or_default();
-    if let Some(data) = response.data.filter(|_| status == 200)
+    if status == 200
+        && let Some(data) = response.data
         && let Ok(message) = encoding::base64(data.message)
     {
         return Ok(message);

@@ -302,7 +302,7 @@ impl<'m> Request<'m> {
         encode_response(minor, self.correlation, items.collect(), now)
     }
 
-    /// The same failure for every item, because none has taken effect.
+    /// Fails every item with `refusal`, because none has taken effect.
     pub(crate) fn refused(&self, refusal: Refusal) -> Vec<Outcome> {
         vec![Outcome::Failed(refusal); self.items.len()]
     }

@@ -133,10 +133,8 @@ fn complete(
 
     for attribute in template.attributes {
         let access = rules::rule(&attribute.name)?.access;
-        match object
-            .get(&attribute.name)
-            .filter(|_| access != Access::Many)
-        {
+        match object.get(&attribute.name) {
+            _ if access == Access::Many => object.attributes.push(attribute),
             None if access != Access::Server => object.attributes.push(attribute),
             Some(derived) if *derived == attribute.value => {}
             None | Some(_) => {

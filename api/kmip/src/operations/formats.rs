@@ -51,10 +51,11 @@ pub(super) fn is_wrapped(body: &Value) -> bool {
 
 /// The Key Material of an object that is not wrapped.
 pub(super) fn material(body: &Value) -> Option<&Value> {
+    if is_wrapped(body) {
+        return None;
+    }
     let key_value = body.get(tag::KEY_BLOCK)?.get(tag::KEY_VALUE)?;
-    key_value
-        .get(tag::KEY_MATERIAL)
-        .filter(|_| !is_wrapped(body))
+    key_value.get(tag::KEY_MATERIAL)
 }
 
 /// Key Material as bytes, also if it is a transparent symmetric key.

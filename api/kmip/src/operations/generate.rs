@@ -79,12 +79,13 @@ pub(super) async fn key_pair(object: &Object) -> Result<(Item, Item), Error> {
         algorithm,
         algorithm::ECDSA | algorithm::ECDH | algorithm::EC
     );
-    let bits = match named_curve.filter(|_| is_elliptic) {
-        None => length(object).ok_or_else(|| missing(name::LENGTH))?,
-        Some(curve::P_256) => 256,
-        Some(curve::P_384) => 384,
-        Some(curve::P_521) => 521,
-        Some(_) => 0,
+    let bits = match named_curve {
+        Some(curve::P_256) if is_elliptic => 256,
+        Some(curve::P_384) if is_elliptic => 384,
+        Some(curve::P_521) if is_elliptic => 521,
+        // Any other curve is refused below.
+        Some(_) if is_elliptic => 0,
+        _ => length(object).ok_or_else(|| missing(name::LENGTH))?,
     };
 
     let rsa = |size| cpu_pool::run_long(move || rsa_pair(size, bits));
