@@ -36,7 +36,6 @@ use std::{
 
 use bytes::Bytes;
 use moka::sync::Cache;
-use sha2::{Digest, Sha256};
 use tokio::sync::{Mutex, OnceCell};
 
 pub use crate::slots::wrapped_by;
@@ -44,6 +43,7 @@ use crate::{
     datakey::{DataKey, DataKeyPurpose},
     envelope::{self, EnvelopeBody, SealBlob},
     error::{HsmError, misconfigured},
+    primitives::sha256,
     report::VerificationFailure,
     seals::Hsm,
     secret::SecretBytes,
@@ -172,7 +172,7 @@ impl SealWrapper {
     /// its data key is not cached.
     pub async fn unwrap(&self, path: &str, envelope: &[u8]) -> Result<Bytes, HsmError> {
         let parsed = parse_body(envelope).ok_or(HsmError::Rejected)?;
-        let id: [u8; 32] = Sha256::digest(parsed.prefix).into();
+        let id = sha256(parsed.prefix);
         let fetch = async || self.hsm.unwrap_dek(envelope).await.map(Arc::new);
         let dek = get_or_fetch(&self.dek_cache, id, fetch).await?;
         let mut value = dek
@@ -197,7 +197,7 @@ impl SealWrapper {
                 && let Ok(current) = current.try_lock()
                 && let Some(key) = &current.key
             {
-                let id = Sha256::digest(&key.prefix).into();
+                let id = sha256(&key.prefix);
                 retained.insert(id, (key.created, Arc::clone(&key.dek)));
             }
         }
@@ -214,7 +214,7 @@ impl SealWrapper {
     #[must_use]
     pub fn unwrap_retained(&self, path: &str, envelope: &[u8]) -> Option<Bytes> {
         let parsed = parse_body(envelope)?;
-        let id: [u8; 32] = Sha256::digest(parsed.prefix).into();
+        let id = sha256(parsed.prefix);
         let (_, dek) = lock(&self.retained_deks).as_ref()?.get(&id)?.clone();
         let mut value = dek.decrypt(&parsed, DataKeyPurpose::SealWrap, path)?;
         Some(std::mem::take(&mut *value).into())
@@ -245,15 +245,13 @@ impl SealWrapper {
     /// `Rejected` when the value is damaged, was moved, or was wrapped by another method;
     /// `KeyUnknown`; or as any HSM call.
     pub async fn hsm_open(&self, path: &str, encrypted: &[u8]) -> Result<Bytes, HsmError> {
-        let cache_key = Sha256::new()
-            .chain_update(Sha256::digest(path))
-            .chain_update(encrypted);
+        let cache_key = sha256(&[sha256(path.as_bytes()), sha256(encrypted)].concat());
         let fetch = async || {
             let decrypted = self.hsm.unwrap_core(path, encrypted).await?;
             // The content is barrier ciphertext, so it need not be wiped.
             Ok(Bytes::copy_from_slice(&decrypted))
         };
-        get_or_fetch(&self.value_cache, cache_key.finalize().into(), fetch).await
+        get_or_fetch(&self.value_cache, cache_key, fetch).await
     }
 
     /// Encrypts `barrier_ciphertext` of any length directly in the HSM, bound to `path`.
@@ -346,7 +344,7 @@ impl SealWrapper {
             value: OnceCell::new_with(Some(Arc::clone(&dek))),
             last_failure: StdMutex::default(),
         };
-        let id: [u8; 32] = Sha256::digest(&prefix).into();
+        let id = sha256(&prefix);
         self.dek_cache.insert(id, Arc::new(entry));
         // At the limit the oldest keys stay, because changes are replicated in order.
         if let Some(retained) = &mut *lock(&self.retained_deks)

@@ -2,10 +2,7 @@
 
 use std::convert::Infallible;
 
-use aws_lc_rs::{
-    aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, RandomizedNonceKey, UnboundKey},
-    hkdf, hmac,
-};
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, RandomizedNonceKey, UnboundKey};
 use rand::{CryptoRng, TryCryptoRng, TryRng};
 use zeroize::Zeroizing;
 
@@ -74,38 +71,6 @@ impl Aes256Gcm {
         body.truncate(ciphertext.len());
         Some(body)
     }
-}
-
-#[derive(Clone)]
-pub(crate) struct HmacSha256(hmac::Context);
-
-impl HmacSha256 {
-    pub(crate) fn new(key: &[u8]) -> Self {
-        let key = hmac::Key::new(hmac::HMAC_SHA256, key);
-        Self(hmac::Context::with_key(&key))
-    }
-
-    pub(crate) fn update(&mut self, data: &[u8]) {
-        self.0.update(data);
-    }
-
-    pub(crate) fn finalize(self) -> [u8; 32] {
-        let mut out = [0; 32];
-        out.copy_from_slice(self.0.sign().as_ref());
-        out
-    }
-}
-
-pub(crate) fn hkdf_sha256(
-    salt: &[u8],
-    secret: &[u8],
-    info: &[&[u8]],
-) -> Option<Zeroizing<[u8; 32]>> {
-    let mut key = Zeroizing::new([0; 32]);
-    let extracted = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(secret);
-    let expanded = extracted.expand(info, &AES_256_GCM).ok()?;
-    expanded.fill(key.as_mut_slice()).ok()?;
-    Some(key)
 }
 
 pub(crate) fn fill_random(out: &mut [u8]) -> Result<(), RandomError> {

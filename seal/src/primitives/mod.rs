@@ -1,5 +1,5 @@
-//! AES-256-GCM, HKDF, HMAC and random numbers: from RustCrypto and the kernel, or in the `fips`
-//! build from AWS-LC's FIPS module.
+//! AES-256-GCM and random numbers: from RustCrypto and the kernel, or in the `fips` build from
+//! AWS-LC's FIPS module. Both builds share the hashes in [`hash`].
 //!
 //! Invariants
 //! - Both backends have the same interface and formats. Tests compile both, in either build.
@@ -9,6 +9,7 @@
 
 #[cfg(any(test, feature = "fips"))]
 mod aws_lc;
+mod hash;
 #[cfg(any(test, not(feature = "fips")))]
 mod rust_crypto;
 #[cfg(test)]
@@ -16,7 +17,8 @@ mod tests;
 
 #[cfg(feature = "fips")]
 use aws_lc as backend;
-pub(crate) use backend::{Aes256Gcm, HmacSha256, fill_random, hkdf_sha256, rng};
+pub(crate) use backend::{Aes256Gcm, fill_random, rng};
+pub(crate) use hash::{HmacSha256, hkdf_sha256, sha256};
 #[cfg(not(feature = "fips"))]
 use rust_crypto as backend;
 

@@ -4,10 +4,7 @@ use aes_gcm::{
     KeyInit,
     aead::{AeadInOut, inout::InOutBuf},
 };
-use hkdf::Hkdf;
-use hmac::{Hmac, Mac};
 use rand::CryptoRng;
-use sha2::Sha256;
 use zeroize::Zeroizing;
 
 use super::{NONCE_LEN, TAG_LEN, new_output_buffer};
@@ -67,38 +64,6 @@ impl Aes256Gcm {
             .ok()?;
         Some(plaintext)
     }
-}
-
-/// A keyed HMAC in progress. Wiped on drop.
-#[derive(Clone)]
-pub(crate) struct HmacSha256(Hmac<Sha256>);
-
-impl HmacSha256 {
-    #[expect(clippy::expect_used, reason = "HMAC takes a key of any length")]
-    pub(crate) fn new(key: &[u8]) -> Self {
-        Self(Hmac::new_from_slice(key).expect("HMAC takes a key of any length"))
-    }
-
-    pub(crate) fn update(&mut self, data: &[u8]) {
-        self.0.update(data);
-    }
-
-    pub(crate) fn finalize(self) -> [u8; 32] {
-        self.0.finalize().into_bytes().into()
-    }
-}
-
-/// Derives a 256-bit key as in RFC 5869. The parts of `info` are concatenated.
-pub(crate) fn hkdf_sha256(
-    salt: &[u8],
-    secret: &[u8],
-    info: &[&[u8]],
-) -> Option<Zeroizing<[u8; 32]>> {
-    let mut key = Zeroizing::new([0; 32]);
-    Hkdf::<Sha256>::new(Some(salt), secret)
-        .expand_multi_info(info, key.as_mut_slice())
-        .ok()?;
-    Some(key)
 }
 
 /// Fills `out` from the kernel's generator.

@@ -1,5 +1,7 @@
 //! Known answers, for both backends.
 
+use super::{HmacSha256, hkdf_sha256};
+
 fn bytes<const N: usize>(text: &str) -> [u8; N] {
     hex::decode(text).unwrap().try_into().unwrap()
 }
@@ -53,32 +55,6 @@ macro_rules! known_answers {
                 }
             }
 
-            /// RFC 4231, test case 2.
-            #[test]
-            fn hmac() {
-                let mut mac = HmacSha256::new(b"Jefe");
-                mac.update(b"what do ya want ");
-                let mut copy = mac.clone();
-                mac.update(b"else");
-                copy.update(b"for nothing?");
-                assert_eq!(
-                    hex::encode(copy.finalize()),
-                    "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843"
-                );
-            }
-
-            /// RFC 5869, test case 1.
-            #[test]
-            fn hkdf() {
-                let salt: [u8; 13] = bytes("000102030405060708090a0b0c");
-                let info: [u8; 10] = bytes("f0f1f2f3f4f5f6f7f8f9");
-                let key = hkdf_sha256(&salt, &[0x0b; 22], &[&info[..3], &info[3..]]);
-                assert_eq!(
-                    hex::encode(*key.unwrap()),
-                    "3cb25f25faacd57a90434f64d0362f2a2d2d0a90cf1a5a4c5db02d56ecc4c5bf"
-                );
-            }
-
             #[test]
             fn random_numbers_differ() {
                 let [mut first, mut second] = [[0; 32]; 2];
@@ -93,3 +69,29 @@ macro_rules! known_answers {
 
 known_answers!(aws_lc, rust_crypto);
 known_answers!(rust_crypto, aws_lc);
+
+/// RFC 4231, test case 2.
+#[test]
+fn hmac() {
+    let mut mac = HmacSha256::new(b"Jefe");
+    mac.update(b"what do ya want ");
+    let mut copy = mac.clone();
+    mac.update(b"else");
+    copy.update(b"for nothing?");
+    assert_eq!(
+        hex::encode(copy.finalize()),
+        "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843"
+    );
+}
+
+/// RFC 5869, test case 1.
+#[test]
+fn hkdf() {
+    let salt: [u8; 13] = bytes("000102030405060708090a0b0c");
+    let info: [u8; 10] = bytes("f0f1f2f3f4f5f6f7f8f9");
+    let key = hkdf_sha256(&salt, &[0x0b; 22], &[&info[..3], &info[3..]]);
+    assert_eq!(
+        hex::encode(*key.unwrap()),
+        "3cb25f25faacd57a90434f64d0362f2a2d2d0a90cf1a5a4c5db02d56ecc4c5bf"
+    );
+}

@@ -19,8 +19,7 @@ use std::{
     time::Instant,
 };
 
-use sha2::{Digest as _, Sha256};
-use strongroom_kit::time::UnixMillis;
+use strongroom_kit::{crypto::Sha256, time::UnixMillis};
 use uuid::Uuid;
 
 /// Identifies one command of a request. Clones and derived IDs belong to the same request.

@@ -1,38 +1,32 @@
-//! Hashes, HMAC and random numbers: from RustCrypto and the kernel, or in the `fips` build from
-//! AWS-LC's FIPS module.
+//! Hashes, HMAC and random numbers. AWS-LC computes the hashes in both builds: on a processor
+//! without SHA instructions, it is about twice as fast as portable code.
 //!
-//! Both backends have the same interface and produce the same hashes and HMACs. Tests compile both,
-//! in either build. Cryptography that uses neither this module nor `aws-lc-rs` must be listed in
+//! Cryptography that uses neither this module nor `aws-lc-rs` must be listed in
 //! [`crate::fips::outside_module`].
 
-#[cfg(any(test, feature = "fips"))]
-mod aws_lc;
-#[cfg(any(test, not(feature = "fips")))]
-mod rust_crypto;
 #[cfg(test)]
 mod tests;
 
-#[cfg(feature = "fips")]
-use aws_lc as backend;
-pub(crate) use backend::{digest, fill_random};
-#[cfg(not(feature = "fips"))]
-use rust_crypto as backend;
+use aws_lc_rs::{digest as hash, hmac};
+use sha3::{Digest as _, Sha3_224};
+
+use crate::random::RandomError;
 
 /// A SHA-256 hash in progress.
 #[derive(Clone)]
-pub struct Sha256(backend::Sha256);
+pub struct Sha256(hash::Context);
 
 impl Sha256 {
     /// The hash of `data`.
     #[must_use]
     pub fn digest(data: impl AsRef<[u8]>) -> [u8; 32] {
-        Self::new().chain_update(data).finalize()
+        to_array(hash::digest(&hash::SHA256, data.as_ref()).as_ref())
     }
 
     /// Starts a hash.
     #[must_use]
     pub fn new() -> Self {
-        Self(backend::Sha256::new())
+        Self(hash::Context::new(&hash::SHA256))
     }
 
     /// Adds `data`.
@@ -50,7 +44,7 @@ impl Sha256 {
     /// Returns the hash of all added data.
     #[must_use]
     pub fn finalize(self) -> [u8; 32] {
-        self.0.finalize()
+        to_array(self.0.finish().as_ref())
     }
 }
 
@@ -62,18 +56,55 @@ impl Default for Sha256 {
 
 /// A key for HMAC-SHA-256. Wiped on drop.
 #[derive(Clone)]
-pub struct HmacSha256(backend::HmacSha256);
+pub struct HmacSha256(hmac::Key);
 
 impl HmacSha256 {
     /// Creates a key. `key` may have any length.
     #[must_use]
     pub fn new(key: &[u8]) -> Self {
-        Self(backend::HmacSha256::new(key))
+        Self(hmac::Key::new(hmac::HMAC_SHA256, key))
     }
 
     /// The HMAC of the concatenated `parts`.
     #[must_use]
     pub fn sign(&self, parts: &[&[u8]]) -> [u8; 32] {
-        self.0.sign(parts)
+        let mut mac = hmac::Context::with_key(&self.0);
+        for part in parts {
+            mac.update(part);
+        }
+        to_array(mac.sign().as_ref())
+    }
+}
+
+fn to_array(sha256: &[u8]) -> [u8; 32] {
+    let mut out = [0; 32];
+    out.copy_from_slice(sha256);
+    out
+}
+
+/// Hashes `input`. `algorithm` is Vault's name, such as `sha2-256`. Returns `None` for an unknown
+/// name.
+pub(crate) fn digest(algorithm: &str, input: &[u8]) -> Option<Vec<u8>> {
+    let algorithm = match algorithm {
+        "sha2-224" => &hash::SHA224,
+        "sha2-256" => &hash::SHA256,
+        "sha2-384" => &hash::SHA384,
+        "sha2-512" => &hash::SHA512,
+        // aws-lc-rs has no binding for SHA3-224.
+        "sha3-224" => return Some(Sha3_224::digest(input).to_vec()),
+        "sha3-256" => &hash::SHA3_256,
+        "sha3-384" => &hash::SHA3_384,
+        "sha3-512" => &hash::SHA3_512,
+        _ => return None,
+    };
+    Some(hash::digest(algorithm, input).as_ref().to_vec())
+}
+
+/// Fills `out` from the kernel's generator, or in the `fips` build from the FIPS module's.
+pub(crate) fn fill_random(out: &mut [u8]) -> Result<(), RandomError> {
+    if crate::fips::ENABLED {
+        aws_lc_rs::rand::fill(out).map_err(|_| RandomError)
+    } else {
+        getrandom::fill(out).map_err(|_| RandomError)
     }
 }

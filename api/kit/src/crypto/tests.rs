@@ -1,4 +1,6 @@
-//! Known answers, for both backends.
+//! Known answers.
+
+use super::*;
 
 /// Of `abc`, the example of FIPS 180-4 and FIPS 202.
 #[rustfmt::skip]
@@ -13,44 +15,33 @@ const HASHES: [(&str, &str); 8] = [
     ("sha3-512", "b751850b1a57168a5693cd924b6b096e08f621827444f70d884f5d0240d2712e10e116e9192af3c91a7ec57647e3934057340b4cf408d5a56592f8274eec53f0"),
 ];
 
-macro_rules! known_answers {
-    ($backend:ident) => {
-        mod $backend {
-            use super::HASHES;
-            use crate::crypto::$backend::*;
-
-            #[test]
-            fn hashes() {
-                for (name, expected) in HASHES {
-                    assert_eq!(hex::encode(digest(name, b"abc").unwrap()), expected);
-                }
-                assert_eq!(digest("md5", b"abc"), None);
-                let mut hash = Sha256::new();
-                hash.update(b"a");
-                hash.update(b"bc");
-                assert_eq!(hex::encode(hash.finalize()), HASHES[1].1);
-            }
-
-            /// RFC 4231, test case 2.
-            #[test]
-            fn hmac() {
-                let key = HmacSha256::new(b"Jefe");
-                assert_eq!(
-                    hex::encode(key.sign(&[b"what do ya want ", b"for nothing?"])),
-                    "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843"
-                );
-            }
-
-            #[test]
-            fn random_numbers_differ() {
-                let [mut first, mut second] = [[0; 32]; 2];
-                fill_random(&mut first).unwrap();
-                fill_random(&mut second).unwrap();
-                assert_ne!(first, second);
-            }
-        }
-    };
+#[test]
+fn hashes() {
+    for (name, expected) in HASHES {
+        assert_eq!(hex::encode(digest(name, b"abc").unwrap()), expected);
+    }
+    assert_eq!(digest("md5", b"abc"), None);
+    let mut hash = Sha256::new();
+    hash.update(b"a");
+    hash.update(b"bc");
+    assert_eq!(hex::encode(hash.finalize()), HASHES[1].1);
+    assert_eq!(hex::encode(Sha256::digest("abc")), HASHES[1].1);
 }
 
-known_answers!(aws_lc);
-known_answers!(rust_crypto);
+/// RFC 4231, test case 2.
+#[test]
+fn hmac() {
+    let key = HmacSha256::new(b"Jefe");
+    assert_eq!(
+        hex::encode(key.sign(&[b"what do ya want ", b"for nothing?"])),
+        "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843"
+    );
+}
+
+#[test]
+fn random_numbers_differ() {
+    let [mut first, mut second] = [[0; 32]; 2];
+    fill_random(&mut first).unwrap();
+    fill_random(&mut second).unwrap();
+    assert_ne!(first, second);
+}

@@ -52,9 +52,8 @@ pub(super) fn generate(seed: &[u8], len: usize) -> Zeroizing<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use sha2::{Digest as _, Sha256};
-
     use super::*;
+    use crate::crypto::Sha256;
 
     /// RFC 6979, A.2.5: the nonce is the generator's first output, for the private key and the
     /// message hash as the seed.
