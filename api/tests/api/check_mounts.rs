@@ -101,6 +101,14 @@ fn control_group(factors: &[(&str, u32)]) -> String {
 }
 
 #[tokio::test]
+async fn engines_without_failures_pass() {
+    let engines = ["aws", "database", "ldap", "openldap"].map(|kind| format!("mounts/{kind}"));
+    let team = Team::with(&engines.each_ref().map(String::as_str)).await;
+    team.passes("lease-irrevocable").await;
+    team.passes("rotation-failing").await;
+}
+
+#[tokio::test]
 async fn a_deny_must_match_an_endpoint() {
     const ID: &str = "deny-unmatched";
     let team = Team::with(&["mounts/kv-v2"]).await;

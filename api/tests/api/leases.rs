@@ -418,6 +418,30 @@ async fn an_irrevocable_lease_is_discarded_only_after_the_delay_and_many_attempt
 }
 
 #[tokio::test]
+async fn the_production_check_reports_a_lease_until_it_is_revoked() {
+    let things = LeaseFixture::new(1).await;
+    let reported_mounts = async || {
+        let report = things.lab.as_root(0, "GET sys/check").await.json();
+        let findings = report["data"]["findings"].as_array().unwrap().iter();
+        findings
+            .filter(|finding| finding["id"] == "lease-irrevocable")
+            .map(|finding| finding["subject"].clone())
+            .collect::<Vec<_>>()
+    };
+    let lease = things.lease(&things.lab.root).await;
+    assert_eq!(reported_mounts().await, [""; 0]);
+
+    things.set_revocation_error(Some(Failure::Refused("no".to_owned())));
+    things.post("revoke", json!({ "lease_id": lease })).await;
+    things.advance_secs(700).await;
+    assert_eq!(reported_mounts().await, ["things/"]);
+
+    things.set_revocation_error(None);
+    things.advance_secs(700).await;
+    assert_eq!(reported_mounts().await, [""; 0]);
+}
+
+#[tokio::test]
 async fn an_hsm_outage_discards_no_lease() {
     let things = LeaseFixture::new(1).await;
     let lease = things.lease(&things.lab.root).await;

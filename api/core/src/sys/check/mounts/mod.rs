@@ -4,6 +4,7 @@ mod auth_roles;
 mod bypasses;
 mod certificates;
 mod control_groups;
+mod credentials;
 mod ec2_nonces;
 mod kmip;
 mod mfa;
@@ -29,6 +30,8 @@ pub(super) const RULES: &[Rule] = &[
     rule!("cert-role-unbound",              Warning,  auth_roles::unbound_cert_roles),
     rule!("aws-nonce-readable",             Warning,  ec2_nonces::readable_nonces),
     rule!("mfa-not-enrolled",               Warning,  mfa::missing_enrollments),
+    rule!("lease-irrevocable",              Warning,  credentials::irrevocable_leases),
+    rule!("rotation-failing",               Warning,  credentials::failing_rotations),
     rule!("cert-role-expiring",             Warning,  certificates::expiring_cert_roles),
     rule!("pki-issuer-expiring",            Warning,  certificates::expiring_issuers),
     rule!("pki-backdating",                 Warning,  certificates::backdating_roles),
