@@ -252,7 +252,8 @@ impl ScheduleMonitor {
         };
         let listed = with_timeout(TIMEOUT, Box::pin(files.client.find(file_name(url)))).await?;
         let Some(file) = listed.filter(|file| file.is_regular) else {
-            return Ok(ScheduleHealth::Lost(format!("{url} is missing")).into());
+            let reason = format!("{url} is missing (if a script moves it, let that copy it)");
+            return Ok(ScheduleHealth::Lost(reason).into());
         };
         let keys = match Box::pin(files.verify(&file)).await? {
             Ok(keys) => keys,
