@@ -19,6 +19,8 @@ from .step import LINEAR, PAGING, Kind, Scenario, Step
 # The shared helpers report a timeout with `sys.exit`.
 ERRORS = (Exception, SystemExit)
 WARM_UP = 5
+# A node flushes its memtables after at most this many seconds without writes.
+FLUSH_SECONDS = 5.5
 # Samples of a single-item operation in one turn. CPU time is averaged over a turn, because followers finish their part after the response.
 TURN = 10
 # Sampling ends early after this many seconds, once it has had `MIN_TURNS` turns.
@@ -140,6 +142,8 @@ class Runner:
             self.small.reset()
             for step in scenario.steps(self.small, size):
                 if step.kind is Kind.ONCE:
+                    # Otherwise it would read from memory what the large cluster reads from files.
+                    time.sleep(FLUSH_SECONDS)
                     tally = tallies.setdefault(step.title, Tally())
                     try:
                         tally.turn(self.small, step)

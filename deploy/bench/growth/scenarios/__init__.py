@@ -12,7 +12,7 @@ def scenarios(revoked_percent: int) -> list[Scenario]:
         Scenario(("token-tree",), tokens.tree, once="token-tree"),
         Scenario(("expiry",), tokens.expiry, once="expiry"),
         Scenario(("kv1", "mount"), kv.version_1, once="mount"),
-        Scenario(("kv2", "snapshot", "rewrap"), kv.version_2),
+        Scenario(("kv2", "snapshot", "rewrap"), kv.version_2, once="kv2"),
         Scenario(("pki",), functools.partial(pki.steps, revoked_percent=revoked_percent)),
         Scenario(("identity",), identity.steps, once="identity"),
         Scenario(("policies",), policies.steps, once="policies"),

@@ -41,7 +41,7 @@ def rewrap(site: Site, size: int) -> Step:
         entries = site.call("GET", "sys/sealwrap/rewrap").data["entries"]
         require(entries["succeeded"] >= size and not entries["failed"], f"the rewrap ended with {entries}")
 
-    return Step("rewrap", "Rewrap after a barrier key rotation", Kind.BULK, size, run)
+    return Step("rewrap", "Rewrap after a barrier key rotation", Kind.ONCE, size, run)
 
 
 def snapshots(site: Site, size: int, folder: str, names: list[str]) -> Iterator[Step]:
