@@ -45,6 +45,12 @@ pub fn to_clap_args(root: &Command, args: &[String]) -> Vec<String> {
         }
 
         let Some((name, value)) = parse_flag(word) else {
+            // The flags after a program's name are that program's, also without `--`.
+            if command.get_positionals().any(Arg::is_last_set) {
+                translated.extend(["--".to_owned(), word.clone()]);
+                translated.extend(args.cloned());
+                break;
+            }
             command = command.find_subcommand(word).unwrap_or(command);
             translated.push(word.clone());
             continue;
@@ -245,6 +251,18 @@ mod tests {
         ] {
             let error = read(line).unwrap_err();
             assert!(error.contains(want), "{line}: {error}");
+        }
+    }
+
+    #[test]
+    fn the_flags_after_a_program_belong_to_it() {
+        let exec = Command::new("exec")
+            .arg(Arg::new("env").long("env"))
+            .arg(Arg::new("program").last(true));
+        for line in ["-env a psql -h db -env b", "-env a -- psql -h db -env b"] {
+            let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
+            let translated = to_clap_args(&exec, &words).join(" ");
+            assert_eq!(translated, "--env=a -- psql -h db -env b");
         }
     }
 
