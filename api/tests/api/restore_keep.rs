@@ -150,6 +150,26 @@ async fn undoing_a_restore_reports_a_reused_key_version() {
 }
 
 #[tokio::test]
+async fn only_a_backup_that_the_cluster_has_is_suggested() {
+    let lab = Lab::new(1).await;
+    let without_schedule = save(&lab);
+    let directory = tempfile::tempdir().unwrap();
+    let schedule = json!({ "storage_type": "local", "interval": "24h", "path_prefix": directory.path(), "local_max_space": 1_000_000 });
+    lab.set("sys/storage/raft/snapshot-auto/config/daily", schedule)
+        .await;
+    let with_schedule = save(&lab);
+
+    let (staged, impact) = stage(&lab, &without_schedule, &[], async || {})
+        .await
+        .unwrap();
+    assert_eq!(impact.suggestions(), ["backup"]);
+    commit(&lab, staged);
+    let (_, impact) = stage(&lab, &with_schedule, &[], async || {}).await.unwrap();
+    assert_eq!(names_of(&impact, "schedules_changed"), json!(["daily"]));
+    assert_eq!(impact.suggestions(), [""; 0]);
+}
+
+#[tokio::test]
 async fn the_suggested_mounts_keep_their_keys_wherever_they_were() {
     let lab = Lab::new(1).await;
     for path in ["rotated", "recreated", "swapped", "idle"] {

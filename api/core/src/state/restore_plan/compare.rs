@@ -175,7 +175,8 @@ impl StateComparison<'_> {
         Ok(())
     }
 
-    /// Reports `lost` if the snapshot lacks the setting, and `changed` for any other difference.
+    /// Reports `lost` if the snapshot lacks the backup setting, and `changed` for any other
+    /// difference.
     async fn compare_setting(
         &mut self,
         path: &str,
@@ -186,13 +187,19 @@ impl StateComparison<'_> {
             Some(stored) => self.snapshot.source.decrypt(path, stored).await.map(Some),
             None => Ok(None),
         };
-        let kind = match (restored, self.read_current(path).await) {
-            (Ok(restored), Ok(current)) if restored == current => return,
-            (Ok(None), Ok(_)) => lost,
-            (Ok(Some(_)), Ok(_)) => changed,
-            (Err(_), _) | (_, Err(_)) => ImpactKind::ValuesNotCompared,
+        let (Ok(restored), Ok(current)) = (restored, self.read_current(path).await) else {
+            return self.impact.add(ImpactKind::ValuesNotCompared, name);
         };
-        self.impact.add(kind, name);
+        if restored == current {
+            return;
+        }
+        self.impact
+            .add(if restored.is_some() { changed } else { lost }, name);
+        // Keeping a setting that the cluster lacks would only leave it without that backup.
+        if current.is_some() {
+            let name = Setting::Backup.unambiguous_name(&self.core.mounts().cached());
+            self.impact.suggest(name);
+        }
     }
 
     fn compare_mounts(&mut self, table: &MountTable) {

@@ -11,16 +11,12 @@ use crate::{
     state::{core::Core, mounts::MountTable},
 };
 
-/// The findings that keeping a setting prevents.
-const PREVENTED_BY: [(ImpactKind, Setting); 8] = [
-    (ImpactKind::AuditDevicesLost, Setting::Audit),
-    (ImpactKind::AuditDevicesRevived, Setting::Audit),
-    (ImpactKind::AuditRequirementLost, Setting::Audit),
-    (ImpactKind::AuditRequirementRevived, Setting::Audit),
-    (ImpactKind::BackupDisabled, Setting::Backup),
-    (ImpactKind::BackupChanged, Setting::Backup),
-    (ImpactKind::SchedulesLost, Setting::Backup),
-    (ImpactKind::SchedulesChanged, Setting::Backup),
+/// The findings that keeping the audit settings prevents.
+const AUDIT_FINDINGS: [ImpactKind; 4] = [
+    ImpactKind::AuditDevicesLost,
+    ImpactKind::AuditDevicesRevived,
+    ImpactKind::AuditRequirementLost,
+    ImpactKind::AuditRequirementRevived,
 ];
 
 impl SnapshotToRestore<'_> {
@@ -32,10 +28,8 @@ impl SnapshotToRestore<'_> {
         key_holders: &BTreeSet<String>,
         impact: &mut RestoreImpact,
     ) {
-        for (kind, setting) in PREVENTED_BY {
-            if impact.has(kind) {
-                impact.suggest(setting.unambiguous_name(current));
-            }
+        if AUDIT_FINDINGS.into_iter().any(|kind| impact.has(kind)) {
+            impact.suggest(Setting::Audit.unambiguous_name(current));
         }
         for path in key_holders {
             if path == "sys/" {
