@@ -274,7 +274,7 @@ def test_an_import_rotates_no_account_that_cannot_bind() -> None:
             failures = eventually(lambda: done.target.ask("LIST", "ldap/rotation-failures"))
             assert "was not rotated" in failures["data"]["key_info"]["app"]["error"]
             findings = done.target.ask("GET", "sys/check")["data"]["findings"]
-            assert [finding["fix"] for finding in findings if finding["id"] == "rotation-failing"] == ["strongroom list ldap/rotation-failures"]
+            assert [finding["fix"] for finding in findings if finding["id"] == "rotation-failing"] == ["strongroom list -detailed ldap/rotation-failures"]
 
 
 def test_a_rehearsal_waits_for_its_activation(engine):

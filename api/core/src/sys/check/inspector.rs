@@ -213,7 +213,7 @@ impl<'a> Inspector<'a> {
             // The name of a namespace is itself something that the caller may not know.
             let policies = &self.sys()?.caller()?.effective_policies;
             if !namespace.is_root() && !policies.can_see_mount(namespace.path()) {
-                full_path = "+/".repeat(namespace.path().matches('/').count()) + local_path;
+                full_path = format!("NAMESPACE/{local_path}");
             }
             return Err(denied(endpoint.row, full_path));
         }

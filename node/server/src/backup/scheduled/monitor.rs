@@ -200,12 +200,23 @@ impl ScheduleMonitor {
                 ScheduleHealth::Unreadable(format!("{url} cannot be read: {cause}")).into()
             });
             let health = verdict.health.clone();
-            *monitor.watch(&name).last_check.lock() = Some(FinishedCheck {
+            let check = FinishedCheck {
                 url,
                 keys,
                 ended_at: Instant::now(),
                 verdict,
-            });
+            };
+            let previous = monitor.watch(&name).last_check.lock().replace(check);
+            // The status shows the loss only until the replacement is saved.
+            if let ScheduleHealth::Lost(reason) = &health
+                && previous.is_none_or(|previous| previous.verdict.health != health)
+            {
+                tracing::warn!(
+                    schedule = name,
+                    reason,
+                    "a scheduled snapshot must be replaced"
+                );
+            }
             health
         };
         tokio::spawn(check.in_current_span())

@@ -138,7 +138,7 @@ pub(super) fn failing(backups: &BackupStatuses, findings: &mut Findings) {
         BackupVerdict::Failing(cause) => {
             findings.add(
                 subject,
-                format!("Recent changes cannot be restored from this backup: {cause}."),
+                format!("This backup cannot restore the latest data: {cause}."),
                 fix,
             );
         }

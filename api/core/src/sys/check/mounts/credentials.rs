@@ -44,7 +44,7 @@ pub(super) async fn irrevocable_leases(
                 findings.add(
                     &mount.path,
                     format!("The credentials of ended leases may still work, because the engine could not revoke {count} of them."),
-                    format!("{} sys/leases type=irrevocable", strongroom(namespace, "read")),
+                    format!("{} sys/leases type=irrevocable", strongroom(namespace, "read -format=json")),
                 );
             }
         }
@@ -69,7 +69,7 @@ pub(super) async fn failing_rotations(
             findings.add(
                 &mount.path,
                 "A credential could not be rotated, so it stays valid for too long, or the stored one is outdated.",
-                command(mount, "list", "rotation-failures"),
+                command(mount, "list -detailed", "rotation-failures"),
             );
         }
     }
