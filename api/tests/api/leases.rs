@@ -436,6 +436,10 @@ async fn the_production_check_reports_a_lease_until_it_is_revoked() {
     things.advance_secs(700).await;
     assert_eq!(reported_mounts().await, ["things/"]);
 
+    let disabled = things.lab.as_root(0, "DELETE sys/mounts/things").await;
+    assert_eq!(disabled.code(), 400);
+    assert_eq!(reported_mounts().await, ["things/"]);
+
     things.set_revocation_error(None);
     things.advance_secs(700).await;
     assert_eq!(reported_mounts().await, [""; 0]);

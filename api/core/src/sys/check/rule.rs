@@ -139,19 +139,35 @@ impl Findings {
 }
 
 impl Inspector<'_> {
-    /// The auth methods or the secrets engines of all namespaces. A namespace in which the caller
-    /// may not list them is recorded as not checked.
+    /// The auth methods or the secrets engines that are in use, in all namespaces. A namespace in
+    /// which the caller may not list them is recorded as not checked.
     pub(super) fn visible_mounts(
         &self,
         findings: &mut Findings,
         is_auth: bool,
     ) -> Result<Vec<&Mount>, NotChecked> {
-        let listing = if is_auth { "sys/auth" } else { "sys/mounts" };
         let table = self.mounts()?;
-        let mut visible = Vec::new();
-        for mount in table.mounts_under("") {
+        self.visible_mounts_where(findings, |mount| {
             let is_in_use = !mount.tainted && table.exists_and_not_deleting(&mount.namespace);
-            if is_in_use && mount.is_auth() == is_auth {
+            is_in_use && mount.is_auth() == is_auth
+        })
+    }
+
+    /// Like [`Self::visible_mounts`], for any selection, which can include mounts whose removal
+    /// has begun.
+    pub(super) fn visible_mounts_where(
+        &self,
+        findings: &mut Findings,
+        is_selected: impl Fn(&Mount) -> bool,
+    ) -> Result<Vec<&Mount>, NotChecked> {
+        let mut visible = Vec::new();
+        for mount in self.mounts()?.mounts_under("") {
+            if is_selected(mount) {
+                let listing = if mount.is_auth() {
+                    "sys/auth"
+                } else {
+                    "sys/mounts"
+                };
                 let allowed = self.require(&mount.namespace, Operation::Read, listing);
                 if findings.checked(allowed).is_some() {
                     visible.push(&**mount);

@@ -27,7 +27,8 @@ pub(super) async fn irrevocable_leases(
     cluster: &Inspector<'_>,
     findings: &mut Findings,
 ) -> Result<(), NotChecked> {
-    let mut mounts = cluster.visible_mounts(findings, false)?;
+    // A failed revocation keeps a disabled mount from being removed, so such mounts count too.
+    let mut mounts = cluster.visible_mounts_where(findings, |mount| !mount.is_auth())?;
     mounts.sort_by_key(|mount| mount.namespace.path());
     let in_one_namespace = |a: &&Mount, b: &&Mount| a.namespace.path() == b.namespace.path();
     for mounts in mounts.chunk_by(in_one_namespace) {
