@@ -19,7 +19,8 @@ from .step import LINEAR, PAGING, Kind, Scenario, Step
 # The shared helpers report a timeout with `sys.exit`.
 ERRORS = (Exception, SystemExit)
 WARM_UP = 5
-# A node flushes its memtables after at most this many seconds without writes.
+# A node flushes its memtables after at most this many seconds without writes. Without that wait, the small cluster would read from memory
+# what the large one reads from files.
 FLUSH_SECONDS = 5.5
 # Samples of a single-item operation in one turn. CPU time is averaged over a turn, because followers finish their part after the response.
 TURN = 10
@@ -122,7 +123,7 @@ class Runner:
 
     def _rows(self, scenario: Scenario) -> Iterator[Row]:
         size = max(1, round(self.records * scenario.scale))
-        earlier = self._extra_rounds(scenario, size) if scenario.once in self.areas else {}
+        earlier = self._extra_rounds(scenario, size) if any(area in self.areas for area in scenario.once) else {}
         with concurrent.futures.ThreadPoolExecutor() as pool:
             list(pool.map(Site.reset, (self.small, self.large)))
         rows: dict[str, Row] = {}
@@ -142,7 +143,6 @@ class Runner:
             self.small.reset()
             for step in scenario.steps(self.small, size):
                 if step.kind is Kind.ONCE:
-                    # Otherwise it would read from memory what the large cluster reads from files.
                     time.sleep(FLUSH_SECONDS)
                     tally = tallies.setdefault(step.title, Tally())
                     try:
@@ -163,6 +163,7 @@ class Runner:
             elif step.kind is Kind.BULK:
                 sample_bulk(small, large, self.rounds)
             elif not error:
+                time.sleep(FLUSH_SECONDS)
                 for site, own, tally in (small, large):
                     tally.turn(site, own)
         except ERRORS as caught:

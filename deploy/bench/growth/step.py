@@ -52,5 +52,5 @@ class Scenario:
     steps: Callable[[Site, int], Iterator[Step]]
     # The size, as a multiple of `--records`.
     scale: float = 1
-    # The area that has steps of the kind `ONCE`.
-    once: str | None = None
+    # The areas that have steps of the kind `ONCE`.
+    once: tuple[str, ...] = ()
