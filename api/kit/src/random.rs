@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use super::{Failure, crypto};
+use super::Failure;
 
 const BASE62: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
@@ -37,8 +37,13 @@ pub(crate) fn is_augmented() -> bool {
     AUGMENTATION.get().is_some_and(|mix| mix(&mut []))
 }
 
+/// Fills `bytes` from the kernel's generator, or in the `fips` build from the FIPS module's.
 pub(crate) fn fill(bytes: &mut [u8]) -> Result<(), RandomError> {
-    crypto::fill_random(bytes)?;
+    if crate::fips::ENABLED {
+        aws_lc_rs::rand::fill(bytes).map_err(|_| RandomError)?;
+    } else {
+        getrandom::fill(bytes).map_err(|_| RandomError)?;
+    }
     if let Some(mix) = AUGMENTATION.get() {
         mix(bytes);
     }

@@ -1,5 +1,5 @@
-//! SHA-256, HMAC and HKDF. They come from AWS-LC in both builds: on a processor without SHA
-//! instructions, it is about twice as fast as portable code.
+//! SHA-256, HMAC and HKDF. They come from AWS-LC in both builds, because it has vector code for
+//! processors without SHA instructions.
 
 use aws_lc_rs::{aead::AES_256_GCM, digest, hkdf, hmac};
 use zeroize::Zeroizing;

@@ -1,5 +1,5 @@
-//! Hashes, HMAC and random numbers. AWS-LC computes the hashes in both builds: on a processor
-//! without SHA instructions, it is about twice as fast as portable code.
+//! Hashes and HMAC. AWS-LC computes them in both builds, because it has vector code for
+//! processors without SHA instructions.
 //!
 //! Cryptography that uses neither this module nor `aws-lc-rs` must be listed in
 //! [`crate::fips::outside_module`].
@@ -9,8 +9,6 @@ mod tests;
 
 use aws_lc_rs::{digest as hash, hmac};
 use sha3::{Digest as _, Sha3_224};
-
-use crate::random::RandomError;
 
 /// A SHA-256 hash in progress.
 #[derive(Clone)]
@@ -98,13 +96,4 @@ pub(crate) fn digest(algorithm: &str, input: &[u8]) -> Option<Vec<u8>> {
         _ => return None,
     };
     Some(hash::digest(algorithm, input).as_ref().to_vec())
-}
-
-/// Fills `out` from the kernel's generator, or in the `fips` build from the FIPS module's.
-pub(crate) fn fill_random(out: &mut [u8]) -> Result<(), RandomError> {
-    if crate::fips::ENABLED {
-        aws_lc_rs::rand::fill(out).map_err(|_| RandomError)
-    } else {
-        getrandom::fill(out).map_err(|_| RandomError)
-    }
 }

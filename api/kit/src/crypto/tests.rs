@@ -37,11 +37,3 @@ fn hmac() {
         "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843"
     );
 }
-
-#[test]
-fn random_numbers_differ() {
-    let [mut first, mut second] = [[0; 32]; 2];
-    fill_random(&mut first).unwrap();
-    fill_random(&mut second).unwrap();
-    assert_ne!(first, second);
-}
