@@ -14,14 +14,15 @@ const RECORDING: &str = concat!(
     "/../tests/oracle/recordings/endpoints.txt"
 );
 
-/// `sudo METHOD PATH` for each operation with `x-vault-sudo`, with all our mount types enabled.
+/// `sudo METHOD PATH` for each operation with `x-vault-sudo`, with our mount types enabled.
 async fn sudo(vault: &Server) -> BTreeSet<String> {
     for part in parts() {
         let path = match part.path.trim_end_matches('/') {
             path if path.starts_with("auth/") => format!("sys/{path}"),
             path => format!("sys/mounts/{path}"),
         };
-        if let Some(kind) = part.kind {
+        // Only Vault Enterprise has the KMIP engine.
+        if let Some(kind) = part.kind.filter(|kind| *kind != "kmip") {
             vault.as_root("POST", &path, &json!({ "type": kind })).await;
         }
     }
