@@ -45,8 +45,12 @@ pub fn to_clap_args(root: &Command, args: &[String]) -> Vec<String> {
         }
 
         let Some((name, value)) = parse_flag(word) else {
-            // The flags after a program's name are that program's, also without `--`.
-            if command.get_positionals().any(Arg::is_last_set) {
+            // The flags after a program's name are that program's, also without `--`. The
+            // arguments of a login precede it, and have the form `name=value` or `@file`.
+            if command.get_positionals().any(Arg::is_last_set)
+                && !word.contains(['=', '@'])
+                && !args.clone().any(|later| later == "--")
+            {
                 translated.extend(["--".to_owned(), word.clone()]);
                 translated.extend(args.cloned());
                 break;
@@ -263,6 +267,14 @@ mod tests {
             let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
             let translated = to_clap_args(&exec, &words).join(" ");
             assert_eq!(translated, "--env=a -- psql -h db -env b");
+        }
+        for (line, want) in [
+            ("id=a -env b psql -h db", "id=a --env=b -- psql -h db"),
+            ("id=a -env b -- psql -h db", "id=a --env=b -- psql -h db"),
+            ("token -env b -- psql -h db", "token --env=b -- psql -h db"),
+        ] {
+            let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
+            assert_eq!(to_clap_args(&exec, &words).join(" "), want);
         }
     }
 
