@@ -76,12 +76,15 @@ def steps(site: Site, size: int) -> Iterator[Step]:
             site.call("POST", f"ldap/rotate-role/{name}")
         require(password(name) != before, "the password was not rotated")
 
-    def rotate_due(meter: Meter, _: int) -> None:
-        before = {name: password(name) for name in names[:BATCH]}
-        # Starts just after a poll, so that the next one finds the whole batch.
+    def wait_for_poll() -> None:
         site.call("POST", "ldap/static-role/spare", {"username": "spare", "rotation_period": SHORTEST_PERIOD, "skip_import_rotation": True})
         require(poll(lambda: password("spare"), 30), "the leader rotates nothing")
         site.call("DELETE", "ldap/static-role/spare")
+
+    def rotate_due(meter: Meter, _: int) -> None:
+        before = {name: password(name) for name in names[:BATCH]}
+        # Starts just after a poll, so that the next one finds the whole batch.
+        wait_for_poll()
         site.send_all((Request("POST", f"ldap/static-role/{name}", {"rotation_period": SHORTEST_PERIOD}) for name in before), 4)
         meter.background(lambda: all(password(name) != old for name, old in before.items()))
         site.send_all(daily[:BATCH], 4)
@@ -89,6 +92,8 @@ def steps(site: Site, size: int) -> Iterator[Step]:
     with directory([*names, "spare", "manager"]) as url:
         site.call("POST", "sys/mounts/ldap", {"type": "ldap"})
         site.call("POST", "ldap/config", {"url": url, "binddn": f"cn=manager,{BASE}", "bindpass": "first", "userdn": BASE})
+        # A mount's first poll starts a check of all its passwords. In a filled mount, that would run beside the measurements for minutes.
+        wait_for_poll()
         site.send_all(daily, 16)
         yield Step(area, "Read a static role's password", Kind.SINGLE, size, read)
         yield Step(area, "Create a static role", Kind.SINGLE, size, create)
