@@ -108,7 +108,14 @@ fn render_schedule_row(
 
     html! {
         tr {
-            td.mono { a href=(url) { (name) } }
+            td.mono {
+                a href=(url) { (name) }
+                @if !status.paused {
+                    form method="post" action="/ui/cluster/snapshots" {
+                        button.button.compact name="schedule" value=(name) { "Take snapshot now" }
+                    }
+                }
+            }
             td { (interval.unwrap_or_default()) }
             td { (text::render_time(last_end)) }
             td {
@@ -125,11 +132,6 @@ fn render_schedule_row(
                     "Healthy"
                 } @else {
                     span.muted { "Not checked" }
-                }
-                @if !status.paused {
-                    form.gap-above method="post" action="/ui/cluster/snapshots" {
-                        button.button name="schedule" value=(name) { "Take snapshot now" }
-                    }
                 }
             }
         }
