@@ -83,6 +83,16 @@ def test_page(admin, filled, name):
     admin.inspect(name)
 
 
+def test_a_schedule_saves_a_snapshot_on_request(admin, filled):
+    def last_url():
+        return filled.ask("GET", "sys/storage/raft/snapshot-auto/status/daily")["data"].get("last_snapshot_url")
+
+    wait_for(last_url)
+    first = last_url()
+    admin.go(PAGES["snapshots"]).press("Take snapshot now")
+    wait_for(lambda: last_url() != first)
+
+
 def test_a_long_error_fits_the_screen(admin, server):
     path = "sys/storage/raft/snapshot-auto"
     server.write(f"{path}/config/failing", interval="24h", storage_type="local", path_prefix=str(server.home / ("missing" * 20)))
