@@ -41,7 +41,8 @@ const MAX_MISSED_RESPONSES: u32 = 2;
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Runs on a node that is about to stop or seal, after it has transferred its duties.
+/// Runs on a node that is about to stop or seal, and may still have a vote after it has transferred
+/// its duties.
 pub(crate) async fn run(node: &UnsealedNode) {
     let flush = async {
         node.raft.prepare_to_stop();

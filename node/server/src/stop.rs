@@ -35,8 +35,9 @@ pub(crate) const SEALED_BY_REQUEST: &str =
 /// Transfers the node's duties, makes it discard its keys, and waits until it no longer serves with
 /// them. For the cluster this is a graceful stop, because a sealed node cannot announce one later.
 pub(crate) async fn seal(shared: &SharedNodeState, unsealed: &UnsealedNode) {
-    transfer_duties(shared, SEAL_VOTE_TRANSFER_TIMEOUT).await;
-    final_flush::run(unsealed).await;
+    if transfer_duties(shared, SEAL_VOTE_TRANSFER_TIMEOUT).await == Vote::MayCount {
+        final_flush::run(unsealed).await;
+    }
     unsealed.cancelled_on_seal.cancel();
     loop {
         let changed = shared.core_changed.notified();
@@ -77,8 +78,9 @@ pub(crate) async fn stop_when_requested(shared: &SharedNodeState) -> Infallible 
     transfer_duties(shared, VOTE_TRANSFER_TIMEOUT).await;
     delay.await;
     // Meanwhile other nodes may have begun to stop, or this one may have been elected.
-    transfer_duties(shared, FINAL_VOTE_TRANSFER_TIMEOUT).await;
-    if let Some(unsealed) = shared.unsealed() {
+    if transfer_duties(shared, FINAL_VOTE_TRANSFER_TIMEOUT).await == Vote::MayCount
+        && let Some(unsealed) = shared.unsealed()
+    {
         final_flush::run(&unsealed).await;
     }
 
@@ -86,20 +88,25 @@ pub(crate) async fn stop_when_requested(shared: &SharedNodeState) -> Infallible 
     std::future::pending().await
 }
 
+/// Whether this node's stop can end the quorum.
+#[derive(PartialEq, Eq)]
+enum Vote {
+    /// The node is a voter, or may be becoming one.
+    MayCount,
+    /// The node has no vote, and will not be given one.
+    None,
+}
+
 /// The vote moves first, because all other voters may be stopping too, and unable to lead.
-async fn transfer_duties(shared: &SharedNodeState, timeout: Duration) {
+async fn transfer_duties(shared: &SharedNodeState, timeout: Duration) -> Vote {
     let Some(unsealed) = shared
         .unsealed()
         .filter(|unsealed| has_other_members(unsealed))
     else {
-        return;
+        return Vote::MayCount;
     };
-    if unsealed
-        .raft
-        .transfer_vote(Instant::now() + timeout)
-        .await
-        .is_err()
-    {
+    let transfer = unsealed.raft.transfer_vote(Instant::now() + timeout).await;
+    if transfer.is_err() {
         tracing::warn!(
             "a membership change failed: no leader transferred this node's vote within {} seconds; \
              keep its data until the cluster is healthy",
@@ -109,6 +116,17 @@ async fn transfer_duties(shared: &SharedNodeState, timeout: Duration) {
     if has_other_voters(&unsealed) {
         transfer_leadership(&unsealed.raft).await;
     }
+    if transfer.is_err() || is_voter(&unsealed) {
+        Vote::MayCount
+    } else {
+        Vote::None
+    }
+}
+
+fn is_voter(unsealed: &UnsealedNode) -> bool {
+    let status = unsealed.raft.status();
+    let mut members = status.members.iter();
+    members.any(|member| member.voter && member.raft_id == status.raft_id)
 }
 
 fn has_other_members(unsealed: &UnsealedNode) -> bool {

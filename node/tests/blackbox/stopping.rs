@@ -37,7 +37,7 @@ fn health(cluster: &Cluster, node: usize) -> u16 {
         .status
 }
 
-fn wait_health(cluster: &Cluster, node: usize, status: u16) {
+pub(crate) fn wait_health(cluster: &Cluster, node: usize, status: u16) {
     wait_for(&format!("{status} from node {node}"), TIMEOUT, || {
         (health(cluster, node) == status).then_some(())
     });

@@ -11,7 +11,7 @@ use strongroom_jepsen_tests::{
 };
 
 use super::{assert_no_panics, ok};
-use crate::BINARY;
+use crate::{BINARY, stopping::wait_health};
 
 /// Starts a backup that uploads no change by itself during a test. Returns the flag `-from`.
 fn start_backup(cluster: &Cluster, client: &Client) -> String {
@@ -130,6 +130,32 @@ fn last_writes_survive_a_stop_of_the_followers() {
         }
         cluster.kill9(leader);
     });
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn a_non_voter_pauses_no_writes_when_it_stops_beside_stopping_voters() {
+    let mut cluster = Cluster::initialized(1, BINARY);
+    let (voter, non_voter) = (1, cluster.add_node());
+    cluster.kill9(voter);
+    cluster.configure(voter, |config| {
+        config.extra = "shutdown_delay = \"1h\"".to_owned()
+    });
+    cluster.configure(non_voter, |config| {
+        config.storage_extra = "retry_join_as_non_voter = true".to_owned()
+    });
+    for node in [voter, non_voter] {
+        cluster.start_node(node);
+        wait_health(&cluster, node, 200);
+    }
+    cluster.mount_kv("kv", true);
+    let client = cluster.client(voter);
+    start_backup(&cluster, &client);
+
+    cluster.request_stop(voter);
+    wait_health(&cluster, voter, 503);
+    assert!(cluster.terminate(non_voter).success());
+    let _ = client.put("kv/a", &json!({ "value": "v" })).expect(204);
 }
 
 #[test]
