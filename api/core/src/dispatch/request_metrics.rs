@@ -13,7 +13,7 @@ use super::{
     outcome::{PipelineResponse, RequestOutcome},
     route::{RouteTarget, RoutedRequest},
 };
-use crate::{message::error::ApiError, ports::Timer, state::usage::ttl_label};
+use crate::{message::error::ApiError, ports::Timer, state::ttl_label::ttl_label};
 
 pub(super) static CHECK_TOKEN: Timer = Timer::new(
     "vault.core.check_token",

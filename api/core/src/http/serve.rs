@@ -32,8 +32,8 @@ use crate::{
     state::{core::Core, namespaces},
     sys::{
         self,
-        cluster::snapshot_load,
         diagnostics::{metrics, monitor},
+        snapshot_paths,
     },
 };
 
@@ -397,7 +397,7 @@ fn effective_consistency(
 fn needs_leader_memory(request: &ApiRequest) -> bool {
     let sys_path = request.path.strip_prefix("sys/");
     request.snapshot.is_some()
-        || sys_path.is_some_and(|path| path.starts_with(snapshot_load::LOAD_PATH))
+        || sys_path.is_some_and(|path| path.starts_with(snapshot_paths::LOAD_PATH))
         || sys::seal::shares::is_share_endpoint(&request.path)
 }
 

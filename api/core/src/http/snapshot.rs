@@ -35,7 +35,7 @@ use crate::{
     },
     ports::{BodyStream, NodeRole},
     state::core::Core,
-    sys::cluster::snapshot,
+    sys::{cluster::snapshot, snapshot_paths},
 };
 
 /// Longest time a transfer may take; one that stalls is cut off long before.
@@ -47,7 +47,7 @@ const STALE_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) fn may_be_streamed(path: &str) -> bool {
     let relative_path = path.strip_prefix("/v1/sys/");
     relative_path
-        .is_some_and(|relative_path| snapshot::is_streamed(Operation::Write, relative_path))
+        .is_some_and(|relative_path| snapshot_paths::is_streamed(Operation::Write, relative_path))
 }
 
 impl RequestHead {
@@ -55,7 +55,7 @@ impl RequestHead {
     pub(super) fn is_streamed(&self) -> bool {
         let relative_path = self.path.strip_prefix("sys/");
         relative_path
-            .is_some_and(|relative_path| snapshot::is_streamed(self.operation, relative_path))
+            .is_some_and(|relative_path| snapshot_paths::is_streamed(self.operation, relative_path))
             && self.namespace_header_len == 0
             && !self.wants_help
             && self.shared.method != Method::HEAD

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Instant};
 
-use super::{core::Core, import::put_setting, mounts};
+use super::{core::Core, mounts, settings::put_setting};
 use crate::{
     audit::ClusterAuditing,
     message::error::ApiError,

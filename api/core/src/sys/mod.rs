@@ -15,6 +15,7 @@ mod policy_warnings;
 pub mod reference;
 mod replication;
 pub(crate) mod seal;
+pub(crate) mod snapshot_paths;
 mod system;
 mod table;
 pub(crate) mod token;

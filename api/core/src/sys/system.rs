@@ -13,7 +13,7 @@ use super::LocalNode;
 use crate::{
     audit::AuditControlGroup,
     message::{response::HttpResponse, upload::UploadBody},
-    ports::RequestId,
+    ports::{RequestId, replication::DrReplication},
     state::{
         core::Core,
         mount_storage::MountStorage,
@@ -117,6 +117,12 @@ impl Sys {
     /// The node's core. Fails if the node is sealed.
     pub(crate) fn core(&self) -> Result<&Arc<Core>, Failure> {
         self.unsealed_core.as_ref().ok_or(Failure::Sealed)
+    }
+
+    /// The node's DR replication.
+    pub(crate) fn dr(&self) -> Result<&dyn DrReplication, Failure> {
+        let dr = self.node.dr();
+        dr.ok_or_else(|| Failure::bad_request("this node does not support DR replication"))
     }
 
     /// The authenticated caller. Fails if there is none.

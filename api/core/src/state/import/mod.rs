@@ -17,30 +17,9 @@ mod mounts;
 pub(crate) mod outage;
 pub(crate) mod progress;
 
-use strongroom_kit::{Failure, StoredRecord, response};
-
-use super::{import_state::ImportState, mounts::MountTable};
-use crate::storage::{Batch, Layer};
+use super::settings::{put_setting, setting_path};
 
 /// The folders of `sys/` and `auth/token/` that an import may write in. The path of an imported
 /// entry is one of them, or lies below one.
 pub(crate) const SYSTEM_FOLDERS: [&str; 5] =
     ["policy", "policy-password", "quotas", "web", "token/role"];
-
-impl ImportState {
-    /// Adds the write of this state to `batch`, on the precondition that `table` is unchanged.
-    pub(crate) fn store(&self, table: &MountTable, batch: &mut Batch) -> Result<(), Failure> {
-        put_setting(self, batch)?;
-        Ok(table.write_changes(&[], &[], batch)?)
-    }
-}
-
-fn setting_path<T: StoredRecord>() -> String {
-    format!("sys/{}", T::FOLDER)
-}
-
-pub(super) fn put_setting<T: StoredRecord>(value: &T, batch: &mut Batch) -> Result<(), Failure> {
-    let json = std::mem::take(&mut *response::to_json_bytes(value)?);
-    batch.put(setting_path::<T>(), json, Layer::Barrier);
-    Ok(())
-}

@@ -15,7 +15,6 @@ use strongroom_identity::{ENTITY_FOLDER, entity_alias_folder};
 
 use self::scan::PacedScanner;
 pub use self::tally::{OVERFLOW, Tally};
-pub(crate) use self::tokens::ttl_label;
 use super::{
     core::Core,
     effective_policies::POLICIES_FOLDER,

@@ -10,22 +10,18 @@ use strongroom_kit::{
     request::Capabilities, write,
 };
 
-use super::snapshot_load::LOAD_PATH;
 use crate::{
     message::{fields::parse_bool, response, upload::UploadBody},
     ports::restore::{RestoreOptions, RestoreRequest, WARNING_HEADER},
-    sys::{Sys, SysContext, node::NodeSnapshots},
+    sys::{
+        Sys, SysContext,
+        node::NodeSnapshots,
+        snapshot_paths::{
+            FORCE_KEEP_RESTORE_PATH, FORCE_PAUSED_RESTORE_PATH, FORCE_RESTORE_PATH,
+            KEEP_RESTORE_PATH, LOAD_PATH, PAUSED_RESTORE_PATH, SNAPSHOT_PATH, VERIFY_PATH,
+        },
+    },
 };
-
-const SNAPSHOT_PATH: &str = "storage/raft/snapshot";
-const FORCE_RESTORE_PATH: &str = "storage/raft/snapshot-force";
-// The following are paths instead of parameters, because an older version would ignore a parameter
-// and run an ordinary restore.
-const VERIFY_PATH: &str = "storage/raft/snapshot-verify";
-const PAUSED_RESTORE_PATH: &str = "storage/raft/snapshot-paused";
-const FORCE_PAUSED_RESTORE_PATH: &str = "storage/raft/snapshot-force-paused";
-const KEEP_RESTORE_PATH: &str = "storage/raft/snapshot-keep";
-const FORCE_KEEP_RESTORE_PATH: &str = "storage/raft/snapshot-force-keep";
 
 const HIDDEN_SUGGESTION_WARNING: &str = "-keep can prevent the loss of keys; with sudo, the report \
     names the mounts to keep";
@@ -48,25 +44,6 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
         write(VERIFY_PATH,               restore_snapshot, "Runs the checks of a restore and reports what it would undo, without changing anything; accepts `?force=true`, `?paused=true` and `?keep=`").with_side_effects()
             .vault_equivalents("storage/raft/snapshot-", &[(Write, "storage/raft/snapshot")]),
     ]
-}
-
-/// Whether this request to a path below `sys/` has a snapshot as its body or as its response.
-pub(crate) fn is_streamed(operation: Operation, path: &str) -> bool {
-    match operation {
-        Operation::Read => path == SNAPSHOT_PATH,
-        Operation::Write => matches!(
-            path,
-            SNAPSHOT_PATH
-                | FORCE_RESTORE_PATH
-                | PAUSED_RESTORE_PATH
-                | FORCE_PAUSED_RESTORE_PATH
-                | KEEP_RESTORE_PATH
-                | FORCE_KEEP_RESTORE_PATH
-                | VERIFY_PATH
-                | LOAD_PATH
-        ),
-        Operation::List | Operation::Patch | Operation::Delete => false,
-    }
 }
 
 async fn save_snapshot(cx: SysContext<'_>, _: UntypedParams) -> Result<(), Failure> {

@@ -20,10 +20,9 @@ use uuid::Uuid;
 use super::secret_search::SearchedSecret;
 use crate::{
     state::{core::Core, loaded_snapshot::LoadedSnapshot, secret_searches::IDLE_TIMEOUT},
-    sys::{LocalNode, Sys, SysContext},
+    sys::{LocalNode, Sys, SysContext, snapshot_paths::LOAD_PATH},
 };
 
-pub(crate) const LOAD_PATH: &str = "storage/raft/snapshot-load";
 /// Vault's lifetime of a loaded snapshot.
 const MAX_TTL_SECS: u64 = 72 * 3600;
 /// How often a task checks whether the snapshot must be unloaded: because it has expired,

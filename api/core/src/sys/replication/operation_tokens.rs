@@ -9,7 +9,7 @@ use strongroom_kit::{
     write,
 };
 
-use super::{changed, dr, secondary::DrOperationTokenRequest};
+use super::{changed, secondary::DrOperationTokenRequest};
 use crate::sys::{Sys, SysContext};
 
 #[rustfmt::skip]
@@ -42,7 +42,7 @@ async fn list_tokens(
 ) -> Result<Data<ListOperationTokensResponse>, Failure> {
     let sys = cx.engine;
     let mut key_info = BTreeMap::new();
-    for token in dr(sys)?.operation_tokens(sys.deadline).await? {
+    for token in sys.dr()?.operation_tokens(sys.deadline).await? {
         let expire_time = token.expires_ms.and_then(format_timestamp);
         key_info.insert(token.accessor, OperationTokenInfo { expire_time });
     }
@@ -53,12 +53,14 @@ async fn list_tokens(
 async fn delete_token(cx: SysContext<'_>, _: DrOperationTokenRequest) -> Result<Response, Failure> {
     let sys = cx.engine;
     let token = sys.token.as_ref().map_or("", |token| token.as_str());
-    if !dr(sys)?.is_operation_token(token) {
+    if !sys.dr()?.is_operation_token(token) {
         return Err(Failure::bad_request(
             "the request's token is not a DR operation token of this cluster, so it cannot be deleted here",
         ));
     }
-    dr(sys)?.delete_operation_token(token, sys.deadline).await?;
+    sys.dr()?
+        .delete_operation_token(token, sys.deadline)
+        .await?;
     Ok(changed(sys, Vec::new()))
 }
 
@@ -83,7 +85,8 @@ async fn revoke(
     if accessor.is_some() == request.all {
         return Err(Failure::bad_request("set either accessor or all=true"));
     }
-    let count = dr(sys)?
+    let count = sys
+        .dr()?
         .revoke_operation_tokens(accessor, sys.deadline)
         .await?;
     let response = changed(sys, Vec::new());

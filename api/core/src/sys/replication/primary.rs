@@ -14,7 +14,7 @@ use strongroom_kit::{
 use strongroom_responses::envelope::WrapInfo;
 use strongroom_responses::replication::ActivationTokenResponse;
 
-use super::{COPIES_DATA, REMOVES_REPLICA, SHARED, STOPS_SERVING, changed, dr};
+use super::{COPIES_DATA, REMOVES_REPLICA, SHARED, STOPS_SERVING, changed};
 use crate::{
     ports::replication::SecondaryTokenRequest,
     state::token,
@@ -66,7 +66,7 @@ async fn enable(cx: SysContext<'_>, request: EnableRequest) -> Result<Response, 
     if sys.core()?.audit().has_only_remote_devices() {
         warnings.push(ONLY_REMOTE_AUDIT.to_owned());
     }
-    dr(sys)?
+    sys.dr()?
         .enable_primary(&request.primary_cluster_addr, sys.deadline)
         .await?;
     Ok(changed(sys, warnings))
@@ -74,25 +74,25 @@ async fn enable(cx: SysContext<'_>, request: EnableRequest) -> Result<Response, 
 
 async fn disable(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
     let sys = cx.engine;
-    dr(sys)?.disable_primary(sys.deadline).await?;
+    sys.dr()?.disable_primary(sys.deadline).await?;
     Ok(changed(sys, Vec::new()))
 }
 
 async fn demote(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
     let sys = cx.engine;
-    dr(sys)?.demote(sys.deadline).await?;
+    sys.dr()?.demote(sys.deadline).await?;
     Ok(changed(sys, Vec::new()))
 }
 
 async fn resume(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
     let sys = cx.engine;
-    dr(sys)?.resume(sys.deadline).await?;
+    sys.dr()?.resume(sys.deadline).await?;
     Ok(changed(sys, Vec::new()))
 }
 
 async fn clear_former_primary(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
     let sys = cx.engine;
-    dr(sys)?.clear_former_primary(sys.deadline).await?;
+    sys.dr()?.clear_former_primary(sys.deadline).await?;
     Ok(changed(sys, Vec::new()))
 }
 
@@ -144,7 +144,7 @@ async fn secondary_token(cx: SysContext<'_>, request: TokenRequest) -> Result<Re
         public_key: public_key.to_owned(),
         allow_without_hsm: request.allow_without_hsm,
     };
-    let token = Secret::from(dr(sys)?.secondary_token(wanted, sys.deadline).await?);
+    let token = Secret::from(sys.dr()?.secondary_token(wanted, sys.deadline).await?);
     sys.mark_changed_outside_command();
 
     if !public_key.is_empty() {
@@ -171,7 +171,9 @@ struct RevokeRequest {
 
 async fn revoke(cx: SysContext<'_>, request: RevokeRequest) -> Result<Response, Failure> {
     let sys = cx.engine;
-    dr(sys)?.revoke_secondary(&request.id, sys.deadline).await?;
+    sys.dr()?
+        .revoke_secondary(&request.id, sys.deadline)
+        .await?;
     Ok(changed(sys, Vec::new()))
 }
 
@@ -196,7 +198,8 @@ async fn check_secondary(
     request: CheckSecondaryRequest,
 ) -> Result<Data<CheckSecondaryResponse>, Failure> {
     let sys = cx.engine;
-    let unreachable = dr(sys)?
+    let unreachable = sys
+        .dr()?
         .check_secondary(&request.id, &request.addresses, sys.deadline)
         .await?;
     Ok(Data(CheckSecondaryResponse { unreachable }))

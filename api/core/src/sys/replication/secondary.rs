@@ -14,7 +14,7 @@ use strongroom_kit::{
 };
 use strongroom_responses::replication::PublicKeyResponse;
 
-use super::{REMOVES_REPLICA, REPLACES_DATA, SHARED, changed, dr};
+use super::{REMOVES_REPLICA, REPLACES_DATA, SHARED, changed};
 use crate::sys::{Sys, SysContext};
 
 const PRIMARY_API_UNUSED_REASON: &str = "the secondary connects only to the cluster port of the primary, with the CA in the activation token";
@@ -55,7 +55,7 @@ async fn public_key(
     _: DrOperationTokenRequest,
 ) -> Result<Data<PublicKeyResponse>, Failure> {
     let sys = cx.engine;
-    let secondary_public_key = dr(sys)?.generate_public_key(sys.deadline).await?;
+    let secondary_public_key = sys.dr()?.generate_public_key(sys.deadline).await?;
     sys.mark_changed_outside_command();
     Ok(Data(PublicKeyResponse {
         secondary_public_key,
@@ -73,7 +73,7 @@ struct EnableRequest {
 async fn enable(cx: SysContext<'_>, request: EnableRequest) -> Result<Response, Failure> {
     let sys = cx.engine;
     let token = encoding::trimmed(request.token.reveal());
-    dr(sys)?.enable_secondary(token, sys.deadline).await?;
+    sys.dr()?.enable_secondary(token, sys.deadline).await?;
     Ok(changed(sys, Vec::new()))
 }
 
@@ -94,7 +94,8 @@ struct PromoteRequest {
 async fn promote(cx: SysContext<'_>, request: PromoteRequest) -> Result<Response, Failure> {
     let sys = cx.engine;
     let audit_warning = sys.core()?.audit().coverage().warning();
-    let warnings = dr(sys)?
+    let warnings = sys
+        .dr()?
         .promote(&request.primary_cluster_addr, request.force, sys.deadline)
         .await?;
     let response = changed(sys, warnings);
@@ -125,7 +126,7 @@ async fn update_primary(
 ) -> Result<Response, Failure> {
     let sys = cx.engine;
     let token = encoding::trimmed(request.token.reveal());
-    let dr = dr(sys)?;
+    let dr = sys.dr()?;
     let addresses = &request.update_primary_addrs;
     if request.force {
         dr.force_update_primary(token, addresses, sys.deadline)
@@ -138,6 +139,6 @@ async fn update_primary(
 
 async fn disable(cx: SysContext<'_>, _: DrOperationTokenRequest) -> Result<Response, Failure> {
     let sys = cx.engine;
-    let warnings = dr(sys)?.disable_secondary(sys.deadline).await?;
+    let warnings = sys.dr()?.disable_secondary(sys.deadline).await?;
     Ok(changed(sys, warnings))
 }

@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Data, Endpoint, Failure, Feature, Operation, Placement, read, write};
 
-use super::{REMOVES_REPLICA, SHARED, dr};
+use super::{REMOVES_REPLICA, SHARED};
 use crate::{
     storage::synchronous::{SynchronousSettings, SynchronousState},
     sys::{Sys, SysContext},
@@ -71,7 +71,7 @@ async fn configure(cx: SysContext<'_>, request: SynchronousRequest) -> Result<()
 
     let (mut settings, mod_index) = SynchronousSettings::load(storage).await?;
     if let Some(id) = request.secondary {
-        let status = dr(sys)?.status().await.ok_or(Failure::Sealed)?;
+        let status = sys.dr()?.status().await.ok_or(Failure::Sealed)?;
         if !id.is_empty() && !status.known_secondaries.contains(&id) {
             return Err(Failure::BadRequest(format!(
                 "no secondary with the ID {id:?} is activated"

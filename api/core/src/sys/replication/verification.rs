@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use strongroom_kit::{Data, Endpoint, Failure, Placement, write};
 
-use super::{dr, secondary::DrOperationTokenRequest};
+use super::secondary::DrOperationTokenRequest;
 use crate::{
     ports::{ClusterError, replication::DrVerificationResult},
     sys::{Sys, SysContext},
@@ -46,7 +46,7 @@ async fn verify(
 ) -> Result<Data<MerkleCheckResponse>, Failure> {
     let sys = cx.engine;
     let mut secondaries = BTreeMap::new();
-    for (id, result) in dr(sys)?.verify(sys.deadline).await? {
+    for (id, result) in sys.dr()?.verify(sys.deadline).await? {
         let result = match result {
             DrVerificationResult::Equal => MerkleCheckResult::Equal,
             DrVerificationResult::InProgress => MerkleCheckResult::InProgress,

@@ -32,7 +32,7 @@ use crate::{
         token::{self, TOKEN_LEN},
     },
     storage::Batch,
-    sys::{Sys, replication},
+    sys::Sys,
 };
 
 /// The path prefixes of these endpoints. The first responds with the result under `data`, as
@@ -362,14 +362,12 @@ async fn generate_token(
     if is_dr_token_request(cx) {
         let token = token::generate_token()?;
         let encoded = params.encoding.encode_token(&token)?;
-        replication::dr(sys)?
-            .add_operation_token(&token, sys.deadline)
-            .await?;
+        sys.dr()?.add_operation_token(&token, sys.deadline).await?;
         sys.mark_changed_outside_command();
         // Check the shares again: a rekey since the first check revokes only the operation tokens
         // that existed then, and may have missed this one.
         if !sys.node.shares().is_recovery_key(shares).await? {
-            let dr = replication::dr(sys)?;
+            let dr = sys.dr()?;
             dr.delete_operation_token(&token, sys.deadline).await?;
             return Ok(None);
         }

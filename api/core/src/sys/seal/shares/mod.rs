@@ -20,6 +20,7 @@
 //! - A caller that guesses shares causes at most one HSM call per second for each kind of attempt.
 //! - Shares are zeroized when the attempt is dropped.
 
+mod dr_rekey;
 pub(in crate::sys) mod generate_root;
 pub(in crate::sys) mod rekey;
 

@@ -498,7 +498,7 @@ async fn complete_rekey(
 /// Returns warnings about the nodes and DR secondaries that may still need those shares.
 async fn retire_old_shares(cx: SysContext<'_>) -> Vec<String> {
     let mut warnings = old_unseal_key_warnings(cx).await;
-    warnings.extend(crate::sys::replication::after_rekey(cx.engine).await);
+    warnings.extend(super::dr_rekey::after_rekey(cx.engine).await);
     warnings
 }
 
