@@ -24,16 +24,14 @@
 pub mod audit;
 mod compat;
 mod dispatch;
-pub mod format0;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod guarded;
 pub mod http;
-pub mod import;
 mod initial;
 mod jobs;
 mod message;
-pub mod self_init;
+mod operations;
 mod state;
 pub mod storage;
 mod sys;
@@ -97,16 +95,20 @@ pub use self::{
     initial::{InitialWritesError, initial_writes},
     jobs::{seal_wrap, sweep::ExpirySweeper},
     message::VERSION,
+    operations::{
+        backup::{
+            continuous as backup, destination, snapshot_auto, snapshot_locations, snapshot_runs,
+        },
+        diagnostics::usage,
+        import::{format0, items as import, self_init},
+        restore::plan as restore_plan,
+    },
     ports::{integrity, request_id, restore, upgrade},
     state::{
         autopilot, cache_pruner::CachePruner, catalog, core, engines, mounts, namespaces, policy,
-        restore_plan, rotation, seal_keys, token, usage,
+        rotation, seal_keys, token,
     },
-    sys::{
-        cluster::{backup, destination, snapshot_auto, snapshot_locations, snapshot_runs},
-        reference,
-        seal::shares::UnauthenticatedShareAccess,
-    },
+    sys::{reference, seal::shares::UnauthenticatedShareAccess},
 };
 #[doc(hidden)]
 #[allow(deprecated)]

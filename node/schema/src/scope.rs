@@ -77,13 +77,13 @@ pub(crate) const EXCLUDED_PATHS: &[&str] = &[
     "raft/src/process/",
     // Read-only types for format 0, the data of commit effacab. Tests with that data detect changes
     // to them.
-    "api/core/src/format0/",
+    "api/core/src/operations/import/format0/",
     "raft/src/disk/format0/",
     // The formats of Vault and OpenBao, and what `operator import` sends to a server of its own
     // version.
-    "api/core/src/import/",
-    "api/core/src/state/import/item.rs",
-    "api/core/src/state/import/credentials.rs",
+    "api/core/src/operations/import/items/",
+    "api/core/src/operations/import/steps/item.rs",
+    "api/core/src/operations/import/steps/credentials.rs",
     "node/import/",
     // The protocol between a server and its own HSM helper process.
     "seal/src/pkcs11/helper/",
@@ -172,9 +172,9 @@ pub(crate) const EXCLUDED_CONSTANTS: &[&str] = &[
     "api/console/",
     "api/core/src/dispatch/fence.rs",
     "api/core/src/dispatch/secondary.rs",
-    "api/core/src/sys/check/",
-    "api/core/src/sys/diagnostics/metrics.rs",
-    "api/core/src/sys/diagnostics/monitor.rs",
+    "api/core/src/operations/check/",
+    "api/core/src/sys/metrics.rs",
+    "api/core/src/sys/monitor.rs",
     // Versions of something other than a format.
     "api UNREADABLE_VERSION",
     "engines ECDSA_VERSION_CACHE",

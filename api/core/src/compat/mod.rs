@@ -72,9 +72,9 @@ pub(crate) mod audit {
 
 pub(crate) mod format0 {
     deprecated! {
-        pub type Converted = crate::format0::Format0Conversion; "use `Format0Conversion`"
-        pub type Converter<'a> = crate::format0::Format0Converter<'a>; "use `Format0Converter`"
-        pub use crate::format0::Format0RecordError as Error; "use `Format0RecordError`"
+        pub type Converted = crate::operations::import::format0::Format0Conversion; "use `Format0Conversion`"
+        pub type Converter<'a> = crate::operations::import::format0::Format0Converter<'a>; "use `Format0Converter`"
+        pub use crate::operations::import::format0::Format0RecordError as Error; "use `Format0RecordError`"
     }
 }
 
@@ -115,9 +115,9 @@ pub(crate) mod http_response {
 
 pub(crate) mod import {
     deprecated! {
-        pub use crate::import::ImportedCredential as Credential; "use `ImportedCredential`"
-        pub use crate::import::ImportItem as Item; "use `ImportItem`"
-        pub type Row = crate::import::ImportedRow; "use `ImportedRow`"
+        pub use crate::operations::import::items::ImportedCredential as Credential; "use `ImportedCredential`"
+        pub use crate::operations::import::items::ImportItem as Item; "use `ImportItem`"
+        pub type Row = crate::operations::import::items::ImportedRow; "use `ImportedRow`"
     }
 }
 

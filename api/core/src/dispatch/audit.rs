@@ -23,7 +23,7 @@ use crate::{
     audit::{AuditCoverage, AuditError, QueuedAuditRecord},
     message::error::ApiError,
     state::token::AuthenticatedCaller,
-    sys::{MountEndpoints, diagnostics::metrics},
+    sys::{MountEndpoints, metrics},
 };
 
 /// How long `sys/metrics` waits for each of its records.

@@ -23,7 +23,7 @@ use crate::{
     },
     ports::RequestId,
     state::core::Core,
-    sys::{self, diagnostics::metrics},
+    sys::{self, metrics},
 };
 
 const NO_FORWARDING: &str = "x-vault-no-request-forwarding";

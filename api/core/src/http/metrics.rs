@@ -16,7 +16,7 @@ use super::{
 use crate::{
     dispatch::{self, DispatchMode},
     message::{error::ApiError, response::HttpResponse},
-    sys::{self, diagnostics::metrics},
+    sys::{self, metrics},
 };
 
 /// How long to wait for a leader before the token is checked against this node's own state.

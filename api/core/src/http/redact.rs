@@ -29,7 +29,7 @@ use crate::{
     },
     ports::BodyStream,
     state::response_wrapping::is_wrapping_token,
-    sys::diagnostics::metrics,
+    sys::metrics,
 };
 
 const REDACTED: &str = "redacted";

@@ -30,11 +30,7 @@ use crate::{
     },
     ports::{BodyStream, NodeRole},
     state::{core::Core, namespaces},
-    sys::{
-        self,
-        diagnostics::{metrics, monitor},
-        snapshot_paths,
-    },
+    sys::{self, metrics, monitor, snapshot_paths},
 };
 
 /// Size of a body above which parsing would hold up other requests.

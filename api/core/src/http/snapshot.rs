@@ -35,7 +35,7 @@ use crate::{
     },
     ports::{BodyStream, NodeRole},
     state::core::Core,
-    sys::{cluster::snapshot, snapshot_paths},
+    sys::{Operations as _, Sys, snapshot_paths},
 };
 
 /// Longest time a transfer may take; one that stalls is cut off long before.
@@ -92,8 +92,7 @@ impl HttpServer {
             let request = self.request_without_body(head, None);
             let path = request.path.trim_start_matches("sys/");
             let response =
-                snapshot::create_cluster(self.node.snapshots(), path, &request.fields, upload)
-                    .await?;
+                Sys::create_cluster(self.node.snapshots(), path, &request.fields, upload).await?;
             return HttpResponse::from_response(&response, &request.request_id.to_string());
         }
 

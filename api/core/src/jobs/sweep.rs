@@ -35,7 +35,7 @@ use crate::{
         token::{self, EXPIRY_BUCKET_SECS, EXPIRY_FOLDER},
     },
     storage::{Batch, FolderCursor, Layer, MAX_LISTED, Storage, StorageError},
-    sys::cluster::versions,
+    sys::versions,
 };
 
 /// The checkpoint: the first bucket that may not be empty.

@@ -42,7 +42,7 @@ static GET_POLICY_TIMER: Timer = Timer::new(
 /// Written by every change that can affect capabilities. Its log index is the policy version.
 const POLICY_VERSION_PATH: &str = "sys/rights-version";
 /// The folder that stores policies.
-pub(super) const POLICIES_FOLDER: &str = "sys/policy";
+pub(crate) const POLICIES_FOLDER: &str = "sys/policy";
 /// The capacity of the policy cache. A full cache is cleared, and refilled on demand.
 const MAX_CACHED_POLICIES: usize = 4096;
 

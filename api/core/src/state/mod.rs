@@ -7,8 +7,8 @@
 //! 2. Records and caches, whose functions take a `Storage`: `mounts`, `effective_policies`,
 //!    `token`, `leases`, `loaded_snapshot`, and `mount_storage`, the engines' view of storage.
 //! 3. `core`, which owns the caches.
-//! 4. Operations that take a `Core`: `callers`, `managed_keys`, `engine_call`, `revocation`,
-//!    `bulk_revocation`, `import`, `restore_plan`, `usage`.
+//! 4. Functions that take a `Core`: `callers`, `managed_keys`, `engine_call`, `revocation`,
+//!    `bulk_revocation`.
 
 mod acl_cache;
 pub(crate) mod attempts;
@@ -24,7 +24,6 @@ pub mod core;
 pub(crate) mod effective_policies;
 pub(crate) mod engine_call;
 pub mod engines;
-pub(crate) mod import;
 pub(crate) mod import_state;
 pub(crate) mod leases;
 pub(crate) mod loaded_snapshot;
@@ -38,17 +37,14 @@ mod policy_names;
 mod quota_checks;
 pub(crate) mod quotas;
 pub(crate) mod response_wrapping;
-pub mod restore_plan;
 pub(crate) mod revocation;
 pub(crate) mod rewrap;
 mod root_token_preload;
 pub mod rotation;
 pub mod seal_keys;
-pub(crate) mod seal_report;
 pub(crate) mod secret_searches;
 pub(crate) mod settings;
 mod supplied_credentials;
 pub mod token;
 pub(crate) mod ttl_label;
-pub mod usage;
 pub(crate) mod web;

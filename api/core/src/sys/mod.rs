@@ -1,26 +1,25 @@
 //! `sys/…`: status and administration. One table of endpoints, put together from the `endpoints()`
-//! of the files below. `token/` has the separate table of `auth/token/`, and `node/` the traits
-//! that handlers call the node through.
+//! of the files below and from those of the [`Operations`]. `token/` has the separate table of
+//! `auth/token/`, and `node/` the traits that handlers call the node through.
 
 pub(crate) mod access;
 mod bulk;
-mod check;
-pub(crate) mod cluster;
-pub(crate) mod diagnostics;
-mod migration_journal;
+pub(crate) mod metrics;
+pub(crate) mod monitor;
 pub(crate) mod mounts;
 pub(crate) mod node;
-mod policy_routes;
+mod operations;
+pub(crate) mod policy_routes;
 mod policy_warnings;
 pub mod reference;
-mod replication;
 pub(crate) mod seal;
 pub(crate) mod snapshot_paths;
 mod system;
 mod table;
 pub(crate) mod token;
 mod tools;
-mod vault_settings;
+pub(crate) mod vault_settings;
+pub(crate) mod versions;
 
 use std::sync::LazyLock;
 
@@ -28,6 +27,7 @@ use strongroom_kit::{Endpoint, Endpoints};
 
 pub(crate) use self::{
     node::LocalNode,
+    operations::Operations,
     system::{HandlerEffects, Sys, SysContext},
     table::MountEndpoints,
     token::TokenRole,
@@ -47,7 +47,6 @@ fn namespace_endpoints() -> Vec<Endpoint<Sys>> {
         mounts::leases::endpoints(),
         access::owner_revocation::endpoints(),
         tools::endpoints(),
-        migration_journal::endpoints(),
         access::locked_users::endpoints(),
         mounts::catalog::endpoints(),
         mounts::plugins::endpoints(),
@@ -56,7 +55,7 @@ fn namespace_endpoints() -> Vec<Endpoint<Sys>> {
         // The exception: sessions are stored for the whole cluster, but a request reaches one only
         // by its unguessable ID.
         access::console_sessions::endpoints(),
-        diagnostics::usage::counter_endpoints(),
+        Sys::namespace_endpoints(),
     ];
     parts.into_iter().flatten().collect()
 }
@@ -77,37 +76,16 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
     let parts = [
         namespace_endpoints(),
         seal::status::endpoints(),
-        check::endpoints(),
-        cluster::members::endpoints(),
-        cluster::feature_level::endpoints(),
-        cluster::import::endpoints(),
-        cluster::verify::endpoints(),
-        cluster::nodes::endpoints(),
-        cluster::seal_member::endpoints(),
-        replication::endpoints(),
+        Sys::root_endpoints(),
         seal::shares::generate_root::endpoints(),
         seal::shares::rekey::endpoints(),
         mark_changing_mounts(access::audits::endpoints()),
         mark_changing_mounts(access::auditing::endpoints()),
-        cluster::snapshot_auto::endpoints(),
-        cluster::snapshot_runs::endpoints(),
-        cluster::snapshot_location_endpoints::endpoints(),
-        cluster::backup::endpoints(),
-        diagnostics::usage::endpoints(),
-        diagnostics::host::endpoints(),
-        diagnostics::loggers::endpoints(),
-        diagnostics::monitor::endpoints(),
-        diagnostics::stubs::endpoints(),
-        cluster::versions::endpoints(),
-        diagnostics::configuration::endpoints(),
-        seal::report::endpoints(),
-        seal::rotate::endpoints(),
-        seal::seal_keys::endpoints(),
+        monitor::endpoints(),
+        versions::endpoints(),
         seal::wrap_config::endpoints(),
         mark_changing_mounts(access::web::endpoints()),
-        diagnostics::metrics::endpoints(),
-        cluster::snapshot::endpoints(),
-        cluster::snapshot_load::endpoints(),
+        metrics::endpoints(),
         mark_changing_mounts(access::quotas::endpoints()),
         mounts::managed_keys::endpoints(),
     ];

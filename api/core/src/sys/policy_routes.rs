@@ -18,7 +18,7 @@ use crate::{
 
 /// Why no request matches a path. The text continues a sentence about that path or its rule.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum UnmatchedPath {
+pub(crate) enum UnmatchedPath {
     #[error("matches no mount")]
     NoMount,
     #[error("matches no endpoint of the mount {0:?}")]
@@ -39,22 +39,22 @@ pub(super) enum UnmatchedPath {
 
 /// The mounts that the policies of `namespace` apply to: its own, and those of its descendants.
 #[derive(Clone, Copy)]
-pub(super) struct PolicyRoutes<'t> {
-    pub(super) table: &'t MountTable,
-    pub(super) namespace: &'t Namespace,
+pub(crate) struct PolicyRoutes<'t> {
+    pub(crate) table: &'t MountTable,
+    pub(crate) namespace: &'t Namespace,
 }
 
 /// A mount in which a rule's path may match something.
-pub(super) struct ReachedMount<'t> {
-    pub(super) mount: &'t Mount,
+pub(crate) struct ReachedMount<'t> {
+    pub(crate) mount: &'t Mount,
     /// Relative to the policy's namespace.
-    pub(super) mount_path: &'t str,
+    pub(crate) mount_path: &'t str,
     /// The rest of the rule's path.
-    pub(super) rest: RulePath<'t>,
+    pub(crate) rest: RulePath<'t>,
 }
 
 impl<'t> PolicyRoutes<'t> {
-    pub(super) fn reached_mounts(
+    pub(crate) fn reached_mounts(
         self,
         path: RulePath<'t>,
     ) -> impl Iterator<Item = ReachedMount<'t>> {
@@ -73,7 +73,7 @@ impl<'t> PolicyRoutes<'t> {
     }
 
     /// One of each set of reached mounts in which `path` matches the same endpoints.
-    pub(super) fn distinct_mounts(
+    pub(crate) fn distinct_mounts(
         self,
         path: RulePath<'t>,
     ) -> impl Iterator<Item = ReachedMount<'t>> {
@@ -86,7 +86,7 @@ impl<'t> PolicyRoutes<'t> {
     }
 
     /// Succeeds if `path` matches an endpoint, or a mount whose endpoints this version does not know.
-    pub(super) fn check_path(self, path: RulePath<'t>) -> Result<(), UnmatchedPath> {
+    pub(crate) fn check_path(self, path: RulePath<'t>) -> Result<(), UnmatchedPath> {
         let mut cause = UnmatchedPath::NoMount;
         for reached in self.distinct_mounts(path) {
             let endpoints = MountEndpoints::for_mount(reached.mount);
@@ -108,7 +108,7 @@ impl<'t> PolicyRoutes<'t> {
     }
 
     /// Fails if `rule` matches no request, and that is probably a mistake.
-    pub(super) fn check_rule(
+    pub(crate) fn check_rule(
         self,
         policy: &ReviewedPolicy,
         rule: &'t ReviewedRule,
@@ -137,7 +137,7 @@ impl<'t> PolicyRoutes<'t> {
     }
 
     /// The namespace's stored policies, regardless of who may read them.
-    pub(super) async fn load_policies(
+    pub(crate) async fn load_policies(
         self,
         storage: &Storage,
     ) -> Result<Vec<ReviewedPolicy>, Failure> {
@@ -160,7 +160,7 @@ impl<'t> PolicyRoutes<'t> {
 }
 
 /// Where KV version 2 serves the requests for `name` that a rule for version 1 is about.
-pub(super) fn kv_v2_path(rule: &ReviewedRule, mount_path: &str, name: &str) -> String {
+pub(crate) fn kv_v2_path(rule: &ReviewedRule, mount_path: &str, name: &str) -> String {
     if rule.capabilities == Capabilities::LIST || name.is_empty() || name.ends_with('/') {
         format!("{mount_path}metadata/{name}")
     } else {

@@ -96,7 +96,7 @@ pub(crate) struct RewrappedResponse {
 impl Sys {
     /// The context for a read-only handler that this request calls in `namespace`, as the same
     /// caller.
-    pub(super) fn for_nested_read(&self, namespace: &Namespace) -> Self {
+    pub(crate) fn for_nested_read(&self, namespace: &Namespace) -> Self {
         Self {
             node: Arc::clone(&self.node),
             unsealed_core: self.unsealed_core.clone(),

@@ -49,8 +49,8 @@ const BY_TOKEN_FOLDER: &str = "sys/token/lease";
 pub(crate) const PENDING_REVOCATIONS_FOLDER: &str = "sys/debt";
 /// Marks the pending revocations that are due now, under the same paths as in
 /// [`PENDING_REVOCATIONS_FOLDER`]. The others wait for their next retry.
-pub(super) const DUE_REVOCATIONS_FOLDER: &str = "sys/debt-due";
-pub(super) const ENTRY_VERSION: u32 = 1;
+pub(crate) const DUE_REVOCATIONS_FOLDER: &str = "sys/debt-due";
+pub(crate) const ENTRY_VERSION: u32 = 1;
 /// The length of a lease's name, the last segment of its ID, as in Vault. The name of a token's
 /// lease is longer.
 const NAME_LEN: usize = 24;
@@ -70,11 +70,11 @@ const IRREVOCABLE_AFTER: Duration = Duration::from_secs(60);
 /// A lease as it is stored.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct LeaseEntry {
-    pub(super) version: u32,
+    pub(crate) version: u32,
     /// The UUID of the mount that issued the lease, which survives a remount.
     pub(crate) mount: String,
     /// The name of the external system that holds the credential; see [`Lease::system`].
-    pub(super) system: String,
+    pub(crate) system: String,
     /// The salted ID of the token that the lease is revoked with, or empty for none.
     pub(crate) token: String,
     /// When the lease was issued. All times are in milliseconds since the Unix epoch.
@@ -83,15 +83,15 @@ pub(crate) struct LeaseEntry {
     /// When the lease was last renewed, or 0 if never.
     pub(crate) renewed_ms: u64,
     /// In seconds, like `max_ttl`; see [`Lease`].
-    pub(super) ttl: u64,
-    pub(super) max_ttl: u64,
+    pub(crate) ttl: u64,
+    pub(crate) max_ttl: u64,
     /// The TTL that the lease's batch token had left at the time of issue. It limits renewals,
     /// because nothing revokes the lease when that token expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) batch_token_ttl: Option<u64>,
     /// The origin of the lease's batch token, by which the revocation of an owner finds the lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) batch_token: Option<Box<TokenOrigin>>,
+    pub(crate) batch_token: Option<Box<TokenOrigin>>,
     pub(crate) renewable: bool,
     /// Whether the lease is provisional ([`early_commit`]): its credential may not exist yet, and
     /// no client has received it. `false` once the lease is issued.
@@ -284,7 +284,7 @@ pub(crate) fn revoke(
 }
 
 /// Adds the pending revocation of a lease to `batch`, and marks it as due.
-pub(super) fn queue_revocation(
+pub(crate) fn queue_revocation(
     id: &str,
     entry: &LeaseEntry,
     now_ms: u64,

@@ -66,14 +66,14 @@ const REQUESTER_KEY: &str = "requester";
 const CREATORS_KEY: &str = "creators";
 /// The requests that control groups hold: `<requester's entity ID>/<wrapping token's accessor>`.
 pub(crate) const HELD_REQUESTS_FOLDER: &str = "sys/control-group/request";
-pub(super) const ENTRY_VERSION: u32 = 1;
+pub(crate) const ENTRY_VERSION: u32 = 1;
 /// The path of root tokens from `init` and `generate-root`. They have no lease, so that no
 /// revocation by prefix locks operators out.
 const ROOT_TOKEN_PATH: &str = "auth/token/root";
-pub(super) const NON_ROOT_TOKENS_FOLDER: &str = "sys/token/id";
+pub(crate) const NON_ROOT_TOKENS_FOLDER: &str = "sys/token/id";
 pub(crate) const ROOT_TOKENS_FOLDER: &str = "sys/token/root";
 /// The accessor index. Each namespace has its own, whereas token entries are global.
-pub(super) const ACCESSORS_FOLDER: &str = "sys/token/accessor";
+pub(crate) const ACCESSORS_FOLDER: &str = "sys/token/accessor";
 /// An entry here marks a token that has, or had, children.
 const PARENT_MARKERS_FOLDER: &str = "sys/token/family";
 /// The index of child tokens: `<parent ID>/<child ID>`.
@@ -87,7 +87,7 @@ pub(crate) const REVOKED_FOLDER: &str = "sys/token/ended";
 /// pending revocations have other prefixes.
 pub(crate) const EXPIRY_FOLDER: &str = "sys/expiry";
 /// The maximum number of ancestors of a token.
-pub(super) const MAX_ANCESTORS: usize = 256;
+pub(crate) const MAX_ANCESTORS: usize = 256;
 /// The maximum number of tokens that one command revokes.
 const TOKENS_PER_COMMAND: usize = 100;
 /// The time span of an expiry bucket.
@@ -241,7 +241,7 @@ pub(crate) async fn ensure_parent_marker(
 }
 
 /// Records that the token `parent` has children.
-pub(super) fn put_parent_marker(parent: &str, batch: &mut Batch) {
+pub(crate) fn put_parent_marker(parent: &str, batch: &mut Batch) {
     batch.put(
         format!("{PARENT_MARKERS_FOLDER}/{parent}"),
         Vec::new(),

@@ -1,8 +1,5 @@
-//! Initialization, sealing, health, and the replacement of keys and shares.
+//! Initialization, sealing, health, the seal wrap mode, and the replacement of key shares.
 
-pub(super) mod report;
-pub(super) mod rotate;
-pub(super) mod seal_keys;
 pub(crate) mod shares;
 pub(super) mod status;
 pub(super) mod wrap_config;

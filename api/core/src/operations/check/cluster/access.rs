@@ -1,0 +1,98 @@
+//! Rules about root tokens and logins.
+
+use std::collections::BTreeMap;
+
+use serde::de::IgnoredAny;
+use strongroom_kit::{Failure, Operation, time};
+
+use super::fixes::CLUSTER;
+use crate::{
+    operations::check::{
+        inspector::{Inspector, NotChecked},
+        rule::{Findings, operand, quoted},
+    },
+    state::{namespaces::ROOT, token},
+};
+
+/// Each takes an HSM call, unless it is cached.
+const MAX_ROOT_TOKENS: usize = 200;
+
+/// Root tokens have their own folder, so the number of other tokens does not matter.
+pub(super) async fn root_tokens(
+    cluster: &Inspector<'_>,
+    findings: &mut Findings,
+) -> Result<(), NotChecked> {
+    cluster.require(&ROOT, Operation::List, "auth/token/accessors")?;
+    cluster.require(&ROOT, Operation::Write, "auth/token/lookup-accessor")?;
+    let import = cluster.mounts()?.import_state();
+    let storage = cluster.sys()?.core()?.storage();
+    let ids = storage.list_up_to(token::ROOT_TOKENS_FOLDER, MAX_ROOT_TOKENS);
+    let ids = ids.await.map_err(Failure::from)?;
+    if ids.len() >= MAX_ROOT_TOKENS {
+        findings.not_checked(&format!("only {MAX_ROOT_TOKENS} root tokens were examined"));
+    }
+    for id in ids {
+        let stored = token::read(storage, &id).await;
+        let stored = findings.checked(stored.map_err(|error| Failure::from(error).into()));
+        let Some(entry) = stored.flatten().map(|stored| stored.entry) else {
+            continue;
+        };
+        let is_live = token::is_live(storage, &entry, cluster.now_ms()).await;
+        if is_live.map_err(Failure::from)? && !entry.is_invalidated_by(import) {
+            let (issued, accessor) = (time::rfc3339(entry.issued_ms), operand(&entry.accessor));
+            findings.add(
+                &entry.accessor,
+                format!("A root token from {issued} is valid, and no policy limits its holder."),
+                format!("strongroom token revoke -accessor {accessor}  # once administrators can log in; also revokes its children"),
+            );
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn no_auth_method(
+    cluster: &Inspector<'_>,
+    findings: &mut Findings,
+) -> Result<(), NotChecked> {
+    cluster.mounts()?;
+    let methods: BTreeMap<String, IgnoredAny> = cluster.status("sys/auth").await?;
+    if methods.keys().all(|path| path == "token/") {
+        findings.add(
+            CLUSTER,
+            "The root namespace has no auth method, so administrators depend on tokens that name nobody.",
+            "strongroom auth enable METHOD",
+        );
+    }
+    Ok(())
+}
+
+pub(super) async fn unlimited_logins(
+    cluster: &Inspector<'_>,
+    findings: &mut Findings,
+) -> Result<(), NotChecked> {
+    const QUOTAS: &str = "sys/quotas/rate-limit";
+    for name in cluster.list_in(&ROOT, QUOTAS).await? {
+        cluster.require(&ROOT, Operation::Read, &format!("{QUOTAS}/{name}"))?;
+    }
+    let table = cluster.mounts()?;
+    for mount in cluster.visible_mounts(findings, true)? {
+        let login = match mount.kind.as_str() {
+            "token" => continue,
+            "ldap" | "userpass" => "login/any-user",
+            _ => "login",
+        };
+        let path = format!("{}{login}", mount.path);
+        let request = (path.as_str(), mount.accessor.as_str(), login, "");
+        if table.quotas().rate_limit_for(table, request).is_none() {
+            let quota = quoted(&format!("{QUOTAS}/{}", mount.accessor));
+            // Without the slash, the CLI would read a file for a path that starts with `@`.
+            let scope = quoted(&format!("/{}", mount.path));
+            findings.add(
+                &mount.path,
+                "Logins have no rate limit, so a client without a token can fill the audit log.",
+                format!("strongroom write {quota} path={scope} rate=REQUESTS_PER_SECOND"),
+            );
+        }
+    }
+    Ok(())
+}

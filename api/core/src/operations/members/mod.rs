@@ -1,0 +1,7 @@
+//! Membership, autopilot, upgrades, and requests that concern every node.
+
+pub(super) mod feature_level;
+pub(super) mod membership;
+pub(super) mod nodes;
+pub(super) mod seal_member;
+pub(super) mod verify;
