@@ -30,6 +30,7 @@ impl Operations for Sys {
 
     fn root_endpoints() -> Vec<Endpoint<Sys>> {
         let parts = [
+            members::status::endpoints(),
             check::endpoints(),
             members::membership::endpoints(),
             members::feature_level::endpoints(),

@@ -4,6 +4,7 @@
 
 pub(crate) mod access;
 mod bulk;
+mod health;
 pub(crate) mod metrics;
 pub(crate) mod monitor;
 pub(crate) mod mounts;
@@ -75,7 +76,9 @@ pub(crate) static NAMESPACE_TABLE: LazyLock<Endpoints<Sys>> =
 pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
     let parts = [
         namespace_endpoints(),
+        seal::init::endpoints(),
         seal::status::endpoints(),
+        health::endpoints(),
         Sys::root_endpoints(),
         seal::shares::generate_root::endpoints(),
         seal::shares::rekey::endpoints(),

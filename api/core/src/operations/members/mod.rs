@@ -4,4 +4,5 @@ pub(super) mod feature_level;
 pub(super) mod membership;
 pub(super) mod nodes;
 pub(super) mod seal_member;
+pub(super) mod status;
 pub(super) mod verify;
