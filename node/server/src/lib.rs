@@ -4,6 +4,7 @@
 
 mod backup;
 mod cluster;
+mod failure_log;
 mod final_flush;
 mod handles;
 mod keys;

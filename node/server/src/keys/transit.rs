@@ -27,7 +27,10 @@ use tokio::task::JoinHandle;
 use tracing::Instrument as _;
 use zeroize::Zeroizing;
 
-use crate::process::{jittered, task_span};
+use crate::{
+    failure_log::FailureLog,
+    process::{jittered, task_span},
+};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay before retrying a failed token renewal.
@@ -268,21 +271,19 @@ async fn send(
 
 /// Renews the token when half of its TTL has passed. Runs as long as the seal is in use.
 async fn renew_token_loop(settings: Arc<TransitSealConfig>) {
-    let mut last_reason = String::new();
+    let mut failure_log = FailureLog::default();
     loop {
         let delay = match renew_token(&settings).await {
             Ok(Some(ttl)) => {
-                last_reason.clear();
+                failure_log.clear();
                 Duration::from_secs(ttl.as_secs().div_ceil(2)).min(MAX_RENEW_INTERVAL)
             }
             // The token never expires, or is not renewable, which `renew_token` has logged.
             Ok(None) => return,
             Err(error) => {
                 let reason = format_chain(&error);
-                // Log each cause only once, to avoid flooding the log.
-                if reason != last_reason {
+                if failure_log.should_report(&reason) {
                     tracing::warn!("the token of seal \"transit\" was not renewed: {reason}");
-                    last_reason = reason;
                 }
                 RENEW_RETRY_DELAY
             }

@@ -61,6 +61,7 @@ use crate::{
         join::{self, ChallengeOutcome},
         leave, open_stores,
     },
+    failure_log::FailureLog,
     keys::bundle::SealBundle,
     process::{jittered, task_span},
     shared::{ALREADY_IN_CLUSTER, JoinSource, LifecycleRequest, NodePhase, SharedNodeState},
@@ -200,7 +201,7 @@ async fn run_uninitialized(
         })
         .collect();
 
-    let mut last_reason = String::new();
+    let mut failure_log = FailureLog::default();
     loop {
         let round = try_each_join_target(shared, &retry_targets);
         let outcome = tokio::select! {
@@ -265,18 +266,16 @@ async fn run_uninitialized(
                 }
                 .into());
             }
-            Err(error) => report_join_failure(shared, &error, &mut last_reason),
+            Err(error) => report_join_failure(shared, &error, &mut failure_log),
         }
     }
 }
 
 /// Logs a failed join, and stores its reason in the phase for `seal-status`.
-fn report_join_failure(shared: &SharedNodeState, error: &JoinError, last_reason: &mut String) {
+fn report_join_failure(shared: &SharedNodeState, error: &JoinError, failure_log: &mut FailureLog) {
     let reason = format!("joining: {}", format_chain(error));
-    // Log each cause only once, or a waiting node floods the log.
-    if reason != *last_reason {
+    if failure_log.should_report(&reason) {
         tracing::warn!("{reason}");
-        last_reason.clone_from(&reason);
     }
 
     let joining = match &**shared.phase.load() {
@@ -307,7 +306,7 @@ async fn unseal(
     stop: &CancellationToken,
 ) -> Option<Keyring> {
     let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
-    let mut last_reason = String::new();
+    let mut failure_log = FailureLog::default();
     // Keep reporting the failure of an earlier attempt until this one has finished.
     if !matches!(
         &**shared.phase.load(),
@@ -344,9 +343,8 @@ async fn unseal(
             Err(error) => format!("unsealing: {}", format_chain(&error)),
         };
 
-        if reason != last_reason {
+        if failure_log.should_report(&reason) {
             tracing::error!("{reason}");
-            last_reason.clone_from(&reason);
         }
         set_unseal_failed(shared, bundle, &reason);
         tokio::select! {

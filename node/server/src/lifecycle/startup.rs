@@ -33,6 +33,7 @@ use super::{
 use crate::{
     backup::{continuous, scheduled},
     cluster::open_stores,
+    failure_log::FailureLog,
     handles::{HostHandle, KeyStore, NodeClusterHandle},
     keys::bundle::SealBundle,
     net::{
@@ -332,7 +333,7 @@ async fn publish_peer_info_loop(
     info: &PeerInfo,
     mut version_override: watch::Receiver<Option<String>>,
 ) {
-    let mut last_reason = String::new();
+    let mut failure_log = FailureLog::default();
     let mut role = raft.watch();
     loop {
         let mut info = info.clone();
@@ -343,9 +344,8 @@ async fn publish_peer_info_loop(
             Ok(()) => PUBLISH_PEER_INFO_INTERVAL,
             Err(error) => {
                 let reason = format_chain(&error);
-                if reason != last_reason {
+                if failure_log.should_report(&reason) {
                     tracing::debug!("announcing this node's addresses: {reason}");
-                    last_reason = reason;
                 }
                 Duration::from_secs(1)
             }

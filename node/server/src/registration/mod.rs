@@ -21,7 +21,7 @@ use self::{
     client::{RegistryClient, RegistryError},
     state::PublishedState,
 };
-use crate::{port::NodePort, shared::SharedNodeState};
+use crate::{failure_log::FailureLog, port::NodePort, shared::SharedNodeState};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -37,7 +37,7 @@ pub(crate) async fn run(shared: Arc<SharedNodeState>) {
     let mut client = RegistryClient::new(config);
     let mut consul = consul::ConsulInstance::default();
     let mut labelled = None;
-    let mut last_error = None;
+    let mut failure_log = FailureLog::default();
     loop {
         let is_stopping = shared.stop_requested.is_cancelled();
         let state = Box::pin(PublishedState::read(&shared, &api)).await;
@@ -55,13 +55,11 @@ pub(crate) async fn run(shared: Arc<SharedNodeState>) {
         };
 
         let error = outcome.err().map(|error| format_chain(&error));
-        match &error {
-            _ if error == last_error => {}
-            Some(error) => tracing::warn!(%error, "the service registration has failed"),
-            None if is_stopping => {}
-            None => tracing::info!("the service registration works again"),
+        if error.is_none() && failure_log.clear() && !is_stopping {
+            tracing::info!("the service registration works again");
+        } else if let Some(error) = failure_log.failure_to_report(error) {
+            tracing::warn!(%error, "the service registration has failed");
         }
-        last_error = error;
         if is_stopping {
             return;
         }

@@ -22,6 +22,7 @@ use strongroom_raft::RaftId;
 
 use super::{change_keyring, change_keyring_with_retry, fatal_error};
 use crate::{
+    failure_log::FailureLog,
     handles::{ActiveCore, KeyStore, NodeClusterHandle, ServingHandle},
     net::cluster_tls,
     process::jittered,
@@ -61,7 +62,7 @@ pub(crate) async fn run(
     key_store: Arc<KeyStore>,
     serving: Arc<ServingHandle>,
 ) {
-    let mut last_reason = String::new();
+    let mut failure_log = FailureLog::default();
     loop {
         tokio::time::sleep(jittered(POLL_INTERVAL)).await;
         let ca_state = key_store.tls_identity.ca_state();
@@ -77,11 +78,11 @@ pub(crate) async fn run(
             Ok(blocked_reason) => blocked_reason,
             Err(error) => format_chain(&error),
         };
-        // Log each cause once, so that it does not flood the log.
-        if reason != last_reason && !reason.is_empty() {
+        if reason.is_empty() {
+            failure_log.clear();
+        } else if failure_log.should_report(&reason) {
             tracing::info!("rotating the cluster CA: {reason}");
         }
-        last_reason = reason;
     }
 }
 

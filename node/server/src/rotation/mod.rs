@@ -11,7 +11,6 @@
 
 pub(crate) mod cluster_ca;
 mod error;
-pub(crate) mod failure_log;
 pub(crate) mod feature_level;
 pub(crate) mod inventory;
 pub(crate) mod key_change;
@@ -44,8 +43,8 @@ use strongroom_seal::{
     keyring::{Keyring, KeyringError, RootKey},
 };
 
-use self::failure_log::FailureLog;
 use crate::{
+    failure_log::FailureLog,
     handles::{ActiveCore, HostHandle, KeyStore, ServingHandle},
     keys::{
         adapters,
@@ -258,7 +257,7 @@ pub(crate) async fn run_rewrap(
     let mut pause = REWRAP_IDLE_INTERVAL;
     let mut converter = SealWrapConverter::default();
     let mut retries = rewrap::RewrapRetries::default();
-    let mut failure_log = FailureLog::default();
+    let mut failure_log = FailureLog::ignoring_elections();
     loop {
         tokio::time::sleep(pause).await;
         let is_leader = key_store.raft.watch().borrow().is_ready_leader;
@@ -269,7 +268,7 @@ pub(crate) async fn run_rewrap(
         };
         let Some(active_core) = active_core else {
             pause = REWRAP_IDLE_INTERVAL;
-            failure_log = FailureLog::default();
+            failure_log.clear();
             continue;
         };
 
@@ -307,7 +306,7 @@ pub(crate) async fn run_rewrap(
             Err(_) => MAX_REWRAP_PAUSE,
         };
         let failure = backlog.err().map(|error| format_chain(&error));
-        if let Some(reason) = failure_log.failure_to_report(failure, Instant::now()) {
+        if let Some(reason) = failure_log.failure_to_report(failure) {
             tracing::warn!("re-encrypting data protected by old keys: {reason}");
         }
     }
@@ -374,12 +373,12 @@ async fn rewrap_step(
 /// Rotates the barrier key whenever a rotation is due and this node leads. Runs while the node is
 /// unsealed.
 pub(crate) async fn run_auto_rotation(key_store: Arc<KeyStore>, serving: Arc<ServingHandle>) {
-    let mut failure_log = FailureLog::default();
+    let mut failure_log = FailureLog::ignoring_elections();
     loop {
         tokio::time::sleep(jittered(ROTATION_CHECK_INTERVAL)).await;
         let failure = rotate_if_due(&key_store, &serving).await.err();
         if let Some(reason) =
-            failure_log.failure_to_report(failure.map(|error| format_chain(&error)), Instant::now())
+            failure_log.failure_to_report(failure.map(|error| format_chain(&error)))
         {
             tracing::error!("rotating the barrier key failed: {reason}");
         }

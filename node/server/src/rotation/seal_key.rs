@@ -49,7 +49,6 @@ use strongroom_seal::{
 use super::{
     add_barrier_key, change_keyring,
     error::RotationStepError,
-    failure_log::FailureLog,
     key_change::{
         KeyChangeStep, drop_pending_key, is_configured_on_no_member, members_failing_proof,
         plan_next_step,
@@ -63,6 +62,7 @@ use super::{
     state::SealKeyRotation,
 };
 use crate::{
+    failure_log::FailureLog,
     handles::{ActiveCore, KeyStore, NodeClusterHandle},
     keys::{
         bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SEAL_INTENT},
@@ -89,8 +89,8 @@ const NEEDS_UNSEAL_KEYS: &str = "the new seal key becomes active when every node
 /// Takes part in seal key rotations, and drives them while this node leads. Runs while the node is
 /// unsealed.
 pub(crate) async fn run(rotation: Arc<SealKeyRotation>) {
-    let mut last_reason = String::new();
-    let mut failure_log = FailureLog::default();
+    let mut failure_log = FailureLog::ignoring_elections();
+    let mut progress_log = FailureLog::default();
     let mut last_key_search = Instant::now();
     let mut prepared_key_may_be_inherited = true;
     let mut checked_parts = Vec::new();
@@ -136,16 +136,12 @@ pub(crate) async fn run(rotation: Arc<SealKeyRotation>) {
         };
         rotation.blocked_reason.store(reason.clone().map(Arc::new));
 
-        let reason = reason.unwrap_or_default();
-        // Log each cause once, so that it does not flood the log.
-        if let Some(reason) =
-            failure_log.failure_to_report(is_error.then(|| reason.clone()), Instant::now())
-        {
+        let new_reason = progress_log.failure_to_report(reason.clone());
+        if let Some(reason) = failure_log.failure_to_report(reason.filter(|_| is_error)) {
             tracing::warn!("rotating the seal key: {reason}");
-        } else if reason != last_reason && !reason.is_empty() {
+        } else if let Some(reason) = new_reason {
             tracing::info!("rotating the seal key: {reason}");
         }
-        last_reason = reason;
         warn_of_weak_keys(&rotation, &mut checked_parts).await;
     }
 }

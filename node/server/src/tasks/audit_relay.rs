@@ -15,6 +15,7 @@ use strongroom_raft::RaftId;
 
 use super::transfer;
 use crate::{
+    failure_log::FailureLog,
     handles::{NodeClusterHandle, ServingHandle},
     keys::core_parameters::COMMIT_TIMEOUT,
     net::member_call::{self, MemberCallError},
@@ -64,19 +65,18 @@ pub(crate) async fn respond(
 
 /// Calls [`Core::maintain_auditing`], and logs each change of the node's audit coverage.
 pub(super) async fn maintain(core: &Core) -> Infallible {
-    let mut logged = None;
+    let mut failure_log = FailureLog::default();
     loop {
         let deadline = Instant::now() + COMMIT_TIMEOUT;
         if let Err(error) = core.maintain_auditing(deadline).await {
             tracing::debug!(%error, "updating the cluster's audit state failed; retrying");
         }
         let warning = core.audit().coverage().warning();
-        match &warning {
-            _ if warning == logged => {}
-            Some(warning) => tracing::warn!("{warning}"),
-            None => tracing::info!("this node has an audit device, or auditing has ended"),
+        if warning.is_none() && failure_log.clear() {
+            tracing::info!("this node has an audit device, or auditing has ended");
+        } else if let Some(warning) = failure_log.failure_to_report(warning) {
+            tracing::warn!("{warning}");
         }
-        logged = warning;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -16,7 +16,10 @@ use strongroom_raft::{
     ServerHealth, TransferError,
 };
 
-use crate::handles::{NodeClusterHandle, ServingHandle};
+use crate::{
+    failure_log::FailureLog,
+    handles::{NodeClusterHandle, ServingHandle},
+};
 
 /// How often the leader reloads the stored autopilot configuration.
 const CONFIG_POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -118,7 +121,7 @@ pub(crate) async fn follow_leadership(
     serving: Arc<ServingHandle>,
 ) {
     let mut role = cluster.raft.watch();
-    let mut last_reason = String::new();
+    let mut failure_log = FailureLog::default();
     loop {
         let current_role = *role.borrow_and_update();
         let has_other_leader = current_role
@@ -131,18 +134,12 @@ pub(crate) async fn follow_leadership(
         if current_role.is_ready_leader
             && let Some(core) = serving.core()
         {
-            match AutopilotConfig::load(core.storage()).await {
-                Ok((config, _)) => {
-                    cluster.raft.set_autopilot(to_raft_settings(&config));
-                    last_reason.clear();
-                }
-                Err(error) => {
-                    let reason = format_chain(&error);
-                    if reason != last_reason {
-                        tracing::error!("autopilot continues without its configuration: {reason}");
-                        last_reason = reason;
-                    }
-                }
+            let loaded = AutopilotConfig::load(core.storage()).await;
+            let applied =
+                loaded.map(|(config, _)| cluster.raft.set_autopilot(to_raft_settings(&config)));
+            let failure = applied.err().map(|error| format_chain(&error));
+            if let Some(reason) = failure_log.failure_to_report(failure) {
+                tracing::error!("autopilot continues without its configuration: {reason}");
             }
         }
 

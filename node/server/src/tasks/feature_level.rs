@@ -18,7 +18,10 @@ use strongroom_seal::{
 };
 
 use super::startup_files::{self, StartupFileError};
-use crate::handles::{KeyStore, ServingHandle};
+use crate::{
+    failure_log::FailureLog,
+    handles::{KeyStore, ServingHandle},
+};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -56,7 +59,7 @@ pub(crate) async fn record_changes(
     // The version of the seal configuration that `level` was read from.
     let mut last_seen: Option<ConfigVersion> = None;
     let mut level = MIN_LEVEL;
-    let mut last_error = String::new();
+    let mut failure_log = FailureLog::default();
     let mut scrubs = 0;
     loop {
         // After each scrub (Raft's periodic verification of the stored data), rewrite `node.json`
@@ -104,12 +107,12 @@ pub(crate) async fn record_changes(
                     active_core.core.storage().raise_feature_level(level);
                 }
                 key_store.raft.set_recorded_level(recorded);
+                failure_log.clear();
             }
             Err(error) => {
                 let error = format_chain(&error);
-                if error != last_error {
+                if failure_log.should_report(&error) {
                     tracing::error!(%error, level, "recording the feature level failed; retrying");
-                    last_error = error;
                 }
             }
         }

@@ -12,6 +12,7 @@ use strongroom_raft::{StateError, fail_point};
 use tokio::sync::Notify;
 
 use crate::{
+    failure_log::FailureLog,
     handles::{HostHandle, KeyStore, ServingHandle},
     keys::{
         NodeKeys,
@@ -46,8 +47,7 @@ pub(crate) async fn reload_on_change(
     seal_key_wakeup: &Notify,
     keys: &NodeKeys,
 ) {
-    // Why the newest keys cannot be decrypted.
-    let mut last_error: Option<String> = None;
+    let mut failure_log = FailureLog::default();
     loop {
         tokio::select! {
             () = keys.refresh_requested.notified() => {}
@@ -55,7 +55,7 @@ pub(crate) async fn reload_on_change(
         }
 
         let Err(error) = load_newer_keys(host, key_store, seal_key_wakeup, keys).await else {
-            if last_error.take().is_some() {
+            if failure_log.clear() {
                 serving.unavailable_reason.store(None);
                 key_store.keys_are_stale.store(false, Ordering::Relaxed);
                 tracing::info!("decrypted the newest keys");
@@ -65,12 +65,9 @@ pub(crate) async fn reload_on_change(
 
         key_store.keys_are_stale.store(true, Ordering::Relaxed);
         let reason = describe_failure(&error);
-        if last_error.as_ref() != Some(&reason) {
+        if failure_log.should_report(&reason) {
             tracing::error!("{reason}");
-            serving
-                .unavailable_reason
-                .store(Some(Arc::new(reason.clone())));
-            last_error = Some(reason);
+            serving.unavailable_reason.store(Some(Arc::new(reason)));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -16,6 +16,7 @@ use strongroom_seal::{
 use super::markers;
 use crate::{
     cluster::join::{self, PeerInitState},
+    failure_log::FailureLog,
     lifecycle::joining::configured_targets,
     process::jittered,
     shared::{NodePhase, SelfInitTrigger, SharedNodeState},
@@ -69,11 +70,10 @@ pub(crate) async fn watch(shared: &SharedNodeState) -> Infallible {
 }
 
 async fn initialize_when_safe(shared: &SharedNodeState, retry_join: &[RetryJoin]) {
-    let mut last_status = String::new();
+    let mut failure_log = FailureLog::default();
     let mut report = |status: String| {
-        if status != last_status {
+        if failure_log.should_report(&status) {
             tracing::warn!("{status}");
-            last_status.clone_from(&status);
             shared.self_init_status.store(Some(Arc::new(status)));
         }
     };

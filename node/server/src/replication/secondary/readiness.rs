@@ -14,6 +14,7 @@ use strongroom_dr::{Event, Problem, PromotionBlocker};
 use strongroom_seal::hsm::SealHealth;
 
 use crate::{
+    failure_log::FailureLog,
     handles::ActiveCore,
     keys::replication::ReplicationState,
     replication::{
@@ -95,7 +96,7 @@ pub(crate) async fn run(dr: &Replication) {
 
 /// Followers test their devices too, so that a leader that cannot audit finds a successor that can.
 async fn test_audit_and_log(dr: &Replication) {
-    let mut logged = None;
+    let mut failure_log = FailureLog::default();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let active = dr.serving.active_core();
@@ -113,13 +114,12 @@ async fn test_audit_and_log(dr: &Replication) {
         if dr.cluster.raft.has_leader() && !dr.cluster.raft.role().is_ready_leader {
             continue;
         }
-        let problem = first_problem(dr);
-        match problem {
-            _ if problem == logged => {}
-            Some(problem) => tracing::warn!("{problem}"),
-            None => tracing::info!("the secondary passes the tests for a promotion again"),
+        let problem = first_problem(dr).map(|problem| problem.to_string());
+        if problem.is_none() && failure_log.clear() {
+            tracing::info!("the secondary passes the tests for a promotion again");
+        } else if let Some(problem) = failure_log.failure_to_report(problem) {
+            tracing::warn!("{problem}");
         }
-        logged = problem;
     }
 }
 

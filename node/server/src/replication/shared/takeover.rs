@@ -22,6 +22,7 @@ use super::{
     transition::{self, EventContext, EventOutcome, active_core},
 };
 use crate::{
+    failure_log::FailureLog,
     keys::{
         core_parameters::COMMIT_TIMEOUT,
         replication::{ReplicationState, Upstream},
@@ -42,20 +43,17 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Sends reports and probes from the promoted cluster's leader. Runs until it is dropped.
 pub(crate) async fn call_former_primary(dr: Arc<Replication>, upstream: Upstream) {
-    let mut last_problem = None;
+    let mut failure_log = FailureLog::default();
     loop {
         let problem = Box::pin(call_once(&dr, &upstream)).await;
         let problem = problem.unwrap_or_else(|error| Some(format_chain(&error)));
-        if problem != last_problem
-            && let Some(problem) = &problem
-        {
+        let interval = problem.as_ref().map_or(PROBE_INTERVAL, |_| REPORT_INTERVAL);
+        if let Some(problem) = failure_log.failure_to_report(problem) {
             tracing::warn!(
                 "the former DR primary has not confirmed the promotion, and may still serve \
                  clients: {problem}"
             );
         }
-        let interval = problem.as_ref().map_or(PROBE_INTERVAL, |_| REPORT_INTERVAL);
-        last_problem = problem;
         tokio::time::sleep(interval).await;
     }
 }
