@@ -45,6 +45,8 @@ const RSA_KEY: StaticOid = &[1, 2, 840, 113_549, 1, 1, 1];
 const RSA_PSS: StaticOid = &[1, 2, 840, 113_549, 1, 1, 10];
 const MGF1: StaticOid = &[1, 2, 840, 113_549, 1, 1, 8];
 const SHA1_WITH_RSA: StaticOid = &[1, 2, 840, 113_549, 1, 1, 5];
+/// An obsolete identifier of the same algorithm, which some Microsoft tools write.
+const OIW_SHA1_WITH_RSA: StaticOid = &[1, 3, 14, 3, 2, 29];
 const SHA1_WITH_ECDSA: StaticOid = &[1, 2, 840, 10045, 4, 1];
 const ED25519: StaticOid = &[1, 3, 101, 112];
 
@@ -111,7 +113,8 @@ pub(crate) struct PkiCurve {
     hash: PkiHash,
     oid: StaticOid,
     signing: &'static EcdsaSigningAlgorithm,
-    verification: &'static EcdsaVerificationAlgorithm,
+    /// For each of [`PkiHash::ALL`].
+    verification: [&'static EcdsaVerificationAlgorithm; 3],
 }
 
 static CURVES: [PkiCurve; 3] = [
@@ -120,25 +123,46 @@ static CURVES: [PkiCurve; 3] = [
         hash: PkiHash::Sha256,
         oid: &[1, 2, 840, 10045, 3, 1, 7],
         signing: &signature::ECDSA_P256_SHA256_ASN1_SIGNING,
-        verification: &signature::ECDSA_P256_SHA256_ASN1,
+        verification: [
+            &signature::ECDSA_P256_SHA256_ASN1,
+            &signature::ECDSA_P256_SHA384_ASN1,
+            &signature::ECDSA_P256_SHA512_ASN1,
+        ],
     },
     PkiCurve {
         bits: 384,
         hash: PkiHash::Sha384,
         oid: &[1, 3, 132, 0, 34],
         signing: &signature::ECDSA_P384_SHA384_ASN1_SIGNING,
-        verification: &signature::ECDSA_P384_SHA384_ASN1,
+        verification: [
+            &signature::ECDSA_P384_SHA256_ASN1,
+            &signature::ECDSA_P384_SHA384_ASN1,
+            &signature::ECDSA_P384_SHA512_ASN1,
+        ],
     },
     PkiCurve {
         bits: 521,
         hash: PkiHash::Sha512,
         oid: &[1, 3, 132, 0, 35],
         signing: &signature::ECDSA_P521_SHA512_ASN1_SIGNING,
-        verification: &signature::ECDSA_P521_SHA512_ASN1,
+        verification: [
+            &signature::ECDSA_P521_SHA256_ASN1,
+            &signature::ECDSA_P521_SHA384_ASN1,
+            &signature::ECDSA_P521_SHA512_ASN1,
+        ],
     },
 ];
 
 impl PkiCurve {
+    fn verification(&self, hash: PkiHash) -> &'static EcdsaVerificationAlgorithm {
+        let [sha256, sha384, sha512] = self.verification;
+        match hash {
+            PkiHash::Sha256 => sha256,
+            PkiHash::Sha384 => sha384,
+            PkiHash::Sha512 => sha512,
+        }
+    }
+
     /// Whether the FIPS module does the hashing too: only then is ECDSA an approved service.
     fn hashes_in_fips_module(&self, hash: PkiHash) -> bool {
         fips::ENABLED && hash == self.hash
@@ -212,6 +236,27 @@ impl PkiKeyType {
         match self {
             Self::Rsa(_) | Self::Ec(_) | Self::Ed25519 => Ok(()),
             Self::MlDsa(_) => Feature::MlDsaCertificates.require(cx.store.feature_level()),
+        }
+    }
+
+    /// The signature scheme for a key of this type. `bits` (the hash size, 0 for the default) and
+    /// `use_pss` apply only to RSA keys.
+    pub(crate) fn signature_scheme(self, bits: u32, use_pss: bool) -> PkiSignatureScheme {
+        match self {
+            Self::Rsa(_) => {
+                let hash = PkiHash::from_bits(bits).unwrap_or(PkiHash::Sha256);
+                if use_pss {
+                    PkiSignatureScheme::Pss(hash)
+                } else {
+                    PkiSignatureScheme::Rsa(hash)
+                }
+            }
+            // The curve determines the hash, as in Vault.
+            Self::Ec(bits) => {
+                PkiSignatureScheme::Ecdsa(PkiHash::from_bits(bits).unwrap_or(PkiHash::Sha512))
+            }
+            Self::Ed25519 => PkiSignatureScheme::Ed25519,
+            Self::MlDsa(parameters) => PkiSignatureScheme::MlDsa(parameters),
         }
     }
 
@@ -576,25 +621,9 @@ impl PkiPrivateKey {
         self.signature_scheme(0, use_pss)
     }
 
-    /// The signature scheme for this key. `bits` (the hash size, 0 for the default) and `use_pss`
-    /// apply only to RSA keys.
+    /// See [`PkiKeyType::signature_scheme`].
     pub(crate) fn signature_scheme(&self, bits: u32, use_pss: bool) -> PkiSignatureScheme {
-        match self.key_type() {
-            PkiKeyType::Rsa(_) => {
-                let hash = PkiHash::from_bits(bits).unwrap_or(PkiHash::Sha256);
-                if use_pss {
-                    PkiSignatureScheme::Pss(hash)
-                } else {
-                    PkiSignatureScheme::Rsa(hash)
-                }
-            }
-            // The curve determines the hash, as in Vault.
-            PkiKeyType::Ec(bits) => {
-                PkiSignatureScheme::Ecdsa(PkiHash::from_bits(bits).unwrap_or(PkiHash::Sha512))
-            }
-            PkiKeyType::Ed25519 => PkiSignatureScheme::Ed25519,
-            PkiKeyType::MlDsa(parameters) => PkiSignatureScheme::MlDsa(parameters),
-        }
+        self.key_type().signature_scheme(bits, use_pss)
     }
 
     /// Whether this key can sign with `scheme`.
@@ -710,7 +739,8 @@ impl PkiPrivateKey {
     }
 }
 
-fn encode_signed(tbs: &[u8], scheme: PkiSignatureScheme, signature: &[u8]) -> Vec<u8> {
+/// The `SEQUENCE` of `tbs`, the signature algorithm and the signature.
+pub(crate) fn encode_signed(tbs: &[u8], scheme: PkiSignatureScheme, signature: &[u8]) -> Vec<u8> {
     sequence(|der| {
         der.next().write_der(tbs);
         scheme.write_algorithm_identifier(der.next());
@@ -755,16 +785,7 @@ pub(crate) fn verify_signature(
         let hash = PkiHash::ALL
             .into_iter()
             .find(|hash| oid_equals(id, hash.ecdsa_signature_oid()));
-        if hash.is_some_and(|hash| curve.hashes_in_fips_module(hash)) {
-            return verify_with(curve.verification);
-        }
-        let message_digest =
-            hash.and_then(|hash| curve.digest_fitted_to_curve(hash.algorithm(), message).ok());
-        return message_digest.is_some_and(|message_digest| {
-            UnparsedPublicKey::new(curve.verification, key)
-                .verify_digest(&message_digest, signature)
-                .is_ok()
-        });
+        return hash.is_some_and(|hash| verify_with(curve.verification(hash)));
     }
 
     if !oid_equals(&spki.algorithm.algorithm, RSA_KEY) {
@@ -800,7 +821,8 @@ pub(crate) fn verify_csr_signature(
     signature: &[u8],
 ) -> bool {
     let key = &spki.subject_public_key.data;
-    if oid_equals(&algorithm.algorithm, SHA1_WITH_RSA)
+    let id = &algorithm.algorithm;
+    if (oid_equals(id, SHA1_WITH_RSA) || oid_equals(id, OIW_SHA1_WITH_RSA))
         && oid_equals(&spki.algorithm.algorithm, RSA_KEY)
     {
         let key = UnparsedPublicKey::new(
@@ -809,16 +831,33 @@ pub(crate) fn verify_csr_signature(
         );
         return key.verify(message, signature).is_ok();
     }
-    if oid_equals(&algorithm.algorithm, SHA1_WITH_ECDSA)
+    if oid_equals(id, SHA1_WITH_ECDSA)
         && let Some(curve) = named_curve(&spki.algorithm)
     {
-        let key = UnparsedPublicKey::new(curve.verification, key);
+        let key = UnparsedPublicKey::new(curve.verification(curve.hash), key);
         let message_digest =
             curve.digest_fitted_to_curve(&digest::SHA1_FOR_LEGACY_USE_ONLY, message);
         return message_digest
             .is_ok_and(|message_digest| key.verify_digest(&message_digest, signature).is_ok());
     }
     verify_signature(spki, algorithm, message, signature)
+}
+
+/// Like [`verify_csr_signature`], but an ECDSA signature must use SHA-2, and may use another hash of
+/// that family than `algorithm` names.
+pub(crate) fn verify_client_csr_signature(
+    spki: &SubjectPublicKeyInfo<'_>,
+    algorithm: &AlgorithmIdentifier<'_>,
+    message: &[u8],
+    signature: &[u8],
+) -> bool {
+    let Some(curve) = named_curve(&spki.algorithm) else {
+        return verify_csr_signature(spki, algorithm, message, signature);
+    };
+    curve.verification.into_iter().any(|verification| {
+        let key = UnparsedPublicKey::new(verification, &spki.subject_public_key.data);
+        key.verify(message, signature).is_ok()
+    })
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 //! | `table.rs` | the endpoints |
 //! | `asn1.rs`, `x509.rs` | DER encoding; parsing and building certificates, CSRs and CRLs |
 //! | `keys.rs`, `ml_dsa.rs` | private keys, signatures; what is specific to ML-DSA |
+//! | `csr.rs` | what the KMIP and transit engines need for their CSRs |
 //! | `name_syntax.rs`, `time.rs` | the syntax of host names and URIs; time formats |
 //! | `settings.rs`, `config.rs` | the stored settings of a mount; their endpoints |
 //! | `cert_store.rs`, `revocation_store.rs` | stored certificates and revocations |
@@ -66,6 +67,8 @@ mod crl_entries;
 mod crl_lock;
 mod crl_log;
 mod crl_signing;
+#[doc(hidden)]
+pub mod csr;
 mod expiry;
 mod expiry_index;
 #[cfg(any(test, feature = "fuzz"))]

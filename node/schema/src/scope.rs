@@ -184,8 +184,7 @@ pub(crate) const EXCLUDED_CONSTANTS: &[&str] = &[
     "node FORMAT0_SOFTWARE_VERSION",
     "node NON_PROMOTING_VERSION",
     "seal FIRST_KEY_VERSION",
-    // X.509 and KMIP.
-    "api/engines/src/transit/certificates.rs",
+    // The numbers of the KMIP specification.
     "api/kmip/src/spec.rs",
 ];
 

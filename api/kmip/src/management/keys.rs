@@ -2,16 +2,11 @@
 
 use aws_lc_rs::{
     encoding::{AsDer as _, EcPrivateKeyRfc5915Der},
-    signature::{self, EcdsaKeyPair, UnparsedPublicKey},
+    signature::{self, EcdsaKeyPair},
 };
 use rcgen::{KeyPair, RsaKeySize, SubjectPublicKeyInfo};
 use strongroom_kit::{Failure, Secret, ZeroizingVec, cpu_pool, pem};
-use x509_parser::{
-    certification_request::X509CertificationRequest,
-    oid_registry::{OID_EC_P256, OID_NIST_EC_P384, OID_NIST_EC_P521},
-    prelude::FromDer as _,
-    public_key::PublicKey,
-};
+use x509_parser::{certification_request::X509CertificationRequest, prelude::FromDer as _};
 use zeroize::Zeroizing;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,66 +99,24 @@ pub(super) fn key_of_csr(csr: &str) -> Result<(SubjectPublicKeyInfo, &'static st
     let unreadable = || Failure::bad_request("csr is not a certificate signing request in PEM");
     let der = pem::first(csr).ok_or_else(unreadable)?;
     let (_, request) = X509CertificationRequest::from_der(&der).map_err(|_| unreadable())?;
-    let info = &request.certification_request_info;
-    let key = &info.subject_pki;
-
-    // The parser's own verification lacks P-521 and SHA-512.
-    let verify = |algorithms: [&'static signature::EcdsaVerificationAlgorithm; 3]| {
-        algorithms.into_iter().any(|algorithm| {
-            let key = UnparsedPublicKey::new(algorithm, &key.subject_public_key.data);
-            key.verify(info.raw, &request.signature_value.data).is_ok()
-        })
+    let Some((key_type @ ("rsa" | "ec"), bits)) = strongroom_pki::csr::key_type(&request) else {
+        return Err(Failure::bad_request(
+            "the key of the CSR must be RSA, or on P-256, P-384 or P-521",
+        ));
     };
-    let curve = key
-        .algorithm
-        .parameters
-        .as_ref()
-        .and_then(|it| it.as_oid().ok());
-    let (key_type, bits, is_signed) = match (key.parsed(), curve) {
-        (Ok(PublicKey::RSA(rsa)), _) => (
-            "rsa",
-            rsa.key_size() as u64,
-            request.verify_signature().is_ok(),
-        ),
-        (_, Some(curve)) if curve == OID_EC_P256 => (
-            "ec",
-            256,
-            verify([
-                &signature::ECDSA_P256_SHA256_ASN1,
-                &signature::ECDSA_P256_SHA384_ASN1,
-                &signature::ECDSA_P256_SHA512_ASN1,
-            ]),
-        ),
-        (_, Some(curve)) if curve == OID_NIST_EC_P384 => (
-            "ec",
-            384,
-            verify([
-                &signature::ECDSA_P384_SHA256_ASN1,
-                &signature::ECDSA_P384_SHA384_ASN1,
-                &signature::ECDSA_P384_SHA512_ASN1,
-            ]),
-        ),
-        (_, Some(curve)) if curve == OID_NIST_EC_P521 => (
-            "ec",
-            521,
-            verify([
-                &signature::ECDSA_P521_SHA256_ASN1,
-                &signature::ECDSA_P521_SHA384_ASN1,
-                &signature::ECDSA_P521_SHA512_ASN1,
-            ]),
-        ),
-        _ => {
-            return Err(Failure::bad_request(
-                "the key of the CSR must be RSA, or on P-256, P-384 or P-521",
-            ));
-        }
-    };
+    // A modulus may be a few bits longer than its nominal size.
+    let bits = u64::from(if key_type == "rsa" {
+        bits / 8 * 8
+    } else {
+        bits
+    });
     KeyKind::parse("the CSR's key", key_type, bits)?;
-    if !is_signed {
+    if !strongroom_pki::csr::proves_possession(&request) {
         return Err(Failure::bad_request(
             "the signature of the CSR is not valid, or its algorithm is not supported",
         ));
     }
+    let key = &request.certification_request_info.subject_pki;
     let key = SubjectPublicKeyInfo::from_der(key.raw).map_err(|_| unreadable())?;
     Ok((key, key_type, bits))
 }

@@ -342,6 +342,42 @@ fn a_csr_with_the_roles_key_is_signed() {
     );
 }
 
+/// From `openssl req -new -sigopt rsa_padding_mode:pss -sigopt rsa_pss_saltlen:digest`.
+const RSA_PSS_CSR: &str = "\
+-----BEGIN CERTIFICATE REQUEST-----
+MIICijCCAT4CAQAwETEPMA0GA1UEAwwGY2xpZW50MIIBIjANBgkqhkiG9w0BAQEF
+AAOCAQ8AMIIBCgKCAQEAni1ar1mYqFD7ljHRLl0wxbaGP4SLey3Ihae97w2TjPPb
+cy7DXif3NNROmuep7EJz7BsOLv4sSCzmcC4XKbfinG9okzX34KeN3jDwuy3HUWgD
+gC7onc+HnvHO3nmbsOukod6hVHLmChqQsGQYmNT7CqzCijTKJABq/zLvUSqbAhvR
+eHNzkUAFXal597KJWV4rGrWc34tgRRnBSBsBw1GH52xe/YxCaITX0WX/LExqEhcv
+MlybzQg8PKj83IfrzYZTayNm029Mjzcuip+I2RYA3aCl21TdknL0ko1N3js1u2QN
+JodgYIdTsoYGs1N6Y5S8ElZNo0br26fq2mjmGFoRcQIDAQABoAAwQQYJKoZIhvcN
+AQEKMDSgDzANBglghkgBZQMEAgEFAKEcMBoGCSqGSIb3DQEBCDANBglghkgBZQME
+AgEFAKIDAgEgA4IBAQCOw9K9ZitBU6Q2gIlQTn8comDYYe3UhUIRkD/qZ4kAy5Oe
+vDvFf9sROVIJz1XtTSogOWEHNLGQhNBp/PgKydjV6IylZNJr0CkPZ/jOLYr278zz
+POxDYBvQZd8/MtlHVrVkrteVVbeO/6iXjtSe8nfBb5qhf8lQFB3hHMLilVFn5dM3
+POYTPVyNKPX2QPhJ9rqmyYx7WJE1rcSQSLdFR0ZZldbQhtMCrXvQ1L/j/Zn6KnM9
+c+NH+JsaOPhlCj5qOS4uIhnUyt+fYVdCm6x63Q9Xe2Cin5T7otFWgKrksrbWGUhM
+HH31yEWDvyvYfLsrWQhEK5blFfYGfIgYq1J2vIpd
+-----END CERTIFICATE REQUEST-----
+";
+
+#[test]
+fn an_rsa_pss_csr_is_signed_if_its_signature_is_valid() {
+    let server = Server::new();
+    let path = format!("{ROLE}/credential/sign");
+    let role = json!({ "tls_client_key_type": "rsa", "tls_client_key_bits": 2048 });
+    server.write(ROLE, &role);
+    let issued = server.write(&path, &json!({ "csr": RSA_PSS_CSR }));
+    assert!(issued["certificate"].is_string());
+
+    let mut csr = pem::first(RSA_PSS_CSR).unwrap().to_vec();
+    *csr.last_mut().unwrap() ^= 1;
+    let fields = json!({ "csr": *pem::encode("CERTIFICATE REQUEST", &csr) });
+    let refusal = server.refusal(Operation::Write, &path, &fields);
+    assert!(refusal.contains("signature of the CSR"), "{refusal}");
+}
+
 #[test]
 fn the_default_is_a_bundle_of_the_key_the_certificate_and_the_ca() {
     let server = Server::new();
