@@ -3,7 +3,7 @@
 //!
 //! Invariants
 //! - A response may come from a node of another version. A missing field has its default, and an
-//!   unknown field or enum variant does not fail the decoding.
+//!   unknown field or enum variant does not fail the decoding. [`replication`] has the exception.
 //! - A secret is borrowed, or zeroized when it is dropped.
 //!
 //! In the OpenAPI document, `#[schemars(!default)]` keeps fields required although they have

@@ -1,20 +1,128 @@
 //! DR replication: its status, and the token and public key for activating a secondary.
+//!
+//! [`DrStatus`] is also sent between nodes, and `strongroom-api` re-exports it with the types of its
+//! fields. So its enums cannot have a variant for unknown values, and it does not decode the
+//! response of a sealed node, whose `mode` is `unknown`. As in Vault's API, `wal` in a name stands
+//! for the Raft log or an index in it.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::Secret;
 
-/// `sys/replication/dr/status`. Built from the core's `DrStatus`, which is sent between nodes and
-/// rejects unknown enum values. This type has strings in their place, so it also decodes the `mode`
-/// of a sealed node and the values of a later version.
-#[derive(Default, Serialize, Deserialize)]
+/// The cluster's role in DR replication.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum DrMode {
+    /// The cluster does not replicate.
+    #[default]
+    Disabled,
+    /// The cluster serves clients and sends its changes to its secondaries.
+    Primary,
+    /// The cluster holds a copy of a primary's data and serves no clients.
+    Secondary,
+}
+
+/// What replication is doing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum DrState {
+    /// The cluster is a primary.
+    Running,
+    /// The secondary has no primary to connect to, as after a demotion.
+    #[default]
+    Idle,
+    /// The secondary is not connected to its primary.
+    Connecting,
+    /// The secondary is receiving a full copy of the data.
+    MerkleSync,
+    /// The secondary is receiving changes.
+    StreamWals,
+}
+
+/// Whether a peer is connected.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum DrConnection {
+    /// The peer is connected.
+    Connected,
+    /// The peer is not connected.
+    #[default]
+    Disconnected,
+    /// The secondary's activation token has not been used.
+    Pending,
+}
+
+/// Which kinds of seal key can decrypt a cluster's data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum DrSealProtection {
+    /// The cluster has not reported it.
+    #[default]
+    Unknown,
+    /// Only keys in HSMs.
+    Hsm,
+    /// Keys in HSMs, or the break-glass shares.
+    BreakGlass,
+    /// At least one seal is not an HSM.
+    Software,
+}
+
+impl DrSealProtection {
+    fn is_unknown(&self) -> bool {
+        *self == Self::Unknown
+    }
+}
+
+/// A secondary as its primary sees it, or the primary as a secondary sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct DrStatusResponse {
-    /// `disabled`, `primary` or `secondary`, or `unknown` on a sealed node.
-    pub mode: String,
-    /// `running` on a primary. On a secondary, `idle`, `connecting`, `merkle-sync` (a full copy) or
-    /// `stream-wals`.
-    pub state: String,
+#[non_exhaustive]
+pub struct DrPeer {
+    /// The ID of the secondary. Empty for a primary.
+    pub node_id: String,
+    /// The API address of the peer's leader at the last contact. Empty if this cluster's leader has
+    /// had none.
+    pub api_address: String,
+    /// The cluster address of the peer's leader at the last contact.
+    pub cluster_address: String,
+    /// Whether the peer is connected.
+    pub connection_status: DrConnection,
+    /// The time of the last message from the peer, in RFC 3339 format. Empty if there was none.
+    pub last_heartbeat: String,
+    /// The index in the primary's log through which the secondary has confirmed all changes.
+    pub last_remote_wal: u64,
+    /// The age of the oldest change that the secondary has not confirmed, in milliseconds.
+    pub lag_ms: u64,
+    /// Which kinds of seal key can decrypt the secondary's data, as it last reported to this
+    /// cluster's leader. Omitted if unknown, and for a primary.
+    #[serde(skip_serializing_if = "DrSealProtection::is_unknown")]
+    pub seal_protection: DrSealProtection,
+    /// Whether the secondary's data can be decrypted without an HSM in a way that this cluster's
+    /// cannot. Omitted if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_weaker_seal: bool,
+    /// Whether the data is audited, but no node of the secondary has an audit device. Omitted if
+    /// false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_audit_device: bool,
+    /// When the secondary's data was last found equal to the primary's, in RFC 3339 format. Empty
+    /// if that is unknown.
+    pub last_verified: String,
+    /// Whether the secondary has not confirmed the primary's current recovery keys, and so may
+    /// require the previous ones. Omitted if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub recovery_keys_unconfirmed: bool,
+}
+
+/// The status of DR replication.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct DrStatus {
+    /// The cluster's role in DR replication.
+    pub mode: DrMode,
+    /// What replication is doing.
+    pub state: DrState,
     /// The ID that a primary shares with its secondaries.
     pub cluster_id: String,
     /// The number of primaries that the replicated data has had. Each promotion raises it.
@@ -30,18 +138,17 @@ pub struct DrStatusResponse {
     /// The IDs of the secondaries that have been activated.
     pub known_secondaries: Vec<String>,
     /// The secondaries of a primary, or of a demoted primary that has no new primary yet.
-    pub secondaries: Vec<DrPeerResponse>,
-    /// The ID that the primary knows this secondary by. After a promotion, its ID at the former
-    /// primary.
+    pub secondaries: Vec<DrPeer>,
+    /// The ID that the primary knows this secondary by.
     pub secondary_id: String,
     /// On a secondary, `ready` if it is connected, and otherwise `transient_failure` or `idle`.
     pub connection_state: String,
     /// The cluster addresses that a secondary connects to.
     pub known_primary_cluster_addrs: Vec<String>,
     /// The primary of a secondary.
-    pub primaries: Vec<DrPeerResponse>,
-    /// Whether a secondary has a complete copy of the data and is not superseded, so that it can be
-    /// promoted.
+    pub primaries: Vec<DrPeer>,
+    /// Whether a secondary can be promoted: it has a complete copy of the data, is not superseded,
+    /// and its quorum, seal, disk and audit devices work.
     pub promotable: bool,
     /// Whether a secondary has every write of a primary that was demoted, so that a promotion loses
     /// nothing.
@@ -61,8 +168,8 @@ pub struct DrStatusResponse {
     /// data to differ from the primary's. Empty if neither is the case.
     pub last_error: String,
     /// Which kinds of seal key can decrypt this cluster's data.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub seal_protection: Option<String>,
+    #[serde(skip_serializing_if = "DrSealProtection::is_unknown")]
+    pub seal_protection: DrSealProtection,
     /// When the secondary's data was last found equal to the primary's, in RFC 3339 format. On a
     /// primary, the earliest time of its secondaries. Empty if a copy has not been verified, or if
     /// a secondary has not reported to this cluster's leader.
@@ -87,53 +194,14 @@ pub struct DrStatusResponse {
     /// The number of snapshots in `replaced/` in the leader's data directory. Each has data that a
     /// full copy has replaced, and that the primary may lack.
     pub replaced_snapshots: u64,
-    /// Why automatic rotations are postponed. Omitted if they are not.
+    /// Why this primary postpones the automatic rotation of keys and root credentials. Omitted if it
+    /// does not.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rotations_postponed: Option<String>,
     /// Whether the data is audited, but no node of this cluster has an audit device. Omitted if
     /// false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_audit_device: bool,
-}
-
-/// A secondary as its primary sees it, or the primary as a secondary sees it.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct DrPeerResponse {
-    /// The ID of the secondary. Empty for a primary.
-    pub node_id: String,
-    /// The API address of the peer's leader at the last contact. Empty if this cluster's leader has
-    /// had none.
-    pub api_address: String,
-    /// The cluster address of the peer's leader at the last contact.
-    pub cluster_address: String,
-    /// `connected`, `disconnected`, or `pending` until the activation token is used.
-    pub connection_status: String,
-    /// The time of the last message from the peer, in RFC 3339 format. Empty if there was none.
-    pub last_heartbeat: String,
-    /// The index in the primary's log through which the secondary has confirmed all changes.
-    pub last_remote_wal: u64,
-    /// The age of the oldest change that the secondary has not confirmed, in milliseconds.
-    pub lag_ms: u64,
-    /// Which kinds of seal key can decrypt the secondary's data, as it last reported to this
-    /// cluster's leader. Omitted if unknown, and for a primary.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub seal_protection: Option<String>,
-    /// Whether the secondary's data can be decrypted without an HSM in a way that this cluster's
-    /// cannot. Omitted if false.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub has_weaker_seal: bool,
-    /// Whether the data is audited, but no node of the secondary has an audit device. Omitted if
-    /// false.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub lacks_audit_device: bool,
-    /// When the secondary's data was last found equal to the primary's, in RFC 3339 format. Empty
-    /// if that is unknown.
-    pub last_verified: String,
-    /// Whether the secondary has not confirmed the primary's current recovery keys, and so may
-    /// require the previous ones. Omitted if false.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub recovery_keys_unconfirmed: bool,
 }
 
 /// `sys/replication/dr/primary/secondary-token`.

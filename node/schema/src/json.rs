@@ -69,14 +69,13 @@ pub(crate) fn extract(
     let handler_data = handler_data_types(workspace);
     let mut other_types = Vec::new();
     for definition in &workspace.definitions {
+        let is_extra = definition.is_listed(scope::EXTRA_JSON_TYPES);
         let is_record = contains_definition(&handler_data, definition)
-            || definition.is_listed(scope::EXTRA_JSON_TYPES)
             || (derives(&definition.attributes, "Serialize")
                 && derives(&definition.attributes, "Deserialize"));
-        if is_record
+        if (is_extra || (is_record && !definition.is_ignored(scope::NOT_STORED)))
             && definition.is_type()
             && !contains_definition(&stored_records, definition)
-            && !definition.is_ignored(scope::NOT_STORED)
         {
             other_types.push((definition, writer.build_section(definition)?));
         }

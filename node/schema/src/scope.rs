@@ -20,6 +20,7 @@ pub(crate) const SECTION_OWNERS: &[(&str, &str)] = &[
     ("api/external/src/rotation/", "database"),
     ("api/identity/", "engines/identity"),
     ("api/kit/src/lockout.rs", "methods/lockout"),
+    ("api/responses/src/replication.rs", "api"),
     ("node/", "node"),
 ];
 /// Crates in which each top-level module is an engine or auth method with storage of its own.
@@ -91,9 +92,9 @@ pub(crate) const EXCLUDED_PATHS: &[&str] = &[
     "seal/src/pkcs11/qualify/",
 ];
 
-/// Types that derive only one of `Serialize` and `Deserialize`, and are stored or sent between
-/// nodes.
-pub(crate) const EXTRA_JSON_TYPES: &[&str] = &["raft IdentityFileVersion"];
+/// Types that are stored or sent between nodes, although they derive only one of `Serialize` and
+/// `Deserialize`, or are in one of the [`EXCLUDED_PATHS`].
+pub(crate) const EXTRA_JSON_TYPES: &[&str] = &["api DrStatus", "raft IdentityFileVersion"];
 
 /// Types that derive both `Serialize` and `Deserialize`, and are neither stored nor sent between
 /// nodes.

@@ -1,6 +1,6 @@
 //! The status of DR replication, which needs no token.
 
-use strongroom_responses::replication::DrStatusResponse;
+use strongroom_responses::replication::{DrMode, DrStatus};
 
 use super::{
     api::{ApiMethod, ApiResponse, ConsoleApi},
@@ -15,8 +15,8 @@ pub(crate) async fn status(api: &dyn ConsoleApi) -> ApiResponse {
 
 /// Whether `status` is that of a DR secondary, where nobody can log in.
 pub(crate) fn is_secondary(status: &ApiResponse) -> bool {
-    let status = status.parse_data::<DrStatusResponse>();
-    status.is_ok_and(|status| status.mode == "secondary")
+    let status = status.parse_data::<DrStatus>();
+    status.is_ok_and(|status| status.mode == DrMode::Secondary)
 }
 
 /// Whether the listener has `disable_replication_status_endpoints`, and so responds to [`status`]

@@ -5,10 +5,9 @@ use std::time::{Duration, Instant};
 use schemars::JsonSchema;
 use serde::Serialize;
 use strongroom_kit::{Data, Endpoint, Failure, Placement, read};
-use strongroom_responses::replication::{DrPeerResponse, DrStatusResponse};
 
 use crate::{
-    ports::replication::{DrMode, DrPeer, DrSealProtection, DrStatus},
+    ports::replication::{DrMode, DrStatus},
     sys::{Sys, SysContext},
 };
 
@@ -34,8 +33,7 @@ struct ModeResponse {
 #[derive(Serialize, JsonSchema)]
 struct EnabledResponse {
     #[serde(flatten)]
-    #[schemars(with = "DrStatus")]
-    status: DrStatusResponse,
+    status: DrStatus,
     /// An alias of `last_wal`, for compatibility with Vault.
     last_dr_wal: u64,
 }
@@ -59,126 +57,6 @@ struct StatusResponse {
     performance: ModeResponse,
 }
 
-// Both conversions destructure without `..`, so a field that is added to only one type fails to
-// compile.
-impl From<DrStatus> for DrStatusResponse {
-    fn from(status: DrStatus) -> Self {
-        let DrStatus {
-            mode,
-            state,
-            cluster_id,
-            epoch,
-            last_wal,
-            last_remote_wal,
-            primary_cluster_addr,
-            known_secondaries,
-            secondaries,
-            secondary_id,
-            connection_state,
-            known_primary_cluster_addrs,
-            primaries,
-            promotable,
-            drained,
-            lag_ms,
-            synced_records,
-            superseded,
-            former_primary_unconfirmed,
-            last_error,
-            seal_protection,
-            last_verified,
-            last_mismatch,
-            verifying,
-            verification_error,
-            operation_tokens,
-            fenced,
-            problems,
-            recommended_action,
-            replaced_snapshots,
-            rotations_postponed,
-            lacks_audit_device,
-        } = status;
-
-        Self {
-            mode: variant_name(mode),
-            state: variant_name(state),
-            cluster_id,
-            epoch,
-            last_wal,
-            last_remote_wal,
-            primary_cluster_addr,
-            known_secondaries,
-            secondaries: secondaries.into_iter().map(Into::into).collect(),
-            secondary_id,
-            connection_state,
-            known_primary_cluster_addrs,
-            primaries: primaries.into_iter().map(Into::into).collect(),
-            promotable,
-            drained,
-            lag_ms,
-            synced_records,
-            superseded,
-            former_primary_unconfirmed,
-            last_error,
-            seal_protection: protection_name(seal_protection),
-            last_verified,
-            last_mismatch,
-            verifying,
-            verification_error,
-            operation_tokens,
-            fenced,
-            problems,
-            recommended_action,
-            replaced_snapshots,
-            rotations_postponed,
-            lacks_audit_device,
-        }
-    }
-}
-
-impl From<DrPeer> for DrPeerResponse {
-    fn from(peer: DrPeer) -> Self {
-        let DrPeer {
-            node_id,
-            api_address,
-            cluster_address,
-            connection_status,
-            last_heartbeat,
-            last_remote_wal,
-            lag_ms,
-            seal_protection,
-            has_weaker_seal,
-            lacks_audit_device,
-            last_verified,
-            recovery_keys_unconfirmed,
-        } = peer;
-
-        Self {
-            node_id,
-            api_address,
-            cluster_address,
-            connection_status: variant_name(connection_status),
-            last_heartbeat,
-            last_remote_wal,
-            lag_ms,
-            seal_protection: protection_name(seal_protection),
-            has_weaker_seal,
-            lacks_audit_device,
-            last_verified,
-            recovery_keys_unconfirmed,
-        }
-    }
-}
-
-/// The name that a unit variant has in JSON.
-fn variant_name(variant: impl Serialize) -> String {
-    let name = serde_json::to_value(variant).unwrap_or_default();
-    name.as_str().unwrap_or_default().to_owned()
-}
-
-fn protection_name(protection: DrSealProtection) -> Option<String> {
-    (protection != DrSealProtection::Unknown).then(|| variant_name(protection))
-}
-
 async fn dr_response(sys: &Sys) -> DrResponse {
     // A node that has just received a full copy is still decrypting the keyring that came with it,
     // so `core_soon` waits briefly for that.
@@ -195,7 +73,7 @@ async fn dr_response(sys: &Sys) -> DrResponse {
         Some(status) if status.mode != DrMode::Disabled => {
             DrResponse::Enabled(Box::new(EnabledResponse {
                 last_dr_wal: status.last_wal,
-                status: status.into(),
+                status,
             }))
         }
         Some(_) => DrResponse::Inactive(ModeResponse { mode: DISABLED }),
@@ -223,31 +101,4 @@ async fn dr(cx: SysContext<'_>, (): ()) -> Result<Data<DrResponse>, Failure> {
 
 async fn performance(_: SysContext<'_>, (): ()) -> Result<Data<ModeResponse>, Failure> {
     Ok(Data(ModeResponse { mode: DISABLED }))
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    /// The schema of the response is that of [`DrStatus`], and the CLI decodes it as one.
-    #[test]
-    fn the_response_serializes_to_the_same_json_as_dr_status() {
-        let peer = DrPeer {
-            seal_protection: DrSealProtection::BreakGlass,
-            has_weaker_seal: true,
-            recovery_keys_unconfirmed: true,
-            ..DrPeer::default()
-        };
-        let with_optional_fields = DrStatus {
-            secondaries: vec![peer, DrPeer::default()],
-            seal_protection: DrSealProtection::Hsm,
-            problems: Some(Vec::new()),
-            ..DrStatus::default()
-        };
-        for status in [DrStatus::default(), with_optional_fields] {
-            assert_eq!(json!(DrStatusResponse::from(status.clone())), json!(status));
-        }
-    }
 }

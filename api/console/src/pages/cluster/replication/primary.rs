@@ -4,7 +4,7 @@ use axum::response::{IntoResponse as _, Redirect};
 use maud::{Markup, html};
 use strongroom_responses::envelope::ResponseEnvelope;
 use strongroom_responses::replication::{
-    ActivationTokenResponse, DrStatusResponse, PublicKeyResponse,
+    ActivationTokenResponse, DrMode, DrStatus, PublicKeyResponse,
 };
 use tokio::join;
 
@@ -174,11 +174,17 @@ pub(crate) async fn render_live_region(user: &ConsoleUser) -> Result<Markup, Ear
         });
     }
 
-    let dr: DrStatusResponse = user.require_success(dr)?.parse_data()?;
-    let actions = match dr.mode.as_str() {
-        "primary" => ACTIONS_ON_PRIMARY,
-        "disabled" => ACTIONS_WHILE_DISABLED,
-        _ => &[],
+    let Ok(dr) = user.require_success(dr)?.parse_data::<DrStatus>() else {
+        return Ok(html! {
+            div.page-header { div { h1 { (status::UNKNOWN_TITLE) } } }
+            (page::alert(page::Severity::Error, &html! { "Unseal this node, or use another one." }))
+            (backup::render_section(&backup_status, now_ms))
+        });
+    };
+    let actions = match dr.mode {
+        DrMode::Primary => ACTIONS_ON_PRIMARY,
+        DrMode::Disabled => ACTIONS_WHILE_DISABLED,
+        DrMode::Secondary => &[],
     };
     let actions: Vec<_> = actions
         .iter()

@@ -4,7 +4,7 @@
 use axum::response::{IntoResponse as _, Redirect};
 use http::{StatusCode, request::Parts};
 use maud::{Markup, html};
-use strongroom_responses::replication::DrStatusResponse;
+use strongroom_responses::replication::{DrMode, DrStatus};
 
 use super::{
     PRIMARY_PAGE_URL, SECONDARY_PAGE_URL, STATUS_DISABLED_TEXT, STATUS_DISABLED_TITLE, TITLE,
@@ -87,8 +87,9 @@ const UPDATE_PRIMARY: DrAction = DrAction {
 
 const ACTIONS: &[&DrAction] = &[&PROMOTE, &UPDATE_PRIMARY];
 
-/// Reads the replication status, or fails with a page that says why there is none.
-async fn require_status(api: &dyn ConsoleApi) -> Result<DrStatusResponse, EarlyResponse> {
+/// Reads the replication status, or fails with a page that says why there is none. Returns `None`
+/// if the node does not know it.
+async fn require_status(api: &dyn ConsoleApi) -> Result<Option<DrStatus>, EarlyResponse> {
     let response = replication::status(api).await;
     if replication::is_status_disabled(&response) {
         let content = page::message_page(STATUS_DISABLED_TITLE, STATUS_DISABLED_TEXT);
@@ -97,19 +98,18 @@ async fn require_status(api: &dyn ConsoleApi) -> Result<DrStatusResponse, EarlyR
     if !response.is_ok() {
         return Err(EarlyResponse::new(page::unavailable_page(&response)));
     }
-    Ok(response.parse_data()?)
+    Ok(response.parse_data().ok())
 }
 
 /// `/ui/replication`
 pub(crate) async fn show_secondary(QueryParams(query): QueryParams, parts: Parts) -> PageResult {
     let api = root_namespace_api(&parts)?;
-    let dr = require_status(&*api).await?;
-    if dr.mode == "unknown" {
+    let Some(dr) = require_status(&*api).await? else {
         let text = "This node is sealed, or is switching to a full copy from its primary. Reload \
                     the page in a moment, or go to the home page for the seal status.";
-        return Ok(page::message_page("The replication status is unknown", text).into_response());
-    }
-    if dr.mode != "secondary" {
+        return Ok(page::message_page(status::UNKNOWN_TITLE, text).into_response());
+    };
+    if dr.mode != DrMode::Secondary {
         return Ok(Redirect::to(PRIMARY_PAGE_URL).into_response());
     }
 
@@ -146,7 +146,7 @@ pub(crate) async fn show_secondary(QueryParams(query): QueryParams, parts: Parts
 /// response of a failed attempt.
 fn render_form(
     action: &DrAction,
-    dr: &DrStatusResponse,
+    dr: &DrStatus,
     params: &FormParams,
     rejection: Option<&ApiResponse>,
 ) -> Markup {
@@ -162,12 +162,12 @@ pub(crate) async fn submit_secondary(parts: Parts, FormBody(params): FormBody) -
         return Ok(Redirect::to(SECONDARY_PAGE_URL).into_response());
     };
     let dr = require_status(&*api).await?;
-    if dr.mode != "secondary" {
+    let Some(dr) = dr.filter(|dr| dr.mode == DrMode::Secondary) else {
         let text =
             "The cluster has been promoted, or this node is sealed. This request changed nothing.";
         let content = page::message_page("This node is not serving as a DR secondary", text);
         return Ok((StatusCode::CONFLICT, content).into_response());
-    }
+    };
 
     let response = match action.request_body(&params) {
         Ok(body) => calls::send(&*api, None, ApiMethod::Post, action.path, Some(&body)).await,
@@ -218,6 +218,18 @@ mod tests {
         let (_, page, _) = send_as_browser(secondary(), "GET", SECONDARY_PAGE_URL, "").await;
         assert!(page.contains("&lt;i&gt;refused") && page.contains("&lt;i&gt;east"));
         assert!(!page.contains("<i>"));
+    }
+
+    #[tokio::test]
+    async fn a_sealed_node_says_that_the_status_is_unknown() {
+        let status = json!({ "data": { "mode": "unknown" } });
+        let api = MockConsoleApi::default().with_response(
+            ApiMethod::Get,
+            "sys/replication/dr/status",
+            status,
+        );
+        let (_, page, _) = send_as_browser(api, "GET", SECONDARY_PAGE_URL, "").await;
+        assert!(page.contains(status::UNKNOWN_TITLE), "{page}");
     }
 
     #[tokio::test]

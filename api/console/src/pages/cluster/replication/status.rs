@@ -6,7 +6,7 @@
 //! has every write of its demoted primary.
 
 use maud::{Markup, html};
-use strongroom_responses::replication::{DrPeerResponse, DrStatusResponse};
+use strongroom_responses::replication::{DrConnection, DrMode, DrPeer, DrState, DrStatus};
 
 use super::PRIMARY_PAGE_URL;
 use crate::layout::{
@@ -14,6 +14,8 @@ use crate::layout::{
     text::{self, with_query},
 };
 
+/// The heading on a node that cannot read the status, such as a sealed one.
+pub(super) const UNKNOWN_TITLE: &str = "The replication status is unknown";
 /// The lag above which the page warns, as the alert `StrongroomReplicationLag` does.
 const HIGH_LAG_MS: u64 = 30_000;
 
@@ -24,9 +26,9 @@ struct DrAssessment {
     next_step: &'static str,
 }
 
-fn has_disconnected(peers: &[DrPeerResponse]) -> bool {
+fn has_disconnected(peers: &[DrPeer]) -> bool {
     let mut peers = peers.iter();
-    peers.any(|peer| peer.connection_status == "disconnected")
+    peers.any(|peer| peer.connection_status == DrConnection::Disconnected)
 }
 
 fn format_lag(lag_ms: u64) -> String {
@@ -36,9 +38,10 @@ fn format_lag(lag_ms: u64) -> String {
     }
 }
 
-fn assess_primary(dr: &DrStatusResponse) -> DrAssessment {
-    let lacks_copy =
-        |peer: &DrPeerResponse| peer.connection_status == "connected" && peer.last_remote_wal == 0;
+fn assess_primary(dr: &DrStatus) -> DrAssessment {
+    let lacks_copy = |peer: &DrPeer| {
+        peer.connection_status == DrConnection::Connected && peer.last_remote_wal == 0
+    };
     if dr.fenced {
         DrAssessment {
             severity: Severity::Error,
@@ -81,7 +84,7 @@ fn assess_primary(dr: &DrStatusResponse) -> DrAssessment {
     }
 }
 
-fn assess_secondary(dr: &DrStatusResponse) -> DrAssessment {
+fn assess_secondary(dr: &DrStatus) -> DrAssessment {
     let has_primary = !dr.primaries.is_empty();
     if !has_primary && dr.superseded {
         DrAssessment {
@@ -97,7 +100,7 @@ fn assess_secondary(dr: &DrStatusResponse) -> DrAssessment {
             next_step: "Promote another secondary and then choose “Update primary” here, or \
                 promote this cluster.",
         }
-    } else if dr.state == "merkle-sync" {
+    } else if dr.state == DrState::MerkleSync {
         DrAssessment {
             severity: Severity::Warning,
             heading: "This secondary is receiving a full copy.",
@@ -124,7 +127,7 @@ fn assess_secondary(dr: &DrStatusResponse) -> DrAssessment {
             next_step: "Check the primary and the network to its cluster port. Promote this \
                 cluster only if the primary is lost.",
         }
-    } else if dr.state != "stream-wals" {
+    } else if dr.state != DrState::StreamWals {
         DrAssessment {
             severity: Severity::Warning,
             heading: "This secondary is not receiving changes.",
@@ -147,26 +150,21 @@ fn assess_secondary(dr: &DrStatusResponse) -> DrAssessment {
     }
 }
 
-fn assess(dr: &DrStatusResponse) -> DrAssessment {
-    match dr.mode.as_str() {
-        "primary" => assess_primary(dr),
-        "secondary" => assess_secondary(dr),
-        "disabled" => DrAssessment {
+fn assess(dr: &DrStatus) -> DrAssessment {
+    match dr.mode {
+        DrMode::Primary => assess_primary(dr),
+        DrMode::Secondary => assess_secondary(dr),
+        DrMode::Disabled => DrAssessment {
             severity: Severity::Warning,
             heading: "DR replication is disabled.",
             next_step: "To keep a copy at another site, enable the cluster that has the data as \
                 the primary, and a new cluster as its secondary.",
         },
-        _ => DrAssessment {
-            severity: Severity::Error,
-            heading: "The replication status is unknown.",
-            next_step: "Unseal this node, or use another one.",
-        },
     }
 }
 
 /// The heading, what is wrong, and what to do next.
-pub(super) fn render_summary(dr: &DrStatusResponse, now_ms: u64) -> Markup {
+pub(super) fn render_summary(dr: &DrStatus, now_ms: u64) -> Markup {
     let assessment = assess(dr);
     let error = &dr.last_error;
     let verification_error = &dr.verification_error;
@@ -204,7 +202,7 @@ pub(super) fn render_summary(dr: &DrStatusResponse, now_ms: u64) -> Markup {
 }
 
 /// An alert that says what a promotion would lose.
-pub(super) fn render_promotion_loss(dr: &DrStatusResponse) -> Markup {
+pub(super) fn render_promotion_loss(dr: &DrStatus) -> Markup {
     let (severity, content) = if dr.superseded {
         (
             Severity::Error,
@@ -245,20 +243,18 @@ pub(super) fn render_promotion_loss(dr: &DrStatusResponse) -> Markup {
 }
 
 /// Renders the mode, state and addresses of replication.
-pub(super) fn render_details(dr: &DrStatusResponse) -> Markup {
-    let mode = match dr.mode.as_str() {
-        "primary" => "Primary",
-        "secondary" => "Secondary",
-        "disabled" => "Disabled",
-        _ => "Unknown",
+pub(super) fn render_details(dr: &DrStatus) -> Markup {
+    let mode = match dr.mode {
+        DrMode::Primary => "Primary",
+        DrMode::Secondary => "Secondary",
+        DrMode::Disabled => "Disabled",
     };
-    let state = match dr.state.as_str() {
-        "running" => "Running",
-        "idle" => "Idle",
-        "connecting" => "Connecting",
-        "merkle-sync" => "Receiving a full copy",
-        "stream-wals" => "Receiving changes",
-        other => other,
+    let state = match dr.state {
+        DrState::Running => "Running",
+        DrState::Idle => "Idle",
+        DrState::Connecting => "Connecting",
+        DrState::MerkleSync => "Receiving a full copy",
+        DrState::StreamWals => "Receiving changes",
     };
     let records = dr.synced_records;
     let verified = &dr.last_verified;
@@ -276,7 +272,7 @@ pub(super) fn render_details(dr: &DrStatusResponse) -> Markup {
             h2 { "Replication" }
             dl.properties {
                 dt { "Mode" } dd { (mode) }
-                @if !state.is_empty() {
+                @if dr.mode != DrMode::Disabled {
                     dt { "State" }
                     dd {
                         (state)
@@ -297,7 +293,7 @@ pub(super) fn render_details(dr: &DrStatusResponse) -> Markup {
                     @if !value.is_empty() { dt { (label) } dd.mono { (value) } }
                 }
             }
-            @if dr.mode == "secondary" { (render_promotion_loss(dr)) }
+            @if dr.mode == DrMode::Secondary { (render_promotion_loss(dr)) }
         }
     }
 }
@@ -310,7 +306,7 @@ pub(super) enum PeerAction {
 }
 
 /// The table of the primary and the secondaries; nothing if there are none.
-pub(super) fn render_peers(dr: &DrStatusResponse, action: PeerAction) -> Markup {
+pub(super) fn render_peers(dr: &DrStatus, action: PeerAction) -> Markup {
     let peers = dr.primaries.iter().chain(&dr.secondaries);
     let peers: Vec<_> = peers.collect();
 
@@ -346,23 +342,23 @@ pub(super) fn render_peers(dr: &DrStatusResponse, action: PeerAction) -> Markup 
     }
 }
 
-fn render_peer_row(peer: &DrPeerResponse, action: PeerAction) -> Markup {
+fn render_peer_row(peer: &DrPeer, action: PeerAction) -> Markup {
     let id = peer.node_id.as_str();
-    let connection = &peer.connection_status;
+    let connection = peer.connection_status;
 
     html! {
         tr {
             @if id.is_empty() { td { "Primary" } } @else { td.mono { (id) } }
             td {
-                @if connection == "connected" {
+                @if connection == DrConnection::Connected {
                     "Connected"
-                } @else if connection == "pending" {
+                } @else if connection == DrConnection::Pending {
                     b.warning { "Not activated" }
                 } @else {
                     b.error { "Disconnected" }
                 }
             }
-            td { @if connection != "pending" { (format_lag(peer.lag_ms)) } }
+            td { @if connection != DrConnection::Pending { (format_lag(peer.lag_ms)) } }
             td { (text::format_number(peer.last_remote_wal)) }
             td { (text::render_time(&peer.last_heartbeat)) }
             td.mono { (peer.api_address) }

@@ -1,7 +1,7 @@
 //! Rules about DR replication.
 
 use serde::Deserialize;
-use strongroom_responses::replication::DrStatusResponse;
+use strongroom_responses::replication::{DrMode, DrStatus};
 
 use super::fixes::CLUSTER;
 use crate::{
@@ -24,45 +24,43 @@ const KEY_ENGINES: [&str; 9] = [
 pub(super) async fn load(
     cluster: &Inspector<'_>,
     _: &mut Findings,
-) -> Result<DrStatusResponse, NotChecked> {
+) -> Result<DrStatus, NotChecked> {
     // A listener can hide this status from clients, so it is shown only to those who may see nodes.
     cluster.members()?;
-    let status: DrStatusResponse = cluster.status("sys/replication/dr/status").await?;
-    if status.mode == "unknown" {
-        return Err(NotChecked::Other("the DR mode is unknown".to_owned()));
-    }
-    Ok(status)
+    let status: serde_json::Value = cluster.status("sys/replication/dr/status").await?;
+    DrStatus::deserialize(status)
+        .map_err(|_| NotChecked::Other("the DR mode is unknown".to_owned()))
 }
 
-pub(super) fn disabled(status: &DrStatusResponse, findings: &mut Findings) {
-    if status.mode == "disabled" {
+pub(super) fn disabled(status: &DrStatus, findings: &mut Findings) {
+    if status.mode == DrMode::Disabled {
         let risk = "DR replication is disabled, so no other site can take over.";
         findings.add(CLUSTER, risk, ADD_SECONDARY);
     }
 }
 
-pub(super) fn unhealthy(status: &DrStatusResponse, findings: &mut Findings) {
-    if status.mode == "disabled" {
+pub(super) fn unhealthy(status: &DrStatus, findings: &mut Findings) {
+    if status.mode == DrMode::Disabled {
         return;
     }
     let Some(problems) = &status.problems else {
         return findings.not_checked("the health of DR replication is unknown");
     };
     let mut problems = problems.join("; ");
-    if problems.is_empty() && status.mode == "secondary" && !status.promotable {
+    if problems.is_empty() && status.mode == DrMode::Secondary && !status.promotable {
         problems.push_str("this secondary is not promotable");
     }
     if !problems.is_empty() {
         // The command prints the recommended action, which depends on both sites.
         let risk = format!("A failover could fail or lose data: {problems}.");
         findings.add(CLUSTER, risk, SHOW_STATUS);
-    } else if status.mode == "primary" && status.known_secondaries.is_empty() {
+    } else if status.mode == DrMode::Primary && status.known_secondaries.is_empty() {
         let risk = "The primary has no secondary, so no other site can take over.";
         findings.add(CLUSTER, risk, ADD_SECONDARY);
     }
 }
 
-pub(super) fn replaced_data(status: &DrStatusResponse, findings: &mut Findings) {
+pub(super) fn replaced_data(status: &DrStatus, findings: &mut Findings) {
     if status.replaced_snapshots > 0 {
         findings.add(
             CLUSTER,
@@ -76,7 +74,7 @@ pub(super) async fn load_replicated_mounts<'a>(
     cluster: &'a Inspector<'_>,
     findings: &mut Findings,
 ) -> Result<Vec<&'a Mount>, NotChecked> {
-    if load(cluster, findings).await?.mode == "disabled" {
+    if load(cluster, findings).await?.mode == DrMode::Disabled {
         return Ok(Vec::new());
     }
     cluster.visible_mounts(findings, false)

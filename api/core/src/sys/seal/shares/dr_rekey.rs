@@ -59,10 +59,8 @@ mod tests {
 
     #[test]
     fn a_status_that_could_not_be_read_does_not_confirm_a_rekey() {
-        let mut status = DrStatus {
-            mode: DrMode::Primary,
-            ..DrStatus::default()
-        };
+        let mut status = DrStatus::default();
+        status.mode = DrMode::Primary;
         assert_eq!(unconfirmed_secondaries(&status), None);
         status.last_error = "I/O error".to_owned();
         assert!(unconfirmed_secondaries(&status).is_some());
