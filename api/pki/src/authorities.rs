@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Failure, Secret, StoredRecord, managed::ManagedKeyRef, random};
+use strongroom_responses::phrases::NO_DEFAULT_ISSUER;
 use x509_parser::{
     certificate::X509Certificate, prelude::FromDer as _, x509::SubjectPublicKeyInfo,
 };
@@ -62,9 +63,9 @@ impl IssuerKeyRegistry {
     pub(crate) fn resolve_issuer(&self, issuer_ref: &str) -> Result<&str, Failure> {
         if matches!(issuer_ref, "" | DEFAULT_REF) {
             return match self.default_issuer.as_str() {
-                "" => Err(Failure::bad_request(
-                    "no default issuer currently configured",
-                )),
+                "" => Err(Failure::BadRequest(format!(
+                    "{NO_DEFAULT_ISSUER} currently configured"
+                ))),
                 id => Ok(id),
             };
         }

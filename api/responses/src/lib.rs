@@ -19,6 +19,7 @@ pub mod envelope;
 pub mod keys;
 pub mod leases;
 pub mod nodes;
+pub mod phrases;
 pub mod pki;
 pub mod quotas;
 pub mod recovery;

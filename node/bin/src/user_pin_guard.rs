@@ -5,14 +5,10 @@ use std::{fs, io, os::unix::fs::DirBuilderExt as _, path::PathBuf};
 
 use strongroom_base::environment::Environment;
 use strongroom_config::HsmSeal;
-use strongroom_seal::hsm::HsmError;
+use strongroom_seal::hsm::{HsmError, guard::RESTART_ADVICE};
 
 const RESET_HINT: &str = "If the PIN guard must be reset, run this command once with \
                           -reset-pin-guard: seal-reset-pin-guard resets only a node's guard.";
-
-/// The guard's advice for a wrong PIN, which assumes a server.
-const NODE_ADVICE: &str =
-    "restart the node (a reload does not renew systemd credentials or environment variables)";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PinGuardDirError {
@@ -53,7 +49,7 @@ pub(crate) fn describe_failure(error: &HsmError, has_slot: bool) -> String {
     let may_be_guard = matches!(error, HsmError::PinRefused { .. })
         || (has_slot && matches!(error, HsmError::Misconfigured { .. }));
     if may_be_guard {
-        format!("{error}\n{RESET_HINT}").replace(NODE_ADVICE, "run this command again")
+        format!("{error}\n{RESET_HINT}").replace(RESTART_ADVICE, "run this command again")
     } else {
         error.to_string()
     }

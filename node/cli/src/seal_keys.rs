@@ -3,6 +3,7 @@
 use clap::Args;
 use http::Method;
 use serde_json::{Value, json};
+use strongroom_responses::phrases::{AFTER_NODE, BEFORE_NODE};
 
 use super::{
     CliError, CommandContext,
@@ -245,8 +246,6 @@ fn may_destroy(key: &Value, is_strict: bool) -> bool {
 /// Every node reports the files on shared storage, so reasons that differ only in the node are
 /// merged.
 pub(crate) fn reasons_to_keep(key: &Value) -> Vec<String> {
-    const BEFORE_NODE: &str = "(s) on ";
-    const AFTER_NODE: &str = " need it";
     let mut messages: Vec<String> = Vec::new();
     for reason in items(key, "/reasons") {
         let message = display_field(reason, "message");

@@ -6,6 +6,8 @@
 
 use std::borrow::Cow;
 
+use strongroom_responses::phrases::{DISABLED_ON_SECONDARY, WRONG_PASSWORD, WRONG_SECRET_ID};
+
 /// Ends the note `(N …)` that the pipeline appends to a message after it has skipped the records of
 /// unauthenticated requests.
 const SUPPRESSED_NOTE_SUFFIX: &str = " earlier requests without a valid token were not recorded)";
@@ -19,12 +21,12 @@ const SAFE_PHRASES: &[&str] = &[
     "rate limit quota exceeded",
     "lease count quota exceeded",
     "wrapping token is not valid or does not exist",
-    "invalid username or password",
-    "invalid role or secret ID",
+    WRONG_PASSWORD,
+    WRONG_SECRET_ID,
     "the client certificate is revoked or unknown",
     "the client certificate has expired",
     "no handler for route",
-    "path disabled in replication DR secondary mode",
+    DISABLED_ON_SECONDARY,
     "this DR primary is fenced",
     "unsupported path",
     "unsupported operation",

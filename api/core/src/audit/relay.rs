@@ -20,6 +20,7 @@ use async_trait::async_trait;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Secret, StoredRecord, cpu_pool::offload_if_heavy};
+use strongroom_responses::phrases::AUDIT_REQUIRED;
 
 use super::{
     ActiveAuditDevice, ActiveAuditDevices, AuditBroker, AuditControlGroup, AuditDeviceRecord,
@@ -77,15 +78,14 @@ impl AuditCoverage {
             Self::Relayed { is_required: false } => {
                 "this node has no audit device, so another node records its requests"
             }
-            Self::Relayed { is_required: true } => {
-                "this node has no audit device, so another node records its requests; auditing is \
-                 required, so they are refused once no node has one"
-            }
+            Self::Relayed { is_required: true } => &format!(
+                "this node has no audit device, so another node records its requests; \
+                 {AUDIT_REQUIRED} they are refused once no node has one"
+            ),
             Self::Unaudited => "no reachable node has an audit device, so requests are not audited",
-            Self::Refusing => {
-                "no reachable node has an audit device, and auditing is required, so requests are \
-                 refused"
-            }
+            Self::Refusing => &format!(
+                "no reachable node has an audit device, and {AUDIT_REQUIRED} requests are refused"
+            ),
         };
         Some(format!(
             "{problem}; add an audit stanza and send SIGHUP. If all stanzas were removed on \

@@ -7,6 +7,7 @@ use strongroom_kit::{
     response::{object_to_json_bytes, to_json_bytes},
     time::UnixMillis,
 };
+use strongroom_responses::phrases::REQUEST_HELD;
 
 use super::{
     authorize::AuthorizedRequest,
@@ -35,8 +36,6 @@ const DEFAULT_TTL: u64 = 24 * 3600;
 const MAX_HELD_PER_ENTITY: usize = 100;
 /// The size limit of a [`HeldRequestRecord`].
 const MAX_RECORD_BYTES: usize = 64 << 10;
-const HELD_WARNING: &str = "This request is held by a control group and has not been executed. \
-                            Unwrap the token after approval.";
 
 impl Execution<'_> {
     pub(super) async fn hold(
@@ -80,7 +79,11 @@ impl Execution<'_> {
         batch.put(record_path, record.to_vec(), Layer::Barrier);
 
         // Some commands print the warnings, but not the wrapping token.
-        let mut response = Response::default().with_warning(HELD_WARNING).with_warning(format!(
+        let warning = format!(
+            "This request is {REQUEST_HELD} and has not been executed. Unwrap the token after \
+             approval."
+        );
+        let mut response = Response::default().with_warning(warning).with_warning(format!(
             "Without the token, the requester can write accessor={} to sys/control-group/complete \
              or sys/control-group/withdraw.",
             wrap_info.accessor

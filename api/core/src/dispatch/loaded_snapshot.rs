@@ -21,6 +21,7 @@ use serde_json::{Map, Value};
 use strongroom_kit::{
     Capabilities, Endpoints, Operation, Request, RequestFields, Response, Transaction,
 };
+use strongroom_responses::phrases::SECRET_EXISTS;
 
 use super::{
     request::SnapshotAccess,
@@ -267,9 +268,9 @@ impl SnapshotSource<'_> {
             ..*request
         };
         if !may_overwrite && self.exists(transaction, &write_request).await? {
-            return Err(ApiError::bad_request(
-                "a secret exists at this path, and overwriting it was not requested",
-            ));
+            return Err(ApiError::BadRequest(format!(
+                "{SECRET_EXISTS}, and overwriting it was not requested"
+            )));
         }
         let written = self.engine.handle_request(&(), transaction, &write_request);
         let mut response = written.await?;

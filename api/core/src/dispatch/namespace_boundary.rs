@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use strongroom_kit::{Operation, encoding};
+use strongroom_responses::phrases::ROOT_NAMESPACE_ONLY;
 
 use super::{ApiRequest, SnapshotAccess};
 use crate::{
@@ -243,5 +244,5 @@ pub(super) fn refusal(
 
 /// The error for an endpoint that only the root namespace has.
 pub(crate) fn root_only_error() -> ApiError {
-    ApiError::bad_request("operation only available in root namespace")
+    ApiError::bad_request(ROOT_NAMESPACE_ONLY)
 }

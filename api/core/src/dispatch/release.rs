@@ -12,6 +12,7 @@ use std::{
 
 use serde_json::Value;
 use strongroom_kit::{Capabilities, Operation, Response, encoding};
+use strongroom_responses::phrases::APPROVAL_PENDING;
 use zeroize::Zeroizing;
 
 use super::{
@@ -80,7 +81,7 @@ pub(super) async fn approved_request(
     let timeline = routed.node.snapshots().timeline();
     held.require_valid(mounts, &entry.path, timeline.as_deref())?;
     if !held.is_approved() {
-        return Err(ApiError::bad_request("request needs further approval"));
+        return Err(ApiError::bad_request(APPROVAL_PENDING));
     }
 
     let secrets = HeldRequestSecrets::read(core.storage(), mounts, &entry).await?;

@@ -4,6 +4,8 @@
 //! - The check allocates only for the depth of nesting, which is bounded.
 //! - An error names the limit, and its setting if it has one, and quotes nothing of the body.
 
+use strongroom_responses::phrases::JSON_INPUT;
+
 use crate::message::error::ApiError;
 
 /// Upper bound on the memory of a parsed value. Every number is held as an allocated string, so
@@ -230,7 +232,7 @@ fn check_limit(count: usize, limit: usize, unit: &str, setting: &str) -> Result<
 #[cold]
 fn too_complex_error(reason: &str) -> ApiError {
     ApiError::BadRequest(format!(
-        "refused JSON input due to high complexity: {reason}"
+        "refused {JSON_INPUT} due to high complexity: {reason}"
     ))
 }
 

@@ -12,6 +12,7 @@ use http::{HeaderMap, Method, Uri, header};
 use serde_json::{Map, Value, error::Category};
 use strongroom_identity::MfaPasscodes;
 use strongroom_kit::{Operation, duration};
+use strongroom_responses::phrases::JSON_INPUT;
 use zeroize::Zeroizing;
 
 use super::{
@@ -285,7 +286,7 @@ fn reserved_name_error() -> ApiError {
 
 /// The error for a body that does not decode.
 pub(crate) fn bad_json(reason: &str) -> ApiError {
-    ApiError::BadRequest(format!("failed to decode JSON input: {reason}"))
+    ApiError::BadRequest(format!("failed to decode {JSON_INPUT}: {reason}"))
 }
 
 /// Describes the kind and the position of the error, never the content.

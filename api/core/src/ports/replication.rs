@@ -7,15 +7,13 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use async_trait::async_trait;
-pub use strongroom_responses::replication::{
-    DrConnection, DrMode, DrPeer, DrSealProtection, DrState, DrStatus,
+pub use strongroom_responses::{
+    phrases::DISABLED_ON_SECONDARY,
+    replication::{DrConnection, DrMode, DrPeer, DrSealProtection, DrState, DrStatus},
 };
 use zeroize::Zeroizing;
 
 use super::ClusterError;
-
-/// Vault's error message for a path that a DR secondary does not serve.
-pub const DISABLED_ON_SECONDARY: &str = "path disabled in replication DR secondary mode";
 
 /// The DR mode according to the keyring that this node uses.
 /// [`Barrier::catch_up`](super::Barrier::catch_up) refreshes it.

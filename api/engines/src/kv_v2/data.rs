@@ -8,7 +8,10 @@ use serde_json::{Map, Value};
 use strongroom_kit::{
     Cx, Failure, RequestFields, Response, Seconds, UntypedParams, ZeroizingVec, response,
 };
-use strongroom_responses::engines::{KvReadMetadata, KvVersionResponse};
+use strongroom_responses::{
+    engines::{KvReadMetadata, KvVersionResponse},
+    phrases::CAS_MISMATCH,
+};
 
 use super::{
     KvConfig, KvKeyMetadata, KvSecretPath, KvVersionsRequest,
@@ -211,10 +214,7 @@ fn check_cas(cx: Cx<'_>, config: &KvConfig, metadata: &KvKeyMetadata) -> Result<
     let cas = lenient_integer(cas)
         .ok_or_else(|| Failure::bad_request("error parsing check-and-set parameter"))?;
     if u64::try_from(cas) != Ok(metadata.current_version) {
-        return Err(Failure::bad_request(
-            // The console and hvac's tests match this text.
-            "check-and-set parameter did not match the current version",
-        ));
+        return Err(Failure::bad_request(CAS_MISMATCH));
     }
     Ok(())
 }

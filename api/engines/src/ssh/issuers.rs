@@ -9,6 +9,7 @@ use strongroom_kit::{
     Cx, Data, Failure, RawResponse, Response, Secret, StoredRecord, Transaction,
     cpu_pool::run_on_cpu_pool, managed::ManagedKeyRef, random, table::is_generic_name,
 };
+use strongroom_responses::phrases::{NO_DEFAULT_ISSUER, SSH_CA_MISSING};
 
 use super::{
     keys::{SshKeySpec, SshPrivateKey, parse_public_key},
@@ -70,8 +71,9 @@ pub(super) async fn resolve_issuer(
 ) -> Result<SshIssuer, Failure> {
     if matches!(issuer_ref, "" | DEFAULT_ISSUER_REF) {
         let id = default_issuer_id(store).await?;
-        let id =
-            id.ok_or_else(|| Failure::bad_request("no default issuer currently configured"))?;
+        let id = id.ok_or_else(|| {
+            Failure::BadRequest(format!("{NO_DEFAULT_ISSUER} currently configured"))
+        })?;
         return store.get_or_not_found(&id).await;
     }
     if let Some(issuer) = store.get::<SshIssuer>(issuer_ref).await? {
@@ -362,7 +364,7 @@ pub(super) async fn read_issuer(
 
 pub(super) async fn read_default_issuer(cx: Cx<'_>, (): ()) -> Result<Data<SshIssuer>, Failure> {
     // Terraform recognizes a deleted CA by this text.
-    let missing = || Failure::bad_request("keys haven't been configured yet");
+    let missing = || Failure::BadRequest(format!("{SSH_CA_MISSING} yet"));
     let id = default_issuer_id(cx.store).await?.ok_or_else(missing)?;
     cx.store.get_or_not_found(&id).await.map(Data)
 }
@@ -502,7 +504,7 @@ pub(super) async fn read_issuers_config(
     let config = cx.store.get::<SshIssuersConfig>("").await?;
     config
         .map(Data)
-        .ok_or_else(|| Failure::bad_request("no default issuer currently configured"))
+        .ok_or_else(|| Failure::BadRequest(format!("{NO_DEFAULT_ISSUER} currently configured")))
 }
 
 pub(super) async fn set_default_issuer(

@@ -11,6 +11,7 @@ use strongroom_kit::{
     Cx, Failure, LoginAlias, LoginGrant, Secret, TokenSettings, addresses, fields::StringMap,
     lockout::LockoutAttempt,
 };
+use strongroom_responses::phrases::WRONG_SECRET_ID;
 
 use super::{AppRole, find_role, role_storage_key, secret_id::SecretIdRecord};
 use crate::strict_logins;
@@ -26,7 +27,7 @@ pub(super) struct AppRoleLoginRequest {
 }
 
 fn invalid_credentials() -> Failure {
-    Failure::bad_request("invalid role or secret ID")
+    Failure::bad_request(WRONG_SECRET_ID)
 }
 
 pub(super) async fn login(

@@ -13,7 +13,7 @@ use super::{
     client::AzureApiClient,
     login_request::AzureLoginRequest,
     lookup,
-    role::{AzurePrincipal, LOCATIONS_UNVERIFIABLE_MESSAGE, resource_id_claim},
+    role::{AzurePrincipal, locations_unverifiable_message, resource_id_claim},
     tenant,
 };
 use crate::{
@@ -104,7 +104,7 @@ pub(super) async fn login(cx: Cx<'_>, request: AzureLoginRequest) -> Result<Resp
             }
             None => require(
                 role.bound_locations.is_empty(),
-                LOCATIONS_UNVERIFIABLE_MESSAGE,
+                &locations_unverifiable_message(),
             )?,
         }
     }

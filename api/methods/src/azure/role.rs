@@ -8,6 +8,7 @@ use strongroom_kit::{
     Cx, Failure, PartialUpdate, Response, Seconds, StoredRecord, TokenSettings, case::Case as _,
     with_token_settings,
 };
+use strongroom_responses::phrases::REJECTS_EVERY_LOGIN;
 
 use super::{
     AzureConfig,
@@ -22,8 +23,6 @@ use crate::{
     cloud::{self, CloudRole, satisfies_bound, string_claim},
 };
 
-pub(super) const LOCATIONS_UNVERIFIABLE_MESSAGE: &str = "bound_locations cannot be checked until \
-    the mount has client_secret or use_server_credentials, so this role rejects every login";
 const SCALE_SETS_UNVERIFIED_MESSAGE: &str = "until the mount has client_secret or \
     use_server_credentials, bound_scale_sets also admits any virtual machine that is named like a \
     member of the scale set; set bound_subscription_ids and bound_resource_groups too";
@@ -149,15 +148,23 @@ fn is_unrestricted(bound: &[String]) -> bool {
     bound.is_empty() || bound == ["*"]
 }
 
+pub(super) fn locations_unverifiable_message() -> String {
+    format!(
+        "bound_locations cannot be checked until the mount has client_secret or \
+         use_server_credentials, so this role {REJECTS_EVERY_LOGIN}"
+    )
+}
+
 impl AzureRole {
     /// The warning for this role on a mount that cannot query Resource Manager.
-    fn warning_without_credentials(&self) -> Option<&'static str> {
+    fn warning_without_credentials(&self) -> Option<String> {
         if !self.bound_locations.is_empty() {
-            return Some(LOCATIONS_UNVERIFIABLE_MESSAGE);
+            return Some(locations_unverifiable_message());
         }
         let is_confined =
             !self.bound_subscription_ids.is_empty() && !self.bound_resource_groups.is_empty();
-        (!self.bound_scale_sets.is_empty() && !is_confined).then_some(SCALE_SETS_UNVERIFIED_MESSAGE)
+        (!self.bound_scale_sets.is_empty() && !is_confined)
+            .then(|| SCALE_SETS_UNVERIFIED_MESSAGE.to_owned())
     }
 
     /// Whether the role restricts where a principal runs.

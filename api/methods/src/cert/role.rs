@@ -14,6 +14,7 @@ use super::{
 };
 use crate::response::response_with_defaults;
 use strongroom_kit::glob;
+use strongroom_responses::phrases::SOME_LOGINS_FAIL;
 
 /// Vault's default for `ocsp_max_retries`.
 const DEFAULT_OCSP_MAX_RETRIES: u64 = 4;
@@ -344,10 +345,10 @@ pub(super) async fn write_role(
     }
 
     if role.lacks_ocsp_issuer() {
-        response = response.with_warning(
+        response = response.with_warning(format!(
             "OCSP needs the CA that issued the client's certificate: add it to certificate or \
-             ocsp_ca_certificates. Without it, logins fail unless the client presents it",
-        );
+             ocsp_ca_certificates. Without it, {SOME_LOGINS_FAIL} unless the client presents it"
+        ));
     }
     for (field, seconds, limit_name, limit) in [
         (

@@ -153,7 +153,7 @@ async fn look_up_workload(
         return Ok(Vec::new());
     }
     role.check_bounds_without_lookup(workload)?;
-    role.check_feature_level(cx).map_err(Failure::bad_request)?;
+    role.check_feature_level(cx).map_err(Failure::BadRequest)?;
     let google = GcpApiClient::load(cx, config).await?;
     if role.needs_instance_lookup() {
         google.add_labels_and_group(role, workload).await?;

@@ -8,6 +8,7 @@ use strongroom_kit::{
     Cx, Failure, Feature, PartialUpdate, RequestFields, Response, Seconds, StoredRecord,
     TokenSettings, case::Case as _, random, with_token_settings,
 };
+use strongroom_responses::phrases::REJECTS_EVERY_LOGIN;
 
 use super::workload::GcpWorkload;
 use crate::{
@@ -130,39 +131,34 @@ impl GcpRole {
 
     /// Instance lookups need feature level 2: their result is stored with the token, and version
     /// 0.1.0 could not read it.
-    pub(super) fn check_feature_level(&self, cx: Cx<'_>) -> Result<(), &'static str> {
+    pub(super) fn check_feature_level(&self, cx: Cx<'_>) -> Result<(), String> {
         if self.needs_instance_lookup() && !cloud::has_vault_settings_feature(cx) {
-            return Err(
+            return Err(format!(
                 "bound_labels and bound_instance_groups need feature level 2, so until then this \
-                 role rejects every login",
-            );
+                 role {REJECTS_EVERY_LOGIN}"
+            ));
         }
         Ok(())
     }
 
     /// Why the role rejects every login, if it does.
-    fn reason_to_reject_all_logins(&self) -> Option<&'static str> {
-        if self.needs_instance_lookup() && !self.is_gce() {
-            Some(
-                "bound_labels and bound_instance_groups apply only to roles of type gce, so this \
-                 role rejects every login",
-            )
+    fn reason_to_reject_all_logins(&self) -> Option<String> {
+        let cause = if self.needs_instance_lookup() && !self.is_gce() {
+            "bound_labels and bound_instance_groups apply only to roles of type gce"
         } else if !self.bound_instance_groups.is_empty()
             && self.bound_zones.is_empty()
             && self.bound_regions.is_empty()
         {
-            Some(
-                "bound_instance_groups requires bound_zones or bound_regions, so this role rejects \
-                 every login",
-            )
+            "bound_instance_groups requires bound_zones or bound_regions"
         } else if self.allows_any_account() && self.bound_projects.is_empty() {
-            Some(
-                "this role rejects every login until bound_projects or specific \
-                 bound_service_accounts are set",
-            )
+            return Some(format!(
+                "this role {REJECTS_EVERY_LOGIN} until bound_projects or specific \
+                 bound_service_accounts are set"
+            ));
         } else {
-            None
-        }
+            return None;
+        };
+        Some(format!("{cause}, so this role {REJECTS_EVERY_LOGIN}"))
     }
 
     fn save(mut self, cx: Cx<'_>, name: &str) -> Result<Response, Failure> {
@@ -205,7 +201,7 @@ impl GcpRole {
         workload: &GcpWorkload,
     ) -> Result<(), Failure> {
         if let Some(reason) = self.reason_to_reject_all_logins() {
-            return Err(Failure::bad_request(reason));
+            return Err(Failure::BadRequest(reason));
         }
         if self.is_gce() {
             require(

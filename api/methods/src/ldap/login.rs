@@ -12,6 +12,7 @@ use strongroom_kit::{
     crypto::Sha256,
     lockout::{self, LockoutAttempt},
 };
+use strongroom_responses::phrases::LDAP_BIND_FAILED;
 
 use super::{
     config::LdapAuthConfig,
@@ -25,7 +26,6 @@ use crate::{
     policies::{are_same_policies, policies_as_text},
 };
 
-const INVALID_CREDENTIALS_MESSAGE: &str = "ldap operation failed: failed to bind as user";
 /// A directory may close the connection on a bind with a very long password, which would reveal
 /// that the user exists.
 const MAX_PASSWORD_BYTES: usize = 1024;
@@ -101,7 +101,7 @@ pub(super) async fn login(
         attempt.record_failure(cx)?;
         // Commit the failure before the login lock admits the next guess.
         cx.store.commit_now().await?;
-        return Ok(Err(Failure::bad_request(INVALID_CREDENTIALS_MESSAGE)));
+        return Ok(Err(invalid_credentials()));
     };
     drop(lockout_guard);
 
@@ -170,15 +170,17 @@ async fn authenticate_user(
 fn check_username(name: &str) -> Result<(), Failure> {
     let is_valid =
         mappings::is_storable_name(name) && !name.contains('/') && !name.starts_with('~');
-    require(is_valid, INVALID_CREDENTIALS_MESSAGE)
+    is_valid.then_some(()).ok_or_else(invalid_credentials)
 }
 
 fn check_password_syntax(password: &str) -> Result<(), Failure> {
     // To a directory written in C, a password that begins with NUL may be an empty one.
-    require(
-        password.len() <= MAX_PASSWORD_BYTES && !password.contains('\0'),
-        INVALID_CREDENTIALS_MESSAGE,
-    )
+    let is_valid = password.len() <= MAX_PASSWORD_BYTES && !password.contains('\0');
+    is_valid.then_some(()).ok_or_else(invalid_credentials)
+}
+
+fn invalid_credentials() -> Failure {
+    Failure::BadRequest(format!("ldap operation failed: {LDAP_BIND_FAILED}"))
 }
 
 /// The data that a login stores with its token for renewals.

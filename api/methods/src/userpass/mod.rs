@@ -20,6 +20,7 @@ use strongroom_kit::{
     settings::{UNSUPPORTED, normalize_policies},
     with_token_settings, write,
 };
+use strongroom_responses::phrases::WRONG_PASSWORD;
 
 use self::password::{
     PasswordHashPermit, is_acceptable_bcrypt, is_any_bcrypt, is_identified_by_bcrypt, is_too_costly,
@@ -249,7 +250,7 @@ async fn login(
         _ => {
             attempt.record_failure(cx)?;
             // `Ok(Err(…))` rejects the login but commits the failure count.
-            return Ok(Err(Failure::bad_request("invalid username or password")));
+            return Ok(Err(Failure::bad_request(WRONG_PASSWORD)));
         }
     };
 

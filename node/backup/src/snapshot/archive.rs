@@ -127,10 +127,14 @@ impl Meta {
     }
 }
 
+/// Starts the error for a body that is not a snapshot. The CLI recognizes it, also from released
+/// servers.
+pub const DECOMPRESSION_FAILED: &str = "failed to decompress snapshot";
+
 /// Why bytes are not a snapshot, or not one that can be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
-    #[error("failed to decompress snapshot: gzip: invalid header")]
+    #[error("{DECOMPRESSION_FAILED}: gzip: invalid header")]
     NotGzip,
     #[error("failed to read snapshot file: it is truncated or damaged")]
     Broken(#[source] io::Error),

@@ -3,9 +3,8 @@
 
 use http::Method;
 use serde_json::Value;
+use strongroom_responses::phrases::REQUEST_HELD;
 
-/// Part of the warning with which Strongroom responds to a held request.
-const HELD_WARNING: &str = "held by a control group";
 /// A larger body has more than a wrapping token, and is not parsed here.
 const MAX_HELD_RESPONSE_BYTES: usize = 64 << 10;
 
@@ -19,7 +18,7 @@ pub(super) fn parse_response(method: &Method, has_wrap_ttl: bool, body: &[u8]) -
 
     let warnings = response.get("warnings").and_then(Value::as_array);
     let mut warnings = warnings.into_iter().flatten().filter_map(Value::as_str);
-    let has_warning = warnings.any(|warning| warning.contains(HELD_WARNING));
+    let has_warning = warnings.any(|warning| warning.contains(REQUEST_HELD));
     // Vault and OpenBao send no warning. Some writes, such as `rewrap`, always wrap their response.
     let may_be_wrapped = has_wrap_ttl || matches!(*method, Method::PUT | Method::POST);
     (has_warning || !may_be_wrapped).then_some(response)

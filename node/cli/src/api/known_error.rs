@@ -2,31 +2,32 @@
 //!
 //! Invariant: this is the only code of the CLI that decides by the text of an error. The API's
 //! errors have a status and messages but no code, and these share their status with other errors.
-//! The phrases are those of released servers, so they must stay even if a message is reworded.
+//! The phrases are shared with the code that writes them, or defined by another product or an RFC.
 
-use strongroom_core::ports::replication::DISABLED_ON_SECONDARY;
+use strongroom_backup::snapshot::archive::DECOMPRESSION_FAILED;
+use strongroom_responses::phrases;
 
 /// Errors of OpenBao and Strongroom for a path that namespaces do not have. Vault returns 404.
 const ROOT_NAMESPACE_ONLY_ERRORS: [&str; 3] = [
     "namespace is not sealable",
-    "operation only available in root namespace",
+    phrases::ROOT_NAMESPACE_ONLY,
     "operation unavailable in namespaces",
 ];
 
 /// Parts of the errors for an unknown or expired token or lease, and for a missing SSH CA.
 const NO_SUCH_OBJECT_ERRORS: [&str; 5] = [
-    "invalid accessor",
-    "bad token",
-    "invalid lease",
-    "haven't been configured",
-    "no default issuer",
+    phrases::INVALID_ACCESSOR,
+    phrases::BAD_TOKEN,
+    phrases::INVALID_LEASE,
+    phrases::SSH_CA_MISSING,
+    phrases::NO_DEFAULT_ISSUER,
 ];
 
 /// Parts of the errors of `userpass`, `approle` and `ldap` that count toward a lockout.
 const WRONG_CREDENTIALS_ERRORS: [&str; 3] = [
-    "invalid username or password",
-    "invalid role or secret ID",
-    "failed to bind as user",
+    phrases::WRONG_PASSWORD,
+    phrases::WRONG_SECRET_ID,
+    phrases::LDAP_BIND_FAILED,
 ];
 
 /// An error of the server that a command handles specially.
@@ -74,42 +75,42 @@ impl KnownServerError {
     pub(crate) fn from_message(message: &str) -> Option<Self> {
         if ROOT_NAMESPACE_ONLY_ERRORS.contains(&message) {
             Some(Self::RootNamespaceOnly)
-        } else if message.contains(DISABLED_ON_SECONDARY) {
+        } else if message.contains(phrases::DISABLED_ON_SECONDARY) {
             Some(Self::DisabledOnSecondary)
         } else if NO_SUCH_OBJECT_ERRORS
             .iter()
             .any(|part| message.contains(part))
         {
             Some(Self::NoSuchObject)
-        } else if message.starts_with("the backups have no such secret") {
+        } else if message.starts_with(phrases::NOT_IN_BACKUP) {
             Some(Self::NotInBackup)
-        } else if message.starts_with("failed to decompress snapshot") {
+        } else if message.starts_with(DECOMPRESSION_FAILED) {
             Some(Self::NotSnapshot)
-        } else if message.starts_with("a secret exists at this path") {
+        } else if message.starts_with(phrases::SECRET_EXISTS) {
             Some(Self::SecretExists)
-        } else if message.contains("JSON input") {
+        } else if message.contains(phrases::JSON_INPUT) {
             Some(Self::BodyNotJson)
-        } else if message.contains("update_primary_addrs") {
+        } else if message.contains(phrases::PRIMARY_ADDRESSES) {
             Some(Self::MissingPrimary)
-        } else if message.contains("use test/sign") {
+        } else if message.contains(phrases::USE_TEST_SIGN) {
             Some(Self::KeyCannotEncrypt)
         } else if message.contains("slow_down") {
             Some(Self::SlowDown)
         } else if message.contains("authorization_pending") {
             Some(Self::AuthorizationPending)
-        } else if message.ends_with("status 403") {
+        } else if message.ends_with(&format!("{} 403", phrases::NODE_STATUS)) {
             Some(Self::NodeReportDenied)
-        } else if message.contains("token to revoke not found") {
+        } else if message.contains(phrases::NOTHING_TO_ORPHAN) {
             Some(Self::NothingToOrphan)
-        } else if message.contains("no recovery shares yet") {
+        } else if message.contains(phrases::NO_RECOVERY_SHARES) {
             Some(Self::NoRecoveryShares)
-        } else if message.ends_with("it is the last node that could auto-unseal")
-            || message.ends_with("it is the last node with an audit device")
+        } else if message.ends_with(phrases::LAST_TO_UNSEAL)
+            || message.ends_with(phrases::LAST_TO_AUDIT)
         {
             Some(Self::IndispensableNode)
-        } else if message.contains("auditing is required, so") {
+        } else if message.contains(phrases::AUDIT_REQUIRED) {
             Some(Self::LacksRequiredAudit)
-        } else if message.contains("cannot determine whether it could auto-unseal") {
+        } else if message.contains(phrases::NO_UNSEAL_TRIAL) {
             Some(Self::NoUnsealTrial)
         } else if WRONG_CREDENTIALS_ERRORS
             .iter()
@@ -126,11 +127,63 @@ impl KnownServerError {
 mod tests {
     use super::{KnownServerError::*, *};
 
+    /// The texts are those of released servers, so this fails if a shared phrase is changed.
     #[test]
-    fn the_messages_of_servers_are_classified() {
+    fn the_messages_of_released_servers_are_classified() {
         for (message, expected) in [
             ("namespace is not sealable", Some(RootNamespaceOnly)),
-            (DISABLED_ON_SECONDARY, Some(DisabledOnSecondary)),
+            (
+                "operation only available in root namespace",
+                Some(RootNamespaceOnly),
+            ),
+            (
+                "path disabled in replication DR secondary mode",
+                Some(DisabledOnSecondary),
+            ),
+            ("invalid accessor", Some(NoSuchObject)),
+            ("bad token", Some(NoSuchObject)),
+            ("invalid lease", Some(NoSuchObject)),
+            ("keys haven't been configured yet", Some(NoSuchObject)),
+            ("no default issuer currently configured", Some(NoSuchObject)),
+            (
+                "the backups have no such secret or version",
+                Some(NotInBackup),
+            ),
+            (
+                "failed to decompress snapshot: gzip: invalid header",
+                Some(NotSnapshot),
+            ),
+            (
+                "a secret exists at this path, and overwriting it was not requested",
+                Some(SecretExists),
+            ),
+            ("token to revoke not found", Some(NothingToOrphan)),
+            (
+                "this cluster has no recovery shares yet: generate them",
+                Some(NoRecoveryShares),
+            ),
+            (
+                "it is the last node that could auto-unseal",
+                Some(IndispensableNode),
+            ),
+            (
+                "auditing is required, and it is the last node with an audit device",
+                Some(IndispensableNode),
+            ),
+            (
+                "auditing is required, so requests are refused",
+                Some(LacksRequiredAudit),
+            ),
+            (
+                "cannot determine whether it could auto-unseal: timeout",
+                Some(NoUnsealTrial),
+            ),
+            ("invalid username or password", Some(WrongCredentials)),
+            ("invalid role or secret ID", Some(WrongCredentials)),
+            (
+                "ldap operation failed: failed to bind as user",
+                Some(WrongCredentials),
+            ),
             (
                 "failed to decode JSON input: not an object",
                 Some(BodyNotJson),
@@ -146,6 +199,7 @@ mod tests {
             ("slow_down", Some(SlowDown)),
             ("authorization_pending", Some(AuthorizationPending)),
             ("the node responded with status 403", Some(NodeReportDenied)),
+            ("it answers with status 403", Some(NodeReportDenied)),
             ("the node responded with status 500", None),
             ("permission denied", None),
         ] {

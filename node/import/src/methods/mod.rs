@@ -18,6 +18,7 @@ mod tests;
 mod userpass;
 
 use strongroom_kit::Response;
+use strongroom_responses::phrases::{REJECTS_EVERY_LOGIN, SOME_LOGINS_FAIL};
 
 use crate::{FindingEffect, ImportError, error::ConversionError, job::MountJob};
 
@@ -87,9 +88,9 @@ fn skip_records_to_block_logins(job: &MountJob<'_, '_>, prefix: &str) {
 /// Adds a finding for each warning in `response` that says that logins with the role fail.
 fn report_login_warnings(job: &MountJob<'_, '_>, subject: &str, response: &Response) {
     for warning in &response.warnings {
-        if warning.contains("rejects every login") {
+        if warning.contains(REJECTS_EVERY_LOGIN) {
             job.add_finding(FindingEffect::Disabled, subject, warning.as_str());
-        } else if warning.contains("logins fail") {
+        } else if warning.contains(SOME_LOGINS_FAIL) {
             job.report_difference(subject, warning.as_str());
         }
     }

@@ -7,6 +7,7 @@ use strongroom_api::{
     mounts::{Mount, MountConfig, UserLockout},
     namespaces::Namespace,
 };
+use strongroom_responses::phrases::UNKNOWN_MOUNT_TYPE;
 
 use crate::{
     SourceSnapshot, error::ConversionError, job::ConversionContext, source::json_record::JsonRecord,
@@ -125,7 +126,7 @@ impl SourceMountEntry {
         };
         // The endpoints answer as Vault does, which suggests that a plugin could be installed.
         if let Err(failure) = &new_mount
-            && failure.to_string().contains("plugin not found")
+            && failure.to_string().contains(UNKNOWN_MOUNT_TYPE)
         {
             return Err(ConversionError::Skipped(format!(
                 "Strongroom does not have the type {}, and runs no plugins; keep its clients on \

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use strongroom_base::errors::format_chain;
 use strongroom_config::RetryJoin;
 use strongroom_core::ports::{JoinError, JoinRequest};
+use strongroom_kit::Failure;
 use strongroom_raft::RaftIdentity;
 use strongroom_seal::config::SealConfig;
 use tokio::sync::oneshot;
@@ -107,7 +108,8 @@ pub(crate) async fn try_each_join_target(
         reasons.push("auto_join found no nodes".to_owned());
     }
     // A node without a cluster gives this response too.
-    if reasons.iter().all(|reason| reason.ends_with("is sealed")) {
+    let sealed = Failure::Sealed.to_string();
+    if reasons.iter().all(|reason| reason.ends_with(&sealed)) {
         reasons.push(SEALED_TARGET_HINT.to_owned());
     }
     // Once a cluster has responded, the other targets are not the obstacle. Otherwise any of them

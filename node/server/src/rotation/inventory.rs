@@ -29,6 +29,7 @@ use strongroom_core::{
     storage::StorageError,
 };
 use strongroom_raft::{LogIndex, Raft, RaftId, is_safeguard_disabled};
+use strongroom_responses::phrases::{AFTER_NODE, BEFORE_NODE};
 use strongroom_seal::{
     barrier::core_key,
     config::{self, SealConfig, SealKey},
@@ -474,7 +475,7 @@ impl PhysicalKeyInventory {
                 .collect();
             if let Some(oldest) = dependent_chains.first() {
                 let message = format!(
-                    "{} backup chain(s) on {node} need it; the oldest starts with {}",
+                    "{} backup chain{BEFORE_NODE}{node}{AFTER_NODE}; the oldest starts with {}",
                     dependent_chains.len(),
                     oldest.path
                 );
@@ -652,7 +653,7 @@ fn snapshot_reason(node: &str, mut paths: Vec<&str>) -> Option<String> {
     }
     let paths = paths.join(", ");
     Some(format!(
-        "{count} {kind}snapshot(s) on {node} need it: {paths}; {advice}"
+        "{count} {kind}snapshot{BEFORE_NODE}{node}{AFTER_NODE}: {paths}; {advice}"
     ))
 }
 

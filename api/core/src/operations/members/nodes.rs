@@ -18,8 +18,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use strongroom_kit::{Capabilities, Data, Endpoint, Failure, Operation, read};
-use strongroom_responses::nodes::{
-    NODE_IS_SEALED, NodeHealthResponse, NodeReport, NodesHealthResponse, UnreachableNode,
+use strongroom_responses::{
+    nodes::{NODE_IS_SEALED, NodeHealthResponse, NodeReport, NodesHealthResponse, UnreachableNode},
+    phrases::{LAST_TO_AUDIT, LAST_TO_UNSEAL, NO_UNSEAL_TRIAL, NODE_STATUS},
 };
 
 use crate::{
@@ -259,9 +260,7 @@ fn restart_blockers(
     let mut reasons = Vec::new();
     let serving: Vec<_> = other_trials.iter().flatten().collect();
     match target_trial {
-        Err(reason) => reasons.push(format!(
-            "cannot determine whether it could auto-unseal: {reason}"
-        )),
+        Err(reason) => reasons.push(format!("{NO_UNSEAL_TRIAL}: {reason}")),
         Ok(UnsealTrialResponse {
             obstacle: Some(reason),
             ..
@@ -269,12 +268,10 @@ fn restart_blockers(
         Ok(_)
             if !other_trials.is_empty() && serving.iter().all(|other| other.obstacle.is_some()) =>
         {
-            reasons.push("it is the last node that could auto-unseal".to_owned());
+            reasons.push(LAST_TO_UNSEAL.to_owned());
         }
         Ok(trial) if trial.has_last_audit_device && !serving.is_empty() => {
-            reasons.push(
-                "auditing is required, and it is the last node with an audit device".to_owned(),
-            );
+            reasons.push(format!("auditing is required, and {LAST_TO_AUDIT}"));
         }
         Ok(_) => {}
     }
@@ -309,7 +306,7 @@ pub(crate) enum NodeQueryError {
     ShuttingDown,
     #[error("the node's storage is damaged")]
     StorageDamaged,
-    #[error("the node responded with status {0}")]
+    #[error("the node responded {NODE_STATUS} {0}")]
     Status(u16),
 }
 

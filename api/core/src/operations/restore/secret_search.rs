@@ -14,6 +14,7 @@ use strongroom_kit::{
     Capabilities, Failure, Operation, RenewalParams, Request, RequestFields, Transaction,
     managed::NoManagedKeys, time::UnixMillis,
 };
+use strongroom_responses::phrases::NOT_IN_BACKUP;
 
 use crate::{
     ports::BackupStates,
@@ -164,7 +165,7 @@ impl SearchedSecret {
                 Err(error) => return Err(error),
             }
         }
-        let mut reasons = vec!["the backups have no such secret or version".to_owned()];
+        let mut reasons = vec![format!("{NOT_IN_BACKUP} or version")];
         reasons.extend(hint.into_iter().chain(states.omissions()));
         Err(Failure::BadRequest(reasons.join("; ")))
     }

@@ -4,6 +4,7 @@
 //! `commit_maintenance` commits a batch without the limit of `max_entry_size`.
 
 use strongroom_kit::Failure;
+use strongroom_responses::phrases::NOTHING_TO_ORPHAN;
 
 use crate::{
     ports::{Precondition, RequestId},
@@ -21,7 +22,7 @@ const CHILDREN_PER_COMMAND: usize = 200;
 const MAX_CONFLICTS: usize = 100;
 
 pub(crate) fn not_found() -> Failure {
-    Failure::bad_request("token to revoke not found")
+    Failure::bad_request(NOTHING_TO_ORPHAN)
 }
 
 /// Whether the children of the token `id` need more than one command.

@@ -10,7 +10,7 @@ use strongroom_kit::{
     Data, Endpoint, Envelope, Failure, Feature, Operation, Response, Secret, UnsupportedField,
     equivalent::AddedEndpointRequest, fields::StringMap, read, write,
 };
-use strongroom_responses::access::ExplainCapabilitiesResponse;
+use strongroom_responses::{access::ExplainCapabilitiesResponse, phrases::INVALID_ACCESSOR};
 
 use crate::{
     state::{
@@ -367,7 +367,7 @@ async fn policies_of_accessor(
     cx: SysContext<'_>,
     accessor: &str,
 ) -> Result<Arc<EffectivePolicies>, Failure> {
-    let invalid = || Failure::bad_request_multierror("invalid accessor");
+    let invalid = || Failure::bad_request_multierror(INVALID_ACCESSOR);
     let core = cx.engine.core()?;
     let id = token::id_for_accessor(core.storage(), &cx.engine.namespace, accessor)
         .await?

@@ -11,9 +11,12 @@ use strongroom_kit::{
     Operation, PartialUpdate, cpu_pool::offload_if_heavy, delete, encoding, list, printable, read,
     time::rfc3339, write,
 };
-use strongroom_responses::control_groups::{
-    ControlGroupApproval, ControlGroupAuthorization, ControlGroupEntity, ControlGroupFactor,
-    ControlGroupInbox, ControlGroupRequest,
+use strongroom_responses::{
+    control_groups::{
+        ControlGroupApproval, ControlGroupAuthorization, ControlGroupEntity, ControlGroupFactor,
+        ControlGroupInbox, ControlGroupRequest,
+    },
+    phrases::INVALID_ACCESSOR,
 };
 
 use crate::{
@@ -56,10 +59,10 @@ struct HeldRequestAccessor {
 }
 
 pub(crate) fn invalid_accessor() -> Failure {
-    Failure::bad_request(
-        "invalid accessor: no such request is held in this namespace; it may have been executed \
-         or revoked, or have expired",
-    )
+    Failure::BadRequest(format!(
+        "{INVALID_ACCESSOR}: no such request is held in this namespace; it may have been executed \
+         or revoked, or have expired"
+    ))
 }
 
 /// No policy needs to allow the endpoints for the caller's own requests, but one can deny them.

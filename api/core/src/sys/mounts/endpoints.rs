@@ -15,8 +15,9 @@ use strongroom_kit::{
     AuthRequirement, Data, Endpoint, Failure, Placement, Response, TopLevelData, UnsupportedField,
     UntypedParams, delete, read, write,
 };
-use strongroom_responses::access::{
-    self, MountLeaseTtls, UiMountsResponse, UnauthenticatedMountInfo,
+use strongroom_responses::{
+    access::{self, MountLeaseTtls, UiMountsResponse, UnauthenticatedMountInfo},
+    phrases::PATH_IN_USE,
 };
 
 use super::{
@@ -384,7 +385,7 @@ async fn add_mount(cx: SysContext<'_>, mount: Mount) -> Result<Response, Failure
             }
             Some(existing) if existing.uuid == mount.uuid => Ok(None),
             Some(existing) => Err(MountError::Refused(format!(
-                "path is already in use at {}",
+                "path is {PATH_IN_USE} at {}",
                 display_path(existing)
             ))),
         }

@@ -20,8 +20,9 @@ use strongroom_kit::{
     Data, Endpoint, Failure, KeyList, Placement, RenewalParams, Response, Seconds, TtlCalculation,
     case::Case as _, list, read, time::UnixMillis, write,
 };
-use strongroom_responses::leases::{
-    IrrevocableLease, IrrevocableLeasesResponse, LeaseLookupResponse,
+use strongroom_responses::{
+    leases::{IrrevocableLease, IrrevocableLeasesResponse, LeaseLookupResponse},
+    phrases::INVALID_LEASE,
 };
 
 use crate::{
@@ -216,7 +217,7 @@ async fn lookup_lease(
 
     let token_lease = token_for_lease(core, id, now_ms).await?;
     let (_, StoredToken { entry, .. }) =
-        token_lease.ok_or_else(|| Failure::bad_request("invalid lease"))?;
+        token_lease.ok_or_else(|| Failure::bad_request(INVALID_LEASE))?;
     Ok(Data(LeaseLookupResponse {
         id: namespace.lease_id(id),
         issue_time: token::format_timestamp(entry.issued_ms),

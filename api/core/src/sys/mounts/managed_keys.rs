@@ -19,6 +19,7 @@ use strongroom_kit::{
     Data, Endpoint, Failure, NamePath, PartialUpdate, Placement, Secret, UnsupportedField, delete,
     feature::Feature, fields, list, list_records, random, read, tools, write,
 };
+use strongroom_responses::phrases::USE_TEST_SIGN;
 
 use crate::{
     ports::{KmsKeyType, KmsPublicKey},
@@ -258,9 +259,9 @@ async fn test_encrypt(cx: SysContext<'_>, NamePath { name }: NamePath) -> Result
     let record: ManagedKeyRecord = cx.store.get_or_not_found(&name).await?;
     let public = &record.public;
     if public.key_type != KmsKeyType::Aes {
-        return Err(Failure::bad_request(
-            "only AES managed keys can encrypt; use test/sign for a key pair",
-        ));
+        return Err(Failure::BadRequest(format!(
+            "only AES managed keys can encrypt; {USE_TEST_SIGN} for a key pair"
+        )));
     }
     let kms = cx.engine.core()?.kms()?;
     let key = record.settings.to_kms_key()?;

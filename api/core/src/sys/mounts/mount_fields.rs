@@ -11,6 +11,7 @@ use strongroom_kit::{
     fields::parse_bool,
     fields::{RawField, StringMap},
 };
+use strongroom_responses::phrases::UNKNOWN_MOUNT_TYPE;
 
 use crate::state::catalog::catalog;
 use crate::{
@@ -129,7 +130,7 @@ pub(crate) fn parse_auth_method(path: &str, fields: &RawMountFields) -> Result<M
         "" => return bad_request("backend type must be specified as a string"),
         "token" => return bad_request("token credential backend cannot be instantiated"),
         kind if catalog().auth_method(kind).is_none() => {
-            return bad_request(format!("plugin not found in the catalog: {kind}"));
+            return bad_request(format!("{UNKNOWN_MOUNT_TYPE} in the catalog: {kind}"));
         }
         _ => {}
     }
@@ -219,7 +220,7 @@ fn parse_engine_type<'f>(
             return bad_request(format!("mount type of \"{name}\" is not mountable"));
         }
         name if engines::endpoints_for(name, None).is_some() => return Ok(name),
-        name => return bad_request(format!("plugin not found in the catalog: {name}")),
+        name => return bad_request(format!("{UNKNOWN_MOUNT_TYPE} in the catalog: {name}")),
     };
     options
         .get_or_insert_default()
@@ -401,7 +402,7 @@ fn check_plugin_version(kind: &str, fields: &RawMountFields) -> Result<(), ApiEr
     match text_field(fields, "plugin_version")? {
         version if version.is_empty() || version.contains("+builtin") => Ok(()),
         version => bad_request(format!(
-            "plugin not found in the catalog: {kind}, version={version}"
+            "{UNKNOWN_MOUNT_TYPE} in the catalog: {kind}, version={version}"
         )),
     }
 }

@@ -14,7 +14,10 @@ use strongroom_kit::{
     addresses, delete, delete_record, encoding, exists, list, list_records, read, time::UnixMillis,
     write,
 };
-use strongroom_responses::access::TokenLookupResponse;
+use strongroom_responses::{
+    access::TokenLookupResponse,
+    phrases::{BAD_TOKEN, INVALID_ACCESSOR},
+};
 
 use super::{
     create::create_token,
@@ -157,7 +160,7 @@ async fn lookup(
     if token.reveal().is_empty() {
         return describe_caller_token(cx);
     }
-    let bad_token = || Failure::DeniedBecause("bad token".to_owned());
+    let bad_token = || Failure::DeniedBecause(BAD_TOKEN.to_owned());
     let cached_token = cx
         .engine
         .token(token.reveal())
@@ -195,7 +198,7 @@ async fn find_by_accessor(
 }
 
 fn invalid_accessor() -> Failure {
-    Failure::bad_request_multierror("invalid accessor")
+    Failure::bad_request_multierror(INVALID_ACCESSOR)
 }
 
 async fn lookup_accessor(

@@ -9,6 +9,7 @@ use strongroom_core::{
 };
 use strongroom_dr::{FenceCause, RoleError};
 use strongroom_kit::Failure;
+use strongroom_responses::phrases::PRIMARY_ADDRESSES;
 use strongroom_seal::hsm::HsmError;
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
@@ -33,7 +34,7 @@ pub(crate) enum Refusal {
          the addresses anyway, set force=true"
     )]
     UnreachableAddresses,
-    #[error("token or update_primary_addrs is required")]
+    #[error("token or {PRIMARY_ADDRESSES} is required")]
     NothingToUpdate,
     #[error("this cluster has no primary; provide an activation token")]
     NoPrimary,

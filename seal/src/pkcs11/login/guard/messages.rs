@@ -8,6 +8,11 @@ use cryptoki::error::Error as Pkcs11Error;
 use super::rules::{LoginBlockReason, MAX_DOUBTFUL_LOGINS};
 use crate::error::{HsmError, Pkcs11ErrorClass, classify, misconfigured, unavailable};
 
+/// What follows the correction of a wrong PIN. A command that is not a server replaces this text.
+#[doc(hidden)]
+pub const RESTART_ADVICE: &str =
+    "restart the node (a reload does not renew systemd credentials or environment variables)";
+
 pub(super) fn blocked_error(
     reason: LoginBlockReason,
     path: &Path,
@@ -59,8 +64,7 @@ pub(super) fn blocked_error(
              or verify it on the HSM and {reset_hint}"
         ),
         LoginBlockReason::PinRejected => format!(
-            "the token rejected it{code}; correct the PIN and restart the node (a reload does \
-             not renew systemd credentials or environment variables), or, if the PIN is \
+            "the token rejected it{code}; correct the PIN and {RESTART_ADVICE}, or, if the PIN is \
              correct and the HSM has been fixed, {reset_hint}"
         ),
     };

@@ -38,6 +38,8 @@ use std::{fs, io, os::unix::fs::MetadataExt as _, path::Path, time::Duration};
 
 use cryptoki::error::Error as Pkcs11Error;
 
+#[doc(hidden)]
+pub use self::messages::RESTART_ADVICE;
 pub(crate) use self::{rules::LOGIN_RETRY_DELAY, state::PinGuard};
 use super::{
     flags::PinFlags,

@@ -30,6 +30,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use strongroom_kit::{Capabilities, Failure, Secret, encoding};
+use strongroom_responses::phrases::NO_RECOVERY_SHARES;
 use zeroize::Zeroizing;
 
 use crate::{
@@ -160,10 +161,10 @@ async fn share_threshold(cx: SysContext<'_>) -> Result<usize, Failure> {
 /// Like [`share_threshold`], but fails if the cluster has no shares.
 async fn require_share_threshold(cx: SysContext<'_>) -> Result<usize, Failure> {
     match share_threshold(cx).await? {
-        0 => Err(Failure::bad_request(
-            "this cluster has no recovery shares yet: generate them at sys/rotate/recovery/init, \
-             which requires sudo: `strongroom operator rotate-keys -target=recovery -init -verify`",
-        )),
+        0 => Err(Failure::BadRequest(format!(
+            "this cluster has {NO_RECOVERY_SHARES}: generate them at sys/rotate/recovery/init, \
+             which requires sudo: `strongroom operator rotate-keys -target=recovery -init -verify`"
+        ))),
         threshold => Ok(threshold),
     }
 }
