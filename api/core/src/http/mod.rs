@@ -39,6 +39,7 @@ mod redirect;
 pub mod request;
 mod request_id;
 mod request_log;
+mod response_metrics;
 mod secondary;
 mod serve;
 mod settings;
@@ -77,8 +78,8 @@ pub use self::{
     settings::HttpSettings,
 };
 use self::{
-    limits::request_metrics,
     redirect::{clean_path, redirect},
+    response_metrics::request_metrics,
     timeouts::deadline_with_margin,
     timer_pool::{Elapsed, TimerPool},
 };
