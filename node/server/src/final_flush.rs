@@ -19,13 +19,12 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     backup::continuous::final_upload,
-    net::member_call::{self, MemberCallError},
+    net::member_call::{self, MemberCall, MemberCallError},
     replication::status,
     unsealed_node::UnsealedNode,
 };
 
-/// The name of the call between members.
-pub(crate) const CALL: &str = "final-flush";
+pub(crate) const CALL: MemberCall<u64, Option<bool>> = MemberCall::new("final-flush");
 /// How long the flush may delay a stop.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the backup may catch up before writes are paused. A writer that has just started must
@@ -98,7 +97,14 @@ async fn request(node: &UnsealedNode) -> bool {
         } else {
             Instant::now() + FOLLOWER_TIMEOUT
         };
-        match member_call::call(&node.cluster.forwarder, RaftId(id), CALL, &own_id, deadline).await
+        match member_call::send(
+            &node.cluster.forwarder,
+            RaftId(id),
+            &CALL,
+            &own_id,
+            deadline,
+        )
+        .await
         {
             Ok(outcome) => outcome,
             Err(MemberCallError::Unsupported) if is_leader => Some(false),

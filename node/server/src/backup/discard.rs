@@ -45,10 +45,14 @@ use super::{
     scheduled::{COMMIT_TIMEOUT, HEADER_BYTES, ScheduleMonitor},
     state::Snapshots,
 };
-use crate::{net::member_call, process::options::cluster_uuid};
+use crate::{
+    net::member_call::{self, MemberCall},
+    process::options::cluster_uuid,
+};
 
-/// The name of the call between members, with which each deletes the files on its own disk.
-pub(crate) const CALL_NAME: &str = "discard-backups";
+/// With this call, each member deletes the files on its own disk.
+pub(crate) const CALL: MemberCall<Vec<DiscardedKey>, DiscardedFiles> =
+    MemberCall::new("discard-backups");
 /// How long one member lists and deletes files for one request.
 const WORK_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -154,7 +158,7 @@ impl DiscardRequest<'_> {
                 delete_files(&self.backup.snapshots, self.chains, self.keys.clone()).await?
             } else {
                 let forwarder = &cluster.forwarder;
-                match member_call::call(forwarder, raft_id, CALL_NAME, &self.keys, deadline).await {
+                match member_call::send(forwarder, raft_id, &CALL, &self.keys, deadline).await {
                     Ok(files) => files,
                     Err(member_call::MemberCallError::Unsupported) => {
                         let reason =

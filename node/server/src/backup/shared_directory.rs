@@ -13,12 +13,11 @@ use std::{
 
 use futures_util::future::join_all;
 use strongroom_kit::random;
-use strongroom_raft::RaftId;
 use tokio::{task::spawn_blocking, time::timeout};
 
-use crate::{handles::NodeClusterHandle, net::member_call};
+use crate::{handles::NodeClusterHandle, net::member_call::MemberCall};
 
-pub(crate) const CALL_NAME: &str = "sees-backup-probe";
+pub(crate) const CALL: MemberCall<PathBuf, bool> = MemberCall::new("sees-backup-probe");
 /// The limit for each step, because a network file system can hang.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -34,9 +33,11 @@ impl Drop for ProbeFile {
 /// The names of those members. Empty if this node cannot write there, which the backup's status
 /// reports.
 pub(crate) async fn members_without(cluster: &NodeClusterHandle, dir: PathBuf) -> Vec<String> {
-    let mut others = cluster.raft.status().members;
-    others.retain(|member| RaftId(member.raft_id) != cluster.raft_id);
-    if others.is_empty() {
+    let members = cluster.raft.status().members;
+    if members
+        .iter()
+        .all(|member| member.raft_id == cluster.raft_id.0)
+    {
         return Vec::new();
     }
     let create = spawn_blocking(move || {
@@ -48,16 +49,13 @@ pub(crate) async fn members_without(cluster: &NodeClusterHandle, dir: PathBuf) -
         return Vec::new();
     };
 
-    let path = &probe.0;
     let deadline = Instant::now() + STEP_TIMEOUT;
-    let calls = others.into_iter().map(|member| async move {
-        let id = RaftId(member.raft_id);
-        let is_seen = member_call::call(&cluster.forwarder, id, CALL_NAME, path, deadline).await;
-        matches!(is_seen, Ok(false)).then_some(member.info.name)
-    });
-    let names = join_all(calls).await;
+    let responses = join_all(cluster.ask_others(members, &CALL, &probe.0, deadline)).await;
     let _ = timeout(STEP_TIMEOUT, spawn_blocking(move || drop(probe))).await;
-    names.into_iter().flatten().collect()
+    let without = responses
+        .into_iter()
+        .filter(|(_, is_seen)| *is_seen == Ok(false));
+    without.map(|(member, _)| member.info.name).collect()
 }
 
 /// Whether this node sees `probe`. It does not if it may not enter the directory.

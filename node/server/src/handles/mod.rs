@@ -3,6 +3,7 @@
 mod cluster;
 mod host;
 mod key_store;
+mod members;
 mod serving;
 
 pub(crate) use self::{

@@ -6,10 +6,10 @@
 //!   forwarded only if it has an API path, so never with [`PATH_PREFIX`].
 //! - A member that runs version 0.1.0 responds to every call with 404, without any effect.
 
-use std::{sync::Arc, time::Instant};
+use std::{borrow::Borrow, convert::Infallible, marker::PhantomData, sync::Arc, time::Instant};
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
@@ -22,6 +22,22 @@ use super::forward::Forwarder;
 
 const PATH_PREFIX: &str = "/member/";
 const MAX_REQUEST_BYTES: usize = 8 << 20;
+
+/// A call, with the types of its request and its response.
+pub(crate) struct MemberCall<Req, Resp> {
+    name: &'static str,
+    types: PhantomData<fn(Req) -> Resp>,
+}
+
+impl<Req, Resp> MemberCall<Req, Resp> {
+    /// `name` is sent to members that may run another release, so it must never change.
+    pub(crate) const fn new(name: &'static str) -> Self {
+        Self {
+            name,
+            types: PhantomData,
+        }
+    }
+}
 
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -39,16 +55,16 @@ pub(crate) type MemberCallHandler = Arc<
     dyn Fn(String, Bytes) -> BoxFuture<'static, Result<Vec<u8>, MemberCallError>> + Send + Sync,
 >;
 
-/// Calls `name` on the member with this Raft ID.
-pub(crate) async fn call<Req: Serialize, Resp: DeserializeOwned>(
+/// Sends `call` to the member with this Raft ID.
+pub(crate) async fn send<Req: Borrow<Body>, Resp: DeserializeOwned, Body: Serialize + ?Sized>(
     forwarder: &Forwarder,
     member: RaftId,
-    name: &str,
-    request: &Req,
+    call: &MemberCall<Req, Resp>,
+    request: &Body,
     deadline: Instant,
 ) -> Result<Resp, MemberCallError> {
     let body = serde_json::to_vec(request).map_err(call_error)?;
-    let request = Request::post(format!("{PATH_PREFIX}{name}")).body(Bytes::from(body));
+    let request = Request::post(format!("{PATH_PREFIX}{}", call.name)).body(Bytes::from(body));
     let response = forwarder.send_to_member(member, request.map_err(call_error)?, deadline);
     let response = response.await.map_err(send_error)?;
     match response.status() {
@@ -60,20 +76,53 @@ pub(crate) async fn call<Req: Serialize, Resp: DeserializeOwned>(
     }
 }
 
-/// Decodes `body`, runs `handle`, and encodes its result. The caller receives an error as text.
-pub(crate) async fn handle_json<Req: DeserializeOwned, Resp: Serialize, E, F>(
-    body: &[u8],
-    handle: impl FnOnce(Req) -> F,
-) -> Result<Vec<u8>, MemberCallError>
-where
-    E: Into<Box<dyn std::error::Error>>,
-    F: Future<Output = Result<Resp, E>>,
-{
-    let request = serde_json::from_slice(body).map_err(call_error)?;
-    let response = handle(request).await;
-    let response =
-        response.map_err(|error| MemberCallError::Failed(format_chain(&*error.into())))?;
-    serde_json::to_vec(&response).map_err(call_error)
+/// A call that this node has received. It is offered to each handler in turn.
+pub(crate) struct ReceivedCall<'a> {
+    name: &'a str,
+    body: &'a [u8],
+    /// The JSON response, or [`MemberCallError::Unsupported`] until a handler has run.
+    pub(crate) outcome: Result<Vec<u8>, MemberCallError>,
+}
+
+impl<'a> ReceivedCall<'a> {
+    pub(crate) fn new(name: &'a str, body: &'a [u8]) -> Self {
+        Self {
+            name,
+            body,
+            outcome: Err(MemberCallError::Unsupported),
+        }
+    }
+
+    /// Runs `handle` if this is `call`.
+    pub(crate) async fn on<Req: DeserializeOwned, Resp: Serialize, F: Future<Output = Resp>>(
+        &mut self,
+        call: &MemberCall<Req, Resp>,
+        handle: impl FnOnce(Req) -> F,
+    ) {
+        self.try_on(call, |request| handle(request).map(Ok::<_, Infallible>))
+            .await;
+    }
+
+    /// Like [`Self::on`], for a handler that can fail. The caller receives the error as text.
+    pub(crate) async fn try_on<Req: DeserializeOwned, Resp: Serialize, E, F>(
+        &mut self,
+        call: &MemberCall<Req, Resp>,
+        handle: impl FnOnce(Req) -> F,
+    ) where
+        E: Into<Box<dyn std::error::Error>>,
+        F: Future<Output = Result<Resp, E>>,
+    {
+        if self.name != call.name {
+            return;
+        }
+        self.outcome = match serde_json::from_slice(self.body) {
+            Ok(request) => match handle(request).await {
+                Ok(response) => serde_json::to_vec(&response).map_err(call_error),
+                Err(error) => Err(MemberCallError::Failed(format_chain(&*error.into()))),
+            },
+            Err(error) => Err(call_error(error)),
+        };
+    }
 }
 
 /// The name of the call, if `request` is a member call.

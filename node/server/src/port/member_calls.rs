@@ -1,9 +1,10 @@
-//! Routes the [calls](member_call) that other members send over the cluster port to their handlers.
+//! Routes the [calls](crate::net::member_call) that other members send over the cluster port to
+//! their handlers.
 //!
 //! `key_proof` checks that this node can decrypt a snapshot; `takeover::supersede` demotes this DR
 //! primary because a secondary takes over.
 
-use std::{convert::Infallible, sync::Arc};
+use std::{future::ready, sync::Arc};
 
 use futures_util::FutureExt as _;
 use strongroom_base::clock;
@@ -12,7 +13,7 @@ use super::seal_evidence;
 use crate::{
     backup::{discard, shared_directory},
     final_flush,
-    net::member_call::{self, MemberCallError, MemberCallHandler},
+    net::member_call::{MemberCallError, MemberCallHandler, ReceivedCall},
     replication::{
         primary::unwrap,
         shared::{fence, takeover},
@@ -32,6 +33,7 @@ pub(crate) fn handler(shared: Arc<SharedNodeState>) -> MemberCallHandler {
     })
 }
 
+#[rustfmt::skip]
 async fn route(
     shared: &Arc<SharedNodeState>,
     name: &str,
@@ -40,88 +42,24 @@ async fn route(
     let unsealed = shared.unsealed();
     let unsealed = unsealed.ok_or_else(|| MemberCallError::Failed("it is sealed".to_owned()))?;
 
-    match name {
-        audit_relay::CALL => {
-            member_call::handle_json(body, |record| {
-                audit_relay::respond(&unsealed.serving, record)
-            })
-            .await
-        }
-        key_report::CALL_NAME => {
-            member_call::handle_json(body, |query| {
-                key_report::local_report(&unsealed.key_reporter, query).map(Ok::<_, Infallible>)
-            })
-            .await
-        }
-        key_proof::CALL_NAME => {
-            member_call::handle_json(body, |request| {
-                key_proof::respond(&unsealed.restore_context.prover, request)
-                    .map(Ok::<_, Infallible>)
-            })
-            .await
-        }
-        audit_check::CALL_NAME => {
-            member_call::handle_json(body, |table| {
-                audit_check::local_failures(&unsealed.restore_context.prover.host, table)
-                    .map(Ok::<_, Infallible>)
-            })
-            .await
-        }
-        unreadable_value::CALL_NAME => {
-            member_call::handle_json(body, |key| {
-                unreadable_value::local_report(&unsealed.raft, &shared.hsm, key)
-            })
-            .await
-        }
-        seal_evidence::CALL_NAME => {
-            member_call::handle_json(body, |timeout_ms| {
-                seal_evidence::respond(&shared.hsm, &unsealed.cluster, timeout_ms)
-            })
-            .await
-        }
-        final_flush::CALL => {
-            member_call::handle_json(body, |stopping_id| {
-                final_flush::respond(&unsealed, stopping_id).map(Ok::<_, Infallible>)
-            })
-            .await
-        }
-        discard::CALL_NAME => {
-            member_call::handle_json(body, |keys| {
-                discard::delete_files(&unsealed.snapshots, &unsealed.key_reporter.chains, keys)
-            })
-            .await
-        }
-        shared_directory::CALL_NAME => {
-            member_call::handle_json(body, shared_directory::respond).await
-        }
-        unwrap::CALL => {
-            member_call::handle_json(body, |wrapped: Vec<_>| {
-                std::future::ready(unwrap::respond(&unsealed.replication, &wrapped))
-            })
-            .await
-        }
-        status::CALL => {
-            member_call::handle_json(body, |()| status::local(&unsealed.replication)).await
-        }
-        fence::CALL => {
-            member_call::handle_json(body, |member_fence| {
-                std::future::ready(Ok::<_, Infallible>(fence::exchange(
-                    &unsealed.replication,
-                    member_fence,
-                )))
-            })
-            .await
-        }
-        takeover::CALL => {
-            member_call::handle_json(body, |epoch| {
-                takeover::supersede(&unsealed.replication, epoch)
-            })
-            .await
-        }
-        sweep::TIME_CALL => {
-            member_call::handle_json(body, |()| async { Ok::<_, Infallible>(clock::system_ms()) })
-                .await
-        }
-        _ => Err(MemberCallError::Unsupported),
-    }
+    let (node, hsm) = (&*unsealed, &shared.hsm);
+    let (dr, prover) = (&node.replication, &node.restore_context.prover);
+    let chains = &node.key_reporter.chains;
+
+    let mut call = ReceivedCall::new(name, body);
+    call.try_on(&audit_relay::CALL,      |record| audit_relay::respond(&node.serving, record)).await;
+    call.on    (&key_report::CALL,       |query| key_report::local_report(&node.key_reporter, query)).await;
+    call.on    (&key_proof::CALL,        |request| key_proof::respond(prover, request)).await;
+    call.on    (&audit_check::CALL,      |table| audit_check::local_failures(&prover.host, table)).await;
+    call.try_on(&unreadable_value::CALL, |key| unreadable_value::local_report(&node.raft, hsm, key)).await;
+    call.try_on(&seal_evidence::CALL,    |timeout_ms| seal_evidence::respond(hsm, &node.cluster, timeout_ms)).await;
+    call.on    (&final_flush::CALL,      |stopping_id| final_flush::respond(node, stopping_id)).await;
+    call.try_on(&discard::CALL,          |keys| discard::delete_files(&node.snapshots, chains, keys)).await;
+    call.try_on(&shared_directory::CALL, shared_directory::respond).await;
+    call.try_on(&unwrap::CALL,           |wrapped| ready(unwrap::respond(dr, &wrapped))).await;
+    call.try_on(&status::CALL,           |()| status::local(dr)).await;
+    call.on    (&fence::CALL,            |theirs| ready(fence::exchange(dr, theirs))).await;
+    call.try_on(&takeover::CALL,         |epoch| takeover::supersede(dr, epoch)).await;
+    call.on    (&sweep::TIME_CALL,       |()| ready(clock::system_ms())).await;
+    call.outcome
 }

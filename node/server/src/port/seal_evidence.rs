@@ -19,7 +19,7 @@ use strongroom_core::{
     },
     storage::StorageError,
 };
-use strongroom_raft::{RaftId, RaftMemberStatus};
+use strongroom_raft::RaftId;
 use strongroom_seal::{
     capabilities::{IvSource, KeyCapabilities, KeyWeakness, TokenIdentity},
     config::{SealConfig, SealKey, SealKeyState},
@@ -31,12 +31,15 @@ use tokio::time::timeout_at;
 
 use super::seal_report::{HMAC_MECHANISM, state_name};
 use crate::{
-    handles::NodeClusterHandle, keys::core_parameters::CoreParameters, net::member_call,
-    process::options::cluster_uuid, shared::SharedNodeState,
+    handles::NodeClusterHandle,
+    keys::core_parameters::CoreParameters,
+    net::member_call::{MemberCall, MemberCallError},
+    process::options::cluster_uuid,
+    shared::SharedNodeState,
 };
 
-/// The name of the call between members. Its request is a timeout in milliseconds.
-pub(super) const CALL_NAME: &str = "seal-report";
+/// The request is a timeout in milliseconds.
+pub(super) const CALL: MemberCall<u32, MemberSealReport> = MemberCall::new("seal-report");
 /// The size of a seal key that is not in an HSM.
 const SOFTWARE_KEY_BITS: u64 = 256;
 
@@ -77,11 +80,17 @@ pub(super) async fn collect(
         .iter()
         .find(|member| RaftId(member.raft_id) == cluster.raft_id);
     let node_id = this_member.map(|member| member.info.name.clone());
-    let reports: Vec<_> = members
+    // A member whose HSM hangs must still have time to say so.
+    let timeout = deadline.saturating_duration_since(Instant::now()) * 3 / 4;
+    let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
+    let local = || local_report(&shared.hsm, &config, deadline);
+    let responses = cluster
+        .ask_members(members, &CALL, &timeout_ms, deadline, local)
+        .await;
+    let mut reports: Vec<_> = responses
         .into_iter()
-        .map(|member| node_report(&shared.hsm, cluster, &config, member, deadline))
+        .map(|(member, outcome)| node_report(&config, member.info.name, outcome))
         .collect();
-    let mut reports = join_all(reports).await;
     reports.sort_by(|(left, _), (right, _)| left.node_id.cmp(&right.node_id));
     let (nodes, notes): (Vec<_>, Vec<_>) = reports.into_iter().unzip();
 
@@ -123,32 +132,11 @@ pub(super) async fn respond(
 }
 
 /// Returns a member's report and its notes.
-async fn node_report(
-    hsm: &Hsm,
-    cluster: &NodeClusterHandle,
+fn node_report(
     config: &SealConfig,
-    member: RaftMemberStatus,
-    deadline: Instant,
+    node_id: String,
+    outcome: Result<MemberSealReport, MemberCallError>,
 ) -> (NodeSealReport, Vec<String>) {
-    let raft_id = RaftId(member.raft_id);
-    let outcome = if raft_id == cluster.raft_id {
-        Ok(local_report(hsm, config, deadline).await)
-    } else {
-        // A member whose HSM hangs must still have time to say so.
-        let timeout = deadline.saturating_duration_since(Instant::now()) * 3 / 4;
-        let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
-        let forwarder = &cluster.forwarder;
-        member_call::call::<_, MemberSealReport>(
-            forwarder,
-            raft_id,
-            CALL_NAME,
-            &timeout_ms,
-            deadline,
-        )
-        .await
-    };
-
-    let node_id = member.info.name;
     let parts = outcome.iter().flat_map(|reported| &reported.parts);
     let notes = parts
         .flat_map(|part| &part.duplicates)

@@ -34,11 +34,10 @@ use super::{
 use crate::{
     handles::ActiveCore,
     keys::replication::{Authority, KnownSecondary, ReplicationState, Upstream},
-    net::member_call,
+    net::member_call::{self, MemberCall},
 };
 
-/// The name of the call between members.
-pub(crate) const CALL: &str = "dr-status";
+pub(crate) const CALL: MemberCall<(), DrStatus> = MemberCall::new("dr-status");
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A peer that has been silent for this long counts as disconnected.
 const MAX_SILENCE: Duration = Duration::from_secs(10);
@@ -56,7 +55,7 @@ pub(super) async fn of_leader(dr: &Replication) -> Option<DrStatus> {
         .map(RaftId)
         .filter(|leader| *leader != dr.cluster.raft_id)?;
     let deadline = Instant::now() + LEADER_TIMEOUT;
-    member_call::call(&dr.cluster.forwarder, leader, CALL, &(), deadline)
+    member_call::send(&dr.cluster.forwarder, leader, &CALL, &(), deadline)
         .await
         .ok()
 }

@@ -3,15 +3,14 @@
 
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
 use strongroom_core::{audit::AuditTable, ports::SnapshotError};
-use strongroom_raft::{RaftId, RaftMemberStatus};
 
 use super::state::RestoreContext;
-use crate::{cluster::snapshot_error::bad_snapshot, handles::HostHandle, net::member_call};
+use crate::{
+    cluster::snapshot_error::bad_snapshot, handles::HostHandle, net::member_call::MemberCall,
+};
 
-/// Name of the call between members.
-pub(crate) const CALL_NAME: &str = "restore-audit";
+pub(crate) const CALL: MemberCall<AuditTable, Vec<String>> = MemberCall::new("restore-audit");
 /// Longer than the time that a node gives a device to open.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -33,18 +32,13 @@ pub(super) async fn check_in_cluster(
     }
     let cluster = &context.cluster;
     let deadline = Instant::now() + CALL_TIMEOUT;
-    let ask = |member: RaftMemberStatus| async move {
-        let raft_id = RaftId(member.raft_id);
-        let failures = if raft_id == cluster.raft_id {
-            Ok(local_failures(&context.prover.host, table.clone()).await)
-        } else {
-            member_call::call(&cluster.forwarder, raft_id, CALL_NAME, table, deadline).await
-        };
-        (member.info.name, failures)
-    };
+    let members = cluster.raft.status().members;
+    let local = || local_failures(&context.prover.host, table.clone());
+    let responses = cluster.ask_members(members, &CALL, table, deadline, local);
 
     let mut warnings = Vec::new();
-    for (node, failures) in join_all(cluster.raft.status().members.into_iter().map(ask)).await {
+    for (member, failures) in responses.await {
+        let node = member.info.name;
         match failures {
             Ok(failures) if failures.is_empty() => {}
             Ok(failures) if force && failures.len() < table.devices.len() => {

@@ -34,11 +34,12 @@ use crate::{
         bundle::{OpenKeyringError, SealBundle},
         seals::hsm_config,
     },
+    net::member_call::MemberCall,
     process::hsm_helper,
 };
 
-/// Name of the call between members.
-pub(crate) const CALL_NAME: &str = "restore-proof";
+pub(crate) const CALL: MemberCall<KeyProofRequest, KeyProofResponse> =
+    MemberCall::new("restore-proof");
 /// How long a proof may take on one node, including the wait for an earlier proof.
 pub(crate) const PROOF_TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -8,20 +8,22 @@
 //!
 //! A majority of the voters must respond in any case.
 
-use std::time::{Duration, Instant};
+use std::{
+    future::ready,
+    time::{Duration, Instant},
+};
 
-use futures_util::future::join_all;
 use strongroom_core::{
     ports::SnapshotError,
     restore::{NodeProof, ProofStatus},
 };
-use strongroom_raft::{RaftId, RaftMemberStatus};
+use strongroom_raft::RaftId;
 
 use super::key_proof::{self, KeyProofFailure, KeyProofRequest, KeyProofResponse};
 use crate::{
     cluster::snapshot_error::{bad_snapshot, unavailable},
     handles::NodeClusterHandle,
-    net::member_call::{self, MemberCallError},
+    net::member_call::MemberCallError,
 };
 
 /// Added to a member's own timeout, so that its response arrives before the call times out.
@@ -93,26 +95,29 @@ pub(crate) async fn collect_proofs(
 ) -> Vec<MemberProof> {
     tracing::info!("asking the members whether they can open a snapshot's keys");
     let deadline = Instant::now() + key_proof::PROOF_TIMEOUT + NETWORK_MARGIN;
-    let request_proof = |member: RaftMemberStatus| async move {
-        let forwarder = &cluster.forwarder;
-        let raft_id = RaftId(member.raft_id);
-        let outcome = if raft_id == cluster.raft_id {
-            Ok(local_failures.to_vec())
-        } else if key_proof::is_disabled() {
-            Ok(Vec::new())
-        } else {
-            let response =
-                member_call::call(forwarder, raft_id, key_proof::CALL_NAME, request, deadline);
-            response.await.map(|KeyProofResponse { failures }| failures)
-        };
-        MemberProof {
-            raft_id,
-            name: member.info.name,
-            voter: member.voter,
-            outcome,
-        }
+    let members = cluster.raft.status().members;
+    let local = || KeyProofResponse {
+        failures: local_failures.to_vec(),
     };
-    join_all(cluster.raft.status().members.into_iter().map(request_proof)).await
+    let responses = if key_proof::is_disabled() {
+        members
+            .into_iter()
+            .map(|member| (member, Ok(local())))
+            .collect()
+    } else {
+        cluster
+            .ask_members(members, &key_proof::CALL, request, deadline, || {
+                ready(local())
+            })
+            .await
+    };
+    let proofs = responses.into_iter().map(|(member, response)| MemberProof {
+        raft_id: RaftId(member.raft_id),
+        name: member.info.name,
+        voter: member.voter,
+        outcome: response.map(|response| response.failures),
+    });
+    proofs.collect()
 }
 
 /// Rejects the restore, or returns a warning for each member that has provided no proof.

@@ -14,10 +14,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_util::future::{join_all, join4};
+use futures_util::future::join4;
 use serde::{Deserialize, Serialize};
 use strongroom_base::errors::format_chain;
-use strongroom_raft::{LogIndex, RaftId, RaftMemberStatus};
+use strongroom_raft::{LogIndex, RaftId};
 use strongroom_seal::{
     config::{SealKey, SealKeyState},
     hsm::{Hsm, HsmError},
@@ -35,11 +35,10 @@ use crate::{
     cluster::staging::RestoreCoordinator,
     handles::{HostHandle, KeyStore, NodeClusterHandle, ServingHandle},
     keys::{bundle::SealBundle, trial},
-    net::member_call::{self, MemberCallError},
+    net::member_call::{self, MemberCall, MemberCallError},
 };
 
-/// The name of the call between members.
-pub(crate) const CALL_NAME: &str = "seal-keys";
+pub(crate) const CALL: MemberCall<KeyReportQuery, KeyReport> = MemberCall::new("seal-keys");
 /// Timeout for a *basic* report: one that names only the keys of the configuration and of
 /// `seal.json`, which needs neither the HSM nor snapshots.
 const BASIC_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -148,36 +147,22 @@ pub(super) async fn collect_reports(
     let deadline = Instant::now() + query.timeout();
     let raft = &reporter.cluster.raft;
     let members = match query.details_at_index {
-        Some(_) => raft.all_members().into_iter(),
-        None => raft.status().members.into_iter(),
+        Some(_) => raft.all_members(),
+        None => raft.status().members,
     };
-    join_all(members.map(|member| request_report(reporter, member, query, deadline))).await
-}
-
-async fn request_report(
-    reporter: &KeyReporter,
-    member: RaftMemberStatus,
-    query: &KeyReportQuery,
-    deadline: Instant,
-) -> MemberKeyReport {
-    let raft_id = RaftId(member.raft_id);
-    let report = if raft_id == reporter.cluster.raft_id {
-        Ok(local_report(reporter, query.clone()).await)
-    } else {
-        member_call::call(
-            &reporter.cluster.forwarder,
-            raft_id,
-            CALL_NAME,
-            query,
-            deadline,
-        )
-        .await
-    };
-    MemberKeyReport {
-        raft_id,
-        name: member.info.name,
-        report,
-    }
+    let local = || local_report(reporter, query.clone());
+    let responses = reporter
+        .cluster
+        .ask_members(members, &CALL, query, deadline, local)
+        .await;
+    let reports = responses
+        .into_iter()
+        .map(|(member, report)| MemberKeyReport {
+            raft_id: RaftId(member.raft_id),
+            name: member.info.name,
+            report,
+        });
+    reports.collect()
 }
 
 /// Requires another member's seal to open `part` now. On success, returns the log index of the seal
@@ -192,8 +177,8 @@ pub(crate) async fn prove_on_member(
         parts_to_prove: vec![part.clone()],
         details_at_index: None,
     };
-    let report = member_call::call(&cluster.forwarder, member, CALL_NAME, &query, deadline).await;
-    let report: KeyReport = report.ok()?;
+    let report = member_call::send(&cluster.forwarder, member, &CALL, &query, deadline).await;
+    let report = report.ok()?;
     let index = report
         .seal_file
         .map_or(LogIndex::ZERO, |stored| stored.index);

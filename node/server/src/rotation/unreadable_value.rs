@@ -5,16 +5,15 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 use sha2::{Digest as _, Sha256};
-use strongroom_raft::{Raft, RaftId, RaftMemberStatus, StateError};
+use strongroom_raft::{Raft, StateError};
 use strongroom_seal::hsm::Hsm;
 
 use crate::{
     handles::NodeClusterHandle,
-    net::member_call::{self, MemberCallError},
+    net::member_call::{MemberCall, MemberCallError},
 };
 
-/// The name of the call between members.
-pub(crate) const CALL_NAME: &str = "stored-value";
+pub(crate) const CALL: MemberCall<Vec<u8>, StoredValueReport> = MemberCall::new("stored-value");
 
 /// The SHA-256 of a node's copy of a value, and whether the node certainly lacks its seal key. Sent
 /// between members as a JSON array.
@@ -58,34 +57,21 @@ pub(crate) async fn confirm_unreadable(
     key: &[u8],
     deadline: Instant,
 ) -> Result<(), ConfirmUnreadableError> {
-    let (digest, lacks_key) = &local_report(&cluster.raft, hsm, key.to_vec()).await?;
-    let check_member = |member: RaftMemberStatus| async move {
+    let (digest, lacks_key) = local_report(&cluster.raft, hsm, key.to_vec()).await?;
+    // A member that has left may have the only readable copy.
+    let members = cluster.raft.all_members();
+    for (member, report) in join_all(cluster.ask_others(members, &CALL, key, deadline)).await {
         let name = member.info.name;
-        let report = member_call::call::<_, StoredValueReport>(
-            &cluster.forwarder,
-            RaftId(member.raft_id),
-            CALL_NAME,
-            &key,
-            deadline,
-        );
-        let (member_digest, member_lacks_key) = match report.await {
+        let (member_digest, member_lacks_key) = match report {
             Ok(report) => report,
             Err(source) => return Err(ConfirmUnreadableError::NoReport { name, source }),
         };
-        if member_digest != *digest {
+        if member_digest != digest {
             return Err(ConfirmUnreadableError::DifferentCopy { name });
         }
-        if *lacks_key && !member_lacks_key {
+        if lacks_key && !member_lacks_key {
             return Err(ConfirmUnreadableError::MayHaveKey { name });
         }
-        Ok(())
-    };
-
-    // A member that has left may have the only readable copy.
-    let members = cluster.raft.all_members().into_iter();
-    let others = members.filter(|member| RaftId(member.raft_id) != cluster.raft_id);
-    join_all(others.map(check_member))
-        .await
-        .into_iter()
-        .collect()
+    }
+    Ok(())
 }

@@ -18,11 +18,10 @@ use crate::{
     failure_log::FailureLog,
     handles::{NodeClusterHandle, ServingHandle},
     keys::core_parameters::COMMIT_TIMEOUT,
-    net::member_call::{self, MemberCallError},
+    net::member_call::{self, MemberCall, MemberCallError},
 };
 
-/// The name of the call between members.
-pub(crate) const CALL: &str = "audit";
+pub(crate) const CALL: MemberCall<RelayedAuditRecord, AuditRelayReply> = MemberCall::new("audit");
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a call waits for the core after a restore.
 const CORE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,7 +42,7 @@ impl AuditPeers for ClusterAuditPeers {
         timeout: Duration,
     ) -> Option<AuditRelayReply> {
         let deadline = Instant::now() + timeout;
-        let reply = member_call::call(&self.0.forwarder, RaftId(member), CALL, record, deadline);
+        let reply = member_call::send(&self.0.forwarder, RaftId(member), &CALL, record, deadline);
         reply.await.ok()
     }
 }

@@ -13,11 +13,11 @@ use std::{
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use strongroom_raft::{KeyEffect, RaftId};
+use strongroom_raft::KeyEffect;
 use strongroom_seal::wrap;
 
 use crate::{
-    net::member_call,
+    net::member_call::MemberCall,
     replication::{
         protocol::{
             error::{ReplicationError, internal},
@@ -28,8 +28,8 @@ use crate::{
     },
 };
 
-/// The name of the call between members.
-pub(crate) const CALL: &str = "dr-unwrap";
+pub(crate) const CALL: MemberCall<Vec<WrappedValue>, UnwrappedValues> =
+    MemberCall::new("dr-unwrap");
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A value's position among the effects, its path, and its envelope in base64.
@@ -62,7 +62,7 @@ async fn with_retained_keys(
             wrapped.push((position, layers.path(key)?, BASE64_STANDARD.encode(value)));
         }
     }
-    let mut unwrapped = ask_members(dr, &wrapped).await?;
+    let mut unwrapped = unwrap_on_members(dr, &wrapped).await?;
 
     let mut rows = Vec::new();
     for (position, effect) in effects.into_iter().enumerate() {
@@ -79,24 +79,17 @@ async fn with_retained_keys(
 }
 
 /// Returns what this node and the members that respond can unwrap.
-async fn ask_members(
+async fn unwrap_on_members(
     dr: &Replication,
     wrapped: &[WrappedValue],
 ) -> Result<UnwrappedValues, ReplicationError> {
     let mut unwrapped = respond(dr, wrapped)?;
     let deadline = Instant::now() + CALL_TIMEOUT;
-    let mut calls = FuturesUnordered::new();
-    for member in dr.cluster.raft.status().members {
-        let member = RaftId(member.raft_id);
-        if member != dr.cluster.raft_id {
-            let forwarder = &dr.cluster.forwarder;
-            calls.push(member_call::call::<_, UnwrappedValues>(
-                forwarder, member, CALL, &wrapped, deadline,
-            ));
-        }
-    }
+    let members = dr.cluster.raft.status().members;
+    let mut calls =
+        FuturesUnordered::from_iter(dr.cluster.ask_others(members, &CALL, wrapped, deadline));
     while unwrapped.len() < wrapped.len()
-        && let Some(response) = calls.next().await
+        && let Some((_, response)) = calls.next().await
     {
         unwrapped.extend(response.unwrap_or_default());
     }

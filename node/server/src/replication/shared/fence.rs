@@ -10,19 +10,17 @@
 
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use strongroom_base::clock;
 use strongroom_dr::{Fence, FenceCause, FenceEvent, FormerPrimaryState, Mode, VersionedFence};
-use strongroom_raft::RaftId;
 
 use super::{
     node_fence::{Presence, uptime_ms},
     state::Replication,
 };
-use crate::net::member_call::{self, MemberCallError};
+use crate::net::member_call::{MemberCall, MemberCallError};
 
-/// The name of the call between members.
-pub(crate) const CALL: &str = "dr-fence";
+pub(crate) const CALL: MemberCall<VersionedFence, VersionedFence> = MemberCall::new("dr-fence");
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long requests wait for the fence to be lifted instead of being refused, counted from when a
@@ -161,8 +159,11 @@ async fn exchange_with_members(dr: &Replication) {
     }
     let own = versioned(dr);
     let deadline = Instant::now() + CALL_TIMEOUT;
-    let exchange_with = |member| async move {
-        match member_call::call(&dr.cluster.forwarder, member, CALL, &own, deadline).await {
+    let members = dr.cluster.raft.status().members;
+    let mut calls =
+        FuturesUnordered::from_iter(dr.cluster.ask_others(members, &CALL, &own, deadline));
+    while let Some((_, response)) = calls.next().await {
+        match response {
             // A late response may be from before a suspension of all members.
             Ok(theirs) if Instant::now() < deadline => drop(exchange(dr, theirs)),
             Err(MemberCallError::Unsupported) => {
@@ -170,12 +171,7 @@ async fn exchange_with_members(dr: &Replication) {
             }
             Ok(_) | Err(MemberCallError::Failed(_)) => {}
         }
-    };
-    let members = dr.cluster.raft.status().members.into_iter();
-    let others = members.map(|member| RaftId(member.raft_id));
-    let others: Vec<RaftId> = others.filter(|id| *id != dr.cluster.raft_id).collect();
-    let calls: Vec<_> = others.into_iter().map(exchange_with).collect();
-    join_all(calls).await;
+    }
 }
 
 /// On the leader, lifts the fence if nothing requires it any longer.

@@ -27,15 +27,14 @@ use crate::{
         core_parameters::COMMIT_TIMEOUT,
         replication::{ReplicationState, Upstream},
     },
-    net::member_call,
+    net::member_call::{self, MemberCall},
     replication::protocol::{
         error::{ReplicationError, internal},
         wire::{Hello, Purpose},
     },
 };
 
-/// The name of the call between members.
-pub(crate) const CALL: &str = "dr-promoted";
+pub(crate) const CALL: MemberCall<u64, ()> = MemberCall::new("dr-promoted");
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Must be shorter than the time that a demoted primary waits to hear from its secondaries before
 /// it is promoted again (`wait_for_secondaries`).
@@ -175,7 +174,7 @@ pub(crate) async fn supersede_on_leader(
 ) -> Result<(), ReplicationError> {
     let leader = dr.cluster.raft.role().leader.map(RaftId);
     match leader.filter(|leader| *leader != dr.cluster.raft_id) {
-        Some(leader) => member_call::call(&dr.cluster.forwarder, leader, CALL, &epoch, deadline)
+        Some(leader) => member_call::send(&dr.cluster.forwarder, leader, &CALL, &epoch, deadline)
             .await
             .map_err(internal),
         None => supersede(dr, epoch).await,

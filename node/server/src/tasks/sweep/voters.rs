@@ -21,11 +21,11 @@ use strongroom_raft::RaftId;
 use super::steady_clock::{Comparison, SteadyClock, is_ahead};
 use crate::{
     handles::NodeClusterHandle,
-    net::member_call::{self, MemberCallError},
+    net::member_call::{self, MemberCall, MemberCallError},
 };
 
 /// The member call that returns [`clock::system_ms`].
-pub(crate) const TIME_CALL: &str = "time";
+pub(crate) const TIME_CALL: MemberCall<(), u64> = MemberCall::new("time");
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -92,7 +92,7 @@ async fn time_of(cluster: &NodeClusterHandle, member: RaftId) -> Option<UnixMill
         return Some(system_time());
     }
     let (forwarder, deadline) = (&cluster.forwarder, Instant::now() + CALL_TIMEOUT);
-    match member_call::call(forwarder, member, TIME_CALL, &(), deadline).await {
+    match member_call::send(forwarder, member, &TIME_CALL, &(), deadline).await {
         Ok(ms) => Some(UnixMillis(ms)),
         Err(MemberCallError::Failed(_)) => None,
         // Versions up to 0.4.0 lack the call, but date every response. A request for `sys/health`
