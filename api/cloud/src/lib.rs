@@ -1,15 +1,6 @@
 //! Internal: the server's own credentials at AWS, Azure and Google Cloud, for auth methods, seals,
 //! backup buckets and the discovery of nodes (`auto_join`).
 #![allow(missing_docs, reason = "an internal crate")]
-#![cfg_attr(
-    test,
-    allow(
-        clippy::unwrap_used,
-        clippy::expect_used,
-        clippy::indexing_slicing,
-        clippy::panic
-    )
-)]
 
 pub mod access_token;
 pub mod aws;

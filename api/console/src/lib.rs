@@ -20,15 +20,6 @@
 //!   other responses are masked, but are in the page.
 //! - Every page works without JavaScript. "The script" is `assets/console.js`, the only one; it
 //!   makes some tasks quicker.
-#![cfg_attr(
-    test,
-    allow(
-        clippy::unwrap_used,
-        clippy::expect_used,
-        clippy::indexing_slicing,
-        clippy::panic
-    )
-)]
 
 mod client;
 mod compat;

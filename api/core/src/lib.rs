@@ -11,15 +11,6 @@
 //! - Values are encrypted before they reach the store. Plaintext exists only in memory, in requests
 //!   and in caches such as those of tokens and policies, unless an audit device is configured to
 //!   record it.
-#![cfg_attr(
-    test,
-    allow(
-        clippy::unwrap_used,
-        clippy::expect_used,
-        clippy::indexing_slicing,
-        clippy::panic
-    )
-)]
 
 pub mod audit;
 mod compat;

@@ -1,14 +1,5 @@
 //! Internal: the secrets engines that issue and rotate credentials in LDAP, Kubernetes and AWS.
-#![cfg_attr(
-    test,
-    allow(
-        clippy::unwrap_used,
-        clippy::expect_used,
-        clippy::indexing_slicing,
-        clippy::panic,
-        clippy::wildcard_enum_match_arm
-    )
-)]
+#![cfg_attr(test, allow(clippy::wildcard_enum_match_arm))]
 
 pub mod aws;
 mod generated_name;

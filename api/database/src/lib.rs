@@ -34,15 +34,6 @@
 //!   [`EXTERNAL_CALL_TIMEOUT`](strongroom_kit::lease::EXTERNAL_CALL_TIMEOUT).
 //!   `max_open_connections` limits the pool of each driver; verifying a configuration or a pending
 //!   root password opens a connection outside that pool, and so does `login.rs`.
-#![cfg_attr(
-    test,
-    allow(
-        clippy::unwrap_used,
-        clippy::expect_used,
-        clippy::indexing_slicing,
-        clippy::panic
-    )
-)]
 
 mod compat;
 mod connections;

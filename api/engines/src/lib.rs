@@ -3,16 +3,7 @@
 //!
 //! `recorded/`, beside `src/`, holds the tests' data from other implementations: requests with
 //! OpenBao's responses for KV and the cubbyhole, and keys and outputs for SSH and transit.
-#![cfg_attr(
-    test,
-    allow(
-        clippy::unwrap_used,
-        clippy::expect_used,
-        clippy::indexing_slicing,
-        clippy::panic,
-        clippy::wildcard_enum_match_arm
-    )
-)]
+#![cfg_attr(test, allow(clippy::wildcard_enum_match_arm))]
 
 mod cubbyhole;
 mod kv_v1;

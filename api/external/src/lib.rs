@@ -1,15 +1,6 @@
 //! Internal: what secrets engines and auth methods share for their work in other systems: clients,
 //! and the rotation of credentials.
-#![cfg_attr(
-    test,
-    allow(
-        clippy::unwrap_used,
-        clippy::expect_used,
-        clippy::indexing_slicing,
-        clippy::panic,
-        clippy::wildcard_enum_match_arm
-    )
-)]
+#![cfg_attr(test, allow(clippy::wildcard_enum_match_arm))]
 
 pub mod import;
 pub mod kubernetes;

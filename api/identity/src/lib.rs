@@ -18,16 +18,7 @@
 //! | `import.rs` | stores the records of `operator import` |
 //! | `table.rs` | the table of endpoints |
 //! | the others | the endpoints' handlers |
-#![cfg_attr(
-    test,
-    allow(
-        clippy::unwrap_used,
-        clippy::expect_used,
-        clippy::indexing_slicing,
-        clippy::panic,
-        clippy::wildcard_enum_match_arm
-    )
-)]
+#![cfg_attr(test, allow(clippy::wildcard_enum_match_arm))]
 
 mod alias_metadata;
 mod aliases;

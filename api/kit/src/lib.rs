@@ -67,15 +67,6 @@
 //! assert_eq!(mount.data(Operation::Read, "notes/first", "{}")?["text"], "hello");
 //! # Ok::<(), Failure>(())
 //! ```
-#![cfg_attr(
-    test,
-    allow(
-        clippy::unwrap_used,
-        clippy::expect_used,
-        clippy::indexing_slicing,
-        clippy::panic
-    )
-)]
 
 pub mod addresses;
 pub mod backoff;

@@ -14,15 +14,6 @@
 //! message.rs    the envelope of requests and responses, and its limits
 //! ttlv.rs       the codec; spec.rs has the numbers of the specification
 //! ```
-#![cfg_attr(
-    test,
-    allow(
-        clippy::unwrap_used,
-        clippy::expect_used,
-        clippy::indexing_slicing,
-        clippy::panic
-    )
-)]
 
 mod client;
 mod error;

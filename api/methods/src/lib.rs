@@ -2,15 +2,6 @@
 //!
 //! Input: requests below `auth/<mount>/`. Output: responses and, for a login, a
 //! [`LoginGrant`](strongroom_kit::LoginGrant) from which the API issues a token.
-#![cfg_attr(
-    test,
-    allow(
-        clippy::unwrap_used,
-        clippy::expect_used,
-        clippy::indexing_slicing,
-        clippy::panic
-    )
-)]
 
 #[macro_use]
 mod renamed;

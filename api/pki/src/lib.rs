@@ -38,16 +38,7 @@
 //!   server's `disable_sealwrap` suspends seal wrap for all mounts.
 //! - Issuing a leaf certificate takes at most one command, can run on any node, and does not get
 //!   slower as the number of certificates grows.
-#![cfg_attr(
-    test,
-    allow(
-        clippy::unwrap_used,
-        clippy::expect_used,
-        clippy::indexing_slicing,
-        clippy::panic,
-        clippy::wildcard_enum_match_arm
-    )
-)]
+#![cfg_attr(test, allow(clippy::wildcard_enum_match_arm))]
 
 mod acme;
 mod asn1;

@@ -1,15 +1,6 @@
 //! Internal: the formats of snapshots and continuous backups, the destinations that hold their
 //! files, and the retention and verification of those files.
 #![allow(missing_docs, reason = "an internal crate")]
-#![cfg_attr(
-    test,
-    allow(
-        clippy::unwrap_used,
-        clippy::expect_used,
-        clippy::indexing_slicing,
-        clippy::panic
-    )
-)]
 
 pub mod chain;
 pub mod destination;

@@ -15,16 +15,7 @@
 //! - No decrypted value is written to disk, and no report or error contains a secret value.
 //! - Once the snapshot is open, converting needs no cluster and calls no other system, so a dry run
 //!   reports the same as an import at the same feature level.
-#![cfg_attr(
-    test,
-    allow(
-        clippy::unwrap_used,
-        clippy::expect_used,
-        clippy::indexing_slicing,
-        clippy::panic,
-        clippy::wildcard_enum_match_arm
-    )
-)]
+#![cfg_attr(test, allow(clippy::wildcard_enum_match_arm))]
 
 mod compat;
 mod convert;
