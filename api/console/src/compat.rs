@@ -4,18 +4,8 @@
 
 use crate::ApiResponse;
 
-/// Marks each item as deprecated, with the note that follows it, and hides it from the
-/// documentation.
-macro_rules! deprecated {
-    ($($item:item $note:literal)*) => {$(
-        #[deprecated(since = "0.3.0", note = $note)]
-        #[doc(hidden)]
-        $item
-    )*};
-}
-
 pub(crate) mod root {
-    deprecated! {
+    strongroom_kit::deprecated_aliases! {
         pub use crate::ConsoleApi as Api; "use `ConsoleApi`"
         pub type Asked<'a> = crate::ApiCall<'a>; "use `ApiCall`"
         pub use crate::ApiMethod as Method; "use `ApiMethod`"
@@ -25,5 +15,5 @@ pub(crate) mod root {
 }
 
 impl ApiResponse {
-    deprecated! { #[must_use] pub fn refused(status: u16, message: &str) -> Self { Self::error(status, message) } "use `error`" }
+    strongroom_kit::deprecated_aliases! { #[must_use] pub fn refused(status: u16, message: &str) -> Self { Self::error(status, message) } "use `error`" }
 }

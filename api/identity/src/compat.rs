@@ -2,18 +2,8 @@
 //!
 //! Each module here is re-exported by the module of the same path, and `root` by the crate.
 
-/// Marks each item as deprecated, with the note that follows it, and hides it from the
-/// documentation.
-macro_rules! deprecated {
-    ($($item:item $note:literal)*) => {$(
-        #[deprecated(since = "0.3.0", note = $note)]
-        #[doc(hidden)]
-        $item
-    )*};
-}
-
 pub(crate) mod root {
-    deprecated! {
+    strongroom_kit::deprecated_aliases! {
         pub type AliasFacts = crate::AliasAttributes; "use `AliasAttributes`"
         pub type AnyOf = crate::MfaConstraintAny; "use `MfaConstraintAny`"
         pub type Constraint = crate::MfaConstraint; "use `MfaConstraint`"
@@ -38,7 +28,7 @@ pub(crate) mod root {
 }
 
 pub(crate) mod import {
-    deprecated! {
+    strongroom_kit::deprecated_aliases! {
         pub type Alias = crate::import::ImportedAlias; "use `ImportedAlias`"
         pub type Entity = crate::import::ImportedEntity; "use `ImportedEntity`"
         pub type Group = crate::import::ImportedGroup; "use `ImportedGroup`"

@@ -26,8 +26,10 @@ use crate::{
 };
 
 /// Marks each item as deprecated, with the note that follows it, and hides it from the
-/// documentation.
-macro_rules! deprecated {
+/// documentation. For the `compat` modules of this workspace; not a stable interface.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! deprecated_aliases {
     ($($item:item $note:literal)*) => {$(
         #[deprecated(since = "0.3.0", note = $note)]
         #[doc(hidden)]
@@ -51,7 +53,7 @@ pub(crate) mod root {
     pub mod answer {
         pub use crate::response::{Data, Envelope};
 
-        deprecated! {
+        deprecated_aliases! {
             pub type Alias = crate::response::LoginAlias; "use `LoginAlias`"
             pub type Answer = crate::response::Response; "use `Response`"
             pub use crate::response::TopLevelData as AtTop; "use `TopLevelData`"
@@ -73,7 +75,7 @@ pub(crate) mod root {
     pub mod aside {
         pub use crate::cpu_pool::configure;
 
-        deprecated! {
+        deprecated_aliases! {
             pub const INLINE_BYTES: usize = crate::cpu_pool::MAX_INLINE_BYTES; "use `MAX_INLINE_BYTES`"
             pub use crate::cpu_pool::run_on_cpu_pool as aside; "use `run_on_cpu_pool`"
             pub use crate::cpu_pool::run_on_cpu_pool_if as aside_if; "use `run_on_cpu_pool_if`"
@@ -90,13 +92,13 @@ pub(crate) mod root {
     pub mod made {
         pub use crate::random::{Augmentation, RandomError, augment_entropy, base62, bytes, uuid};
 
-        deprecated! { pub use crate::random::uuid_from_bytes as uuid_of; "use `uuid_from_bytes`" }
+        deprecated_aliases! { pub use crate::random::uuid_from_bytes as uuid_of; "use `uuid_from_bytes`" }
     }
 
     #[deprecated(since = "0.3.0", note = "use `fetch_cache`")]
     #[doc(hidden)]
     pub mod memory {
-        deprecated! {
+        deprecated_aliases! {
             pub type Ages = crate::fetch_cache::CacheMaxAges; "use `CacheMaxAges`"
             pub type Memory<T, E> = crate::fetch_cache::FetchCache<T, E>; "use `FetchCache`"
         }
@@ -104,7 +106,7 @@ pub(crate) mod root {
 }
 
 pub(crate) mod addresses {
-    deprecated! {
+    deprecated_aliases! {
         pub use crate::addresses::allows as admit; "use `allows`"
         pub use crate::addresses::parse_cidr as block; "use `parse_cidr`"
         pub use crate::addresses::normalize as settle; "use `normalize`"
@@ -114,7 +116,7 @@ pub(crate) mod addresses {
 }
 
 pub(crate) mod duration {
-    deprecated! {
+    deprecated_aliases! {
         pub use crate::duration::parse_exact as exact; "use `parse_exact`"
         pub use crate::duration::format_go as go; "use `format_go`"
         pub use crate::duration::from_json as seconds; "use `from_json`"
@@ -122,7 +124,7 @@ pub(crate) mod duration {
 }
 
 pub(crate) mod fields {
-    deprecated! {
+    deprecated_aliases! {
         pub type Any<P = (), T = serde_json::Map<String, serde_json::Value>> = crate::fields::UntypedParams<P, T>; "use `UntypedParams`"
         pub use crate::fields::Params as Ask; "use `Params`"
         pub type Change<T> = crate::fields::PartialUpdate<T>; "use `PartialUpdate`"
@@ -137,7 +139,7 @@ pub(crate) mod fields {
 }
 
 pub(crate) mod fips {
-    deprecated! {
+    deprecated_aliases! {
         pub type Algorithm = crate::fips::NonFipsAlgorithm; "use `NonFipsAlgorithm`"
         pub use crate::fips::unapproved_message as refusal; "use `unapproved_message`"
         pub use crate::fips::reject_unapproved as refuse; "use `reject_unapproved`"
@@ -145,7 +147,7 @@ pub(crate) mod fips {
 }
 
 pub(crate) mod hcl {
-    deprecated! {
+    deprecated_aliases! {
         pub type Item = crate::hcl::HclItem; "use `HclItem`"
         pub use crate::hcl::HclNode as Node; "use `HclNode`"
         pub use crate::hcl::labelled_blocks as labelled; "use `labelled_blocks`"
@@ -153,7 +155,7 @@ pub(crate) mod hcl {
 }
 
 pub(crate) mod hcl_syntax {
-    deprecated! {
+    deprecated_aliases! {
         pub use crate::hcl::syntax::HclDialect as Dialect; "use `HclDialect`"
         pub type Document = crate::hcl::syntax::HclDocument; "use `HclDocument`"
         pub type Entry = crate::hcl::syntax::HclEntry; "use `HclEntry`"
@@ -165,7 +167,7 @@ pub(crate) mod hcl_syntax {
 }
 
 pub(crate) mod lease {
-    deprecated! {
+    deprecated_aliases! {
         pub const ANNOUNCED: std::time::Duration = crate::lease::PROVISIONAL_LEASE_TIMEOUT; "use `PROVISIONAL_LEASE_TIMEOUT`"
         pub const ELSEWHERE: std::time::Duration = crate::lease::EXTERNAL_CALL_TIMEOUT; "use `EXTERNAL_CALL_TIMEOUT`"
         pub type Lifetime = crate::lease::TtlCalculation; "use `TtlCalculation`"
@@ -175,11 +177,11 @@ pub(crate) mod lease {
 }
 
 pub(crate) mod lockout {
-    deprecated! { pub use crate::lockout::locked_users as locked; "use `locked_users`" }
+    deprecated_aliases! { pub use crate::lockout::locked_users as locked; "use `locked_users`" }
 }
 
 pub(crate) mod managed {
-    deprecated! {
+    deprecated_aliases! {
         pub use crate::managed::ManagedKeyCipher as Cipher; "use `ManagedKeyCipher`"
         pub use crate::managed::ManagedKeyType as KeyType; "use `ManagedKeyType`"
         pub use crate::managed::ManagedKeyRef as Reference; "use `ManagedKeyRef`"
@@ -188,29 +190,29 @@ pub(crate) mod managed {
 }
 
 pub(crate) mod page {
-    deprecated! { pub type Label = crate::page::LabelFn; "use `LabelFn`" }
+    deprecated_aliases! { pub type Label = crate::page::LabelFn; "use `LabelFn`" }
 }
 
 pub(crate) mod password {
-    deprecated! {
+    deprecated_aliases! {
         pub const USUAL: &str = crate::password::DEFAULT_POLICY; "use `DEFAULT_POLICY`"
         pub use crate::password::generate_on_cpu_pool as generate_aside; "use `generate_on_cpu_pool`"
     }
 }
 
 pub(crate) mod pem {
-    deprecated! { pub type Block = crate::pem::PemBlock; "use `PemBlock`" }
+    deprecated_aliases! { pub type Block = crate::pem::PemBlock; "use `PemBlock`" }
 }
 
 pub(crate) mod reference {
-    deprecated! {
+    deprecated_aliases! {
         pub type Field<'a> = crate::reference::SchemaField<'a>; "use `SchemaField`"
         pub use crate::reference::describe_fields as described; "use `describe_fields`"
     }
 }
 
 pub(crate) mod remote {
-    deprecated! {
+    deprecated_aliases! {
         pub type Call<'a> = crate::remote::OutboundRequest<'a>; "use `OutboundRequest`"
         pub use crate::remote::OutboundError as CallError; "use `OutboundError`"
         pub const LONGEST: std::time::Duration = crate::remote::REQUEST_TIMEOUT; "use `REQUEST_TIMEOUT`"
@@ -220,7 +222,7 @@ pub(crate) mod remote {
 }
 
 pub(crate) mod request {
-    deprecated! {
+    deprecated_aliases! {
         pub use crate::request::IdentityLookup as Identities; "use `IdentityLookup`"
         pub type Lockout = crate::request::LockoutConfig; "use `LockoutConfig`"
         pub type Mount<'a> = crate::request::RequestMount<'a>; "use `RequestMount`"
@@ -235,7 +237,7 @@ pub(crate) mod store {
     #[doc(hidden)]
     pub use crate::store::StoredRecord as Kept;
 
-    deprecated! {
+    deprecated_aliases! {
         pub type Gathered = crate::store::ReadWriteSet; "use `ReadWriteSet`"
         pub type Name = crate::store::NamePath; "use `NamePath`"
         pub type Parse = crate::store::ParseFn; "use `ParseFn`"
@@ -255,18 +257,18 @@ pub(crate) mod store {
 pub(crate) mod table {
     pub use super::{Where, Who};
 
-    deprecated! {
+    deprecated_aliases! {
         pub type Pending<'a, T> = crate::table::HandlerFuture<'a, T>; "use `HandlerFuture`"
         pub use crate::table::is_generic_name as is_name; "use `is_generic_name`"
     }
 }
 
 pub(crate) mod template {
-    deprecated! { pub type Template = crate::template::UsernameTemplate; "use `UsernameTemplate`" }
+    deprecated_aliases! { pub type Template = crate::template::UsernameTemplate; "use `UsernameTemplate`" }
 }
 
 pub(crate) mod testing {
-    deprecated! {
+    deprecated_aliases! {
         pub type Asked = crate::testing::MockRequest; "use `MockRequest`"
         pub type MemoryRows = crate::testing::MemoryStorageView; "use `MemoryStorageView`"
         pub type Said = crate::testing::MockResponse; "use `MockResponse`"
@@ -276,7 +278,7 @@ pub(crate) mod testing {
 }
 
 pub(crate) mod tls {
-    deprecated! {
+    deprecated_aliases! {
         pub use crate::tls::TlsSetupError as TlsError; "use `TlsSetupError`"
         pub use crate::tls::CertificatePurpose as Usage; "use `CertificatePurpose`"
         pub use crate::tls::ServerVerificationMode as Verification; "use `ServerVerificationMode`"
@@ -284,7 +286,7 @@ pub(crate) mod tls {
 }
 
 pub(crate) mod tools {
-    deprecated! {
+    deprecated_aliases! {
         pub type Hash = crate::tools::HashDataResponse; "use `HashDataResponse`"
         pub type ToHash = crate::tools::HashDataRequest; "use `HashDataRequest`"
         pub type Wanted = crate::tools::GenerateRandomRequest; "use `GenerateRandomRequest`"
@@ -292,7 +294,7 @@ pub(crate) mod tools {
 }
 
 pub(crate) mod unsupported {
-    deprecated! { pub type Unsupported = crate::unsupported::UnsupportedField; "use `UnsupportedField`" }
+    deprecated_aliases! { pub type Unsupported = crate::unsupported::UnsupportedField; "use `UnsupportedField`" }
 }
 
 /// An enum of its own, because variants cannot be aliased.
@@ -365,7 +367,7 @@ impl From<Placement> for Where {
 }
 
 impl Response {
-    deprecated! {
+    deprecated_aliases! {
         #[must_use] pub fn leased(self, lease: Lease) -> Self { self.with_lease(lease) } "use `with_lease`"
         pub fn of(data: &impl Serialize) -> Result<Self, Failure> { Self::from_data(data) } "use `from_data`"
         #[must_use] pub fn warn(self, warning: impl Into<String>) -> Self { self.with_warning(warning) } "use `with_warning`"
@@ -374,11 +376,11 @@ impl Response {
 }
 
 impl KeyList {
-    deprecated! { pub fn of(keys: Vec<String>) -> Result<Data<Self>, Failure> { Self::or_not_found(keys) } "use `or_not_found`" }
+    deprecated_aliases! { pub fn of(keys: Vec<String>) -> Result<Data<Self>, Failure> { Self::or_not_found(keys) } "use `or_not_found`" }
 }
 
 impl Failure {
-    deprecated! {
+    deprecated_aliases! {
         #[must_use] pub fn bad(reason: &str) -> Self { Self::bad_request(reason) } "use `bad_request`"
         #[must_use] pub fn listed(reason: &str) -> Self { Self::bad_request_multierror(reason) } "use `bad_request_multierror`"
         #[must_use] pub fn not_allowed() -> Self { Self::permission_denied() } "use `permission_denied`"
@@ -386,7 +388,7 @@ impl Failure {
 }
 
 impl<T: Serialize + DeserializeOwned + Default> PartialUpdate<T> {
-    deprecated! {
+    deprecated_aliases! {
         #[must_use] pub fn names(&self, field: &str) -> bool { self.has_field(field) } "use `has_field`"
         pub fn onto(&self, old: Option<T>) -> Result<T, Failure> { self.apply_to(old) } "use `apply_to`"
         pub fn renamed<V: Clone>(&self, old: (&str, &mut Option<V>), new: (&str, &mut V)) { self.sync_renamed_field(old, new) } "use `sync_renamed_field`"
@@ -394,42 +396,42 @@ impl<T: Serialize + DeserializeOwned + Default> PartialUpdate<T> {
 }
 
 impl RequestFields {
-    deprecated! {
+    deprecated_aliases! {
         pub fn refuse(&self, is_unsupported: impl Fn(&str) -> bool) -> Result<(), Failure> { self.reject_unsupported(is_unsupported) } "use `reject_unsupported`"
     }
 }
 
 impl<'a> RawField<'a> {
-    deprecated! {
+    deprecated_aliases! {
         #[must_use] pub fn in_path(name: &'a str, value: &'a str) -> Self { Self::from_path(name, value) } "use `from_path`"
         #[must_use] pub fn json(name: &'a str, value: &'a Value) -> Self { Self::from_json(name, value) } "use `from_json`"
     }
 }
 
 impl HclItem {
-    deprecated! { pub fn texts(&self) -> Result<Vec<String>, HclError> { self.strings() } "use `strings`" }
+    deprecated_aliases! { pub fn texts(&self) -> Result<Vec<String>, HclError> { self.strings() } "use `strings`" }
 }
 
 impl HclNode {
-    deprecated! { #[must_use] pub fn json(&self) -> Value { self.to_json() } "use `to_json`" }
+    deprecated_aliases! { #[must_use] pub fn json(&self) -> Value { self.to_json() } "use `to_json`" }
 }
 
 impl Lease {
-    deprecated! {
+    deprecated_aliases! {
         #[must_use] pub fn at(self, system: &str) -> Self { self.with_system(system) } "use `with_system`"
         #[must_use] pub fn lasting(self, ttl: u64, max_ttl: u64) -> Self { self.with_ttl(ttl, max_ttl) } "use `with_ttl`"
     }
 }
 
 impl<'a> ManagedKeyRef<'a> {
-    deprecated! {
+    deprecated_aliases! {
         pub fn given(name: &'a str, id: &'a str) -> Result<Option<Self>, Failure> { Self::from_fields(name, id) } "use `from_fields`"
         pub fn given_if(is_required: bool, name: &'a str, id: &'a str) -> Result<Option<Self>, Failure> { Self::from_fields_if_required(is_required, name, id) } "use `from_fields_if_required`"
     }
 }
 
 impl<T, E: Clone> FetchCache<T, E> {
-    deprecated! {
+    deprecated_aliases! {
         pub async fn get(&self, key: &str, max_ages: CacheMaxAges, fetch: impl Future<Output = Result<T, E>>) -> Result<Arc<T>, E> { self.get_or_fetch(key, max_ages, fetch).await } "use `get_or_fetch`"
         pub fn keep(&self, key: &str, value: &Arc<T>) { self.insert(key, value) } "use `insert`"
         pub fn known(&self, key: &str, max_ages: CacheMaxAges) -> Option<Arc<T>> { self.get_fresh(key, max_ages) } "use `get_fresh`"
@@ -438,7 +440,7 @@ impl<T, E: Clone> FetchCache<T, E> {
 }
 
 impl Page {
-    deprecated! {
+    deprecated_aliases! {
         #[must_use] pub fn is_whole(&self) -> bool { self.is_unbounded() } "use `is_unbounded`"
         pub fn of(&self, keys: impl IntoIterator<Item = String>) -> Vec<String> { self.select(keys) } "use `select`"
         #[must_use] pub fn of_unsorted(&self, keys: Vec<String>) -> Vec<String> { self.select_unsorted(keys) } "use `select_unsorted`"
@@ -446,7 +448,7 @@ impl Page {
 }
 
 impl<'a> OutboundRequest<'a> {
-    deprecated! {
+    deprecated_aliases! {
         #[must_use] pub fn at_most(self, max_bytes: usize) -> Self { self.max_response_bytes(max_bytes) } "use `max_response_bytes`"
         #[must_use] pub fn basic(self, name: &'a str, password: &'a str) -> Self { self.basic_auth(name, password) } "use `basic_auth`"
         #[must_use] pub fn direct(self) -> Self { self.no_proxy() } "use `no_proxy`"
@@ -456,24 +458,24 @@ impl<'a> OutboundRequest<'a> {
 }
 
 impl ServerTrust {
-    deprecated! { #[must_use] pub fn in_ca(ca_pem: &str) -> Self { Self::from_ca_pem(ca_pem) } "use `from_ca_pem`" }
+    deprecated_aliases! { #[must_use] pub fn in_ca(ca_pem: &str) -> Self { Self::from_ca_pem(ca_pem) } "use `from_ca_pem`" }
 }
 
 impl<E> Cx<'_, E> {
-    deprecated! {
+    deprecated_aliases! {
         pub fn time_of(&self, ttl: u64, max_ttl: u64) -> Result<u64, Failure> { self.lease_ttl(ttl, max_ttl) } "use `lease_ttl`"
     }
 }
 
 impl Capabilities {
-    deprecated! {
+    deprecated_aliases! {
         #[must_use] pub fn and(self, other: Self) -> Self { self.union(other) } "use `union`"
         #[must_use] pub fn has(self, required: Self) -> bool { self.contains(required) } "use `contains`"
     }
 }
 
 impl<'a> Transaction<'a> {
-    deprecated! {
+    deprecated_aliases! {
         pub async fn announce(&self, lease: &Lease) -> Result<(), Failure> { self.commit_provisional_lease(lease).await } "use `commit_provisional_lease`"
         pub async fn glance(&self, path: &str, seal_wrap: bool) -> Result<Option<ZeroizingVec>, Failure> { self.read_untracked(path, seal_wrap).await } "use `read_untracked`"
         pub async fn has(&self, path: &str, seal_wrap: bool) -> Result<bool, Failure> { self.exists(path, seal_wrap).await } "use `exists`"
@@ -486,7 +488,7 @@ impl<'a> Transaction<'a> {
 }
 
 impl<E: Sync + 'static> Endpoint<E> {
-    deprecated! {
+    deprecated_aliases! {
         #[must_use] pub fn also(self, aliases: &'static [(&'static str, &'static str)]) -> Self { self.field_aliases(aliases) } "use `field_aliases`"
         #[must_use] pub fn answers_head(self) -> Self { self.accepts_head() } "use `accepts_head`"
         #[must_use] pub fn changes_other_system(self) -> Self { self.changes_external_system() } "use `changes_external_system`"
@@ -509,7 +511,7 @@ impl<E: Sync + 'static> Endpoint<E> {
 }
 
 impl<E: Sync + 'static> Endpoints<E> {
-    deprecated! {
+    deprecated_aliases! {
         pub fn answer<'a>(&'a self, engine: &'a E, store: &'a Transaction<'a>, request: &'a Request<'a>) -> HandlerFuture<'a, Response> { self.handle_request(engine, store, request) } "use `handle_request`"
         pub fn every(&self) -> Option<Duration> { self.periodic_interval() } "use `periodic_interval`"
         #[must_use] pub fn regularly(self, interval: Duration, task: impl for<'a> Handler<'a, E, (), ()>) -> Self { self.with_periodic_task(interval, task) } "use `with_periodic_task`"
@@ -529,20 +531,20 @@ impl<E: Sync + 'static> Endpoints<E> {
 }
 
 impl UsernameTemplate {
-    deprecated! {
+    deprecated_aliases! {
         pub fn make(&self, fields: &[(&str, &str)], now_ms: u64) -> Result<String, Failure> { self.render(fields, now_ms) } "use `render`"
     }
 }
 
 impl MemoryStorageView {
-    deprecated! {
+    deprecated_aliases! {
         #[must_use] pub fn all(&self) -> Vec<(String, bool)> { self.paths() } "use `paths`"
         #[must_use] pub fn take_announced(&self) -> Vec<Lease> { self.take_provisional_leases() } "use `take_provisional_leases`"
     }
 }
 
 impl<'t, E: Sync + 'static> TestMount<'t, E> {
-    deprecated! {
+    deprecated_aliases! {
         pub fn ask(&self, operation: Operation, path: &str, body: impl Display) -> Result<Response, Failure> { self.run_blocking(operation, path, body) } "use `run_blocking`"
         pub async fn decide(&self, operation: Operation, path: &str, body: impl Display) -> Result<(Response, ReadWriteSet), Failure> { self.run_uncommitted(operation, path, body).await } "use `run_uncommitted`"
         #[must_use] pub fn with(table: &'t Endpoints<E>, engine: &'t E) -> Self { Self::with_engine(table, engine) } "use `with_engine`"
@@ -551,11 +553,11 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
 }
 
 impl MockHttpServer {
-    deprecated! { #[must_use] pub fn asked(&self) -> Vec<MockRequest> { self.requests() } "use `requests`" }
+    deprecated_aliases! { #[must_use] pub fn asked(&self) -> Vec<MockRequest> { self.requests() } "use `requests`" }
 }
 
 impl UnsupportedField {
-    deprecated! {
+    deprecated_aliases! {
         #[must_use] pub const fn default_is(self, default: &'static str) -> Self { self.with_default(default) } "use `with_default`"
     }
 }

@@ -2,18 +2,8 @@
 //!
 //! Each module here is re-exported by the module of the same path, and `root` by the crate.
 
-/// Marks each item as deprecated, with the note that follows it, and hides it from the
-/// documentation.
-macro_rules! deprecated {
-    ($($item:item $note:literal)*) => {$(
-        #[deprecated(since = "0.3.0", note = $note)]
-        #[doc(hidden)]
-        $item
-    )*};
-}
-
 pub(crate) mod root {
-    deprecated! {
+    strongroom_kit::deprecated_aliases! {
         pub type Counts = crate::ImportRecordCounts; "use `ImportRecordCounts`"
         pub use crate::FindingEffect as Effect; "use `FindingEffect`"
         pub use crate::ImportError as Error; "use `ImportError`"
@@ -28,7 +18,7 @@ pub(crate) mod root {
 }
 
 pub(crate) mod snapshot {
-    deprecated! {
+    strongroom_kit::deprecated_aliases! {
         pub use crate::snapshot::SourceSealKey as Key; "use `SourceSealKey`"
         pub use crate::snapshot::SourceSeal as Seal; "use `SourceSeal`"
         pub type Snapshot = crate::snapshot::EncryptedSourceSnapshot; "use `EncryptedSourceSnapshot`"
