@@ -35,6 +35,8 @@ mod testing;
 mod tests;
 pub mod ttlv;
 
+pub use self::message::protocol_version;
+
 use std::sync::LazyLock;
 
 use strongroom_kit::Endpoints;

@@ -308,7 +308,9 @@ impl<'m> Request<'m> {
     }
 }
 
-pub(crate) fn protocol_version(minor: i32) -> Item {
+/// The Protocol Version of KMIP 1.`minor`.
+#[must_use]
+pub fn protocol_version(minor: i32) -> Item {
     let fields = [
         Item::integer(tag::PROTOCOL_VERSION_MAJOR, 1),
         Item::integer(tag::PROTOCOL_VERSION_MINOR, minor),

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+pub use strongroom_kit::fields::parse_bool;
+
 /// Looks up one variable.
 type VariableLookup = dyn Fn(&str) -> Option<String> + Send + Sync;
 
@@ -64,14 +66,5 @@ impl Environment {
             let name = format!("{prefix}_{suffix}");
             self.get(&name).map(|value| (name, value))
         })
-    }
-}
-
-/// Parses a boolean like Go's `strconv.ParseBool`, except that the empty string is `false`.
-pub fn parse_bool(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
-        "" | "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
-        _ => None,
     }
 }

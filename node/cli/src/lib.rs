@@ -51,6 +51,7 @@ mod seal_report;
 mod seal_requirements;
 pub mod secrets;
 pub mod server_info;
+pub mod signals;
 pub mod snapshot;
 pub mod status;
 mod text_input;

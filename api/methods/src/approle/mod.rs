@@ -24,12 +24,11 @@ use strongroom_kit::{
     random::{self, hmac_uuid},
     read,
     settings::{UNSUPPORTED, normalize_policies},
-    store::warning,
     with_token_settings, write,
 };
 use strongroom_responses::access::RoleIdBody;
 
-use crate::strict_logins;
+use crate::{check, strict_logins};
 
 mod expiry;
 pub mod import;
@@ -259,12 +258,7 @@ async fn save_role(
     cx.store.put(&storage_key, &role)?;
     cx.store.put(&role.name, &AppRoleStorageKey(storage_key))?;
 
-    if role.settings.token_max_ttl.0 > cx.request.mount.max_lease_ttl {
-        return warning(
-            "token_max_ttl exceeds the mount's maximum TTL, which limits the tokens instead",
-        );
-    }
-    Ok(Response::default())
+    Ok(check::role_written(cx, role.settings.token_max_ttl))
 }
 
 async fn role_exists(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<bool, Failure> {

@@ -1,6 +1,6 @@
 //! JWT and OIDC roles: which JWTs they accept, and the settings of the tokens that they issue.
 
-use std::{collections::BTreeSet, fmt, time::Duration};
+use std::{collections::BTreeSet, fmt};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de::Visitor};
@@ -11,7 +11,7 @@ use strongroom_kit::{
 };
 
 use super::claim_values;
-use crate::jose::validity::JwtLeeways;
+use crate::{check, jose::validity::JwtLeeways};
 
 /// A signed number of seconds, which a request can also give as a duration string.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -261,22 +261,9 @@ pub(super) async fn write_role(
     }
 
     role.validate()?;
-    let mount_max_ttl = cx.request.mount.max_lease_ttl;
-    if role.token_period.0 > mount_max_ttl {
-        let format_duration = |seconds| duration::format_go(Duration::from_secs(seconds));
-        return Err(Failure::BadRequest(format!(
-            "the token period ({:?}) exceeds the mount's maximum TTL ({:?})",
-            format_duration(role.token_period.0),
-            format_duration(mount_max_ttl)
-        )));
-    }
+    check::require_period_within_mount(cx, role.token_period)?;
 
-    let mut response = Response::default();
-    if role.token_max_ttl.0 > mount_max_ttl {
-        response = response.with_warning(
-            "token_max_ttl exceeds the mount's maximum TTL, which limits the tokens instead",
-        );
-    }
+    let mut response = check::role_written(cx, role.token_max_ttl);
     if role.verbose_oidc_logging {
         response = response
             .with_warning("verbose_oidc_logging has no effect: tokens and claims are never logged");

@@ -1,14 +1,14 @@
 //! Kubernetes roles: which service accounts can log in, and the settings of their tokens.
 
-use std::time::Duration;
-
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_external::kubernetes::LabelSelector;
 use strongroom_kit::{
     Cx, Data, Failure, Feature, NamePath, PartialUpdate, Response, Seconds, StoredRecord,
-    case::Case as _, duration, settings::normalize_policies, with_token_settings,
+    case::Case as _, settings::normalize_policies, with_token_settings,
 };
+
+use crate::check;
 
 with_token_settings! {
     /// Settings of a Kubernetes role.
@@ -131,15 +131,7 @@ pub(super) async fn write_role(
         legacy_cidrs.clone_from(&role.token_bound_cidrs);
     }
 
-    let mount_max_ttl = cx.request.mount.max_lease_ttl;
-    if role.token_period.0 > mount_max_ttl {
-        let format_duration = |seconds| duration::format_go(Duration::from_secs(seconds));
-        return Err(Failure::BadRequest(format!(
-            "the token period ({:?}) exceeds the mount's maximum TTL ({:?})",
-            format_duration(role.token_period.0),
-            format_duration(mount_max_ttl)
-        )));
-    }
+    check::require_period_within_mount(cx, role.token_period)?;
     role.validate()?;
     let selector = &role.bound_service_account_namespace_selector;
     Feature::LenientSyntax.require_for(
@@ -153,12 +145,7 @@ pub(super) async fn write_role(
         cx.store.feature_level(),
     )?;
 
-    let mut response = Response::default();
-    if role.token_max_ttl.0 > mount_max_ttl {
-        response = response.with_warning(
-            "token_max_ttl exceeds the mount's maximum TTL, which limits the tokens instead",
-        );
-    }
+    let response = check::role_written(cx, role.token_max_ttl);
     cx.store
         .put(&change.name.fold_case(), &KubernetesAuthRoleRecord(role))?;
     Ok(response)

@@ -2,20 +2,14 @@
 
 mod target;
 
-use std::{
-    sync::{Arc, atomic::AtomicBool},
-    time::Duration,
-};
+use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
-use signal_hook::{
-    consts::{SIGHUP, SIGINT, SIGTERM},
-    flag,
-};
 use strongroom_base::{clock, errors::format_chain};
 use strongroom_cli::{
     CliError, CommandContext, options::RunCommand, output::OutputFormat, response,
+    signals::catch_signals,
 };
 use strongroom_seal::hsm::{
     HsmError, guard,
@@ -28,7 +22,6 @@ use crate::{serve::ConfigFlags, service_user, user_pin_guard};
 
 const EXIT_INCOMPLETE: u8 = 1;
 const EXIT_ANSWER_IS_NO: u8 = 2;
-const EXIT_SECOND_INTERRUPT: i32 = 130;
 
 /// `operator hsm qualify`.
 #[derive(Args)]
@@ -141,19 +134,6 @@ fn parse_duration(text: &str) -> Result<Duration, &'static str> {
     strongroom_config::parse_duration(text)
         .filter(|duration| !duration.is_zero())
         .ok_or("expected a duration above zero, such as 500ms or 10m")
-}
-
-/// Returns a flag that the first signal sets. A second Ctrl-C ends the process.
-fn catch_signals() -> Result<Arc<AtomicBool>, CliError> {
-    let stop = Arc::new(AtomicBool::new(false));
-    let failed =
-        |error: std::io::Error| CliError::Local(format!("Error handling signals: {error}"));
-    flag::register_conditional_shutdown(SIGINT, EXIT_SECOND_INTERRUPT, Arc::clone(&stop))
-        .map_err(failed)?;
-    for signal in [SIGINT, SIGTERM, SIGHUP] {
-        flag::register(signal, Arc::clone(&stop)).map_err(failed)?;
-    }
-    Ok(stop)
 }
 
 fn print(

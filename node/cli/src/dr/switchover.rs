@@ -4,15 +4,8 @@
 //! `old` is the primary before the switchover, and `new` the one after it. `operator` is the token
 //! for requests to a secondary, and `set_id` the ID that a primary and its secondaries share.
 
-use std::sync::{Arc, atomic::AtomicBool};
-
-use signal_hook::{
-    consts::{SIGHUP, SIGINT, SIGTERM},
-    flag,
-};
-
 use super::{connect, flags::Switchover, session::SwitchoverSession};
-use crate::{CliError, CommandContext, options::RunCommand};
+use crate::{CliError, CommandContext, options::RunCommand, signals::catch_signals};
 
 impl RunCommand for Switchover {
     fn run(mut self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
@@ -35,16 +28,4 @@ impl RunCommand for Switchover {
         session.delete_policies();
         outcome
     }
-}
-
-/// A flag that the first signal sets. A second Ctrl-C ends the process.
-fn catch_signals() -> Result<Arc<AtomicBool>, CliError> {
-    let interrupted = Arc::new(AtomicBool::new(false));
-    let failed =
-        |error: std::io::Error| CliError::Local(format!("Error handling signals: {error}"));
-    flag::register_conditional_shutdown(SIGINT, 130, Arc::clone(&interrupted)).map_err(failed)?;
-    for signal in [SIGINT, SIGTERM, SIGHUP] {
-        flag::register(signal, Arc::clone(&interrupted)).map_err(failed)?;
-    }
-    Ok(interrupted)
 }

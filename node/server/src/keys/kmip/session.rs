@@ -6,6 +6,7 @@
 //!   readable when the server is upgraded.
 
 use strongroom_kmip::{
+    protocol_version,
     spec::{algorithm, mode, operation, reason, state, status, tag},
     ttlv::{self, Item, Tag, Value},
 };
@@ -173,14 +174,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
         self.stream.read_exact(rest).await?;
         Ok(ttlv::decode(&message)?)
     }
-}
-
-fn protocol_version(minor: i32) -> Item {
-    let numbers = [
-        Item::integer(tag::PROTOCOL_VERSION_MAJOR, 1),
-        Item::integer(tag::PROTOCOL_VERSION_MINOR, minor),
-    ];
-    Item::structure(tag::PROTOCOL_VERSION, numbers)
 }
 
 /// The fields that Encrypt and Decrypt share. IV Length is omitted, because the IV is given and

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use maud::{Markup, html};
-use strongroom_kit::time::UnixMillis;
+use strongroom_kit::{encoding::colon_hex, time::UnixMillis};
 use x509_parser::{
     extensions::GeneralName, pem::parse_x509_pem, public_key::PublicKey, x509::SubjectPublicKeyInfo,
 };
@@ -125,11 +125,6 @@ fn expiry_badge(not_after_ms: u64, UnixMillis(now_ms): UnixMillis) -> Option<Mar
 /// Public PEM text, collapsed.
 pub(super) fn render_pem(text: &str) -> Markup {
     html! { details.collapsible { summary { "PEM" } (output::render_copyable(text)) } }
-}
-
-fn colon_hex(bytes: &[u8]) -> String {
-    let pairs: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    pairs.join(":")
 }
 
 fn format_alt_name(name: &GeneralName<'_>) -> String {
