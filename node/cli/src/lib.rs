@@ -45,7 +45,6 @@ mod readable;
 pub mod rekey;
 pub mod replace;
 pub mod response;
-mod restore_command_line;
 mod seal_keys;
 mod seal_report;
 mod seal_requirements;
