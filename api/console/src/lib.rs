@@ -28,6 +28,8 @@ mod pages;
 mod request;
 #[cfg(test)]
 mod testing;
+#[cfg(test)]
+mod tests;
 
 use axum::{
     Router, middleware,

@@ -174,6 +174,15 @@ pub(crate) fn error_alert(summary: &str, error: Option<impl maud::Render>) -> Ma
     }
 }
 
+/// Says that `subject` could not be read, and why; nothing if `response` is a success.
+pub(crate) fn read_failure(subject: &str, response: &ApiResponse) -> Markup {
+    html! {
+        @if !response.is_ok() {
+            p.message { b.warning { (subject) " could not be read. " } (response.error_message()) }
+        }
+    }
+}
+
 /// The warnings in a response body.
 pub(crate) fn warnings(body: &serde_json::Value) -> Markup {
     html! {

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     client::{api::ApiResponse, controlled_call::CONTROLLED_CALL_INPUT},
     layout::{
-        page::{NavigationArea, error_status, html_document, logo},
+        page::{NavigationArea, Severity, alert, error_status, html_document, logo},
         text::render_unix_ms,
     },
 };
@@ -57,7 +57,17 @@ pub(crate) fn render(
         }
         (render_user_menu(user))
     };
-    let content = html! { (render_approval_offer(user)) (content) };
+    let failed_read = user.failed_read.lock().take();
+    let content = html! {
+        @if let Some((path, reason)) = failed_read {
+            (alert(Severity::Warning, &html! {
+                b { "This page is incomplete. " }
+                "Reading " span.mono { (path) } " failed: " (reason)
+            }))
+        }
+        (render_approval_offer(user))
+        (content)
+    };
     namespace::add_namespace_to_forms(&*user.api, html_document(title, &top_bar, &content))
         .into_response()
 }
@@ -107,6 +117,7 @@ fn render_user_menu(user: &ConsoleUser) -> Markup {
 
 /// Renders the error of a failed API request for a logged-in user.
 pub(crate) fn render_error_page(user: &ConsoleUser, api_response: &ApiResponse) -> Response {
+    *user.failed_read.lock() = None;
     let title = match api_response.status {
         403 if api_response.needs_approval() => "Approval required",
         403 => "Permission denied",

@@ -139,6 +139,9 @@ pub(crate) struct ConsoleUser {
     pub(crate) has_namespaces: bool,
     /// The call whose approval the page offers to request.
     pub(super) controlled_call: Mutex<Option<ControlledCall>>,
+    /// The path and the error of the page's first read that the cluster was too busy or unable to
+    /// serve. The frame shows it, so that no page presents a failed read as an absence of data.
+    pub(super) failed_read: Mutex<Option<(String, String)>>,
 }
 
 /// A token's capabilities, by path.
@@ -277,6 +280,14 @@ impl ConsoleUser {
             return Err(EarlyResponse::new(page::unavailable_page(&mounts)));
         }
 
+        let failed_read = [
+            ("auth/token/lookup-self", &token_lookup),
+            ("sys/capabilities-self", &capabilities),
+            ("sys/seal-status", &seal_status),
+        ]
+        .into_iter()
+        .find(|(_, response)| response.is_unavailable() && !allow_stale)
+        .map(|(path, response)| (path.to_owned(), response.error_message()));
         let mounts: UiMountsResponse<MountResponse> = mounts.parse_data()?;
         let token: TokenLookupResponse = token_lookup.parse_data()?;
         let seal_status: SealStatus = seal_status.parse_body()?;
@@ -297,6 +308,7 @@ impl ConsoleUser {
             has_hsm: seal_status.seal_type == "pkcs11" && !seal_status.opens_without_hsm,
             has_namespaces: child_namespaces.is_ok() || !api.namespace().is_empty(),
             controlled_call: Mutex::default(),
+            failed_read: Mutex::new(failed_read),
             uri: uri.clone(),
             allow_stale,
             api,
@@ -329,10 +341,22 @@ impl ConsoleUser {
         Some(self.session.token.as_str())
     }
 
+    /// Sends `request`, and notes it if it is a read that fails. A page that works without a leader
+    /// expects such failures, and explains them itself.
+    async fn ask(&self, request: &ApiCall<'_>) -> ApiResponse {
+        let response = self.api.ask(ApiCall { ..*request }).await;
+        let is_read = matches!(request.method, ApiMethod::Get | ApiMethod::List);
+        if is_read && response.is_unavailable() && !self.allow_stale {
+            let failure = (request.path.to_owned(), response.error_message());
+            self.failed_read.lock().get_or_insert(failure);
+        }
+        response
+    }
+
     /// Sends `request`. If it needs approval, the page offers to request that. Of several such
     /// calls, it offers the first write, or else the last read.
     pub(crate) async fn send(&self, request: ApiCall<'_>) -> ApiResponse {
-        let response = self.api.ask(ApiCall { ..request }).await;
+        let response = self.ask(&request).await;
         if response.needs_approval() {
             let mut offered = self.controlled_call.lock();
             if offered.as_ref().is_none_or(ControlledCall::is_read) {
@@ -358,7 +382,7 @@ impl ConsoleUser {
         query: &[(&str, &str)],
     ) -> ApiResponse {
         let request = calls::new_request(self.token(), ApiMethod::Get, path, None);
-        self.api.ask(ApiCall { query, ..request }).await
+        self.ask(&ApiCall { query, ..request }).await
     }
 
     pub(crate) async fn get(&self, path: &str) -> ApiResponse {
@@ -405,34 +429,21 @@ impl ConsoleUser {
         self.send(ApiCall { query, ..request }).await
     }
 
+    async fn write(&self, method: ApiMethod, path: &str, body: Option<&Value>) -> ApiResponse {
+        let request = calls::new_request(self.token(), method, path, body);
+        self.send(request).await
+    }
+
     pub(crate) async fn delete(&self, path: &str) -> ApiResponse {
-        self.send(calls::new_request(
-            self.token(),
-            ApiMethod::Delete,
-            path,
-            None,
-        ))
-        .await
+        self.write(ApiMethod::Delete, path, None).await
     }
 
     pub(crate) async fn post(&self, path: &str, body: &Value) -> ApiResponse {
-        self.send(calls::new_request(
-            self.token(),
-            ApiMethod::Post,
-            path,
-            Some(body),
-        ))
-        .await
+        self.write(ApiMethod::Post, path, Some(body)).await
     }
 
     pub(crate) async fn patch(&self, path: &str, body: &Value) -> ApiResponse {
-        self.send(calls::new_request(
-            self.token(),
-            ApiMethod::Patch,
-            path,
-            Some(body),
-        ))
-        .await
+        self.write(ApiMethod::Patch, path, Some(body)).await
     }
 
     /// The user's capabilities at `paths`. If the query fails, all count as granted: they only

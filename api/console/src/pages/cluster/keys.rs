@@ -201,6 +201,7 @@ async fn load_key_status(user: &ConsoleUser) -> Result<(Markup, bool), EarlyResp
             }
         }
         (page::warnings(&seals.body))
+        (page::read_failure("The health of the seals", &seals))
         (key_warnings)
         @if let Some(reason) = &rewrap_status.waits_for {
             (page::alert(Severity::Warning, &html! {

@@ -56,6 +56,7 @@ pub(crate) async fn list_leases(user: ConsoleUser, QueryParams(query): QueryPara
             }
             a.button href=(owner_revocation::URL) { "Revoke by owner" }
         }
+        (page::read_failure("The list of failed revocations", &irrevocable))
         @if names.is_empty() {
             p { "No leases." }
         } @else {

@@ -1,7 +1,7 @@
 //! The page of rate limit and lease count quotas.
 
 use futures_util::future::join_all;
-use maud::html;
+use maud::{Markup, html};
 use strongroom_responses::quotas::{LeaseCountQuotaResponse, RateLimitQuotaResponse};
 
 use crate::{
@@ -20,40 +20,39 @@ const QUOTA_TYPES: [(&str, &str, &str); 2] = [
     ("lease-count", "Lease count", "No lease count quotas."),
 ];
 
-/// The path of a quota of either type, and its limit as text.
-fn parse_path_and_limit(response: &ApiResponse) -> Result<(String, String), MalformedResponse> {
-    let quota: LeaseCountQuotaResponse = response.parse_data()?;
-    if quota.max_leases > 0 {
-        let max_leases = format_number(quota.max_leases as u64);
-        return Ok((quota.path, format!("{max_leases} leases")));
+/// The cells with the path and the limit of a quota of either type.
+fn render_path_and_limit(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
+    if !response.is_ok() {
+        return Ok(html! { td colspan="2" { (page::read_failure("The quota", response)) } });
     }
-    let quota: RateLimitQuotaResponse = response.parse_data()?;
-    let interval = format_rounded_duration(quota.interval.or(1));
-    Ok((
-        quota.path,
-        format!("{} requests per {interval}", quota.rate),
-    ))
+    let leases: LeaseCountQuotaResponse = response.parse_data()?;
+    let limit = if leases.max_leases > 0 {
+        format!("{} leases", format_number(leases.max_leases as u64))
+    } else {
+        let quota: RateLimitQuotaResponse = response.parse_data()?;
+        let interval = format_rounded_duration(quota.interval.or(1));
+        format!("{} requests per {interval}", quota.rate)
+    };
+    Ok(html! {
+        td.mono { @if leases.path.is_empty() { "all paths" } @else { (leases.path) } }
+        td { (limit) }
+    })
 }
 
 /// `/ui/cluster/quotas`
 pub(crate) async fn list_quotas(user: ConsoleUser) -> PageResult {
     let mut tables = Vec::new();
     for (quota_type, title, empty_message) in QUOTA_TYPES {
-        let response = user.list(&format!("sys/quotas/{quota_type}")).await;
-        let names = match response.status {
-            403 if !tables.is_empty() => continue,
-            404 => Vec::new(),
-            _ => user.require_success(response)?.keys(),
-        };
+        let listing = user.list(&format!("sys/quotas/{quota_type}")).await;
+        if !listing.is_ok() && !listing.is_missing() && tables.is_empty() {
+            return Err(user.error_page(&listing));
+        }
+        let names = listing.keys();
         let reads = names
             .iter()
             .map(async |name| user.get(&format!("sys/quotas/{quota_type}/{name}")).await);
-        let responses = join_all(reads).await;
-        let quotas: Vec<_> = responses
-            .iter()
-            .map(parse_path_and_limit)
-            .collect::<Result<_, _>>()?;
-        tables.push((quota_type, title, empty_message, names, quotas));
+        let quotas = join_all(reads).await;
+        tables.push((quota_type, title, empty_message, listing, names, quotas));
     }
 
     let capabilities = user
@@ -63,16 +62,18 @@ pub(crate) async fn list_quotas(user: ConsoleUser) -> PageResult {
         (super::render_cluster_tabs(&user, "Quotas"))
         div.page-header { h1 { "Quotas" } }
         div.columns.equal {
-            @for (quota_type, title, empty_message, names, quotas) in &tables {
+            @for (quota_type, title, empty_message, listing, names, quotas) in &tables {
                 section {
                     h2 { (title) }
-                    @if names.is_empty() {
+                    @if !listing.is_ok() && !listing.is_missing() {
+                        (page::read_failure("These quotas", listing))
+                    } @else if names.is_empty() {
                         p.gap-above { (empty_message) }
                     } @else {
                         table.gap-above {
                             (page::table_head(title, &["Quota", "Path", "Limit"]))
                             tbody {
-                                @for (name, (path, limit)) in names.iter().zip(quotas) {
+                                @for (name, quota) in names.iter().zip(quotas) {
                                     tr {
                                         td.mono {
                                             a href=(endpoints::explorer_url(
@@ -81,10 +82,7 @@ pub(crate) async fn list_quotas(user: ConsoleUser) -> PageResult {
                                                 (name)
                                             }
                                         }
-                                        td.mono {
-                                            @if path.is_empty() { "all paths" } @else { (path) }
-                                        }
-                                        td { (limit) }
+                                        (render_path_and_limit(quota)?)
                                     }
                                 }
                             }

@@ -9,7 +9,7 @@ use strongroom_responses::recovery::{SnapshotScheduleResponse, SnapshotScheduleS
 
 use super::backup;
 use crate::{
-    client::api::{ApiCall, ApiMethod, ApiResponse},
+    client::api::{ApiCall, ApiMethod, ApiResponse, MalformedResponse},
     layout::{
         page::{self, NavigationArea},
         text,
@@ -54,7 +54,7 @@ pub(crate) async fn show_snapshots(user: ConsoleUser) -> PageResult {
                         ))
                         tbody {
                             @for (name, (config, status)) in names.iter().zip(&schedules) {
-                                (render_schedule_row(name, &config.parse_data()?, &status.parse_data()?))
+                                (render_schedule_row(name, config, status)?)
                             }
                         }
                     }
@@ -91,22 +91,24 @@ pub(crate) async fn show_snapshots(user: ConsoleUser) -> PageResult {
                 }
             }
         }
-        @if backup_status.status != 403 { (backup::render_section(&backup_status, user.api.now_ms())) }
+        (backup::render_section(&backup_status, user.api.now_ms()))
     };
     user.render_page("Snapshots", NavigationArea::Cluster, &content)
 }
 
 fn render_schedule_row(
     name: &str,
-    schedule: &SnapshotScheduleResponse,
-    status: &SnapshotScheduleStatusResponse,
-) -> Markup {
+    config_response: &ApiResponse,
+    status_response: &ApiResponse,
+) -> Result<Markup, MalformedResponse> {
+    let schedule: SnapshotScheduleResponse = config_response.parse_data()?;
+    let status: SnapshotScheduleStatusResponse = status_response.parse_data()?;
     let url = endpoints::explorer_url(&format!("{AUTO_SNAPSHOT_PATH}/config/{name}"));
     let interval = schedule.interval.map(text::format_rounded_duration);
     let errors = status.consecutive_errors as usize;
     let last_end = status.last_snapshot_end.as_deref().unwrap_or_default();
 
-    html! {
+    Ok(html! {
         tr {
             td.mono {
                 a href=(url) { (name) }
@@ -116,10 +118,12 @@ fn render_schedule_row(
                     }
                 }
             }
-            td { (interval.unwrap_or_default()) }
+            td { (interval.unwrap_or_default()) (page::read_failure("The schedule", config_response)) }
             td { (text::render_time(last_end)) }
             td {
-                @if status.paused {
+                @if !status_response.is_ok() && !status_response.is_missing() {
+                    (page::read_failure("The status", status_response))
+                } @else if status.paused {
                     (backup::render_paused())
                 } @else if errors > 0 {
                     b.error { (text::pluralize(errors, "failure", "failures")) " in a row" }
@@ -135,7 +139,7 @@ fn render_schedule_row(
                 }
             }
         }
-    }
+    })
 }
 
 /// Makes a schedule save a snapshot now.
@@ -187,7 +191,11 @@ mod tests {
                 last_snapshot_url: "file:///backups/a.snap".to_owned(),
                 ..SnapshotScheduleStatusResponse::default()
             };
-            let row = render_schedule_row("daily", &SnapshotScheduleResponse::default(), &status);
+            let [config, status] = [json!({}), json!(status)].map(|data| ApiResponse {
+                status: 200,
+                body: json!({ "data": data }),
+            });
+            let row = render_schedule_row("daily", &config, &status).unwrap();
             assert!(row.0.contains(want), "{}", row.0);
         }
     }

@@ -237,6 +237,8 @@ struct SecretSearchResults {
     /// The name and URL of each match.
     matches: Vec<(String, String)>,
     is_complete: bool,
+    /// The number of folders that the user may not list.
+    denied_folders: usize,
 }
 
 /// Searches this folder and its subfolders breadth-first, as far as the user may list them.
@@ -251,6 +253,7 @@ async fn search_names(
     let mut results = SecretSearchResults {
         matches: Vec::new(),
         is_complete: true,
+        denied_folders: 0,
     };
     let mut searched_folders = 0;
 
@@ -275,6 +278,7 @@ async fn search_names(
         };
         let response = user.list(&subfolder.api_path("metadata")).await;
         results.is_complete &= !response.is_unavailable() && !response.needs_approval();
+        results.denied_folders += usize::from(response.status == 403);
         for name in response.keys() {
             let name = format!("{folder}{name}");
             if name.case_insensitive_key().contains(&search_term) {
@@ -315,6 +319,9 @@ fn render_search_results(results: &SecretSearchResults, search_term: &str) -> Ma
             }
         } @else if results.matches.is_empty() {
             p { "No match in the folders that you can list." }
+        }
+        @if results.denied_folders > 0 {
+            p.gap-above { "Folders not searched, because you cannot list them: " (results.denied_folders) }
         }
     }
 }

@@ -643,6 +643,9 @@ fn render_metadata(
     html! {
         section {
             h2 { "Metadata" }
+            @if location.mount.is_versioned && history.metadata.is_none() {
+                p.muted { "The versions and the custom metadata could not be read." }
+            }
             dl.properties {
                 dt { "Protection" } dd { (page_frame::render_protection_badge(user, location.mount)) }
                 @for (name, value) in custom_metadata.into_iter().flatten() {

@@ -1,6 +1,5 @@
 //! AppRole: roles, their role IDs, and secret IDs.
 
-use futures_util::future::join_all;
 use maud::{Markup, html};
 use serde_json::{Value, json};
 use strongroom_responses::access::{CreateSecretIdResponse, RoleIdBody, SecretIdResponse};
@@ -12,7 +11,7 @@ use super::{
     form::TaskForm,
     listing, output,
     resource::{self, ActionButton, ResourceUpdateMethod, TaskResource},
-    task::{MAX_CONCURRENT_REQUESTS, TaskRequest},
+    task::{TaskRequest, run_concurrently},
     token_settings,
 };
 use crate::{
@@ -120,24 +119,17 @@ async fn show_role(task: &TaskRequest) -> PageResult {
         .await
 }
 
-/// The role's secret IDs by their accessors, if the user can list them.
+/// The role's secret IDs by their accessors.
 async fn render_secret_ids(task: &TaskRequest) -> Result<Markup, EarlyResponse> {
-    let Some(list_response) =
-        task.none_if_denied(task.list(&role_subpath(task, "secret-id"), &[]).await)?
-    else {
-        return Ok(html! {});
+    let folder = role_subpath(task, "secret-id");
+    let Some(list_response) = task.none_if_denied(task.list(&folder, &[]).await)? else {
+        return Ok(listing::render_section_denied(task, "Secret IDs", &folder));
     };
 
     let accessors = list_response.keys();
     let (accessors, pagination) = listing::paginate(task, &accessors);
-    let mut details = Vec::new();
-    for chunk in accessors.chunks(MAX_CONCURRENT_REQUESTS) {
-        let requests: Vec<_> = chunk
-            .iter()
-            .map(|accessor| look_up_secret_id(task, accessor))
-            .collect();
-        details.extend(join_all(requests).await);
-    }
+    let lookups = accessors.iter().map(|it| look_up_secret_id(task, it));
+    let details = run_concurrently(lookups.collect()).await;
 
     let may_destroy = task
         .may_write(&role_subpath(task, "secret-id-accessor/destroy"))
@@ -147,15 +139,19 @@ async fn render_secret_ids(task: &TaskRequest) -> Result<Markup, EarlyResponse> 
             @let secret_id = response.parse_data::<SecretIdResponse>()?;
             tr {
                 td.mono { (accessor) }
-                td { (text::render_time(&secret_id.creation_time)) }
-                td {
-                    @if response.is_ok() && secret_id.secret_id_ttl.0 == 0 {
-                        "Never"
-                    } @else {
-                        (text::render_time(&secret_id.expiration_time))
+                @if response.is_ok() {
+                    td { (text::render_time(&secret_id.creation_time)) }
+                    td {
+                        @if secret_id.secret_id_ttl.0 == 0 {
+                            "Never"
+                        } @else {
+                            (text::render_time(&secret_id.expiration_time))
+                        }
                     }
+                    td { (format_remaining_uses(secret_id.secret_id_num_uses)) }
+                } @else {
+                    td colspan="3" { (page::read_failure("Its details", response)) }
                 }
-                td { @if response.is_ok() { (format_remaining_uses(secret_id.secret_id_num_uses)) } }
                 td {
                     @if may_destroy {
                         a href=(with_query(

@@ -81,14 +81,25 @@ pub(super) fn render_search_box(task: &TaskRequest, total: usize) -> Markup {
     }
 }
 
-/// Shown in place of a listing that the user's policies deny: the item can still be opened by its
-/// name.
-pub(super) fn render_list_denied(task: &TaskRequest, folder: &str, label: &str) -> Markup {
+/// Shown in place of a page's section that the user's policies deny.
+pub(super) fn render_section_denied(task: &TaskRequest, title: &str, folder: &str) -> Markup {
+    html! { section { h2 { (title) } (render_needed_capability(task, folder)) } }
+}
+
+fn render_needed_capability(task: &TaskRequest, folder: &str) -> Markup {
     html! {
         p.intro {
             "This list needs the " code { "list" } " capability on "
             code { (task.api_path(folder)) } "."
         }
+    }
+}
+
+/// Shown in place of a listing that the user's policies deny: the item can still be opened by its
+/// name.
+pub(super) fn render_list_denied(task: &TaskRequest, folder: &str, label: &str) -> Markup {
+    html! {
+        (render_needed_capability(task, folder))
         form.filter method="get" action=(task.current_url()) {
             div {
                 label for="open" { (label) }

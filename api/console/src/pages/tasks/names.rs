@@ -4,11 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::future::join_all;
 use serde_json::Value;
 use strongroom_kit::case::Case as _;
 
-use super::task::MAX_CONCURRENT_REQUESTS;
+use super::task::run_concurrently;
 use crate::{
     client::api::{ApiResponse, json_field, json_str},
     request::user::ConsoleUser,
@@ -89,14 +88,11 @@ impl NameIndex {
         let mut missing = ids.to_vec();
         missing.retain(|id| kind.has_id_format(id) && !index.names.contains_key(*id));
         missing.truncate(MAX_OPTIONS);
-        for chunk in missing.chunks(MAX_CONCURRENT_REQUESTS) {
-            let requests: Vec<_> = chunk
-                .iter()
-                .map(|id| load_entry(user, kind, id, may_list))
-                .collect();
-            let entries = join_all(requests).await;
-            index.names.extend(entries.into_iter().flatten());
-        }
+        let reads = missing
+            .iter()
+            .map(|id| load_entry(user, kind, id, may_list));
+        let entries = run_concurrently(reads.collect()).await;
+        index.names.extend(entries.into_iter().flatten());
         index
     }
 

@@ -280,7 +280,6 @@ impl TaskResource<'_> {
         headings.extend(columns.iter().map(|field| field.label));
         let rows = html! {
             @for (name, item) in names.iter().zip(&items) {
-                @let has_data = item.is_ok() && !name.ends_with('/');
                 @let stored = flattened_data(item);
                 tr {
                     td.mono {
@@ -289,8 +288,12 @@ impl TaskResource<'_> {
                             " " span.badge.warning { "Warning" }
                         }
                     }
-                    @for field in &columns {
-                        td { @if has_data { (output::render_setting(field, &stored)) } }
+                    @if name.ends_with('/') {
+                        @for _ in &columns { td {} }
+                    } @else if item.is_ok() {
+                        @for field in &columns { td { (output::render_setting(field, &stored)) } }
+                    } @else if !columns.is_empty() {
+                        td colspan=(columns.len()) { (page::read_failure("Its settings", item)) }
                     }
                 }
             }

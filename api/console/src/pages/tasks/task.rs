@@ -2,7 +2,7 @@
 //! frame of the page.
 
 use axum::response::{IntoResponse as _, Redirect};
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream};
 use maud::{Markup, html};
 use serde_json::{Value, json};
 
@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The maximum number of requests in flight while a page reads the items of a listing.
-pub(super) const MAX_CONCURRENT_REQUESTS: usize = 8;
+const MAX_CONCURRENT_REQUESTS: usize = 8;
 
 /// The values of the parameter `done`, and their messages. A URL cannot supply a message of its
 /// own.
@@ -203,6 +203,12 @@ pub(super) fn task_url(path: &str) -> String {
     format!("/ui/tasks/{}", percent_encode_path(path))
 }
 
+/// The results of `requests`, in the same order.
+pub(super) async fn run_concurrently<F: Future>(requests: Vec<F>) -> Vec<F::Output> {
+    let responses = stream::iter(requests).buffered(MAX_CONCURRENT_REQUESTS);
+    responses.collect().await
+}
+
 /// One request for a task page.
 pub(super) struct TaskRequest {
     pub(super) user: ConsoleUser,
@@ -324,12 +330,7 @@ impl TaskRequest {
 
     /// Reads several paths. The responses are in the same order.
     pub(super) async fn get_concurrently(&self, paths: &[String]) -> Vec<ApiResponse> {
-        let mut responses = Vec::with_capacity(paths.len());
-        for chunk in paths.chunks(MAX_CONCURRENT_REQUESTS) {
-            let requests: Vec<_> = chunk.iter().map(|path| self.get(path)).collect();
-            responses.extend(join_all(requests).await);
-        }
-        responses
+        run_concurrently(paths.iter().map(|path| self.get(path)).collect()).await
     }
 
     /// Lists `relative_path`. An empty listing, which the API reports as 404, is a success.

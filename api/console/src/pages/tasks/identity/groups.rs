@@ -130,6 +130,9 @@ async fn render_members(task: &TaskRequest, group: &StoredIdentity, when_empty: 
                     "To check one entity, open its own page."
                 }
             }
+            @if !unreadable.is_empty() {
+                p.intro { "The aliases of " (unreadable.len()) " of these members could not be read." }
+            }
             @if members.is_empty() {
                 p { (when_empty) }
             } @else {

@@ -1,6 +1,5 @@
 //! Issues, lists and revokes the client certificates of the addressed role.
 
-use futures_util::future::join_all;
 use maud::{Markup, html};
 use serde_json::json;
 use strongroom_kit::pem;
@@ -16,7 +15,7 @@ use crate::{
         field::{InputKind, TaskField},
         form::TaskForm,
         listing, output,
-        task::{MAX_CONCURRENT_REQUESTS, TaskRequest},
+        task::{TaskRequest, run_concurrently},
     },
     request::page_result::{EarlyResponse, PageResult},
 };
@@ -49,25 +48,26 @@ async fn look_up(task: &TaskRequest, serial_number: &str) -> ApiResponse {
     task.user.get_without_offer(&path, &query).await
 }
 
-/// The certificates that are not revoked, if the user can list them.
+/// The certificates that are not revoked.
 pub(super) async fn render_list(task: &TaskRequest) -> Result<Markup, EarlyResponse> {
-    let Some(response) = task.none_if_denied(task.list(&path(task, ""), &[]).await)? else {
-        return Ok(html! {});
+    let (title, folder) = ("Client certificates", path(task, ""));
+    let Some(response) = task.none_if_denied(task.list(&folder, &[]).await)? else {
+        return Ok(listing::render_section_denied(task, title, &folder));
     };
     let serial_numbers = response.keys();
     let (serial_numbers, pagination) = listing::paginate(task, &serial_numbers);
-    let mut details = Vec::new();
-    for chunk in serial_numbers.chunks(MAX_CONCURRENT_REQUESTS) {
-        let requests: Vec<_> = chunk.iter().map(|serial| look_up(task, serial)).collect();
-        details.extend(join_all(requests).await);
-    }
+    let lookups = serial_numbers.iter().map(|serial| look_up(task, serial));
+    let details = run_concurrently(lookups.collect()).await;
 
     let may_revoke = task.may_write(&path(task, "/revoke")).await;
     let rows = html! {
         @for (serial, response) in serial_numbers.iter().zip(&details) {
             tr {
                 td.mono { (serial) }
-                td { (render_expiry(task, json_str(response.raw_data(), "certificate"))) }
+                td {
+                    (render_expiry(task, json_str(response.raw_data(), "certificate")))
+                    (page::read_failure("The certificate", response))
+                }
                 td {
                     @if may_revoke {
                         @let query = [("do", "revoke"), ("serial", serial.as_str())];
@@ -81,12 +81,12 @@ pub(super) async fn render_list(task: &TaskRequest) -> Result<Markup, EarlyRespo
     };
     Ok(html! {
         section {
-            h2 { "Client certificates" }
+            h2 { (title) }
             @if serial_numbers.is_empty() {
                 p { "This role has no certificates." }
             } @else {
                 @let headings = ["Serial number", "Expires", "Action"];
-                (listing::render_table("Client certificates", &headings, &rows))
+                (listing::render_table(title, &headings, &rows))
                 (pagination)
             }
         }

@@ -4,8 +4,8 @@ use maud::{Markup, html};
 use serde_json::{Map, Value, json};
 
 use crate::{
-    client::api::{ApiResponse, json_field, json_str},
-    layout::text::with_query,
+    client::api::{json_field, json_str},
+    layout::{page, text::with_query},
     pages::tasks::{
         confirm::ConfirmationPage,
         credentials,
@@ -83,13 +83,13 @@ async fn show_set(task: &TaskRequest) -> PageResult {
     let link =
         |label, action| ActionButton::link(label, task.action_url(action), set_path(task, action));
     let data = SETS.load(task).await?;
-    let status = task.none_if_denied(task.get(&set_path(task, "status")).await)?;
+    let status = task.get(&set_path(task, "status")).await;
     let mut actions = vec![link("Check out", "check-out")];
-    let accounts = match status.as_ref().and_then(ApiResponse::data) {
+    let accounts = match status.data() {
         Some(accounts) => render_accounts(task, accounts).await,
         None => {
             actions.push(link("Check in", "check-in"));
-            html! {}
+            page::read_failure("The status of the accounts", &status)
         }
     };
     SETS.render_item_page(task, data.as_ref(), actions, &accounts)

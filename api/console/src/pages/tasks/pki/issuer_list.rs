@@ -8,7 +8,7 @@ use strongroom_responses::pki::{
 
 use super::x509::{self, CertificateSummary};
 use crate::{
-    layout::text,
+    layout::{page, text},
     pages::tasks::{listing, task::TaskRequest},
     request::page_result::EarlyResponse,
 };
@@ -48,7 +48,10 @@ pub(super) async fn render_table(
                     }
                 }
                 td.mono { (info.issuer_name) }
-                td { @if let Some(certificate) = &certificate { (certificate.ca_type()) } }
+                td {
+                    @if let Some(certificate) = &certificate { (certificate.ca_type()) }
+                    (page::read_failure("The certificate", response))
+                }
                 td {
                     @if let Some(certificate) = &certificate {
                         (text::render_unix_ms(certificate.not_after_ms)) " "

@@ -5,12 +5,14 @@ use maud::{Markup, html};
 use strongroom_kit::time::UnixMillis;
 
 use super::{
-    inventory::{self, CertificateInventory},
+    inventory::{self, CertificateInventory, DETAILED_LISTING_PATH},
     issue, issuer_list, setup,
     x509::EXPIRY_WARNING_DAYS,
 };
 use crate::{
-    layout::text::with_query, pages::tasks::task::TaskRequest, request::page_result::PageResult,
+    layout::text::with_query,
+    pages::tasks::{listing::render_section_denied, task::TaskRequest},
+    request::page_result::PageResult,
 };
 
 /// The maximum number of expiring certificates on this page.
@@ -51,7 +53,10 @@ pub(super) async fn show(task: &TaskRequest) -> PageResult {
     let content = html! {
         @if needs_role { (setup::render_steps(&STEPS, 1)) }
         section.first { h2 { "Issuers" } (issuer_table) }
-        @if let Some(inventory) = &inventory { (render_expiring_certificates(task, inventory)) }
+        @match &inventory {
+            Some(inventory) => (render_expiring_certificates(task, inventory)),
+            None => (render_section_denied(task, "Expiring certificates", DETAILED_LISTING_PATH)),
+        }
     };
     task.render_page("Overview", &actions, &content)
 }
