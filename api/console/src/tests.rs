@@ -1,9 +1,10 @@
-//! What all pages have in common: they never present a read that failed as an absence of data.
+//! What many pages have in common: a read that failed is never shown as an absence of data, and the
+//! deletion of a user, role or entity offers to revoke its tokens.
 
 use serde_json::{Value, json};
 
 use crate::{
-    client::api::ApiMethod::{self, Get, List, Post},
+    client::api::ApiMethod::{self, Delete, Get, List, Post},
     testing::{MockConsoleApi, send_as_browser},
 };
 
@@ -115,4 +116,101 @@ async fn any_page_names_a_read_that_the_cluster_could_not_serve() {
     let failed = [(List, "auth/userpass/users/", json!(429))];
     let page = show("/ui/tasks/auth/userpass/users", &failed).await;
     assert!(page.contains("not now") && !page.contains(INCOMPLETE));
+}
+
+/// The page of an owner, its API path, and the path that revokes its tokens.
+#[rustfmt::skip]
+const OWNERS: [(&str, &str, &str); 6] = [
+    ("auth/userpass/users/a", "auth/userpass/users/a", "user/auth/userpass/a"),
+    ("auth/ldap/users/a", "auth/ldap/users/a", "user/auth/ldap/a"),
+    ("auth/approle/roles/a", "auth/approle/role/a", "role/auth/approle/a"),
+    ("auth/jwt/roles/a", "auth/jwt/role/a", "role/auth/jwt/a"),
+    ("auth/kubernetes/roles/a", "auth/kubernetes/role/a", "role/auth/kubernetes/a"),
+    ("identity/entities/a", "identity/entity/id/e1", "entity/e1"),
+];
+
+fn entity() -> Canned<'static> {
+    let body = json!({ "data": { "id": "e1", "name": "a" } });
+    (Get, "identity/entity/name/a", body)
+}
+
+#[tokio::test]
+async fn a_deletion_offers_the_revocation_only_to_those_who_may_revoke() {
+    for (page, _, owner) in OWNERS {
+        let path = format!("sys/leases/revoke-{owner}");
+        for (granted, is_offered) in [
+            (json!(["update", "sudo"]), true),
+            (json!(["update"]), false),
+        ] {
+            let capabilities = (
+                Post,
+                "sys/capabilities-self",
+                json!({ "data": { &path: granted } }),
+            );
+            let url = format!("/ui/tasks/{page}?do=delete");
+            let page = show(&url, &[entity(), capabilities]).await;
+            assert_eq!(
+                page.contains("Delete and revoke tokens"),
+                is_offered,
+                "{url}"
+            );
+            assert_eq!(
+                page.contains(&format!("<code>{path}")),
+                !is_offered,
+                "{url}"
+            );
+        }
+    }
+    let group = show("/ui/tasks/auth/ldap/groups/a?do=delete", &[]).await;
+    assert!(group.contains("Delete group a?") && !group.contains("revoke tokens"));
+}
+
+#[tokio::test]
+async fn a_deletion_with_revocation_stops_at_a_failure_and_reports_each_step() {
+    for (page, path, owner) in OWNERS {
+        let revoke = format!("sys/leases/revoke-{owner}");
+        let order = match owner.starts_with("entity") {
+            true => [revoke.as_str(), path],
+            false => [path, revoke.as_str()],
+        };
+        // The form, the number of steps that succeed, and the number that are attempted.
+        for (form, succeeding, attempted) in [
+            ("revoke=true", 2, 2),
+            ("revoke=true", 1, 2),
+            ("revoke=true", 0, 1),
+            ("", 2, 0),
+        ] {
+            let succeeds = |step: &str| order[..succeeding].contains(&step);
+            let response = |step| match succeeds(step) {
+                true => json!({ "data": { "tokens": 2 } }),
+                false => json!(503),
+            };
+            let api = api_with(&[
+                entity(),
+                (Delete, path, response(path)),
+                (Post, &revoke, response(&revoke)),
+            ]);
+            let url = format!("/ui/tasks/{page}?do=delete");
+            let (_, page, api) = send_as_browser(api, "POST", &url, form).await;
+            let requests = api.requests.lock().unwrap();
+            let steps = requests
+                .iter()
+                .filter(|(method, path, _)| *method == Delete || *path == revoke);
+            let steps: Vec<_> = steps.map(|(_, path, _)| path.as_str()).collect();
+            if form.is_empty() {
+                assert_eq!(steps, [path], "{url}");
+                continue;
+            }
+            assert_eq!(steps, order[..attempted], "{url}");
+            for (text, is_shown) in [
+                ("Deleted.", succeeds(path)),
+                ("The deletion failed.", !succeeds(path)),
+                ("Revoked 2 service tokens", succeeds(&revoke)),
+                ("tokens may still be valid", !succeeds(&revoke)),
+                ("/ui/revoke?", succeeds(path) && !succeeds(&revoke)),
+            ] {
+                assert_eq!(page.contains(text), is_shown, "{url}, {succeeding}: {text}");
+            }
+        }
+    }
 }

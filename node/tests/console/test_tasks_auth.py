@@ -28,6 +28,16 @@ def test_create_edit_and_delete_a_user(admin, server):
     assert status(server, "GET", "auth/branch/users/ann") == 404
 
 
+def test_delete_a_user_with_her_tokens(admin, server):
+    page = mount(server, "userpass", "auth/leavers")
+    server.write("auth/leavers/users/ann", password="pw")
+    server.write("auth/leavers/login/ann", password="pw")
+    admin.go(f"{page}/users/ann").press("Delete").press("Delete and revoke tokens")
+    assert "Deleted." in admin.text and "Revoked 1 service token" in admin.text
+    assert status(server, "GET", "auth/leavers/users/ann") == 404
+    assert server.write("sys/leases/revoke-user/auth/leavers/ann")["data"]["tokens"] == 0
+
+
 def test_an_edit_does_not_split_the_name_of_a_policy(admin, server):
     page = mount(server, "userpass", "auth/commas")
     policies = ["dev-a,admin", "dev-b\nadmin"]

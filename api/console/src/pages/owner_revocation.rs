@@ -6,6 +6,7 @@ use serde_json::json;
 use strongroom_responses::leases::OwnerRevocationResponse;
 
 use crate::{
+    client::api::{ApiResponse, MalformedResponse},
     layout::{
         page::{self, NavigationArea, Severity},
         text::{pluralize, with_query},
@@ -33,7 +34,8 @@ pub(crate) fn api_path(kind: &str, mount: &str, name: &str) -> String {
         "role" => ("role", "approle"),
         _ => ("user", "userpass"),
     };
-    let mount = match mount.trim().trim_matches('/').trim_start_matches("auth/") {
+    let mount = mount.trim().trim_matches('/');
+    let mount = match mount.strip_prefix("auth/").unwrap_or(mount) {
         "" => default_mount,
         mount => mount,
     };
@@ -92,9 +94,17 @@ pub(crate) async fn revoke(user: ConsoleUser, FormBody(form): FormBody) -> PageR
         return user.render_page(TITLE, NavigationArea::Access, &content);
     }
     let response = user.require_success(response)?;
-    let result: OwnerRevocationResponse = response.parse_data()?;
     let content = html! {
         div.page-header { h1 { "Tokens and leases of " span.mono { (name) } } }
+        (render_result(&response)?)
+    };
+    user.render_page(TITLE, NavigationArea::Access, &content)
+}
+
+/// What a successful revocation has revoked, and what it has left.
+pub(crate) fn render_result(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
+    let result: OwnerRevocationResponse = response.parse_data()?;
+    Ok(html! {
         @if result.tokens + result.leases > 0 {
             (page::alert(Severity::Success, &html! {
                 "Revoked " (pluralize(result.tokens, "service token", "service tokens"))
@@ -108,8 +118,7 @@ pub(crate) async fn revoke(user: ConsoleUser, FormBody(form): FormBody) -> PageR
         }
         h2 { "Not affected" }
         ul { @for sentence in &result.remaining { li { (sentence) } } }
-    };
-    user.render_page(TITLE, NavigationArea::Access, &content)
+    })
 }
 
 #[cfg(test)]

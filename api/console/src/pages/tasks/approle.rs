@@ -111,7 +111,6 @@ async fn show_role(task: &TaskRequest) -> PageResult {
             task.action_url("role-id"),
             role_subpath(task, "role-id"),
         ),
-        ActionButton::revoke_tokens("role", &task.mount, &task.item_name),
     ];
     let secret_ids = render_secret_ids(task).await?;
     ROLES

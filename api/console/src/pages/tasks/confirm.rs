@@ -1,11 +1,13 @@
 //! The confirmation page in front of an action that cannot be undone.
 
-use maud::html;
-use serde_json::Value;
+use maud::{Markup, html};
+use serde_json::{Value, json};
 
 use super::task::TaskRequest;
 use crate::{
+    client::api::ApiResponse,
     layout::page::{self, Severity},
+    pages::owner_revocation,
     request::page_result::PageResult,
 };
 
@@ -28,12 +30,91 @@ pub(super) struct ConfirmationPage<'a> {
 impl ConfirmationPage<'_> {
     /// Shows the question for a GET request, and executes the action for a submitted form.
     pub(super) async fn serve(self, task: &TaskRequest) -> PageResult {
+        self.serve_with(task, &html! {}).await
+    }
+
+    /// Like [`ConfirmationPage::serve`], for the deletion of the `user`, `role` or `entity` with
+    /// this name. It also offers to revoke that owner's tokens, if the user may do so.
+    pub(super) async fn serve_deletion(
+        self,
+        task: &TaskRequest,
+        kind: &str,
+        name: &str,
+    ) -> PageResult {
+        if task.form.as_ref().is_some_and(|form| form.has("revoke")) {
+            return self.delete_and_revoke(task, kind, name).await;
+        }
+        let path = owner_revocation::api_path(kind, &task.mount, name);
+        let capabilities = task.user.capabilities_at(&[&path]).await;
+        let offer = html! {
+            @if capabilities.allows("update", &path) && capabilities.allows("sudo", &path) {
+                button.button.danger name="revoke" value="true" { "Delete and revoke tokens" }
+            } @else {
+                span.muted { "Revoking its tokens needs update and sudo on " code { (path) } "." }
+            }
+        };
+        self.serve_with(task, &offer).await
+    }
+
+    /// A user or role is deleted first, so that nobody can log in after the revocation. An entity is
+    /// deleted last, because only its record names the entities that were merged into it; a token
+    /// that it gets in between stops working with the deletion.
+    async fn delete_and_revoke(&self, task: &TaskRequest, kind: &str, name: &str) -> PageResult {
+        let path = owner_revocation::api_path(kind, &task.mount, name);
+        let body = json!({});
+        let revoke = || task.user.post(&path, &body);
+        let skipped =
+            ApiResponse::error(424, "It was not attempted, because the other step failed.");
+        let (deletion, revocation) = if kind == "entity" {
+            let revocation = revoke().await;
+            let deletion = if revocation.is_ok() {
+                self.execute(task).await
+            } else {
+                skipped
+            };
+            (deletion, revocation)
+        } else {
+            let deletion = self.execute(task).await;
+            let revocation = if deletion.is_ok() {
+                revoke().await
+            } else {
+                skipped
+            };
+            (deletion, revocation)
+        };
+
+        let error = |response: &ApiResponse| (!response.is_ok()).then(|| response.error_message());
+        let content = html! {
+            @if deletion.is_ok() { (page::alert(Severity::Success, &html! { "Deleted." })) }
+            (page::warnings(&deletion.body))
+            (page::error_alert("The deletion failed.", error(&deletion)))
+            (page::error_alert("The revocation failed, so tokens may still be valid.", error(&revocation)))
+            @if revocation.is_ok() { (owner_revocation::render_result(&revocation)?) }
+            div.actions.gap-above {
+                @if !deletion.is_ok() {
+                    a.button.danger href=(task.form_action_url()) { "Try again" }
+                } @else if !revocation.is_ok() {
+                    @let url = owner_revocation::form_url(kind, &task.mount, name);
+                    a.button.danger href=(url) { "Revoke tokens" }
+                }
+                a.button href=(self.next_url) { "Continue" }
+            }
+        };
+        task.render_page("Deletion and revocation", &html! {}, &content)
+    }
+
+    async fn execute(&self, task: &TaskRequest) -> ApiResponse {
+        match &self.body {
+            Some(body) => task.post(&self.path, body).await,
+            None => task.user.delete(&task.api_path(&self.path)).await,
+        }
+    }
+
+    /// `offer` stands beside the button.
+    async fn serve_with(self, task: &TaskRequest, offer: &Markup) -> PageResult {
         let mut error = None;
         if task.form.is_some() {
-            let response = match &self.body {
-                Some(body) => task.post(&self.path, body).await,
-                None => task.user.delete(&task.api_path(&self.path)).await,
-            };
+            let response = self.execute(task).await;
             if response.is_ok() {
                 return task.redirect_with_notice(&response, &self.next_url, self.notice);
             }
@@ -44,6 +125,7 @@ impl ConfirmationPage<'_> {
             p { (page::inline_code(self.consequence)) }
             form.actions.gap-above method="post" action=(task.form_action_url()) {
                 button.button.danger { (self.button_label) }
+                (offer)
                 a.button href=(task.current_url()) { "Cancel" }
             }
         };

@@ -208,6 +208,13 @@ impl TaskResource<'_> {
         extra_content: &Markup,
     ) -> PageResult {
         let path = self.item_path(task);
+        if let Some(kind) = task.token_owner_kind() {
+            actions.push(ActionButton::revoke_tokens(
+                kind,
+                &task.mount,
+                &task.item_name,
+            ));
+        }
         if data.is_some() {
             let (capability, path) = match self.update_method {
                 ResourceUpdateMethod::PartialPost | ResourceUpdateMethod::Rewrite(_) => {
@@ -455,7 +462,14 @@ impl TaskResource<'_> {
             next_url: task.section_url(&task.section, ""),
             notice: "deleted",
         };
-        confirmation.serve(task).await
+        match task.token_owner_kind() {
+            Some(kind) => {
+                confirmation
+                    .serve_deletion(task, kind, &task.item_name)
+                    .await
+            }
+            None => confirmation.serve(task).await,
+        }
     }
 }
 

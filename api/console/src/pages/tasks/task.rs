@@ -292,6 +292,16 @@ impl TaskRequest {
         (!self.item_name.is_empty()).then_some(self.action())
     }
 
+    /// `user` or `role`, if the items of this section are owners whose tokens can be revoked.
+    pub(super) fn token_owner_kind(&self) -> Option<&'static str> {
+        use TaskEngine::{AppRole, Jwt, KubernetesAuth, LdapAuth, Userpass};
+        match (self.engine, self.section.as_str()) {
+            (Userpass | LdapAuth, "users") => Some("user"),
+            (AppRole | Jwt | KubernetesAuth, "roles") => Some("role"),
+            _ => None,
+        }
+    }
+
     /// The API path of `relative_path`, which is below the mount.
     pub(super) fn api_path(&self, relative_path: &str) -> String {
         format!("{}{relative_path}", self.mount)

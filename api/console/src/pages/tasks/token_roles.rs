@@ -15,7 +15,7 @@ const ROLES: TaskResource = TaskResource {
     description: "Whoever may write to `auth/token/create/NAME` can create the tokens that this \
                   role allows, even with policies that they lack themselves.",
     deletion_warning: "The role creates no more tokens. Existing ones are not revoked, but can no \
-                       longer be renewed.",
+                       longer be renewed. To revoke them, open `auth/token/create/` under Leases.",
     fields: |_| {
         let [_, _, _, limits @ ..] = token_settings::FIELDS;
         [ROLE_FIELDS, &limits].concat()

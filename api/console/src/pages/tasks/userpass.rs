@@ -43,8 +43,7 @@ pub(super) async fn serve(task: &TaskRequest) -> PageResult {
     ) {
         ("users", false, "") => {
             let change = ActionButton::link("Change password", task.action_url("password"), path);
-            let revoke = ActionButton::revoke_tokens("user", &task.mount, &task.item_name);
-            USERS.show(task, vec![change, revoke]).await
+            USERS.show(task, vec![change]).await
         }
         ("users", false, "password") => {
             let title = format!("Change the password of {}", task.item_name);

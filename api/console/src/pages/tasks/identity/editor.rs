@@ -130,5 +130,12 @@ pub(super) async fn delete(
         next_url: task.section_url(&task.section, ""),
         notice: "deleted",
     };
-    confirmation.serve(task).await
+    match record.kind {
+        IdentityKind::Entity => {
+            confirmation
+                .serve_deletion(task, "entity", &record.summary.id)
+                .await
+        }
+        IdentityKind::Group => confirmation.serve(task).await,
+    }
 }
