@@ -214,3 +214,18 @@ async fn a_deletion_with_revocation_stops_at_a_failure_and_reports_each_step() {
         }
     }
 }
+
+#[tokio::test]
+async fn the_seal_report_names_the_mounts_without_seal_wrap() {
+    let group = json!({ "contents": "bind credentials", "layer": "barrier" });
+    let report = json!({ "data": { "mounts": [{ "path": "auth/ldap/", "groups": [group] }] } });
+    let page = show(
+        "/ui/cluster/seal-report",
+        &[(Get, "sys/sealwrap/report", report)],
+    )
+    .await;
+    assert!(
+        page.contains("only the barrier encrypts: auth/ldap/."),
+        "{page}"
+    );
+}

@@ -101,6 +101,30 @@ pub struct MountReport {
     pub groups: Vec<ProtectionGroup>,
 }
 
+/// The paths of the mounts with secrets that only the barrier encrypts. Those are no finding, unless
+/// the mount is set to use seal wrap.
+pub fn without_seal_wrap<'m>(mounts: impl IntoIterator<Item = &'m MountReport>) -> Vec<&'m str> {
+    let is_unwrapped = |group: &ProtectionGroup| {
+        group.layer == "barrier" && group.contents != ProtectionGroup::OTHER_DATA
+    };
+    let mounts = mounts
+        .into_iter()
+        .filter(|mount| mount.groups.iter().any(is_unwrapped));
+    mounts.map(|mount| mount.path.as_str()).collect()
+}
+
+/// The part of a report's conclusion that names such mounts; `None` without `paths`.
+#[must_use]
+pub fn describe_missing_seal_wrap(paths: &[&str]) -> Option<String> {
+    let list = strongroom_kit::printable::line(&paths.join(", "));
+    (!paths.is_empty()).then(|| {
+        format!(
+            "These mounts have secrets without seal wrap, which only the barrier encrypts: {list}. \
+             The flag -seal-wrap of auth tune and secrets tune converts any mount but a cubbyhole."
+        )
+    })
+}
+
 /// Values of one kind that have the same protection.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

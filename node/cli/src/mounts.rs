@@ -223,6 +223,10 @@ pub(crate) struct TuneMountArgs {
     /// Description of the mount.
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
+    /// Whether the mount's data is also encrypted with the seal. The leader converts existing values
+    /// in the background. Disabling it requires sudo.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    seal_wrap: Option<bool>,
     #[command(flatten)]
     tuning: MountConfigArgs,
     #[command(flatten)]
@@ -241,6 +245,7 @@ pub(crate) fn tune(
 ) -> Result<(), CliError> {
     let common_fields = json!({
         "description": args.description,
+        "seal_wrap": args.seal_wrap,
         "options": args.options.into_json(),
     });
     let body = merge_objects(

@@ -4,7 +4,9 @@ use clap::Args;
 use http::Method;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
-use strongroom_responses::seal_report::{KeyLocation, SealReportPage};
+use strongroom_responses::seal_report::{
+    KeyLocation, SealReportPage, describe_missing_seal_wrap, without_seal_wrap,
+};
 
 use super::{
     CliError, CommandContext,
@@ -46,20 +48,21 @@ pub(crate) struct SealReportCommand {
 impl RunCommand for SealReportCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let mut report = self.read_all_pages(cx)?;
-        let mut results = Vec::new();
-        if !self.require.is_empty() {
-            let merged = SealReportPage::deserialize(&report)
-                .map_err(|error| CliError::Remote(format!("{ERROR_CONTEXT}: {error}")))?;
-            for requirement in self.require {
-                results.push(seal_requirements::check(requirement, &merged));
-            }
-        }
+        let merged = SealReportPage::deserialize(&report)
+            .map_err(|error| CliError::Remote(format!("{ERROR_CONTEXT}: {error}")))?;
+        let check = |requirement| seal_requirements::check(requirement, &merged);
+        let results: Vec<_> = self.require.into_iter().map(check).collect();
+        let unwrapped = without_seal_wrap(&merged.mounts);
         if let Some(fields) = report.as_object_mut() {
             fields.insert("requirements".to_owned(), json!(results));
+            fields.insert("mounts_without_seal_wrap".to_owned(), json!(unwrapped));
         }
 
         if cx.format == OutputFormat::Table {
             cx.print(&render_report(&report))?;
+            if let Some(limitation) = describe_missing_seal_wrap(&unwrapped) {
+                cx.print(&format!("\n{limitation}\n"))?;
+            }
         } else {
             response::print_structured(cx, &report)?;
         }

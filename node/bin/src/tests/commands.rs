@@ -235,6 +235,22 @@ fn auth_methods() {
             "Success! Tuned the auth method at: people/\n",
         ),
         (
+            "auth tune -seal-wrap people/",
+            vec![(
+                "POST /v1/sys/mounts/auth/people/tune",
+                r#"{"seal_wrap":true}"#,
+                OK,
+            )],
+            0,
+            "Success! Tuned the auth method at: people/\n",
+        ),
+        (
+            "secrets tune -seal-wrap=false kv/",
+            vec![("POST /v1/sys/mounts/kv/tune", r#"{"seal_wrap":false}"#, OK)],
+            0,
+            "Success! Tuned the secrets engine at: kv/\n",
+        ),
+        (
             "auth list",
             vec![("GET /v1/sys/auth", "", listed)],
             0,

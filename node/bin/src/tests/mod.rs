@@ -27,6 +27,7 @@ mod flags;
 mod local;
 mod readable;
 mod rekey;
+mod seal_report;
 mod self_init;
 mod support;
 mod text_files;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use maud::{Markup, html};
 use strongroom_responses::seal_report::{
     KeyAttributes, KeyLocation, MountReport, NodeKeyReport, NodeSealReport, ProtectionGroup,
-    SealReportKey, SealReportPage,
+    SealReportKey, SealReportPage, describe_missing_seal_wrap, without_seal_wrap,
 };
 
 use crate::{
@@ -133,6 +133,9 @@ fn render_report(pages: &[SealReportPage]) -> Markup {
                 }
                 (render_verification(pages))
             }
+        }
+        @if let Some(text) = describe_missing_seal_wrap(&without_seal_wrap(mounts.iter().copied())) {
+            (page::alert(Severity::Warning, &html! { (text) }))
         }
         @for note in pages.iter().flat_map(|page| &page.notes) {
             (page::alert(Severity::Warning, &page::inline_code(note)))
