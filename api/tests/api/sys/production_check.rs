@@ -77,6 +77,48 @@ async fn the_documented_policy_sees_findings_until_they_are_fixed() {
 }
 
 #[tokio::test]
+async fn the_advised_quotas_limit_all_logins_and_nothing_else() {
+    for (kind, scopes) in [
+        ("userpass", &["login/*"][..]),
+        ("ldap", &["login/*"]),
+        ("jwt", &["login", "oidc/*"]),
+        ("oidc", &["login", "oidc/*"]),
+        ("approle", &["login"]),
+        ("aws", &["login"]),
+        ("azure", &["login"]),
+        ("cert", &["login"]),
+        ("gcp", &["login"]),
+        ("github", &["login"]),
+        ("kubernetes", &["login"]),
+    ] {
+        let lab = Lab::new(2).await;
+        lab.set("sys/auth/m", json!({ "type": kind })).await;
+        let before = report(&lab, &lab.root, "").await;
+        let mut findings = before["findings"].as_array().unwrap().iter();
+        let finding = findings.find(|it| it["id"] == "login-unlimited").unwrap();
+        let commands: Vec<_> = finding["fix"].as_str().unwrap().split(" && ").collect();
+        assert_eq!(commands.len(), scopes.len(), "{kind}");
+        for (command, scope) in commands.into_iter().zip(scopes) {
+            let words: Vec<_> = command.split(' ').collect();
+            let path = words[3].strip_prefix("path=").unwrap().trim_matches('\'');
+            assert_eq!(path, format!("/auth/m/{scope}"));
+            let quota = json!({ "path": path, "rate": 1, "interval": "1h" });
+            lab.set(words[2], quota).await;
+        }
+        let after = report(&lab, &lab.root, "").await;
+        assert_eq!(outcome(&after, "login-unlimited"), "passed", "{kind}");
+
+        let logins = scopes.iter().map(|scope| scope.replace('*', "auth_url"));
+        let requests = logins.map(|path| (format!("POST auth/m/{path}"), true));
+        for (request, is_limited) in requests.chain([("GET auth/m/config".to_owned(), false)]) {
+            lab.as_root(0, &request).await;
+            let second = lab.as_root(0, &request).await;
+            assert_eq!(second.code() == 429, is_limited, "{kind}: {request}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn what_the_token_may_not_read_is_not_checked() {
     let lab = Lab::new(2).await;
     lab.set("sys/namespaces/hidden-team", json!({})).await;

@@ -8,6 +8,7 @@ responds() { [[ $(log_in) =~ $1 ]]; }
 # A node may miss the cluster's first rate limit for a few requests.
 wait_for responds 'x-ratelimit-limit: 10'
 wait_for responds '^HTTP/1.1 429.*retry-after'
+succeeds 'strongroom read auth/userpass/users/app'
 
 strongroom delete sys/quotas/rate-limit/logins
 strongroom write sys/quotas/lease-count/logins path=auth/userpass/ max_leases=1

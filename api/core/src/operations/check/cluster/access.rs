@@ -78,19 +78,33 @@ pub(super) async fn unlimited_logins(
     for mount in cluster.visible_mounts(findings, true)? {
         let login = match mount.kind.as_str() {
             "token" => continue,
-            "ldap" | "userpass" => "login/any-user",
+            "ldap" | "userpass" => "login/*",
             _ => "login",
         };
-        let path = format!("{}{login}", mount.path);
-        let request = (path.as_str(), mount.accessor.as_str(), login, "");
-        if table.quotas().rate_limit_for(table, request).is_none() {
-            let quota = quoted(&format!("{QUOTAS}/{}", mount.accessor));
+        // The command that limits `scope`, unless a quota does. It covers only logins, because a
+        // quota on the whole mount would also count and block its administration.
+        let fix = |scope: &str, name_suffix: &str| {
+            let sample = scope.replace('*', "any-user");
+            let path = format!("{}{sample}", mount.path);
+            let request = (path.as_str(), mount.accessor.as_str(), sample.as_str(), "");
+            let quota = quoted(&format!("{QUOTAS}/{}{name_suffix}", mount.accessor));
             // Without the slash, the CLI would read a file for a path that starts with `@`.
-            let scope = quoted(&format!("/{}", mount.path));
+            let scope = quoted(&format!("/{}{scope}", mount.path));
+            let is_unlimited = table.quotas().rate_limit_for(table, request).is_none();
+            is_unlimited
+                .then(|| format!("strongroom write {quota} path={scope} rate=REQUESTS_PER_SECOND"))
+        };
+        if let Some(command) = fix(login, "") {
+            let has_oidc = matches!(mount.kind.as_str(), "jwt" | "oidc");
+            let commands = [Some(command), fix("oidc/*", "-oidc").filter(|_| has_oidc)];
             findings.add(
                 &mount.path,
                 "Logins have no rate limit, so a client without a token can fill the audit log.",
-                format!("strongroom write {quota} path={scope} rate=REQUESTS_PER_SECOND"),
+                commands
+                    .into_iter()
+                    .flatten()
+                    .collect::<Vec<_>>()
+                    .join(" && "),
             );
         }
     }
