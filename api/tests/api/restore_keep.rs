@@ -197,6 +197,24 @@ async fn only_a_backup_that_the_cluster_has_is_suggested() {
 }
 
 #[tokio::test]
+async fn an_audit_device_that_returns_is_no_loss() {
+    let lab = Lab::new(1).await;
+    let without_device = save(&lab);
+    let device = json!({ "type": "file", "options": { "file_path": "discard" } });
+    lab.set("sys/audit/file", device).await;
+    let with_device = save(&lab);
+
+    let (staged, impact) = stage(&lab, &without_device, &[], async || {})
+        .await
+        .unwrap();
+    assert_eq!(impact.suggestions(), ["audit"]);
+    commit(&lab, staged);
+    let (_, impact) = stage(&lab, &with_device, &[], async || {}).await.unwrap();
+    assert_eq!(names_of(&impact, "audit_devices_revived"), json!(["file/"]));
+    assert_eq!(impact.suggestions(), [""; 0]);
+}
+
+#[tokio::test]
 async fn the_suggested_mounts_keep_their_keys_wherever_they_were() {
     let lab = Lab::new(1).await;
     for path in ["rotated", "recreated", "swapped", "idle"] {

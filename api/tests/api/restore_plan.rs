@@ -254,6 +254,28 @@ async fn used_credentials_and_revocations_are_counted() {
     assert_eq!(compare(&lab, &saved).await, want);
 }
 
+#[tokio::test]
+async fn a_revived_root_token_is_named_by_its_accessor() {
+    let lab = Lab::new(1).await;
+    let create = async |body| lab.set("auth/token/create", body).await["auth"].take();
+    let revoked = create(json!({ "policies": ["root"] })).await;
+    let used = create(json!({ "policies": ["root"], "num_uses": 5 })).await;
+    let ordinary = create(json!({ "policies": ["kv"] })).await;
+    let saved = save(&lab);
+
+    for token in [&revoked, &ordinary] {
+        let body = json!({ "token": token["client_token"] });
+        lab.set("auth/token/revoke", body).await;
+    }
+    let token = used["client_token"].as_str().unwrap();
+    lab.call(0, "GET kv/a", token, Value::Null).await;
+
+    let mut accessors = [&revoked, &used].map(|token| token["accessor"].as_str().unwrap());
+    accessors.sort_unstable();
+    let want = json!({ "tokens_revived": [3, []], "root_tokens_revived": [2, accessors] });
+    assert_eq!(compare(&lab, &saved).await, want);
+}
+
 #[tokio::test(start_paused = true)]
 async fn what_cannot_be_compared_is_reported() {
     let lab = Lab::new(1).await;

@@ -226,6 +226,26 @@ fn no_acknowledged_write_is_lost_in_a_restore_and_its_undoing() {
 
 #[test]
 #[ignore = "needs SoftHSM"]
+fn the_printed_command_undoes_a_restore_and_advises_no_further_undo() {
+    let mut cluster = Cluster::initialized(1, BINARY);
+    let file = save(&cluster);
+    let device = json!({ "type": "file", "options": { "file_path": "discard" } });
+    put(&cluster, "sys/audit/later", &device);
+    let from = start_backup(&cluster);
+
+    let mistake = snapshot(&cluster, &["restore", &file]).ok().all();
+    let undo = mistake.lines().find(|line| line.contains("-timeline="));
+    let undo: Vec<_> = undo.expect(&mistake).split_whitespace().skip(4).collect();
+    assert_eq!(undo[..2], ["restore", &from]);
+    cluster.wait_all();
+
+    let undone = snapshot(&cluster, &undo).ok().all();
+    assert!(undone.contains("audit devices revived: later/"), "{undone}");
+    assert!(!undone.contains("undo this restore"), "{undone}");
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
 fn a_dr_secondary_receives_the_kept_data() {
     let mut sites = Sites::start(1, BINARY);
     let operator = dr::batch_token(&sites.primary);

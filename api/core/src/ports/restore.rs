@@ -63,6 +63,13 @@ pub struct RestoreOutcome {
     /// See [`RestoreImpact::suggestions`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub suggested_keep: Vec<String>,
+    /// The timeline that the restore has ended, if the continuous backup has it. Restoring that
+    /// timeline undoes the restore.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub undo_timeline: Option<String>,
+    /// The directory or URL of that backup, as `-from` takes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub undo_from: Option<String>,
 }
 
 impl RestoreOutcome {
@@ -71,9 +78,9 @@ impl RestoreOutcome {
     pub fn new(report: SnapshotReport, impact: RestoreImpact) -> Self {
         Self {
             report,
-            kept: Vec::new(),
             suggested_keep: impact.suggestions(),
             impact: Some(impact),
+            ..Self::default()
         }
     }
 }

@@ -51,6 +51,8 @@ pub(crate) enum ImpactKind {
     KeysRevived,
     PasswordsRevived,
     TokensRevived,
+    /// Those of [`Self::TokensRevived`] that are root tokens, named by their accessors.
+    RootTokensRevived,
     WrappingTokensRevived,
     SecretIdsRevived,
     LoginsRevived,
@@ -196,6 +198,10 @@ impl ImpactKind {
                  passwords in external systems"
             }
             Self::TokensRevived => "{n} revoked or used token(s) are valid again: revoke them",
+            Self::RootTokensRevived => {
+                "{n} of the tokens that are valid again are root token(s), which no policy limits: \
+                 revoke them first, by their accessors, which `operator check` lists too"
+            }
             Self::WrappingTokensRevived => "{n} wrapping token(s) can be unwrapped again",
             Self::SecretIdsRevived => {
                 "{n} used or destroyed secret ID(s) or SSH one-time password(s) are valid again"

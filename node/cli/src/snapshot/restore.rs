@@ -8,7 +8,9 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 use super::{
-    restore_report::{parse_report, print_findings, print_keep_command, render_restore_point},
+    restore_report::{
+        parse_report, print_findings, print_keep_command, print_next_steps, render_restore_point,
+    },
     save::SNAPSHOT_PATH,
     tables::{render_needed_keys, render_object_table},
 };
@@ -133,11 +135,7 @@ impl SnapshotRestoreCommand {
             return response::print(cx, &report);
         }
         print_findings(cx, &report);
-        print_keep_command(
-            cx,
-            &report,
-            "To get the lost keys and safeguards back, undo this restore from a backup, and then run",
-        );
+        print_next_steps(cx, &report);
         if self.file.is_some() {
             return Ok(());
         }

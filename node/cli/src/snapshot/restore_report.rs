@@ -5,10 +5,17 @@
 
 use bytes::Bytes;
 use serde_json::{Value, json};
+use strongroom_kit::shell;
 
 use super::{restore_command_line, tables::render_object_table};
-use crate::{CommandContext, output::display_value, response};
+use crate::{
+    CommandContext,
+    json_fields::{items, text},
+    output::display_value,
+    response,
+};
 
+const FINDINGS: &str = "/data/impact";
 const NO_IMPACT_REPORT_WARNING: &str = "the server's version does not report what a restore undoes: all \
     keys, passwords, leases and revocations since the snapshot may be affected";
 
@@ -25,11 +32,8 @@ pub(super) fn parse_report(response: &http::Response<Bytes>) -> Value {
     for value in headers.get_all(strongroom_core::restore::WARNING_HEADER) {
         warnings.push(String::from_utf8_lossy(value.as_bytes()).into());
     }
-    if report
-        .get("data")
-        .and_then(|data| data.get("impact"))
-        .is_none()
-    {
+    let impact = report.get("data").and_then(|data| data.get("impact"));
+    if impact.is_none() {
         warnings.push(NO_IMPACT_REPORT_WARNING.into());
     }
     let warnings = Some(warnings).filter(|warnings| !warnings.is_empty());
@@ -40,9 +44,9 @@ pub(super) fn parse_report(response: &http::Response<Bytes>) -> Value {
 /// Prints the warnings of a report, and the names of the items that its findings affect.
 pub(super) fn print_findings(cx: &mut CommandContext<'_>, report: &Value) {
     response::print_warnings(cx, report);
-    let findings = report.pointer("/data/impact").and_then(Value::as_array);
-    let lines = findings.into_iter().flatten().filter_map(render_affected);
-    let lines: Vec<_> = lines.collect();
+    let lines: Vec<_> = items(report, FINDINGS)
+        .filter_map(render_affected)
+        .collect();
     if !lines.is_empty() {
         cx.print_stderr(&format!("Affected:\n{}\n", lines.join("\n")));
     }
@@ -52,7 +56,7 @@ pub(super) fn print_findings(cx: &mut CommandContext<'_>, report: &Value) {
     }
 }
 
-/// Prints the command that keeps what the restore loses, if the server suggests anything.
+/// Prints the command that keeps what the restore would lose, if the server suggests anything.
 pub(super) fn print_keep_command(cx: &mut CommandContext<'_>, report: &Value, introduction: &str) {
     let names = listed_names(report, "/data/suggested_keep");
     if !names.is_empty() {
@@ -66,13 +70,56 @@ pub(super) fn print_keep_command(cx: &mut CommandContext<'_>, report: &Value, in
     }
 }
 
+/// Prints what to do after a restore: revoke the root tokens that it has revived, and undo it if it
+/// has lost keys or safeguards.
+pub(super) fn print_next_steps(cx: &mut CommandContext<'_>, report: &Value) {
+    let of_kind =
+        |kind: &str| items(report, FINDINGS).find(|finding| text(finding, "/kind") == kind);
+    let root_tokens = of_kind("root_tokens_revived").unwrap_or(&Value::Null);
+    for accessor in listed_names(root_tokens, "/names") {
+        cx.print_stderr(&format!(
+            "To revoke a root token that is valid again, with its children, run:\n\n  \
+             strongroom token revoke -accessor {}\n",
+            shell::operand(accessor)
+        ));
+    }
+
+    // Keeping a setting is also suggested if it only changes, and by older servers if it returns.
+    let has_any = |kinds: [&str; 2]| kinds.into_iter().any(|kind| of_kind(kind).is_some());
+    let is_lost = |name: &str| match name.trim_start_matches("sys/") {
+        "audit" => has_any(["audit_devices_lost", "audit_requirement_lost"]),
+        "backup" => has_any(["backup_disabled", "schedules_lost"]),
+        _ => true,
+    };
+    let suggested = listed_names(report, "/data/suggested_keep");
+    if suggested.into_iter().any(is_lost) {
+        cx.print_stderr(&render_undo(report));
+        print_keep_command(cx, report, "Then repeat the restore, and keep them");
+    }
+}
+
+fn render_undo(report: &Value) -> String {
+    let from = report.pointer("/data/undo_from").and_then(Value::as_str);
+    let from = shell::quoted(&format!("-from={}", from.unwrap_or("DIRECTORY_OR_URL")));
+    let (how, flag) = match text(report, "/data/undo_timeline") {
+        "" => (
+            "Restore a snapshot from just before it. Or, if a continuous backup was running, find \
+             the timeline that has just ended, and restore it with -timeline",
+            "-list".to_owned(),
+        ),
+        timeline => (
+            "That discards the writes since the restore. A bucket may also need -from-option",
+            shell::quoted(&format!("-timeline={timeline}")),
+        ),
+    };
+    format!(
+        "To get the lost keys and safeguards back, undo this restore from a backup. {how}:\n\n  \
+         strongroom operator raft snapshot restore {from} {flag}\n"
+    )
+}
+
 fn listed_names<'r>(report: &'r Value, pointer: &str) -> Vec<&'r str> {
-    let names = report.pointer(pointer).and_then(Value::as_array);
-    names
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-        .collect()
+    items(report, pointer).filter_map(Value::as_str).collect()
 }
 
 /// Renders a finding's kind and the names of the affected items; `None` if it has no names.
@@ -115,5 +162,60 @@ mod tests {
         assert_eq!(report["warnings"], json!(["a", NO_IMPACT_REPORT_WARNING]));
         let new = http::Response::new(Bytes::from(r#"{"data": {"impact": []}}"#));
         assert_eq!(parse_report(&new)["warnings"], Value::Null);
+    }
+
+    fn next_steps(data: &Value) -> String {
+        let environment = strongroom_base::environment::Environment::empty();
+        let (mut input, mut out, mut err) = (&b""[..], Vec::new(), Vec::new());
+        let mut cx = CommandContext::for_test(&environment, &mut input, &mut out, &mut err);
+        print_next_steps(&mut cx, &json!({ "data": data }));
+        String::from_utf8(err).unwrap()
+    }
+
+    #[test]
+    fn an_undo_is_advised_only_for_a_loss() {
+        for (suggested, kind, is_advised) in [
+            ("audit", "audit_devices_lost", true),
+            ("audit", "audit_requirement_lost", true),
+            ("audit", "audit_devices_revived", false),
+            ("sys/audit", "audit_requirement_revived", false),
+            ("backup", "backup_disabled", true),
+            ("backup", "schedules_lost", true),
+            ("backup", "backup_changed", false),
+            ("audit/", "transit_versions_lost", true),
+            ("recovery-keys", "recovery_keys_lost", true),
+        ] {
+            let report = json!({ "suggested_keep": [suggested], "impact": [{ "kind": kind }] });
+            let advice = next_steps(&report);
+            assert_eq!(advice.contains("undo this restore"), is_advised, "{kind}");
+            assert_eq!(advice.is_empty(), !is_advised, "{kind}");
+        }
+    }
+
+    #[test]
+    fn the_undo_command_has_what_the_server_has_reported() {
+        for (from, timeline, want) in [
+            (json!("/a b"), json!("0f"), "'-from=/a b' -timeline=0f"),
+            (
+                Value::Null,
+                json!("0f"),
+                "-from=DIRECTORY_OR_URL -timeline=0f",
+            ),
+            (Value::Null, Value::Null, "-from=DIRECTORY_OR_URL -list"),
+        ] {
+            let report = json!({ "suggested_keep": ["transit/"], "undo_from": from, "undo_timeline": timeline });
+            let advice = next_steps(&report);
+            assert!(
+                advice.contains(&format!("snapshot restore {want}\n")),
+                "{advice}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_revived_root_token_gets_its_revocation_command() {
+        let finding = json!({ "kind": "root_tokens_revived", "names": ["abc"] });
+        let advice = next_steps(&json!({ "impact": [finding] }));
+        assert!(advice.contains("strongroom token revoke -accessor abc\n"));
     }
 }

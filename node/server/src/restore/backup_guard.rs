@@ -2,7 +2,9 @@
 //!
 //! A *flush* asks the backup to store all changes so far.
 
-use strongroom_core::{backup, core::Core, ports::SnapshotError, restore_plan};
+use strongroom_core::{
+    backup, core::Core, destination::StorageType, ports::SnapshotError, restore_plan,
+};
 
 use crate::{
     backup::continuous::{self, state::ContinuousBackup},
@@ -71,6 +73,18 @@ async fn is_backed_up(backup: &ContinuousBackup, attempts: usize) -> bool {
         return false;
     };
     !Box::pin(expects_backup(&core)).await || Box::pin(continuous::flush(backup, attempts)).await
+}
+
+/// Where the backup has the current data, in the form that `-from` takes.
+pub(super) async fn location(core: &Core) -> Option<String> {
+    let config = backup::config(core).await.ok().flatten();
+    let to = config?.destination;
+    let location = match to.storage_type {
+        StorageType::Local => to.path_prefix,
+        StorageType::Azure => format!("azure://{}/{}", to.bucket, to.path_prefix),
+        StorageType::S3 | StorageType::Gcs => to.url(""),
+    };
+    expects_backup(core).await.then_some(location)
 }
 
 /// A paused cluster writes no backup, and neither does one that was restored with the configuration

@@ -45,6 +45,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use strongroom_backup::timeline::TimelineId;
 use strongroom_base::errors::format_chain;
 use strongroom_core::{
     ports::{BodyStream, ClusterError, SnapshotError},
@@ -172,6 +173,10 @@ pub(crate) async fn restore(
         "restoring a snapshot: all data will be replaced"
     );
 
+    let undo_from = Box::pin(backup_guard::location(&core)).await;
+    let undo_timeline = undo_from
+        .as_ref()
+        .map(|_| TimelineId::of(&raft.state()).to_string());
     let restores_before = raft.state().restores();
     let steps = Box::pin(async {
         let is_replaced = |key: &[u8]| present.plan.replaces(present.source.barrier, key);
@@ -188,7 +193,9 @@ pub(crate) async fn restore(
     while Instant::now() < deadline && !serves_restored_data(&context.serving, restores_before) {
         tokio::time::sleep(RESTORE_RETRY_DELAY).await;
     }
-    Ok(outcome(report, plan))
+    let mut outcome = outcome(report, plan);
+    (outcome.undo_from, outcome.undo_timeline) = (undo_from, undo_timeline);
+    Ok(outcome)
 }
 
 fn outcome(mut report: SnapshotReport, plan: RestorePlan) -> RestoreOutcome {

@@ -169,14 +169,13 @@ impl RestoreCall {
                 impact.redact();
             }
         }
-        if !self.shows_names
-            && outcome
-                .suggested_keep
-                .iter()
-                .any(|name| name.ends_with('/'))
-        {
-            outcome.suggested_keep.clear();
-            warnings.push(HIDDEN_SUGGESTION_WARNING.to_owned());
+        if !self.shows_names {
+            // Reading the backup's configuration requires sudo too.
+            outcome.undo_from = None;
+            if outcome.suggested_keep.iter().any(|it| it.ends_with('/')) {
+                outcome.suggested_keep.clear();
+                warnings.push(HIDDEN_SUGGESTION_WARNING.to_owned());
+            }
         }
         if !self.request.options.verify_only {
             for warning in &warnings {

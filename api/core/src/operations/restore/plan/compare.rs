@@ -31,7 +31,7 @@ use crate::{
     state::{
         core::Core,
         mounts::MountTable,
-        token::{NON_ROOT_TOKENS_FOLDER, WRAPPING_POLICY},
+        token::{NON_ROOT_TOKENS_FOLDER, ROOT_TOKENS_FOLDER, WRAPPING_POLICY},
     },
     storage::Layer,
 };
@@ -266,19 +266,12 @@ impl StateComparison<'_> {
                 (None, Some((key, _))) => (key, Ordering::Greater),
                 (Some((left, _)), Some((right, _))) => (left.min(right), left.cmp(right)),
             };
-            let restored_row = if order.is_le() {
-                restored.as_ref()
-            } else {
-                None
-            };
-            let current_row = if order.is_ge() {
-                current.as_ref()
-            } else {
-                None
-            };
             let pair = ValuePair {
-                restored: restored_row.map(|row| &row.1),
-                current: current_row.map(|row| &row.1),
+                restored: restored
+                    .as_ref()
+                    .filter(|_| order.is_le())
+                    .map(|row| &row.1),
+                current: current.as_ref().filter(|_| order.is_ge()).map(|row| &row.1),
             };
             if pair.restored != pair.current && self.compare_value(key, pair).await.is_err() {
                 self.impact.add(ImpactKind::ValuesNotCompared, None);
@@ -316,6 +309,15 @@ impl StateComparison<'_> {
         };
         if let Some(kind) = self.evaluate(&rule, &path, pair).await? {
             self.impact.add(kind, rule.name.as_deref());
+            if kind == ImpactKind::TokensRevived
+                && let Some(restored) = pair.restored
+                && strip_folder(&path, ROOT_TOKENS_FOLDER).is_some()
+            {
+                let token = self.snapshot.source.decrypt(&path, restored).await?;
+                let token = ZeroizingJson::parse(&token)?;
+                let accessor = token.0.get("accessor").and_then(Value::as_str);
+                self.impact.add(ImpactKind::RootTokensRevived, accessor);
+            }
             if kind.calls_for_keeping()
                 && let Some((mount, _)) = self.current_mounts.find(&path)
             {

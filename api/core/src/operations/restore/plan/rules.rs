@@ -143,6 +143,7 @@ const RULES: &[ImpactRule] = {
         (&["system"],   "token/id",         Changed(&["/num_uses"]),         TokensRevived,          Nothing),
         (&["system"],   "token/id",         UNEXPIRED,                       TokensRevived,          Nothing),
         (&["system"],   "token/root",       Created,                         TokensLost,             Nothing),
+        (&["system"],   "token/root",       Changed(&["/num_uses"]),         TokensRevived,          Nothing),
         (&["system"],   "token/root",       UNEXPIRED,                       TokensRevived,          Nothing),
         (&["system"],   "lease",            Created,                         LeasesLost,             LeasePath),
         (&["system"],   "lease",            UNEXPIRED,                       LeasesRevived,          LeasePath),

@@ -11,14 +11,6 @@ use crate::{
     state::{core::Core, mounts::MountTable},
 };
 
-/// The findings that keeping the audit settings prevents.
-const AUDIT_FINDINGS: [ImpactKind; 4] = [
-    ImpactKind::AuditDevicesLost,
-    ImpactKind::AuditDevicesRevived,
-    ImpactKind::AuditRequirementLost,
-    ImpactKind::AuditRequirementRevived,
-];
-
 impl SnapshotToRestore<'_> {
     /// Adds the suggestions for the findings of `impact`. `key_holders` has the current paths of
     /// the mounts that lose keys, passwords or revocations.
@@ -28,7 +20,9 @@ impl SnapshotToRestore<'_> {
         key_holders: &BTreeSet<String>,
         impact: &mut RestoreImpact,
     ) {
-        if AUDIT_FINDINGS.into_iter().any(|kind| impact.has(kind)) {
+        // A device or a requirement that returns is no loss.
+        if impact.has(ImpactKind::AuditDevicesLost) || impact.has(ImpactKind::AuditRequirementLost)
+        {
             impact.suggest(Setting::Audit.unambiguous_name(current));
         }
         for path in key_holders {
