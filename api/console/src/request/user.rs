@@ -4,7 +4,7 @@
 //! and visible mounts, the seal status, the child namespaces, and whether the session is open. The
 //! request for mounts needs no capability, so it also shows whether the token is still valid.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, iter::zip};
 
 use axum::extract::FromRequestParts;
 use http::{Uri, request::Parts};
@@ -92,6 +92,9 @@ const TYPES_SEAL_WRAPPED_BY_DEFAULT: [&str; 12] = [
     "totp",
     "transit",
 ];
+
+/// The parameters of a request's query.
+type Query<'a> = &'a [(&'a str, &'a str)];
 
 /// A mount that the user may see.
 #[derive(Clone, Debug)]
@@ -280,14 +283,14 @@ impl ConsoleUser {
             return Err(EarlyResponse::new(page::unavailable_page(&mounts)));
         }
 
-        let failed_read = [
-            ("auth/token/lookup-self", &token_lookup),
-            ("sys/capabilities-self", &capabilities),
-            ("sys/seal-status", &seal_status),
-        ]
-        .into_iter()
-        .find(|(_, response)| response.is_unavailable() && !allow_stale)
-        .map(|(path, response)| (path.to_owned(), response.error_message()));
+        let paths = [
+            "auth/token/lookup-self",
+            "sys/capabilities-self",
+            "sys/seal-status",
+        ];
+        let failed_read = zip(paths, [&token_lookup, &capabilities, &seal_status])
+            .find(|(_, response)| response.is_unavailable() && !allow_stale)
+            .map(|(path, response)| (path.to_owned(), response.error_message()));
         let mounts: UiMountsResponse<MountResponse> = mounts.parse_data()?;
         let token: TokenLookupResponse = token_lookup.parse_data()?;
         let seal_status: SealStatus = seal_status.parse_body()?;
@@ -337,8 +340,10 @@ fn visible_mounts(mounts: BTreeMap<String, MountResponse>) -> Vec<VisibleMount> 
 }
 
 impl ConsoleUser {
-    fn token(&self) -> Option<&str> {
-        Some(self.session.token.as_str())
+    /// A request with the user's token.
+    fn request<'a>(&'a self, method: ApiMethod, path: &'a str, query: Query<'a>) -> ApiCall<'a> {
+        let request = calls::new_request(Some(self.session.token.as_str()), method, path, None);
+        ApiCall { query, ..request }
     }
 
     /// Sends `request`, and notes it if it is a read that fails. A page that works without a leader
@@ -367,22 +372,13 @@ impl ConsoleUser {
     }
 
     /// Reads details that a page can do without, and whose approval it therefore never offers.
-    pub(crate) async fn get_optional(
-        &self,
-        path: &str,
-        query: &[(&str, &str)],
-    ) -> Option<ApiResponse> {
+    pub(crate) async fn get_optional(&self, path: &str, query: Query<'_>) -> Option<ApiResponse> {
         self.get_without_offer(path, query).await.ok()
     }
 
     /// Like [`ConsoleUser::get_optional`], but returns an error response too.
-    pub(crate) async fn get_without_offer(
-        &self,
-        path: &str,
-        query: &[(&str, &str)],
-    ) -> ApiResponse {
-        let request = calls::new_request(self.token(), ApiMethod::Get, path, None);
-        self.ask(&ApiCall { query, ..request }).await
+    pub(crate) async fn get_without_offer(&self, path: &str, query: Query<'_>) -> ApiResponse {
+        self.ask(&self.request(ApiMethod::Get, path, query)).await
     }
 
     pub(crate) async fn get(&self, path: &str) -> ApiResponse {
@@ -391,32 +387,20 @@ impl ConsoleUser {
 
     /// Like [`ConsoleUser::get`], but never stale: for state that only the leader has.
     pub(crate) async fn get_never_stale(&self, path: &str) -> ApiResponse {
-        self.send(calls::new_request(self.token(), ApiMethod::Get, path, None))
-            .await
+        self.send(self.request(ApiMethod::Get, path, &[])).await
     }
 
     /// Like [`ConsoleUser::get`], with query parameters.
-    pub(crate) async fn get_with_query(&self, path: &str, query: &[(&str, &str)]) -> ApiResponse {
-        let request = ApiCall {
-            query,
-            stale: self.allow_stale,
-            ..calls::new_request(self.token(), ApiMethod::Get, path, None)
-        };
+    pub(crate) async fn get_with_query(&self, path: &str, query: Query<'_>) -> ApiResponse {
+        let mut request = self.request(ApiMethod::Get, path, query);
+        request.stale = self.allow_stale;
         self.send(request).await
     }
 
     /// Like [`ConsoleUser::get`], with the response wrapped for `ttl` seconds.
-    pub(crate) async fn get_wrapped(
-        &self,
-        path: &str,
-        query: &[(&str, &str)],
-        ttl: u64,
-    ) -> ApiResponse {
-        let request = ApiCall {
-            query,
-            wrap_ttl: Some(ttl),
-            ..calls::new_request(self.token(), ApiMethod::Get, path, None)
-        };
+    pub(crate) async fn get_wrapped(&self, path: &str, query: Query<'_>, ttl: u64) -> ApiResponse {
+        let mut request = self.request(ApiMethod::Get, path, query);
+        request.wrap_ttl = Some(ttl);
         self.send(request).await
     }
 
@@ -424,26 +408,24 @@ impl ConsoleUser {
         self.list_with_query(path, &[]).await
     }
 
-    pub(crate) async fn list_with_query(&self, path: &str, query: &[(&str, &str)]) -> ApiResponse {
-        let request = calls::new_request(self.token(), ApiMethod::List, path, None);
-        self.send(ApiCall { query, ..request }).await
-    }
-
-    async fn write(&self, method: ApiMethod, path: &str, body: Option<&Value>) -> ApiResponse {
-        let request = calls::new_request(self.token(), method, path, body);
-        self.send(request).await
+    pub(crate) async fn list_with_query(&self, path: &str, query: Query<'_>) -> ApiResponse {
+        self.send(self.request(ApiMethod::List, path, query)).await
     }
 
     pub(crate) async fn delete(&self, path: &str) -> ApiResponse {
-        self.write(ApiMethod::Delete, path, None).await
+        self.send(self.request(ApiMethod::Delete, path, &[])).await
     }
 
     pub(crate) async fn post(&self, path: &str, body: &Value) -> ApiResponse {
-        self.write(ApiMethod::Post, path, Some(body)).await
+        let mut request = self.request(ApiMethod::Post, path, &[]);
+        request.body = Some(body);
+        self.send(request).await
     }
 
     pub(crate) async fn patch(&self, path: &str, body: &Value) -> ApiResponse {
-        self.write(ApiMethod::Patch, path, Some(body)).await
+        let mut request = self.request(ApiMethod::Patch, path, &[]);
+        request.body = Some(body);
+        self.send(request).await
     }
 
     /// The user's capabilities at `paths`. If the query fails, all count as granted: they only

@@ -11,6 +11,9 @@ use crate::{
     request::page_result::PageResult,
 };
 
+/// The kind of an owner of tokens (`user`, `role` or `entity`), and its name.
+type Owner<'a> = (&'a str, &'a str);
+
 /// An action that runs only after the user has confirmed it.
 pub(super) struct ConfirmationPage<'a> {
     pub(super) question: String,
@@ -30,58 +33,56 @@ pub(super) struct ConfirmationPage<'a> {
 impl ConfirmationPage<'_> {
     /// Shows the question for a GET request, and executes the action for a submitted form.
     pub(super) async fn serve(self, task: &TaskRequest) -> PageResult {
-        self.serve_with(task, &html! {}).await
+        self.serve_for(task, None).await
     }
 
-    /// Like [`ConfirmationPage::serve`], for the deletion of the `user`, `role` or `entity` with
-    /// this name. It also offers to revoke that owner's tokens, if the user may do so.
-    pub(super) async fn serve_deletion(
+    /// Like [`ConfirmationPage::serve`]. If the action deletes the `owner` of tokens, the page also
+    /// offers to revoke those.
+    pub(super) async fn serve_for(
         self,
         task: &TaskRequest,
-        kind: &str,
-        name: &str,
+        owner: Option<Owner<'_>>,
     ) -> PageResult {
-        if task.form.as_ref().is_some_and(|form| form.has("revoke")) {
-            return self.delete_and_revoke(task, kind, name).await;
+        let mut error = None;
+        if let Some(form) = &task.form {
+            if let Some(owner) = owner.filter(|_| form.has("revoke")) {
+                return self.delete_and_revoke(task, owner).await;
+            }
+            let response = self.execute(task).await;
+            if response.is_ok() {
+                return task.redirect_with_notice(&response, &self.next_url, self.notice);
+            }
+            error = Some(response.error_message());
         }
-        let path = owner_revocation::api_path(kind, &task.mount, name);
-        let capabilities = task.user.capabilities_at(&[&path]).await;
-        let offer = html! {
-            @if capabilities.allows("update", &path) && capabilities.allows("sudo", &path) {
-                button.button.danger name="revoke" value="true" { "Delete and revoke tokens" }
-            } @else {
-                span.muted { "Revoking its tokens needs update and sudo on " code { (path) } "." }
+        let content = html! {
+            @if let Some(reason) = error { (page::alert(Severity::Error, &html! { (reason) })) }
+            p { (page::inline_code(self.consequence)) }
+            form.actions.gap-above method="post" action=(task.form_action_url()) {
+                button.button.danger { (self.button_label) }
+                @if let Some(owner) = owner { (render_revocation_offer(task, owner).await) }
+                a.button href=(task.current_url()) { "Cancel" }
             }
         };
-        self.serve_with(task, &offer).await
+        task.render_page(&self.question, &html! {}, &content)
     }
 
     /// A user or role is deleted first, so that nobody can log in after the revocation. An entity is
     /// deleted last, because only its record names the entities that were merged into it; a token
     /// that it gets in between stops working with the deletion.
-    async fn delete_and_revoke(&self, task: &TaskRequest, kind: &str, name: &str) -> PageResult {
+    async fn delete_and_revoke(&self, task: &TaskRequest, (kind, name): Owner<'_>) -> PageResult {
         let path = owner_revocation::api_path(kind, &task.mount, name);
-        let body = json!({});
-        let revoke = || task.user.post(&path, &body);
-        let skipped =
-            ApiResponse::error(424, "It was not attempted, because the other step failed.");
-        let (deletion, revocation) = if kind == "entity" {
-            let revocation = revoke().await;
-            let deletion = if revocation.is_ok() {
-                self.execute(task).await
-            } else {
-                skipped
-            };
-            (deletion, revocation)
-        } else {
-            let deletion = self.execute(task).await;
-            let revocation = if deletion.is_ok() {
-                revoke().await
-            } else {
-                skipped
-            };
-            (deletion, revocation)
-        };
+        let skipped = ApiResponse::error(424, "It was not attempted, as the other step failed.");
+        let (mut deletion, mut revocation) = (skipped.clone(), skipped);
+        let revokes_first = kind == "entity";
+        if !revokes_first {
+            deletion = self.execute(task).await;
+        }
+        if revokes_first || deletion.is_ok() {
+            revocation = task.user.post(&path, &json!({})).await;
+        }
+        if revokes_first && revocation.is_ok() {
+            deletion = self.execute(task).await;
+        }
 
         let error = |response: &ApiResponse| (!response.is_ok()).then(|| response.error_message());
         let content = html! {
@@ -109,26 +110,17 @@ impl ConfirmationPage<'_> {
             None => task.user.delete(&task.api_path(&self.path)).await,
         }
     }
+}
 
-    /// `offer` stands beside the button.
-    async fn serve_with(self, task: &TaskRequest, offer: &Markup) -> PageResult {
-        let mut error = None;
-        if task.form.is_some() {
-            let response = self.execute(task).await;
-            if response.is_ok() {
-                return task.redirect_with_notice(&response, &self.next_url, self.notice);
-            }
-            error = Some(response.error_message());
+/// The button that deletes and revokes, or the capabilities that the user lacks for it.
+async fn render_revocation_offer(task: &TaskRequest, (kind, name): Owner<'_>) -> Markup {
+    let path = owner_revocation::api_path(kind, &task.mount, name);
+    let capabilities = task.user.capabilities_at(&[&path]).await;
+    html! {
+        @if capabilities.allows("update", &path) && capabilities.allows("sudo", &path) {
+            button.button.danger name="revoke" value="true" { "Delete and revoke tokens" }
+        } @else {
+            span.muted { "Revoking its tokens needs update and sudo on " code { (path) } "." }
         }
-        let content = html! {
-            @if let Some(reason) = error { (page::alert(Severity::Error, &html! { (reason) })) }
-            p { (page::inline_code(self.consequence)) }
-            form.actions.gap-above method="post" action=(task.form_action_url()) {
-                button.button.danger { (self.button_label) }
-                (offer)
-                a.button href=(task.current_url()) { "Cancel" }
-            }
-        };
-        task.render_page(&self.question, &html! {}, &content)
     }
 }

@@ -462,14 +462,8 @@ impl TaskResource<'_> {
             next_url: task.section_url(&task.section, ""),
             notice: "deleted",
         };
-        match task.token_owner_kind() {
-            Some(kind) => {
-                confirmation
-                    .serve_deletion(task, kind, &task.item_name)
-                    .await
-            }
-            None => confirmation.serve(task).await,
-        }
+        let owner = task.token_owner_kind().zip(Some(task.item_name.as_str()));
+        confirmation.serve_for(task, owner).await
     }
 }
 

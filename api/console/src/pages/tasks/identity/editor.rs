@@ -130,12 +130,6 @@ pub(super) async fn delete(
         next_url: task.section_url(&task.section, ""),
         notice: "deleted",
     };
-    match record.kind {
-        IdentityKind::Entity => {
-            confirmation
-                .serve_deletion(task, "entity", &record.summary.id)
-                .await
-        }
-        IdentityKind::Group => confirmation.serve(task).await,
-    }
+    let owner = (record.kind == IdentityKind::Entity).then_some(("entity", &*record.summary.id));
+    confirmation.serve_for(task, owner).await
 }
