@@ -8,8 +8,8 @@ use super::{
     logical::sanitize_path,
     login,
     mounts::{
-        self, DisableMountArgs, EnableMountArgs, ListMountsArgs, MountCommandKind, MoveMountArgs,
-        TuneMountArgs,
+        self, DisableMountCommand, EnableMountArgs, ListMountsCommand, MountCommandKind,
+        MoveMountCommand, TuneMountArgs,
     },
     options::{RunCommand, WithFormat, WithServer, flags_to_body},
 };
@@ -20,7 +20,7 @@ use crate::flag_values::validate_duration;
 pub enum AuthCommand {
     /// Disable an auth method and revoke all tokens that it issued.
     #[command(after_help = "Example:\n  $ strongroom auth disable userpass/")]
-    Disable(WithServer<AuthDisableCommand>),
+    Disable(WithServer<DisableMountCommand<true>>),
     /// Enable an auth method.
     #[command(after_help = "Example:\n  $ strongroom auth enable -path=people userpass")]
     Enable(WithServer<AuthEnableCommand>),
@@ -31,12 +31,12 @@ pub enum AuthCommand {
     Help(WithServer<AuthHelpCommand>),
     /// List enabled auth methods.
     #[command(after_help = "Example:\n  $ strongroom auth list -detailed")]
-    List(WithServer<WithFormat<AuthListCommand>>),
+    List(WithServer<WithFormat<ListMountsCommand<true>>>),
     /// Move an auth method to another path.
     ///
     /// Its configuration is kept, and the tokens that it issued are revoked.
     #[command(after_help = "Example:\n  $ strongroom auth move userpass/ people/")]
-    Move(WithServer<AuthMoveCommand>),
+    Move(WithServer<MoveMountCommand<true>>),
     /// Change the settings of an auth method.
     ///
     /// Omitted settings are unchanged.
@@ -54,19 +54,6 @@ impl RunCommand for AuthCommand {
             Self::Move(command) => command.run(cx),
             Self::Tune(command) => command.run(cx),
         }
-    }
-}
-
-/// `auth disable`.
-#[derive(Args)]
-pub struct AuthDisableCommand {
-    #[command(flatten)]
-    args: DisableMountArgs,
-}
-
-impl RunCommand for AuthDisableCommand {
-    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        mounts::disable(cx, MountCommandKind::Auth, &self.args)
     }
 }
 
@@ -121,32 +108,6 @@ impl RunCommand for AuthHelpCommand {
             Some(text) => cx.print(&text),
             None => Err(login::unknown_method_error(kind)),
         }
-    }
-}
-
-/// `auth list`.
-#[derive(Args)]
-pub struct AuthListCommand {
-    #[command(flatten)]
-    args: ListMountsArgs,
-}
-
-impl RunCommand for AuthListCommand {
-    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        mounts::list(cx, MountCommandKind::Auth, &self.args)
-    }
-}
-
-/// `auth move`.
-#[derive(Args)]
-pub struct AuthMoveCommand {
-    #[command(flatten)]
-    args: MoveMountArgs,
-}
-
-impl RunCommand for AuthMoveCommand {
-    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        mounts::remount(cx, MountCommandKind::Auth, &self.args)
     }
 }
 

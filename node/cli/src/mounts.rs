@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use super::{
     CliError, CommandContext, json_fields,
     logical::sanitize_path,
-    options::flags_to_body,
+    options::{RunCommand, flags_to_body},
     output::{OrderedObject, OutputFormat, display_value, render_table},
     response,
     wait::{JobState, WaitArgs},
@@ -26,6 +26,10 @@ pub(crate) enum MountCommandKind {
 }
 
 impl MountCommandKind {
+    fn new(is_auth: bool) -> Self {
+        if is_auth { Self::Auth } else { Self::Secrets }
+    }
+
     fn display_name(self) -> &'static str {
         match self {
             Self::Secrets => "secrets engine",
@@ -276,44 +280,39 @@ pub(crate) fn send_tune(
     cx.print(&format!("Success! Tuned the {name} at: {path}/\n"))
 }
 
-/// The arguments of `secrets disable` and `auth disable`.
+/// `secrets disable`, or with `AUTH`, `auth disable`.
 #[derive(Args)]
-pub(crate) struct DisableMountArgs {
+pub struct DisableMountCommand<const AUTH: bool> {
     /// Mount path.
     path: String,
     #[command(flatten)]
     wait: WaitArgs,
 }
 
-/// Disables a mount.
-///
-/// # Errors
-/// The request failed.
-pub(crate) fn disable(
-    cx: &mut CommandContext<'_>,
-    kind: MountCommandKind,
-    args: &DisableMountArgs,
-) -> Result<(), CliError> {
-    let path = sanitize_path(&args.path);
-    let name = kind.display_name();
-    let mut api = cx.api()?;
-    args.wait
-        .call(
-            cx,
-            &mut api,
-            &Method::DELETE,
-            &format!("{}/{path}", kind.endpoint()),
-            None,
-        )
-        .map_err(|error| error.with_context(&format!("Error disabling {name} at {path}/")))?;
-    cx.print(&format!(
-        "Success! Disabled the {name} (if it existed) at: {path}/\n"
-    ))
+impl<const AUTH: bool> RunCommand for DisableMountCommand<AUTH> {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let kind = MountCommandKind::new(AUTH);
+        let path = sanitize_path(&self.path);
+        let name = kind.display_name();
+        let mut api = cx.api()?;
+        self.wait
+            .call(
+                cx,
+                &mut api,
+                &Method::DELETE,
+                &format!("{}/{path}", kind.endpoint()),
+                None,
+            )
+            .map_err(|error| error.with_context(&format!("Error disabling {name} at {path}/")))?;
+        cx.print(&format!(
+            "Success! Disabled the {name} (if it existed) at: {path}/\n"
+        ))
+    }
 }
 
-/// The arguments of `secrets move` and `auth move`.
+/// `secrets move`, or with `AUTH`, `auth move`.
 #[derive(Args)]
-pub(crate) struct MoveMountArgs {
+pub struct MoveMountCommand<const AUTH: bool> {
     /// Current mount path.
     source: String,
     /// New mount path.
@@ -322,50 +321,47 @@ pub(crate) struct MoveMountArgs {
     wait: WaitArgs,
 }
 
-/// Moves a mount, and waits for the move to finish.
-///
-/// # Errors
-/// A request or the move failed.
-pub(crate) fn remount(
-    cx: &mut CommandContext<'_>,
-    kind: MountCommandKind,
-    args: &MoveMountArgs,
-) -> Result<(), CliError> {
-    let [from, to] = [&args.source, &args.destination]
-        .map(|path| format!("{}/", kind.qualified_path(&sanitize_path(path))));
-    let operation = format!("moving {} {from} to {to}", kind.display_name());
-    let mut api = cx.api()?;
-    let response = api
-        .call(
-            Method::POST,
-            "sys/remount",
-            Some(&json!({"from": from, "to": to})),
-        )
-        .map_err(|error| error.with_context(&format!("Error {operation}")))?
-        .unwrap_or_default();
+impl<const AUTH: bool> RunCommand for MoveMountCommand<AUTH> {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let kind = MountCommandKind::new(AUTH);
+        let [from, to] = [&self.source, &self.destination]
+            .map(|path| format!("{}/", kind.qualified_path(&sanitize_path(path))));
+        let operation = format!("moving {} {from} to {to}", kind.display_name());
+        let mut api = cx.api()?;
+        let response = api
+            .call(
+                Method::POST,
+                "sys/remount",
+                Some(&json!({"from": from, "to": to})),
+            )
+            .map_err(|error| error.with_context(&format!("Error {operation}")))?
+            .unwrap_or_default();
 
-    let id = response.pointer("/data/migration_id").map(display_value);
-    let Some(id) = id else {
-        return cx.print(&format!("Success! Finished {operation}\n"));
-    };
-    cx.print(&format!("Started {operation}, with migration ID {id}\n"))?;
-    let check = |data: &Value| match json_fields::text(data, "/migration_info/status") {
-        "in-progress" => JobState::Pending(operation.clone()),
-        _ => JobState::Done,
-    };
-    let status = args
-        .wait
-        .or_unlimited()
-        .get(cx, &mut api, &format!("sys/remount/status/{id}"), check)
-        .map_err(|error| error.with_context(&format!("Error checking the status of {operation}")))?
-        .unwrap_or_default();
-    match json_fields::text(&status, "/data/migration_info/status") {
-        "success" => cx.print(&format!(
-            "Success! Finished {operation}, with migration ID {id}\n"
-        )),
-        _ => Err(CliError::Remote(format!(
-            "Failure! Error encountered {operation}, with migration ID {id}"
-        ))),
+        let id = response.pointer("/data/migration_id").map(display_value);
+        let Some(id) = id else {
+            return cx.print(&format!("Success! Finished {operation}\n"));
+        };
+        cx.print(&format!("Started {operation}, with migration ID {id}\n"))?;
+        let check = |data: &Value| match json_fields::text(data, "/migration_info/status") {
+            "in-progress" => JobState::Pending(operation.clone()),
+            _ => JobState::Done,
+        };
+        let status = self
+            .wait
+            .or_unlimited()
+            .get(cx, &mut api, &format!("sys/remount/status/{id}"), check)
+            .map_err(|error| {
+                error.with_context(&format!("Error checking the status of {operation}"))
+            })?
+            .unwrap_or_default();
+        match json_fields::text(&status, "/data/migration_info/status") {
+            "success" => cx.print(&format!(
+                "Success! Finished {operation}, with migration ID {id}\n"
+            )),
+            _ => Err(CliError::Remote(format!(
+                "Failure! Error encountered {operation}, with migration ID {id}"
+            ))),
+        }
     }
 }
 
@@ -406,65 +402,62 @@ const CONFIG_FIELDS: &[&str] = &[
     "trim_request_trailing_slashes",
 ];
 
-/// The flags of `secrets list` and `auth list`.
+/// `secrets list`, or with `AUTH`, `auth list`.
 #[derive(Args)]
-pub(crate) struct ListMountsArgs {
+pub struct ListMountsCommand<const AUTH: bool> {
     /// Print the configuration of each mount.
     #[arg(long)]
     detailed: bool,
 }
 
-/// Lists mounts.
-///
-/// # Errors
-/// The request failed.
-pub(crate) fn list(
-    cx: &mut CommandContext<'_>,
-    kind: MountCommandKind,
-    args: &ListMountsArgs,
-) -> Result<(), CliError> {
-    let response = cx
-        .api()?
-        .get(kind.endpoint())
-        .map_err(|error| error.with_context(&format!("Error listing {}s", kind.display_name())))?
-        .unwrap_or_default();
-    let mounts: BTreeMap<&String, &Value> = response
-        .get("data")
-        .and_then(Value::as_object)
-        .into_iter()
-        .flatten()
-        .collect();
-
-    if cx.format != OutputFormat::Table {
-        let mounts: BTreeMap<&String, OrderedObject> = mounts
+impl<const AUTH: bool> RunCommand for ListMountsCommand<AUTH> {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let kind = MountCommandKind::new(AUTH);
+        let response = cx
+            .api()?
+            .get(kind.endpoint())
+            .map_err(|error| {
+                error.with_context(&format!("Error listing {}s", kind.display_name()))
+            })?
+            .unwrap_or_default();
+        let mounts: BTreeMap<&String, &Value> = response
+            .get("data")
+            .and_then(Value::as_object)
             .into_iter()
-            .map(|(path, mount)| (path, ordered_mount_fields(mount)))
+            .flatten()
             .collect();
-        return response::print_structured(cx, &mounts);
-    }
 
-    let columns = if args.detailed {
-        DETAILED_COLUMNS
-    } else {
-        DEFAULT_COLUMNS
-    };
-    let columns: Vec<_> = columns
-        .iter()
-        .filter(|column| column.only_for.is_none_or(|only_for| only_for == kind))
-        .collect();
-    let mut rows = vec![
-        columns
+        if cx.format != OutputFormat::Table {
+            let mounts: BTreeMap<&String, OrderedObject> = mounts
+                .into_iter()
+                .map(|(path, mount)| (path, ordered_mount_fields(mount)))
+                .collect();
+            return response::print_structured(cx, &mounts);
+        }
+
+        let columns = if self.detailed {
+            DETAILED_COLUMNS
+        } else {
+            DEFAULT_COLUMNS
+        };
+        let columns: Vec<_> = columns
             .iter()
-            .map(|column| column.heading.to_owned())
-            .collect(),
-    ];
-    for (path, mount) in mounts {
-        let cells = columns
-            .iter()
-            .map(|column| format_cell(path, mount, column.pointer));
-        rows.push(cells.collect());
+            .filter(|column| column.only_for.is_none_or(|only_for| only_for == kind))
+            .collect();
+        let mut rows = vec![
+            columns
+                .iter()
+                .map(|column| column.heading.to_owned())
+                .collect(),
+        ];
+        for (path, mount) in mounts {
+            let cells = columns
+                .iter()
+                .map(|column| format_cell(path, mount, column.pointer));
+            rows.push(cells.collect());
+        }
+        cx.print(&render_table(&rows))
     }
-    cx.print(&render_table(&rows))
 }
 
 fn ordered_mount_fields(mount: &Value) -> OrderedObject {

@@ -6,8 +6,8 @@ use serde_json::json;
 use super::{
     CliError, CommandContext,
     mounts::{
-        self, DisableMountArgs, EnableMountArgs, ListMountsArgs, MountCommandKind, MoveMountArgs,
-        TuneMountArgs,
+        self, DisableMountCommand, EnableMountArgs, ListMountsCommand, MountCommandKind,
+        MoveMountCommand, TuneMountArgs,
     },
     options::{RunCommand, WithFormat, WithServer},
 };
@@ -17,7 +17,7 @@ use super::{
 pub enum SecretsCommand {
     /// Disable a secrets engine, revoke its leases and delete all its data.
     #[command(after_help = "Example:\n  $ strongroom secrets disable kv/")]
-    Disable(WithServer<SecretsDisableCommand>),
+    Disable(WithServer<DisableMountCommand<false>>),
     /// Enable a secrets engine.
     ///
     /// With -seal-wrap, the engine's data is also encrypted with the seal.
@@ -25,12 +25,12 @@ pub enum SecretsCommand {
     Enable(WithServer<SecretsEnableCommand>),
     /// List enabled secrets engines.
     #[command(after_help = "Example:\n  $ strongroom secrets list -detailed")]
-    List(WithServer<WithFormat<SecretsListCommand>>),
+    List(WithServer<WithFormat<ListMountsCommand<false>>>),
     /// Move a secrets engine to another path.
     ///
     /// Its data is kept, and its leases are revoked.
     #[command(after_help = "Example:\n  $ strongroom secrets move kv/ old/")]
-    Move(WithServer<SecretsMoveCommand>),
+    Move(WithServer<MoveMountCommand<false>>),
     /// Change the settings of a secrets engine.
     ///
     /// Omitted settings are unchanged.
@@ -50,19 +50,6 @@ impl RunCommand for SecretsCommand {
     }
 }
 
-/// `secrets disable`.
-#[derive(Args)]
-pub struct SecretsDisableCommand {
-    #[command(flatten)]
-    args: DisableMountArgs,
-}
-
-impl RunCommand for SecretsDisableCommand {
-    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        mounts::disable(cx, MountCommandKind::Secrets, &self.args)
-    }
-}
-
 /// `secrets enable`.
 #[derive(Args)]
 pub struct SecretsEnableCommand {
@@ -77,32 +64,6 @@ impl RunCommand for SecretsEnableCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let engine_config = json!({ "force_no_cache": self.force_no_cache });
         mounts::enable(cx, MountCommandKind::Secrets, self.args, engine_config)
-    }
-}
-
-/// `secrets list`.
-#[derive(Args)]
-pub struct SecretsListCommand {
-    #[command(flatten)]
-    args: ListMountsArgs,
-}
-
-impl RunCommand for SecretsListCommand {
-    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        mounts::list(cx, MountCommandKind::Secrets, &self.args)
-    }
-}
-
-/// `secrets move`.
-#[derive(Args)]
-pub struct SecretsMoveCommand {
-    #[command(flatten)]
-    args: MoveMountArgs,
-}
-
-impl RunCommand for SecretsMoveCommand {
-    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        mounts::remount(cx, MountCommandKind::Secrets, &self.args)
     }
 }
 
