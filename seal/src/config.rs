@@ -900,6 +900,11 @@ mod tests {
         )
     }
 
+    /// Whether a configuration was refused because it violates an invariant.
+    fn is_inconsistent<T>(result: &Result<T, SealConfigError>) -> bool {
+        matches!(result, Err(SealConfigError::Content(_)))
+    }
+
     #[test]
     fn round_trip_and_golden_form() {
         let config = sample();
@@ -934,9 +939,15 @@ mod tests {
         for (name, change) in changes {
             let mut invalid = good.clone();
             change(&mut invalid);
-            assert!(invalid.to_json().is_err(), "{name}");
+            assert!(is_inconsistent(&invalid.to_json()), "{name}");
             let json = serde_json::to_vec(&invalid).unwrap();
-            assert!(SealConfig::from_json(&json).is_err(), "{name}");
+            // The parser passes on the reason as its own message.
+            let reason = invalid.to_json().unwrap_err().to_string();
+            assert_eq!(
+                SealConfig::from_json(&json),
+                Err(SealConfigError::Parse(reason)),
+                "{name}"
+            );
         }
     }
 
@@ -971,7 +982,9 @@ mod tests {
                 && after.with_prepared_key_activated().is_none()
         );
         let another = SealKey { version: 3, ..new };
-        assert!(preparing.with_prepared_key(another).to_json().is_err());
+        assert!(is_inconsistent(
+            &preparing.with_prepared_key(another).to_json()
+        ));
     }
 
     proptest::proptest! {
@@ -1007,7 +1020,12 @@ mod tests {
             assert_eq!(changed.level(), 2);
         }
         let higher = FEATURE_LEVELS.end() + 1;
-        assert!(raised.at_level(higher).to_json().is_err());
+        assert_eq!(
+            raised.at_level(higher).to_json(),
+            Err(SealConfigError::Level {
+                found: higher.into()
+            })
+        );
         let newer = json.replace("\"level\":2", &format!("\"level\":{higher},\"more\":0"));
         assert_eq!(
             SealConfig::from_json(newer.as_bytes()),
@@ -1019,7 +1037,9 @@ mod tests {
             ("\"level\":2", "\"level\":1"),
             ("\"format\":2", "\"format\":1"),
         ] {
-            assert!(SealConfig::from_json(json.replace(from, to).as_bytes()).is_err());
+            assert!(is_inconsistent(&SealConfig::from_json(
+                json.replace(from, to).as_bytes()
+            )));
         }
     }
 
@@ -1033,7 +1053,7 @@ mod tests {
                 configured_as: "key".to_owned(),
                 blob: "AA==".to_owned(),
             });
-            assert!(config.to_json().is_err());
+            assert!(is_inconsistent(&config.to_json()));
             let json = String::from_utf8(config.at_level(2).to_json().unwrap()).unwrap();
             assert!(json.contains(&format!(r#""by":"{}""#, by.seal_type())));
         }
@@ -1050,7 +1070,10 @@ mod tests {
                 blob: "AA==".to_owned(),
             });
             assert_eq!(config.keys[0].seal_name(), seal_type);
-            assert_eq!(config.at_level(3).to_json().is_err(), seal_type == "kmip");
+            assert_eq!(
+                is_inconsistent(&config.at_level(3).to_json()),
+                seal_type == "kmip"
+            );
             assert!(config.at_level(4).to_json().is_ok());
         }
     }
@@ -1063,15 +1086,22 @@ mod tests {
             SealConfig::from_json(newer.as_bytes()),
             Err(SealConfigError::Format { found: 2 })
         );
+        for without_format in [&json.replace("\"format\":1,", ""), "[]"] {
+            assert_eq!(
+                SealConfig::from_json(without_format.as_bytes()),
+                Err(SealConfigError::Content("it has no format"))
+            );
+        }
         for invalid in [
             json.replace("\"label\"", "\"lable\""),
-            json.replace("\"format\":1,", ""),
             json.replace("aes-gcm", "aes-ecb"),
-            "[]".to_owned(),
             String::new(),
         ] {
             assert!(
-                SealConfig::from_json(invalid.as_bytes()).is_err(),
+                matches!(
+                    SealConfig::from_json(invalid.as_bytes()),
+                    Err(SealConfigError::Parse(_))
+                ),
                 "{invalid}"
             );
         }

@@ -684,9 +684,21 @@ mod tests {
         for at in 0..stored.len() {
             let mut bad = stored.clone();
             bad[at] ^= 1;
-            assert!(Keyring::decrypt(&root, &bad).is_err(), "flip at {at}");
-            assert!(
-                Keyring::decrypt(&root, &stored[..at]).is_err(),
+            let expected = match at {
+                0 => KeyringError::Format {
+                    found: u32::from(FORMAT ^ 1),
+                    known: u32::from(FORMAT),
+                },
+                _ => KeyringError::Damaged,
+            };
+            assert_eq!(
+                Keyring::decrypt(&root, &bad).err(),
+                Some(expected),
+                "flip at {at}"
+            );
+            assert_eq!(
+                Keyring::decrypt(&root, &stored[..at]).err(),
+                Some(KeyringError::Damaged),
                 "truncated at {at}"
             );
         }
@@ -720,7 +732,18 @@ mod tests {
         for (name, change) in changes {
             let mut message = keyring.to_message();
             change(&mut message);
-            assert!(Keyring::from_message(&message).is_err(), "{name}");
+            let expected = match name {
+                "format" => KeyringError::Format {
+                    found: 2,
+                    known: MESSAGE_FORMAT,
+                },
+                _ => KeyringError::Damaged,
+            };
+            assert_eq!(
+                Keyring::from_message(&message).err(),
+                Some(expected),
+                "{name}"
+            );
         }
     }
 

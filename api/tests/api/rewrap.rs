@@ -7,7 +7,7 @@ use std::{
 
 use serde_json::{Value, json};
 use strongroom_api::{
-    ports::{BarrierError, LocalNode as _},
+    ports::{BarrierError, LocalNode as _, StoreError},
     rewrap,
     seal_wrap::SealWrapConverter,
     storage::StorageError,
@@ -160,16 +160,16 @@ async fn another_leader_continues_where_the_last_one_was() {
     let before = status(&lab).await["entries"]["succeeded"].as_u64().unwrap();
     assert!(before > 0);
     // The outcome of a step is lost, done or not.
-    for fault in [
-        Fault::AppliedButUnknown,
-        Fault::LostAndUnknown,
-        Fault::NotLeader,
+    for (fault, error) in [
+        (Fault::AppliedButUnknown, StoreError::Unknown),
+        (Fault::LostAndUnknown, StoreError::Unknown),
+        (Fault::NotLeader, StoreError::NotLeader),
     ] {
         lab.cluster.fail_next_commits(&[fault]);
-        assert!(step(&lab, 0).await.is_err());
+        assert_eq!(step(&lab, 0).await, Err(error.into()));
     }
     lab.cluster.set_leader(Some(1));
-    assert!(step(&lab, 0).await.is_err(), "it leads no more");
+    assert_eq!(step(&lab, 0).await, Err(StoreError::NotLeader.into()));
     while step(&lab, 1).await.unwrap() {}
     assert_eq!(named(&lab), (vec![2], vec![2]));
     let shown = status(&lab).await;

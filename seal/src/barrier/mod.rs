@@ -360,6 +360,12 @@ mod tests {
         Keyring::generate(5, b"c", b"k").unwrap()
     }
 
+    /// The error for a value that does not authenticate, from a barrier that has only term 1.
+    fn refusal_of(stored: &[u8]) -> BarrierError {
+        let other_term = term_of(stored).filter(|term| *term != 1);
+        other_term.map_or(BarrierError::Damaged, BarrierError::UnknownTerm)
+    }
+
     #[test]
     fn round_trip_and_overhead() {
         let barrier = Barrier::new(keyring());
@@ -385,7 +391,11 @@ mod tests {
             for bit in 0..8 {
                 let mut bad = stored.clone();
                 bad[at] ^= 1 << bit;
-                assert!(barrier.decrypt("a/b", &bad).is_err(), "byte {at} bit {bit}");
+                assert_eq!(
+                    barrier.decrypt("a/b", &bad),
+                    Err(refusal_of(&bad)),
+                    "byte {at} bit {bit}"
+                );
             }
             assert_eq!(
                 barrier.decrypt("a/b", &stored[..at]),
@@ -436,7 +446,10 @@ mod tests {
             for cut in 0..key.len() {
                 assert_eq!(barrier.path(&key[..cut]), Err(BarrierError::Damaged));
             }
-            assert!(Barrier::new(keyring()).path(&key).is_err());
+            assert_eq!(
+                Barrier::new(keyring()).path(&key),
+                Err(BarrierError::Damaged)
+            );
         }
         assert_eq!(barrier.path(&core_key("core/keyring")), Ok(None));
         assert_eq!(term_of(&barrier.encrypt("a", b"", 0).unwrap()), Some(1));
@@ -479,7 +492,7 @@ mod tests {
         #[test]
         fn arbitrary_input_is_rejected_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80), path in ".{0,20}") {
             let barrier = Barrier::new(keyring());
-            prop_assert!(barrier.decrypt(&path, &bytes).is_err());
+            prop_assert_eq!(barrier.decrypt(&path, &bytes), Err(refusal_of(&bytes)));
         }
 
         #[test]

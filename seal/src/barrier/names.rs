@@ -243,10 +243,16 @@ mod tests {
             (long.as_str(), false),
             (&long[1..], true),
         ] {
-            assert_eq!(names().key(path).is_ok(), ok, "{:.20}", path);
+            match names().key(path) {
+                Ok(_) => assert!(ok, "{path:.20}"),
+                Err(error) => assert!(!ok && matches!(error, BarrierError::Path(_)), "{path:.20}"),
+            }
         }
         assert_eq!(names().prefix("").unwrap(), [ENCRYPTED_KEY_TAG]);
-        assert!(names().prefix("a/").is_err());
+        assert_eq!(
+            names().prefix("a/"),
+            Err(BarrierError::Path("a segment is empty"))
+        );
         assert_eq!(core_key("core/x"), b"\x01core/x");
     }
 
@@ -306,12 +312,24 @@ mod tests {
             let cut = names.child("", &key[..at]);
             // A key truncated after its first segment still yields the top folder. Real stored keys
             // are never truncated.
-            assert_eq!(cut.is_ok(), at > first, "truncated at {at}");
-            assert!(names.child("ab", &key[..at]).is_err(), "truncated at {at}");
+            assert_eq!(
+                cut.err(),
+                (at <= first).then_some(BarrierError::Damaged),
+                "truncated at {at}"
+            );
+            assert_eq!(
+                names.child("ab", &key[..at]),
+                Err(BarrierError::Damaged),
+                "truncated at {at}"
+            );
             for bit in 0..8 {
                 let mut bad = key.clone();
                 bad[at] ^= 1 << bit;
-                assert!(names.child("ab", &bad).is_err(), "byte {at} bit {bit}");
+                assert_eq!(
+                    names.child("ab", &bad),
+                    Err(BarrierError::Damaged),
+                    "byte {at} bit {bit}"
+                );
             }
         }
     }
@@ -322,8 +340,8 @@ mod tests {
             let names = names();
             let mut key = vec![ENCRYPTED_KEY_TAG];
             key.extend_from_slice(&bytes);
-            prop_assert!(names.child("", &key).is_err());
-            prop_assert!(names.child("a", &bytes).is_err());
+            prop_assert_eq!(names.child("", &key), Err(BarrierError::Damaged));
+            prop_assert_eq!(names.child("a", &bytes), Err(BarrierError::Damaged));
         }
 
         /// Listing by prefix with `skip_to` finds exactly the children, each once.

@@ -64,7 +64,8 @@ async fn a_static_seal_unwraps_only_unmodified_values_at_their_own_path() {
     let opened = other.unwrap_core("core/x", &blob).await.unwrap();
     assert_eq!(&*opened, b"value");
     hsm.shutdown().await;
-    assert!(hsm.wrap_core("core/x", b"value").await.is_err());
+    let closed = hsm.wrap_core("core/x", b"value").await;
+    assert_eq!(closed, Err(HsmError::KeyUnknown { version: 1 }));
 }
 
 #[tokio::test]
@@ -81,7 +82,10 @@ async fn a_static_key_must_have_the_recorded_name_and_decrypt_the_canary() {
         assert!(refused.contains(why), "{shown}: {refused}");
     }
     let none = Hsm::with_static_keys(Vec::new()).plan_key().await;
-    assert!(none.is_err());
+    assert!(
+        matches!(none, Err(HsmError::Misconfigured { .. })),
+        "{none:?}"
+    );
     assert_eq!(format!("{:?}", key("a", 1)), "StaticKey { id: \"a\", .. }");
 }
 
@@ -101,7 +105,8 @@ async fn a_shamir_seal_opens_only_with_the_unseal_key_and_locks_again() {
     hsm.open(&config).await.unwrap();
     let blob = hsm.wrap_core("core/x", b"value").await.unwrap();
     assert!(hsm.lock(&config));
-    assert!(hsm.unwrap_core("core/x", &blob).await.is_err());
+    let locked = hsm.unwrap_core("core/x", &blob).await;
+    assert_eq!(locked.unwrap_err(), HsmError::KeyUnknown { version: 1 });
 
     // Another node, or the same one again.
     for hsm in [hsm, shamir()] {
@@ -244,4 +249,20 @@ async fn a_data_key_is_retained_only_on_request_and_until_it_is_released() {
         wrapper.clear().await;
         assert_eq!(wrapper.unwrap_retained("p", &wrapped), None);
     }
+}
+
+#[tokio::test]
+async fn a_data_key_encrypts_at_most_1024_values() {
+    let (hsm, _) = initialized(vec![key("a", 1)]).await;
+    let wrapper = SealWrapper::new(hsm);
+    let mut uses = std::collections::HashMap::<_, u32>::new();
+    for _ in 0..2049 {
+        let wrapped = wrapper.wrap("p", b"value").await.unwrap();
+        let Some(crate::envelope::SealBlob::Enveloped(envelope)) = crate::envelope::parse(&wrapped)
+        else {
+            panic!("not an envelope");
+        };
+        *uses.entry(envelope.body.prefix.to_vec()).or_default() += 1;
+    }
+    assert!(uses.values().all(|count| *count <= 1024));
 }

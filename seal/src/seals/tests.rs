@@ -86,12 +86,23 @@ async fn a_seal_that_is_away_is_left_out_and_fetched_later() {
     let only_remote = opened(vec![remote(&server)], &config).await;
     server.0.store(true, Ordering::SeqCst);
     // Its key is in memory, and would not be after a restart.
-    assert!(only_remote.prove_any_seal(&config).await.is_err());
+    let refused = only_remote.prove_any_seal(&config).await;
+    assert!(
+        matches!(
+            refused,
+            Err(HsmError::Timeout | HsmError::Unavailable { .. })
+        ),
+        "{refused:?}"
+    );
 
     let hsm = opened(vec![remote(&server), in_file(1)], &config).await;
     assert_eq!(hsm.unavailable_seals(&config), ["transit"]);
     hsm.prove_any_seal(&config).await.unwrap();
-    assert!(hsm.wrap_core("p", b"value").await.is_err());
+    let refused = hsm.wrap_core("p", b"value").await;
+    assert!(
+        matches!(refused, Err(HsmError::Unavailable { .. })),
+        "{refused:?}"
+    );
     let partial = hsm
         .wrap_core_with_available_seals("p", b"value")
         .await
@@ -151,14 +162,27 @@ async fn no_damage_makes_another_value() {
             blob
         };
         for at in 0..envelope.len() {
-            assert!(reader.unwrap("p", &envelope[..at]).await.is_err(), "{at}");
-            assert!(
-                reader.unwrap("p", &flipped(&envelope, at)).await.is_err(),
+            assert_eq!(
+                reader.unwrap("p", &envelope[..at]).await,
+                Err(HsmError::Rejected),
                 "{at}"
+            );
+            // A flip in the header may name another key.
+            let refused = reader.unwrap("p", &flipped(&envelope, at)).await;
+            assert!(
+                matches!(
+                    refused,
+                    Err(HsmError::Rejected | HsmError::KeyUnknown { .. })
+                ),
+                "{at}: {refused:?}"
             );
         }
         for at in 0..whole.len() {
-            assert!(reader.hsm_open("p", &whole[..at]).await.is_err(), "{at}");
+            assert_eq!(
+                reader.hsm_open("p", &whole[..at]).await,
+                Err(HsmError::Rejected),
+                "{at}"
+            );
             // Another slot may be whole.
             let read = reader.hsm_open("p", &flipped(&whole, at)).await;
             assert!(read.ok().is_none_or(|read| read == "value"), "{at}");
@@ -180,7 +204,10 @@ async fn the_break_glass_key_is_neither_replaced_on_disk_nor_taken_unasked() {
     asks.open(&forged).await.unwrap();
     // The real seal is there, and opens nothing for him.
     let blob = hsm.wrap_core("p", b"value").await.unwrap();
-    assert!(asks.unwrap_core("p", &blob).await.is_err());
+    assert_eq!(
+        asks.unwrap_core("p", &blob).await.unwrap_err(),
+        HsmError::Rejected
+    );
     assert_eq!(asks.open(&config).await, Err(HsmError::Locked));
 }
 

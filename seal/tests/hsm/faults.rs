@@ -564,8 +564,9 @@ fn every_flip_of_a_wrapped_value_is_rejected() {
                     matches!(error, HsmError::Rejected | HsmError::KeyUnknown { .. }),
                     "flip at {at}: {error}"
                 );
-                assert!(
-                    wrapper.unwrap("kv/a", &wrapped[..at]).await.is_err(),
+                assert_eq!(
+                    wrapper.unwrap("kv/a", &wrapped[..at]).await,
+                    Err(HsmError::Rejected),
                     "cut at {at}"
                 );
             }
