@@ -8,6 +8,7 @@
     clippy::panic,
     reason = "a panic is how a target reports"
 )]
+#![allow(clippy::disallowed_methods, reason = "tests of the ciphers")]
 
 use std::sync::Arc;
 

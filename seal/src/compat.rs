@@ -91,6 +91,7 @@ impl ConfiguredKey {
     deprecated! { #[must_use] pub fn is_met_by(&self, part: &SealKey, config: &SealConfig) -> bool { self.is_satisfied_by(part, config) } "use `is_satisfied_by`" }
 }
 
+#[expect(clippy::disallowed_methods, reason = "aliases of the ciphers")]
 impl Hsm {
     deprecated! {
         pub fn allow_move(&self) { self.allow_migration(); } "use `allow_migration`"

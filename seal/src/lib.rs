@@ -27,6 +27,7 @@
 //!   does not authenticate is rejected.
 //! - Barrier values, blobs, the keyring, the seal configuration and the PIN guard carry a format
 //!   version. An unknown version is rejected.
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 pub mod barrier;
 mod blob;

@@ -120,6 +120,7 @@ impl std::fmt::Debug for SealWrapper {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "implements seal wrap")]
 impl SealWrapper {
     /// Creates a wrapper on `hsm`, whose keys must be opened before the first use.
     #[must_use]

@@ -64,6 +64,11 @@ pub mod ports {
     };
 }
 
+/// The encryption layers of stored values, for the server's code that works without a `Storage`.
+pub mod layers {
+    pub use crate::storage::layer::{LayerRule, add_layer, decrypt_row, encrypt_row, open_layer};
+}
+
 /// Re-encryption of everything that old keys protect.
 pub mod rewrap {
     #[doc(hidden)]

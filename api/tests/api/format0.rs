@@ -1,5 +1,6 @@
 //! Records that format 0 never wrote stop a conversion. Real data is converted in
 //! `node/tests/blackbox/format0.rs`.
+#![expect(clippy::disallowed_methods, reason = "writes records of format 0")]
 
 use std::sync::Arc;
 

@@ -35,6 +35,7 @@ mod import;
 mod invalid_token;
 mod kmip_product;
 mod large;
+mod layers;
 mod leases;
 mod level_1;
 mod limits;

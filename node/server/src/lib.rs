@@ -32,7 +32,10 @@ pub use self::{
     cluster::{candidate::RestoreCandidate, format0::is_format0, init::bootstrap},
     keys::{
         adapters::{BarrierPort, SealWrapPort},
-        bundle::{BundlePosition, KEYRING, OpenKeyringError, RECOVERY_KEY, ROOT_KEY, SealBundle},
+        bundle::{
+            BundlePosition, KEYRING, OpenKeyringError, RECOVERY_KEY, ROOT_KEY, SealBundle,
+            decrypt_recovery_record,
+        },
         cloud::CloudKmsKey,
         kmip::KmipSealKey,
         seals::{build_seals, in_process_hsm_config},

@@ -24,6 +24,7 @@ impl Hsm {
     ///
     /// # Errors
     /// As [`Hsm::wrap_core`].
+    #[expect(clippy::disallowed_methods, reason = "authenticates the public key")]
     pub async fn with_break_glass(
         &self,
         config: &SealConfig,

@@ -264,6 +264,7 @@ impl Hsm {
     ///
     /// # Errors
     /// As [`Hsm::wrap_core_with_key_version`].
+    #[expect(clippy::disallowed_methods, reason = "wraps older software keys")]
     pub async fn rewrap_older_keys(
         &self,
         config: &SealConfig,

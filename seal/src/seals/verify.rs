@@ -74,6 +74,7 @@ impl Hsm {
     }
 
     /// Decrypts `stored` by the one slot that its copy `single_slot` has.
+    #[expect(clippy::disallowed_methods, reason = "implements `Hsm::verify`")]
     async fn decrypt_slot(
         &self,
         path: &str,

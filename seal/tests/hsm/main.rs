@@ -5,6 +5,7 @@
     clippy::panic,
     clippy::indexing_slicing
 )]
+#![allow(clippy::disallowed_methods, reason = "tests of the ciphers")]
 
 mod adoption;
 mod busy;

@@ -12,7 +12,7 @@ use crate::{
     message::{error::ApiError, response},
     state::{
         response_wrapping::{self, ResponseOrigin},
-        token::{self, TokenEntry},
+        token::{self, TokenEntry, TokenOrigin},
     },
     storage::Batch,
     sys::{self, HandlerEffects},
@@ -104,7 +104,8 @@ impl Execution<'_> {
         origin: &ResponseOrigin,
         batch: &mut Batch,
     ) -> Result<WrapInfo, ApiError> {
-        let issued = token::generate_and_store(self.storage, entry, None, batch)?;
+        let issued =
+            token::generate_and_store(self.storage, entry, TokenOrigin::Request, None, batch)?;
         let cubbyhole_mount = self
             .routed
             .mounts

@@ -7,7 +7,11 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use strongroom_kit::ZeroizingVec;
 use zeroize::Zeroizing;
 
-use super::{Layer, LayerSource, ReencryptedValue, local::is_cluster_local};
+use super::{
+    Layer, LayerSource, ReencryptedValue,
+    layer::{add_layer, encrypt_row},
+    local::is_cluster_local,
+};
 use crate::ports::{Barrier, BarrierError, Precondition, RequestId, SealWrap, StoredBatch};
 
 /// A marker that a command writes if it has a partly wrapped value: one that was wrapped while one
@@ -217,9 +221,8 @@ impl Batch {
 /// A batch that is ready for the store.
 pub(crate) struct EncryptedBatch {
     pub(crate) batch: StoredBatch,
-    /// The barrier ciphertext of each seal-wrapped value by stored key, or `None` if it must not be
-    /// cached.
-    pub(super) unwrapped: HashMap<Vec<u8>, Option<Bytes>>,
+    /// The layer and barrier ciphertext of each seal-wrapped value, by stored key.
+    pub(super) unwrapped: HashMap<Vec<u8>, (Layer, Bytes)>,
 }
 
 /// Encrypts names and values of `batch`.
@@ -247,6 +250,7 @@ pub(crate) async fn encrypt(
     let mut direct_wraps = Vec::new();
     for (path, mut value, layer) in batch.puts {
         let key = stored_keys.stored_key(barrier, &path)?;
+        #[expect(clippy::disallowed_methods, reason = "the write path of all values")]
         let ciphertext = barrier.encrypt(&path, &value)?;
         // Clear the vector so that the wipe on drop is faster: `zeroize` wipes a vector's contents
         // byte by byte, but its spare capacity as a block.
@@ -254,20 +258,16 @@ pub(crate) async fn encrypt(
         let value = match layer {
             Layer::Barrier => ciphertext,
             Layer::SealWrapped | Layer::HsmSealed => {
-                let envelope = if layer == Layer::HsmSealed {
-                    seal_wrap.hsm_seal(&path, &ciphertext).await?
-                } else {
-                    seal_wrap.wrap(&path, &ciphertext).await?
-                };
-                unwrapped.insert(key.clone(), Some(ciphertext.into()));
+                let envelope = add_layer(seal_wrap, &path, &ciphertext, layer).await?;
+                unwrapped.insert(key.clone(), (layer, ciphertext.into()));
                 envelope
             }
-            Layer::Direct { cached } => {
+            Layer::Direct { .. } => {
                 let ciphertext = Bytes::from(ciphertext);
-                unwrapped.insert(key.clone(), cached.then(|| ciphertext.clone()));
+                unwrapped.insert(key.clone(), (layer, ciphertext.clone()));
                 let index = stored.puts.len();
                 direct_wraps.push(async move {
-                    let wrapped = seal_wrap.wrap_direct(&path, &ciphertext).await;
+                    let wrapped = add_layer(seal_wrap, &path, &ciphertext, layer).await;
                     wrapped.map(|wrapped| (index, wrapped))
                 });
                 // A placeholder, replaced below with the HSM's result.
@@ -293,10 +293,8 @@ pub(crate) async fn encrypt(
         .iter()
         .any(|(_, value)| seal_wrap.is_partial(value))
     {
-        let marker = barrier.encrypt(PARTLY_WRAPPED, &[])?;
-        stored
-            .puts
-            .push((barrier.key(PARTLY_WRAPPED)?, marker.into()));
+        let (key, marker) = encrypt_row(barrier, PARTLY_WRAPPED, &[])?;
+        stored.puts.push((key.into(), marker));
     }
 
     for path in batch.deletes {

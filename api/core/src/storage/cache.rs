@@ -9,7 +9,7 @@ use strongroom_kit::store::{ParseFn, ParsedValue};
 use tokio::task::coop::consume_budget;
 
 use super::{
-    Storage, StorageEntry, StorageError, pages::FolderIndexCache,
+    Layer, Storage, StorageEntry, StorageError, pages::FolderIndexCache,
     watched_listings::WatchedListingCache,
 };
 use crate::ports::KeyWatch;
@@ -28,10 +28,13 @@ pub(super) const RELEASED_CACHE_ENTRIES: usize = 8192;
 /// The approximate memory overhead of one cache entry.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
 
+/// The log index, the layer and the barrier ciphertext of a seal-wrapped value.
+type UnwrappedValue = (u64, Layer, Bytes);
+
 /// Each cache has at most one entry per key, so that a frequently rewritten value cannot fill it.
 pub(super) struct StorageCaches {
-    /// The log index and barrier ciphertext of seal-wrapped values, by stored key.
-    pub(super) unwrapped: Cache<Vec<u8>, (u64, Bytes), StorageCacheWeighter>,
+    /// Seal-wrapped values by stored key.
+    pub(super) unwrapped: Cache<Vec<u8>, UnwrappedValue, StorageCacheWeighter>,
     /// Parsed values by logical path.
     pub(super) parsed: Cache<String, CachedParsedValue, StorageCacheWeighter>,
     /// Stored keys by logical path; see [`Storage::cached_stored_key`].
@@ -93,14 +96,22 @@ impl Storage {
         keys.get_or_insert_with(path, || self.stored_key(path))
     }
 
+    /// The log index and barrier ciphertext of a cached value, if it has the `required` layer.
+    pub(super) fn cached_unwrapped(
+        &self,
+        key: &[u8],
+        required: Option<Layer>,
+    ) -> Option<(u64, Bytes)> {
+        let (mod_index, layer, ciphertext) = self.caches.unwrapped.get(key)?;
+        let is_accepted = required.is_none_or(|it| it.has_same_stored_form_as(layer));
+        is_accepted.then_some((mod_index, ciphertext))
+    }
+
     /// Caches an unwrapped value, unless a newer one was cached while it was being unwrapped.
-    pub(super) fn cache_unwrapped(&self, key: Vec<u8>, mod_index: u64, ciphertext: &Bytes) {
+    pub(super) fn cache_unwrapped(&self, key: Vec<u8>, value: UnwrappedValue) {
         let cache = &self.caches.unwrapped;
-        if cache
-            .peek(&key)
-            .is_none_or(|(cached_index, _)| cached_index < mod_index)
-        {
-            cache.insert(key, (mod_index, ciphertext.clone()));
+        if cache.peek(&key).is_none_or(|(index, ..)| index < value.0) {
+            cache.insert(key, value);
         }
     }
 
@@ -196,8 +207,8 @@ pub(super) struct CachedParsedValue {
 #[derive(Clone)]
 pub(super) struct StorageCacheWeighter;
 
-impl Weighter<Vec<u8>, (u64, Bytes)> for StorageCacheWeighter {
-    fn weight(&self, key: &Vec<u8>, (_, value): &(u64, Bytes)) -> u64 {
+impl Weighter<Vec<u8>, UnwrappedValue> for StorageCacheWeighter {
+    fn weight(&self, key: &Vec<u8>, (.., value): &UnwrappedValue) -> u64 {
         (key.len() + value.len() + ENTRY_OVERHEAD_BYTES) as u64
     }
 }

@@ -300,9 +300,9 @@ impl Storage {
         // follower caches nothing, because the next read seldom reaches the same follower.
         let is_duplicate = committed.first.is_some();
         if !is_duplicate && wrapped_count == unwrapped.len() && self.read_set_guard.is_none() {
-            for (key, ciphertext) in unwrapped {
-                if let Some(ciphertext) = ciphertext {
-                    self.cache_unwrapped(key, committed.index, &ciphertext);
+            for (key, (layer, ciphertext)) in unwrapped {
+                if layer.may_be_cached() {
+                    self.cache_unwrapped(key, (committed.index, layer, ciphertext));
                 }
             }
         }

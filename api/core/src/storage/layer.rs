@@ -1,8 +1,14 @@
-//! The encryption layers of stored values, and the precondition that a value's layer has not
-//! changed.
+//! The encryption layers of stored values: how a value gets its layer and loses it, and the
+//! precondition that its layer has not changed.
+//!
+//! Invariant: only [`open_layer`] removes a value's seal wrap for a reader, and only [`add_layer`]
+//! adds it. If the reader requires a layer, the stored bytes have no say in which cipher is used.
+
+use bytes::Bytes;
+use zeroize::Zeroizing;
 
 use super::{Storage, StorageEntry, StorageError};
-use crate::ports::Precondition;
+use crate::ports::{Barrier, BarrierError, Precondition, SealWrap};
 
 /// How a value is encrypted at rest. A read that specifies a layer accepts only that one. A read
 /// that needs only the barrier's protection may specify none, and then accepts the layer in the
@@ -46,6 +52,108 @@ impl Layer {
     pub(crate) fn has_same_stored_form_as(self, other: Self) -> bool {
         self == other || (self.is_direct() && other.is_direct())
     }
+
+    /// The layer in the header of `stored`. The header does not tell [`Layer::HsmSealed`] from
+    /// [`Layer::SealWrapped`].
+    fn in_header(seal_wrap: &dyn SealWrap, stored: &[u8]) -> Self {
+        match seal_wrap.wrapped_by(stored) {
+            None => Self::Barrier,
+            Some(_) if seal_wrap.is_direct(stored) => Self::Direct { cached: true },
+            Some(_) => Self::SealWrapped,
+        }
+    }
+}
+
+/// The layers in which a reader accepts a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LayerRule {
+    /// Only this one.
+    Required(Layer),
+    /// Any that a mount can have, for a reader that needs only the barrier's protection.
+    AnyOfMounts,
+    /// Also [`Layer::HsmSealed`], for a copy that is stored in the same layer again.
+    Any,
+}
+
+/// Chooses the layer of `stored`, the value at `path`, by `rule`. Returns that layer and the barrier
+/// ciphertext, which the caller has yet to authenticate.
+///
+/// # Errors
+/// `Damaged` if the value is not valid in that layer; `HsmUnavailable`.
+#[expect(clippy::disallowed_methods, reason = "the one opener of layers")]
+pub async fn open_layer(
+    seal_wrap: &dyn SealWrap,
+    path: &str,
+    stored: Bytes,
+    rule: LayerRule,
+) -> Result<(Layer, Bytes), BarrierError> {
+    let mut layer = match rule {
+        LayerRule::Required(layer) => layer,
+        LayerRule::AnyOfMounts | LayerRule::Any => Layer::in_header(seal_wrap, &stored),
+    };
+    loop {
+        let opened = match layer {
+            Layer::Barrier => return Ok((layer, stored)),
+            Layer::SealWrapped => seal_wrap.unwrap(path, &stored),
+            Layer::HsmSealed => seal_wrap.hsm_open(path, &stored),
+            Layer::Direct { .. } => seal_wrap.unwrap_direct(path, &stored),
+        };
+        match (opened.await, rule, layer) {
+            // It is not an envelope, so the HSM may have encrypted it itself.
+            (Err(BarrierError::Damaged), LayerRule::Any, Layer::SealWrapped) => {
+                layer = Layer::HsmSealed;
+            }
+            (opened, ..) => return Ok((layer, opened?)),
+        }
+    }
+}
+
+/// The stored form of barrier `ciphertext` in `layer`.
+///
+/// # Errors
+/// `HsmUnavailable`.
+#[expect(clippy::disallowed_methods, reason = "the one writer of layers")]
+pub async fn add_layer(
+    seal_wrap: &dyn SealWrap,
+    path: &str,
+    ciphertext: &[u8],
+    layer: Layer,
+) -> Result<Vec<u8>, BarrierError> {
+    match layer {
+        Layer::Barrier => Ok(ciphertext.to_vec()),
+        Layer::SealWrapped => seal_wrap.wrap(path, ciphertext).await,
+        Layer::HsmSealed => seal_wrap.hsm_seal(path, ciphertext).await,
+        Layer::Direct { .. } => seal_wrap.wrap_direct(path, ciphertext).await,
+    }
+}
+
+/// Decrypts a value that is not in this node's store, such as a snapshot's.
+///
+/// # Errors
+/// As [`open_layer`] and [`Barrier::decrypt`].
+#[expect(clippy::disallowed_methods, reason = "`rule` chose the layer")]
+pub async fn decrypt_row(
+    barrier: &dyn Barrier,
+    seal_wrap: &dyn SealWrap,
+    (path, stored): (&str, Bytes),
+    rule: LayerRule,
+) -> Result<(Layer, Zeroizing<Vec<u8>>), BarrierError> {
+    let (layer, ciphertext) = open_layer(seal_wrap, path, stored, rule).await?;
+    Ok((layer, barrier.decrypt(path, &ciphertext)?))
+}
+
+/// The stored key and value of a record in [`Layer::Barrier`], for a write without a batch.
+///
+/// # Errors
+/// As [`Barrier::encrypt`].
+pub fn encrypt_row(
+    barrier: &dyn Barrier,
+    path: &str,
+    plaintext: &[u8],
+) -> Result<(Bytes, Bytes), BarrierError> {
+    #[expect(clippy::disallowed_methods, reason = "it needs no seal wrap")]
+    let stored = barrier.encrypt(path, plaintext)?;
+    Ok((barrier.key(path)?.into(), stored.into()))
 }
 
 /// A record that determines the layer of other values, such as a mount's table entry, as it was
@@ -63,6 +171,11 @@ pub(crate) struct LayerSource {
 }
 
 impl Storage {
+    /// The layer that a mount's stored value has, according to its header.
+    pub(crate) fn layer_of(&self, stored: &[u8]) -> Layer {
+        Layer::in_header(&*self.seal_wrap, stored)
+    }
+
     /// Whether the record now prescribes a different layer.
     pub(crate) async fn has_layer_changed(
         &self,

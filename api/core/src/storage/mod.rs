@@ -13,7 +13,8 @@
 //!   layer (`Storage::read`).
 //! - A cached value carries the log index of its write. Key and index identify one immutable value
 //!   and are compared with storage on use, so an entry is never wrong and never needs to be
-//!   invalidated. A cache entry for a missing value is checked against storage too.
+//!   invalidated. A cache entry for a missing value is checked against storage too. A cached value
+//!   also carries its layer, so that it does not satisfy a reader that requires another.
 //! - Of a seal-wrapped value, only the barrier ciphertext is cached, and not even that for uncached
 //!   direct seal wrap. Parsed values are cached in plaintext, so callers use `Storage::get_parsed`
 //!   only for values that need no seal wrap.
@@ -23,7 +24,7 @@ mod cache;
 mod commit;
 mod cursor;
 mod error;
-mod layer;
+pub(crate) mod layer;
 mod list;
 mod local;
 mod pages;
@@ -42,7 +43,6 @@ use std::{
     time::Instant,
 };
 
-use bytes::Bytes;
 use quick_cache::sync::Cache;
 use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
@@ -61,7 +61,7 @@ pub use self::{
 pub(crate) use self::{
     batch::{EncryptedBatch, StoredKeyMemo, encrypt},
     cursor::FolderCursor,
-    layer::LayerSource,
+    layer::{LayerRule, LayerSource},
     reencrypt::{ConversionScope, ReencryptOutcome, ReencryptedValue, RequiredSeals},
 };
 #[doc(hidden)]
@@ -244,6 +244,7 @@ impl Storage {
 
     /// Like [`Storage::read`]. Unless `may_cache`, the seal unwraps the value on every read, and it
     /// is not cached.
+    #[expect(clippy::disallowed_methods, reason = "the read path of all values")]
     pub(crate) async fn read_with(
         &self,
         path: &str,
@@ -257,7 +258,7 @@ impl Storage {
         // A cache hit needs only the log index, not the stored value, which the store may no longer
         // have in memory.
         if expects_cacheable_seal_wrap
-            && let Some((mod_index, ciphertext)) = self.caches.unwrapped.get(key)
+            && let Some((mod_index, ciphertext)) = self.cached_unwrapped(key, layer)
             && self.store.mod_index(key).await? == Some(mod_index)
         {
             let value = self.decrypt(path, &ciphertext).await?;
@@ -268,23 +269,22 @@ impl Storage {
             return Ok(None);
         };
         let mod_index = stored.mod_index;
-        let layer = layer.unwrap_or_else(|| self.layer_of(&stored.value));
-        let ciphertext = match layer {
-            Layer::Barrier => stored.value,
-            _ if !may_cache => self.unwrap(path, &stored.value, layer).await?,
-            Layer::SealWrapped | Layer::HsmSealed | Layer::Direct { .. } => {
-                let cached = self.caches.unwrapped.get(key);
-                match cached.filter(|(index, _)| *index == mod_index) {
-                    Some((_, ciphertext)) => ciphertext,
-                    None => {
-                        let ciphertext = self.unwrap(path, &stored.value, layer).await?;
-                        self.cache_unwrapped(key.to_vec(), mod_index, &ciphertext);
-                        if expects_cacheable_seal_wrap {
-                            self.evict_store_copy(key, ciphertext.len());
-                        }
-                        ciphertext
-                    }
+        let may_cache =
+            may_cache && layer.unwrap_or_else(|| self.layer_of(&stored.value)) != Layer::Barrier;
+        let cached = may_cache.then(|| self.cached_unwrapped(key, layer));
+        let ciphertext = match cached.flatten().filter(|(index, _)| *index == mod_index) {
+            Some((_, ciphertext)) => ciphertext,
+            None => {
+                let rule = layer.map_or(LayerRule::AnyOfMounts, LayerRule::Required);
+                let (layer, ciphertext) =
+                    layer::open_layer(&*self.seal_wrap, path, stored.value, rule).await?;
+                if may_cache {
+                    self.cache_unwrapped(key.to_vec(), (mod_index, layer, ciphertext.clone()));
                 }
+                if expects_cacheable_seal_wrap {
+                    self.evict_store_copy(key, ciphertext.len());
+                }
+                ciphertext
             }
         };
 
@@ -297,6 +297,7 @@ impl Storage {
     ///
     /// # Errors
     /// As [`Barrier::decrypt`] and [`Barrier::catch_up`].
+    #[expect(clippy::disallowed_methods, reason = "its callers are checked too")]
     pub async fn decrypt(
         &self,
         path: &str,
@@ -354,32 +355,8 @@ impl Storage {
         Ok(())
     }
 
-    /// The barrier ciphertext of a value that must have `layer`.
-    async fn unwrap(
-        &self,
-        path: &str,
-        stored: &Bytes,
-        layer: Layer,
-    ) -> Result<Bytes, BarrierError> {
-        match layer {
-            Layer::Barrier => Ok(stored.clone()),
-            Layer::SealWrapped => self.seal_wrap.unwrap(path, stored).await,
-            Layer::HsmSealed => self.seal_wrap.hsm_open(path, stored).await,
-            Layer::Direct { .. } => self.seal_wrap.unwrap_direct(path, stored).await,
-        }
-    }
-
     /// Why the seals do not support direct seal wrap, if so; see [`SealWrap::direct_refusal`].
     pub(crate) fn direct_unsupported_reason(&self) -> Option<String> {
         self.seal_wrap.direct_refusal()
-    }
-
-    /// The layer that a mount's stored value has, according to its header.
-    pub(crate) fn layer_of(&self, stored: &[u8]) -> Layer {
-        match self.seal_wrap.wrapped_by(stored) {
-            None => Layer::Barrier,
-            Some(_) if self.seal_wrap.is_direct(stored) => Layer::Direct { cached: true },
-            Some(_) => Layer::SealWrapped,
-        }
     }
 }

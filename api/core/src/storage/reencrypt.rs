@@ -1,13 +1,14 @@
 //! Re-encryption of stored values: for a rewrap, which encrypts them with the current barrier key
 //! and seal key, and for the conversion of a mount whose seal wrap setting has changed.
-//!
-//! `hsm_seal` and `hsm_open` encrypt and decrypt a whole value in one HSM call; they do not seal or
-//! unseal the node.
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, future::join_all, stream};
 
-use super::{Layer, Storage, StorageEntry, StorageError, local::is_cluster_local};
+use super::{
+    Layer, LayerRule, Storage, StorageEntry, StorageError,
+    layer::{add_layer, open_layer},
+    local::is_cluster_local,
+};
 use crate::ports::{BarrierError, KeysInUse, Precondition, StoreError, VersionedValue};
 
 /// The number of values that are read concurrently.
@@ -94,8 +95,8 @@ impl Storage {
         let seal_key = self.barrier.keys_in_use().seal_key;
         // The first always calls the seals. The second also needs a passed unseal trial.
         for layer in [Layer::HsmSealed, Layer::SealWrapped] {
-            let test_value = Bytes::from_static(b"test");
-            let Ok(wrapped) = self.add_layer(TEST_VALUE_PATH, test_value, layer).await else {
+            let wrapped = add_layer(&*self.seal_wrap, TEST_VALUE_PATH, b"test", layer);
+            let Ok(wrapped) = wrapped.await else {
                 return false;
             };
             if self.reject_older_seal_key(&wrapped, seal_key).is_err()
@@ -121,29 +122,15 @@ impl Storage {
         if self.barrier.dr_role().is_secondary() {
             return Err(StoreError::Secondary.into());
         }
-        let ciphertext = Bytes::from(self.barrier.encrypt(path, &entry.value)?);
-        let value = self.add_layer(path, ciphertext, layer).await?;
+        #[expect(clippy::disallowed_methods, reason = "converts a mount's value")]
+        let ciphertext = self.barrier.encrypt(path, &entry.value)?;
+        let value = Bytes::from(add_layer(&*self.seal_wrap, path, &ciphertext, layer).await?);
         self.reject_older_seal_key(&value, seal_key)?;
         Ok(ReencryptedValue {
             key: key.to_vec(),
             mod_index: entry.mod_index,
             keyring_precondition,
             value,
-        })
-    }
-
-    /// The stored form of barrier ciphertext in `layer`.
-    async fn add_layer(
-        &self,
-        path: &str,
-        ciphertext: Bytes,
-        layer: Layer,
-    ) -> Result<Bytes, BarrierError> {
-        Ok(match layer {
-            Layer::Barrier => ciphertext,
-            Layer::SealWrapped => self.seal_wrap.wrap(path, &ciphertext).await?.into(),
-            Layer::HsmSealed => self.seal_wrap.hsm_seal(path, &ciphertext).await?.into(),
-            Layer::Direct { .. } => self.seal_wrap.wrap_direct(path, &ciphertext).await?.into(),
         })
     }
 
@@ -199,22 +186,8 @@ impl Storage {
             return Ok(None);
         };
 
-        let (layer, ciphertext) = match seal_key_version {
-            None => (Layer::Barrier, stored.value),
-            Some(_) if self.seal_wrap.is_direct(&stored.value) => {
-                let unwrapped = self.seal_wrap.unwrap_direct(&path, &stored.value).await?;
-                (Layer::Direct { cached: false }, unwrapped)
-            }
-            // Try it as an envelope first. That fails with `Damaged` for a value that the HSM
-            // itself has encrypted.
-            Some(_) => match self.seal_wrap.unwrap(&path, &stored.value).await {
-                Err(BarrierError::Damaged) => {
-                    let unwrapped = self.seal_wrap.hsm_open(&path, &stored.value).await?;
-                    (Layer::HsmSealed, unwrapped)
-                }
-                unwrapped => (Layer::SealWrapped, unwrapped?),
-            },
-        };
+        let (layer, ciphertext) =
+            open_layer(&*self.seal_wrap, &path, stored.value, LayerRule::Any).await?;
 
         // Take the precondition before reading the DR role, so that a role change fails the
         // command.
@@ -232,6 +205,7 @@ impl Storage {
             return Ok(Some(up_to_date));
         }
 
+        #[expect(clippy::disallowed_methods, reason = "changes the barrier key")]
         let ciphertext = if is_replicated {
             ciphertext
         } else {
@@ -239,7 +213,7 @@ impl Storage {
             let plaintext = self.decrypt(&path, &ciphertext).await?;
             Bytes::from(self.barrier.encrypt(&path, &plaintext)?)
         };
-        let value = self.add_layer(&path, ciphertext, layer).await?;
+        let value = Bytes::from(add_layer(&*self.seal_wrap, &path, &ciphertext, layer).await?);
 
         self.reject_older_seal_key(&value, keys_in_use.seal_key)?;
         if self.seal_wrap.is_partial(&value) {

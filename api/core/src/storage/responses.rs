@@ -10,7 +10,10 @@ use bytes::Bytes;
 use strongroom_kit::Feature;
 use zeroize::Zeroizing;
 
-use super::{Layer, Storage, StorageError};
+use super::{
+    Layer, LayerRule, Storage, StorageError,
+    layer::{add_layer, open_layer},
+};
 use crate::ports::{BarrierError, RequestId, StoreError, StoredBatch};
 
 /// The longest encrypted response that a command carries, in bytes. A longer one is omitted.
@@ -66,16 +69,20 @@ impl Storage {
         } else {
             response
         };
-        let ciphertext = self.barrier.encrypt(&path, response)?;
+        #[expect(clippy::disallowed_methods, reason = "a response has no stored key")]
+        let encrypt = |plaintext| self.barrier.encrypt(&path, plaintext);
+        let ciphertext = encrypt(response)?;
         let wrapped = match layer {
             Layer::Barrier => Ok(ciphertext),
-            Layer::SealWrapped | Layer::HsmSealed => self.seal_wrap.wrap(&path, &ciphertext).await,
-            Layer::Direct { .. } => self.seal_wrap.wrap_direct(&path, &ciphertext).await,
+            Layer::SealWrapped | Layer::HsmSealed => {
+                add_layer(&*self.seal_wrap, &path, &ciphertext, Layer::SealWrapped).await
+            }
+            Layer::Direct { .. } => add_layer(&*self.seal_wrap, &path, &ciphertext, layer).await,
         };
         match wrapped {
             Ok(wrapped) if wrapped.len() <= max_bytes => Ok(wrapped),
             Err(error) if !layer.may_be_cached() => Err(error),
-            Ok(_) | Err(_) => self.barrier.encrypt(&path, &OMITTED_MARKER),
+            Ok(_) | Err(_) => encrypt(&OMITTED_MARKER),
         }
     }
 
@@ -93,8 +100,10 @@ impl Storage {
             return Ok(Zeroizing::default());
         }
         let path = response_path(request_id);
-        let ciphertext = match Box::pin(self.unwrap(&path, stored, self.layer_of(stored))).await {
-            Ok(ciphertext) => ciphertext,
+        let rule = LayerRule::AnyOfMounts;
+        let opened = open_layer(&*self.seal_wrap, &path, stored.clone(), rule);
+        let ciphertext = match Box::pin(opened).await {
+            Ok((_, ciphertext)) => ciphertext,
             Err(error @ BarrierError::HsmUnavailable(_))
                 if !self.seal_wrap.lacks_key_for(stored) =>
             {
@@ -102,6 +111,7 @@ impl Storage {
             }
             Err(_) => return Err(StoreError::Unknown.into()),
         };
+        #[expect(clippy::disallowed_methods, reason = "a response has no stored key")]
         let plaintext = self.decrypt(&path, &ciphertext).await;
         plaintext.map_err(|_unreadable| StoreError::Unknown.into())
     }

@@ -10,6 +10,7 @@ impl Storage {
     ///
     /// # Errors
     /// `HsmUnavailable` if a seal that has wrapped the value does not respond.
+    #[expect(clippy::disallowed_methods, reason = "tries each seal, uncached")]
     pub(crate) async fn verification_failure(
         &self,
         path: &str,

@@ -778,6 +778,7 @@ impl TestWrap {
 }
 
 #[async_trait]
+#[expect(clippy::disallowed_methods, reason = "one fake cipher uses another")]
 impl SealWrap for TestWrap {
     async fn wrap(&self, _path: &str, barrier_ciphertext: &[u8]) -> Result<Vec<u8>, BarrierError> {
         self.hsm()?;

@@ -154,6 +154,7 @@ pub async fn write(
         }
 
         let bound = path(&file);
+        #[expect(clippy::disallowed_methods, reason = "encrypts a change file")]
         let sealed = Box::pin(wrapper.wrap(&bound, &body))
             .await
             .map_err(io::Error::other)?;
@@ -213,6 +214,7 @@ impl ChangeFile {
     /// Decrypts the changes, which authenticates the header. `wrapper` must know the keys of
     /// [`Header::seal`].
     pub async fn open(&self, wrapper: &SealWrapper) -> io::Result<Vec<AppliedChange>> {
+        #[expect(clippy::disallowed_methods, reason = "decrypts a change file")]
         let body = Box::pin(wrapper.unwrap(&self.bound, &self.sealed)).await;
         self.parse_changes(body.map_err(io::Error::other)?)
     }
@@ -257,7 +259,7 @@ mod tests {
 
     use strongroom_seal::{
         config::ShareConfig,
-        hsm::{Hsm, StaticKey},
+        hsm::{Hsm, HsmError, StaticKey},
     };
     use zeroize::Zeroizing;
 
@@ -316,9 +318,13 @@ mod tests {
             matches!(&read[0].effects[..], [KeyEffect::Put { key, value }, KeyEffect::Delete { .. }] if key == "name" && value == "value")
         );
 
+        let refusal = async |file: ChangeFile| {
+            let error = file.open(&wrapper).await.err().unwrap();
+            error.downcast::<HsmError>().unwrap()
+        };
         for length in 0..whole.len() {
             if let Ok(cut) = ChangeFile::parse(&whole.slice(..length)) {
-                assert!(cut.open(&wrapper).await.is_err(), "{length}");
+                assert_eq!(refusal(cut).await, HsmError::Rejected, "{length}");
             }
         }
         let at = bytes
@@ -327,6 +333,6 @@ mod tests {
             .unwrap();
         bytes[at + 6] = b'2';
         let altered = ChangeFile::parse(&bytes.into()).unwrap();
-        assert!(altered.open(&wrapper).await.is_err());
+        assert_eq!(refusal(altered).await, HsmError::Rejected);
     }
 }

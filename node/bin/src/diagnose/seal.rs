@@ -222,6 +222,7 @@ async fn check_encryption(hsm: &Hsm) -> SealCheckOutcome {
     const PATH: &str = "core/diagnose";
 
     // `hsm` has only one of the key's seals.
+    #[expect(clippy::disallowed_methods, reason = "only a test value")]
     let round_trip = match hsm.wrap_core_with_available_seals(PATH, &[0; 32]).await {
         Ok(blob) => hsm.unwrap_core(PATH, &blob).await.map(drop),
         Err(error) => Err(error),

@@ -26,7 +26,7 @@ use strongroom_seal::{
 };
 use strongroom_server::{
     BarrierPort, BundlePosition, KEYRING, RECOVERY_KEY, ROOT_KEY, SealBundle, SealWrapPort,
-    is_format0,
+    decrypt_recovery_record, is_format0,
 };
 use tokio::runtime::Runtime;
 
@@ -66,6 +66,7 @@ impl<'a> ConvertedRecords<'a> {
             // A snapshot's checksums are sealed: encrypted by the HSM, which authenticates the
             // file. The result gets newly sealed ones, so the original ones are verified first, or
             // a modified snapshot would become valid.
+            #[expect(clippy::disallowed_methods, reason = "authenticates the snapshot")]
             match runtime.block_on(hsm.unwrap_core(SUMS_PATH, &verified_archive.sealed)) {
                 Ok(sums) if *sums.as_ref() == *verified_archive.sums => {}
                 Ok(_) | Err(HsmError::Rejected) => {
@@ -122,6 +123,7 @@ impl<'a> ConvertedRecords<'a> {
         VERSION.clone_into(&mut details.software);
 
         let seal_checksums = |sums: &[u8]| {
+            #[expect(clippy::disallowed_methods, reason = "authenticates the result")]
             let sealed = runtime.block_on(hsm.wrap_core(SUMS_PATH, sums));
             sealed.map_err(io::Error::other)
         };
@@ -193,7 +195,7 @@ fn decrypt_keyring(
 
     let keyring = runtime.block_on(bundle.open(hsm));
     let keyring = keyring.map_err(ConvertError::Keyring)?;
-    let recovery_key = runtime.block_on(hsm.unwrap_core(RECOVERY_KEY, parameter(RECOVERY_KEY)?));
+    let recovery_key = runtime.block_on(decrypt_recovery_record(hsm, parameter(RECOVERY_KEY)?));
     recovery_key.map_err(ConvertError::RecoveryKey)?;
     Ok(keyring)
 }

@@ -13,10 +13,11 @@ use futures_util::TryStreamExt as _;
 use serde::{Deserialize, Serialize};
 use strongroom_base::{clock, errors::format_chain};
 use strongroom_core::{
+    layers::{LayerRule, decrypt_row, encrypt_row},
     ports::{BodyStream, SnapshotError},
     restore_plan::SnapshotSource,
     rewrap,
-    storage::{Storage, StorageError},
+    storage::{Layer, Storage, StorageError},
 };
 use strongroom_kit::{Feature, time};
 use strongroom_seal::{config::SealConfig, physical::PhysicalKeyName};
@@ -118,11 +119,20 @@ pub(crate) async fn restore_amendment(
 ) -> Option<(Bytes, Bytes)> {
     let key = source.barrier.key(RECORD_PATH).ok()?;
     // Errors are ignored, because the restore may be the cure for unreadable data.
-    let row = (source.rows)(vec![key.clone()]).try_next().await;
-    let json = row.ok().flatten();
-    let json = json.and_then(|(_, stored)| source.barrier.decrypt(RECORD_PATH, &stored).ok());
-    let recorded = json.and_then(|json| serde_json::from_slice(&json).ok());
-    let mut restored: Vec<ManualSnapshotCount> = recorded.unwrap_or_default();
+    let row = (source.rows)(vec![key]).try_next().await;
+    let mut restored: Vec<ManualSnapshotCount> = Vec::new();
+    let rule = LayerRule::Required(Layer::Barrier);
+    if let Ok(Some((_, stored))) = row
+        && let Ok((_, json)) = decrypt_row(
+            source.barrier,
+            source.seal_wrap,
+            (RECORD_PATH, stored),
+            rule,
+        )
+        .await
+    {
+        restored = serde_json::from_slice(&json).unwrap_or_default();
+    }
 
     // A running cluster examines its scheduled snapshots and backups where they are.
     let meta = &candidate.verified_archive.meta.strongroom;
@@ -150,6 +160,5 @@ pub(crate) async fn restore_amendment(
         }
     }
     let json = serde_json::to_vec(&restored).ok()?;
-    let value = source.barrier.encrypt(RECORD_PATH, &json).ok()?;
-    Some((key.into(), value.into()))
+    encrypt_row(source.barrier, RECORD_PATH, &json).ok()
 }

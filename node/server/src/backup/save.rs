@@ -81,6 +81,7 @@ impl Snapshot {
 
         let bundle = snapshots.key_store.bundle.load_full();
         let hsm = snapshots.host.hsm.bound_to(&bundle.config);
+        #[expect(clippy::disallowed_methods, reason = "finds the seal key's version")]
         let probe = hsm
             .wrap_core_with_available_seals(SUMS_PATH, b"probe")
             .await;
@@ -144,6 +145,7 @@ impl Snapshot {
     /// Writes the file. Blocks, and needs the runtime for the HSM.
     pub(crate) fn write<W: Write>(&self, out: W, runtime: &Handle) -> io::Result<W> {
         let each = |put: &mut KeyValueSink<'_>| self.checkpoint.each_row(put);
+        #[expect(clippy::disallowed_methods, reason = "authenticates the snapshot")]
         let seal = |sums: &[u8]| {
             runtime
                 .block_on(

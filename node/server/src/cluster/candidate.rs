@@ -170,6 +170,7 @@ impl RestoreCandidate {
 
     /// Checks that the HSM, with its current keys, decrypts the sealed checksums, and that they
     /// match the snapshot.
+    #[expect(clippy::disallowed_methods, reason = "authenticates the snapshot")]
     pub async fn check_sealed_checksums(&self, hsm: &Hsm) -> Result<(), SnapshotError> {
         if self.point_in_time.is_some() {
             // This node merged the snapshot from a base that passed this check and from
@@ -203,6 +204,7 @@ impl RestoreCandidate {
 
     /// Returns the wrapped keyring for the restored state: the snapshot's keyring with the CAs and
     /// the DR replication state of `cluster_keyring`.
+    #[expect(clippy::disallowed_methods, reason = "stores the restored keyring")]
     pub(crate) async fn wrap_keyring(
         &self,
         hsm: &Hsm,

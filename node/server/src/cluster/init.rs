@@ -476,8 +476,10 @@ impl InitialKeys {
         let root_key = RootKey::generate().map_err(|e| failed(&e))?;
         let keyring =
             Keyring::generate(clock::now_ms(), &ca.certificate, &ca.key).map_err(|e| failed(&e))?;
+        #[expect(clippy::disallowed_methods, reason = "stores the first keyring")]
         let encrypted = keyring.encrypt(&root_key).map_err(|e| failed(&e))?;
 
+        #[expect(clippy::disallowed_methods, reason = "wraps a new cluster's keys")]
         let wrap = |path, plaintext| hsm.wrap_core(path, plaintext);
         let wrapped_root_key = wrap(bundle::ROOT_KEY, root_key.as_ref())
             .await

@@ -282,6 +282,7 @@ pub(crate) async fn decrypt_challenge(
     let wrapped_secret = BASE64
         .decode(&challenge.challenge)
         .map_err(|_| JoinError::Failed(format!("{} sent an invalid challenge", target.address)))?;
+    #[expect(clippy::disallowed_methods, reason = "answers the join challenge")]
     let secret = hsm
         .unwrap_core(join_gate::CHALLENGE_PATH, &wrapped_secret)
         .await

@@ -75,6 +75,7 @@ impl JoinGate {
         }
 
         let secret = SecretBytes::random(32).map_err(|e| JoinError::Failed(format_chain(&e)))?;
+        #[expect(clippy::disallowed_methods, reason = "creates the join challenge")]
         let wrapped = match hsm
             .wrap_core_with_available_seals(CHALLENGE_PATH, &secret)
             .await

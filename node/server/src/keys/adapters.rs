@@ -401,6 +401,7 @@ impl Barrier for BarrierPort {
 
     fn encrypt(&self, path: &str, plaintext: &[u8]) -> Result<Vec<u8>, BarrierError> {
         let puts = self.cluster_encryption_count();
+        #[expect(clippy::disallowed_methods, reason = "implements the port")]
         let ciphertext = self.inner.encrypt(path, plaintext, puts);
         let ciphertext = ciphertext.map_err(barrier_error)?;
         let encryptions = self.inner.active_key().encryptions(puts);
@@ -409,6 +410,7 @@ impl Barrier for BarrierPort {
         Ok(ciphertext)
     }
 
+    #[expect(clippy::disallowed_methods, reason = "implements the port")]
     fn decrypt(&self, path: &str, stored: &[u8]) -> Result<Zeroizing<Vec<u8>>, BarrierError> {
         self.inner.decrypt(path, stored).map_err(barrier_error)
     }
@@ -486,6 +488,7 @@ impl SealWrapPort {
 }
 
 #[async_trait]
+#[expect(clippy::disallowed_methods, reason = "implements the port")]
 impl SealWrap for SealWrapPort {
     async fn wrap(&self, path: &str, barrier_ciphertext: &[u8]) -> Result<Vec<u8>, BarrierError> {
         self.0

@@ -25,6 +25,7 @@ use strongroom_seal::{
     config::SealConfig,
     hsm::{Hsm, HsmError},
     keyring::{Keyring, KeyringError, RootKey},
+    secret::SecretBytes,
 };
 
 use crate::process::files;
@@ -39,6 +40,29 @@ pub const KEYRING: &str = "core/keyring";
 
 const FILE: &str = "seal.json";
 const FORMAT: u32 = 1;
+
+/// Decrypts the stored record of the recovery key: the key, or a digest of it after a rekey of
+/// unseal keys. No other function returns it.
+///
+/// # Errors
+/// `Rejected` if `wrapped` is damaged or is another value; otherwise as any HSM call.
+#[expect(clippy::disallowed_methods, reason = "the one reader of this key")]
+pub async fn decrypt_recovery_record(hsm: &Hsm, wrapped: &[u8]) -> Result<SecretBytes, HsmError> {
+    hsm.unwrap_core(RECOVERY_KEY, wrapped).await
+}
+
+/// Wraps a new `record` of the recovery key with the active seal key of `config`, the stored
+/// configuration: this node may not have loaded a newly activated seal key yet.
+#[expect(clippy::disallowed_methods, reason = "replaces the recovery key")]
+pub(crate) async fn wrap_recovery_record(
+    hsm: &Hsm,
+    config: &SealConfig,
+    record: &[u8],
+) -> Result<Vec<u8>, HsmError> {
+    let version = config.active().map_or(0, |key| key.version);
+    hsm.wrap_core_with_key_version(version, RECOVERY_KEY, record)
+        .await
+}
 
 /// The seal configuration and the wrapped keys from which a node unseals itself.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -261,6 +285,7 @@ impl SealBundle {
         self.decrypt_keys(hsm).await.map(drop)
     }
 
+    #[expect(clippy::disallowed_methods, reason = "unseals the node")]
     async fn decrypt_keys(&self, hsm: &Hsm) -> Result<(RootKey, Keyring), OpenKeyringError> {
         let damaged = |_: base64::DecodeError| OpenKeyringError::Damaged("not base64");
         let root_key = BASE64.decode(&self.root_key).map_err(damaged)?;

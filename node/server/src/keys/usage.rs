@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use strongroom_base::clock;
 use strongroom_core::{
+    layers::encrypt_row,
     ports::Barrier,
     request_id::RequestId,
     storage::{Batch, Layer, ReadSetGuard, Storage, StorageError},
@@ -300,9 +301,7 @@ pub(crate) async fn restore_amendment(
     let names = config.parts().filter_map(counter_name);
     counts.carry_over(&carried, names, clock::now_ms());
     let json = serde_json::to_vec(&counts).ok()?;
-    let key = barrier.key(CARRIED_COUNTS_PATH).ok()?;
-    let value = barrier.encrypt(CARRIED_COUNTS_PATH, &json).ok()?;
-    Some((key.into(), value.into()))
+    encrypt_row(barrier, CARRIED_COUNTS_PATH, &json).ok()
 }
 
 #[cfg(test)]

@@ -105,6 +105,7 @@ async fn seal_failure(
     name: &'static str,
 ) -> Result<Option<String>, StorageError> {
     let stored = parameters.require(name)?;
+    #[expect(clippy::disallowed_methods, reason = "discards the plaintext")]
     let outcome = shared.hsm.verify(name, stored).await.map_err(hsm_error)?;
     Ok(outcome.err().map(|failure| failure.to_string()))
 }

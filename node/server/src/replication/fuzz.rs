@@ -163,6 +163,7 @@ fn check_acks(input: &[u8]) -> bool {
 fn down_seeds() -> Vec<Vec<u8>> {
     let keyring = Keyring::generate(1, b"certificate", b"key").unwrap();
     let keys = KeysMessage {
+        #[expect(clippy::disallowed_methods, reason = "a seed input")]
         keyring: keyring.encrypt(&transit_key()).unwrap(),
         level: 3,
         epoch: 2,
@@ -218,9 +219,9 @@ fn down_seeds() -> Vec<Vec<u8>> {
 fn check_downs(input: &[u8]) -> bool {
     check_stream(input, |message: PrimaryEnvelope| {
         match message.into_result().ok() {
-            Some(PrimaryMessage::Keys(keys)) => {
-                drop(Keyring::decrypt(&transit_key(), &keys.keyring))
-            }
+            Some(PrimaryMessage::Keys(keys)) => drop(
+                super::protocol::primary_keys::received_keyring(&keys, &transit_key()),
+            ),
             Some(PrimaryMessage::Changes(changes)) => {
                 for row in changes.commands.iter().flat_map(|command| &command.rows) {
                     assert!(term_of(&row.value).is_none() || row.value.len() >= 4);

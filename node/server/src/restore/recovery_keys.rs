@@ -19,7 +19,7 @@ use crate::{
     },
     handles::KeyStore,
     keys::{
-        bundle::RECOVERY_KEY,
+        bundle::{RECOVERY_KEY, decrypt_recovery_record},
         core_parameters::{CoreParameterError, CoreParameters},
     },
 };
@@ -59,6 +59,7 @@ pub(super) async fn keep(
         ));
     }
     let hsm = hsm.waiting_for_all_seals();
+    #[expect(clippy::disallowed_methods, reason = "keeps the key in a restore")]
     let wrapped = hsm
         .wrap_core_with_available_seals(RECOVERY_KEY, &key.record)
         .await;
@@ -79,11 +80,11 @@ async fn changed_key(
     let parameters = CoreParameters::read(&key_store.raft).map_err(unreadable)?;
     let config = parameters.config().map_err(unreadable)?;
     let wrapped = parameters.require(RECOVERY_KEY).map_err(unreadable)?;
-    let record = key_store.hsm.unwrap_core(RECOVERY_KEY, wrapped).await;
+    let record = decrypt_recovery_record(&key_store.hsm, wrapped).await;
     let record = record.map_err(|error| hsm_error(&error))?;
 
     if let Some(wrapped) = candidate.core_parameters.get(RECOVERY_KEY) {
-        let restored = hsm.unwrap_core(RECOVERY_KEY, wrapped).await;
+        let restored = decrypt_recovery_record(hsm, wrapped).await;
         let restored = restored.map_err(|error| hsm_error(&error))?;
         if constant_time_eq(&record, &restored)
             || shared_key::matches(&record, &restored)

@@ -20,7 +20,7 @@ use super::error::RotationStepError;
 use crate::{
     handles::{ActiveCore, HostHandle, KeyStore, NodeClusterHandle},
     keys::{
-        bundle::RECOVERY_KEY,
+        bundle::{RECOVERY_KEY, decrypt_recovery_record},
         core_parameters::{COMMIT_TIMEOUT, CoreParameters},
     },
 };
@@ -159,7 +159,7 @@ pub(super) async fn load_recovery_key_as_unseal_key(
     if host.config.seal.needs_unseal_keys() {
         let parameters = CoreParameters::read(raft)?;
         let key = parameters.require(RECOVERY_KEY)?;
-        let key = host.hsm.unwrap_core(RECOVERY_KEY, key).await?;
+        let key = decrypt_recovery_record(&host.hsm, key).await?;
         if !host.hsm.restore_unseal_key(&key) {
             return Ok(UnsealKeyState::NeedsOperators);
         }

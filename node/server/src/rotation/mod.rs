@@ -212,6 +212,7 @@ pub(crate) async fn decrypt_stored_keys(
 }
 
 /// Encrypts `keyring` with `root_key` and seal-wraps it for storage.
+#[expect(clippy::disallowed_methods, reason = "stores a changed keyring")]
 pub(crate) async fn wrap_keyring(
     hsm: &Hsm,
     root_key: &RootKey,

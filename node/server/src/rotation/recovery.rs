@@ -29,12 +29,12 @@ use strongroom_seal::{
 };
 use zeroize::Zeroizing;
 
-use super::{keyring_error, open_error};
+use super::{RequiredSeals, decrypt_stored_keys, keyring_error, wrap_keyring};
 use crate::{
     handles::KeyStore,
     keys::{
         adapters,
-        bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SealBundle},
+        bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, decrypt_recovery_record, wrap_recovery_record},
     },
 };
 
@@ -45,12 +45,8 @@ pub(crate) async fn verify_shares(
 ) -> Result<bool, StorageError> {
     let (_, wrapped) = read_core_parameter(key_store, RECOVERY_KEY).await?;
     let threshold = read_share_config(key_store).await?.threshold;
-    // The stored record is the key itself or, after a rekey of unseal keys, a digest of it.
-    let record = key_store
-        .hsm
-        .unwrap_core(RECOVERY_KEY, &wrapped)
-        .await
-        .map_err(adapters::hsm_error)?;
+    let record = decrypt_recovery_record(&key_store.hsm, &wrapped).await;
+    let record = record.map_err(adapters::hsm_error)?;
     let combined = shares::combine(provided_shares, threshold);
     Ok(combined.is_ok_and(|combined| shared_key::matches(&record, &combined)))
 }
@@ -96,9 +92,6 @@ pub(crate) async fn recovery_key_replacement_batch(
     };
     let rekeyed_config = config.after_rekey(recovery);
 
-    // Take the version from the state: this node may not have loaded a newly activated seal key
-    // yet.
-    let version = rekeyed_config.active().map_or(0, |key| key.version);
     let record = shared_key::record(&rekeyed_config, key);
     // If operators unseal the cluster, the new key also becomes the unseal key.
     let new_config = key_store
@@ -110,11 +103,8 @@ pub(crate) async fn recovery_key_replacement_batch(
         .map_err(|error| StoreError::Fatal(format_chain(&error)))?;
 
     let _guard = key_store.update_lock.lock().await;
-    let wrapped = key_store
-        .hsm
-        .wrap_core_with_key_version(version, RECOVERY_KEY, &record)
-        .await
-        .map_err(adapters::hsm_error)?;
+    let wrapped = wrap_recovery_record(&key_store.hsm, &rekeyed_config, &record).await;
+    let wrapped = wrapped.map_err(adapters::hsm_error)?;
     fail_point("shares-wrapped");
 
     Ok(StoredBatch {
@@ -142,19 +132,15 @@ pub(crate) async fn rotate_root_key(
         // Read the indexes before the keys, so that a concurrent replacement fails the checks.
         let (keyring_index, _) = read_core_parameter(key_store, KEYRING).await?;
         let (root_key_index, _) = read_core_parameter(key_store, ROOT_KEY).await?;
-        let stored = SealBundle::from_state(&key_store.raft.state())
-            .map_err(|error| StoreError::Fatal(format_chain(&error)))?
-            .ok_or_else(|| missing_parameter_error(KEYRING))?;
-        let (_, keyring) = stored
-            .open_with_root_key(&key_store.hsm)
-            .await
-            .map_err(open_error)?;
+        let hsm = &key_store.hsm;
+        let (stored, _, keyring) = decrypt_stored_keys(&key_store.raft, hsm).await?;
 
         let root_key = RootKey::generate().map_err(|error| keyring_error(error.into()))?;
-        let encrypted = keyring.encrypt(&root_key).map_err(keyring_error)?;
-        let wrap = |name, plaintext| key_store.hsm.wrap_core(name, plaintext);
-        let wrapped_root_key = wrap(ROOT_KEY, root_key.as_ref()).await;
-        let wrapped_keyring = wrap(KEYRING, &encrypted).await;
+        #[expect(clippy::disallowed_methods, reason = "wraps the new root key")]
+        let wrapped_root_key = hsm.wrap_core(ROOT_KEY, root_key.as_ref()).await;
+        let wrapped_root_key = wrapped_root_key.map_err(adapters::hsm_error)?;
+        let wrapped_keyring =
+            wrap_keyring(hsm, &root_key, &keyring, RequiredSeals::AllSeals).await?;
         drop(guard);
 
         let mut command = adapters::to_command(StoredBatch {
@@ -165,14 +151,8 @@ pub(crate) async fn rotate_root_key(
                 (core_key(ROOT_KEY), Precondition::ModIndex(root_key_index)),
             ],
             puts: vec![
-                (
-                    core_key(ROOT_KEY),
-                    wrapped_root_key.map_err(adapters::hsm_error)?.into(),
-                ),
-                (
-                    core_key(KEYRING),
-                    wrapped_keyring.map_err(adapters::hsm_error)?.into(),
-                ),
+                (core_key(ROOT_KEY), wrapped_root_key.into()),
+                (core_key(KEYRING), wrapped_keyring.into()),
             ],
             ..StoredBatch::default()
         });

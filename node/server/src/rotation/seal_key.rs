@@ -65,7 +65,7 @@ use crate::{
     failure_log::FailureLog,
     handles::{ActiveCore, KeyStore, NodeClusterHandle},
     keys::{
-        bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SEAL_INTENT},
+        bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SEAL_INTENT, decrypt_recovery_record},
         core_parameters::{
             COMMIT_TIMEOUT, CoreParameterChange, CoreParameterError, CoreParameters,
         },
@@ -551,7 +551,7 @@ async fn commit_activation(
         let new_config = hsm.rewrap_older_keys(&new_config, clock::now_ms()).await?;
         let (_, mut keyring) = parameters.bundle()?.open_with_root_key(hsm).await?;
         let wrapped_recovery_key = parameters.require(RECOVERY_KEY)?;
-        let recovery_key = hsm.unwrap_core(RECOVERY_KEY, wrapped_recovery_key).await?;
+        let recovery_key = decrypt_recovery_record(hsm, wrapped_recovery_key).await?;
 
         let root_key = RootKey::generate()?;
         if !ReplicationState::of(&keyring)?.is_secondary() {
@@ -559,6 +559,7 @@ async fn commit_activation(
         }
         let ca = cluster_tls::generate_ca(&cluster.id)?;
         keyring.prepare_ca(&ca.certificate, &ca.key);
+        #[expect(clippy::disallowed_methods, reason = "the root key is new")]
         let keyring = keyring.encrypt(&root_key)?;
 
         let mut wrapped = vec![(SEAL_CONFIG, new_config.to_json()?)];
@@ -567,6 +568,7 @@ async fn commit_activation(
             (RECOVERY_KEY, &*recovery_key),
             (KEYRING, &keyring),
         ] {
+            #[expect(clippy::disallowed_methods, reason = "the seal key is new")]
             let blob = hsm
                 .wrap_core_with_key_version(next_key.version, name, plaintext)
                 .await?;

@@ -11,7 +11,7 @@ use crate::{
     state::{
         effective_policies,
         leases::RevocationClock,
-        token::{CHILDREN_FOLDER, is_live, put, read, revoke},
+        token::{CHILDREN_FOLDER, is_live, read, replace, revoke},
     },
     storage::{Batch, FolderCursor, Storage},
 };
@@ -64,13 +64,14 @@ pub(crate) async fn orphan_children(
         let mut batch = Batch::default();
         for child in page {
             batch.delete(format!("{children}/{child}"));
-            if let Some(mut stored_token) = read(storage, &child).await? {
+            if let Some(stored_token) = read(storage, &child).await? {
                 batch.check(
                     stored_token.path,
                     Precondition::ModIndex(stored_token.mod_index),
                 );
-                stored_token.entry.parent.clear();
-                put(storage.barrier(), &child, &stored_token.entry, &mut batch)?;
+                let (old, mut orphan) = (&stored_token.entry, stored_token.entry.clone());
+                orphan.parent.clear();
+                replace(storage.barrier(), &child, old, &orphan, &mut batch)?;
             }
         }
 

@@ -230,6 +230,7 @@ pub(super) fn encrypt_batch_token(
     entry: &TokenEntry,
 ) -> Result<String, ApiError> {
     let json = entry.to_json()?;
+    #[expect(clippy::disallowed_methods, reason = "the client keeps the entry")]
     let ciphertext = storage.barrier().encrypt(BATCH_TOKEN_PATH, &json)?;
     Ok(format!("{BATCH_PREFIX}{}", BASE64_URL.encode(ciphertext)))
 }
@@ -240,6 +241,7 @@ async fn decrypt_batch_token(storage: &Storage, encoded: &str) -> Option<TokenEn
         return None;
     }
     let ciphertext = BASE64_URL.decode(encoded).ok()?;
+    #[expect(clippy::disallowed_methods, reason = "the client keeps the entry")]
     let json = storage.decrypt(BATCH_TOKEN_PATH, &ciphertext).await.ok()?;
     let entry: TokenEntry = strongroom_kit::record::decode(&json).ok()?;
     (entry.version == ENTRY_VERSION && entry.is_batch && !entry.is_root()).then_some(entry)

@@ -8,8 +8,8 @@ use strongroom_responses::envelope::TokenAuthResponse;
 use zeroize::Zeroizing;
 
 use super::{
-    DEFAULT_POLICY, ENTRY_VERSION, RANDOM_CHARS, ROOT_POLICY, TokenEntry, WRAPPING_POLICY,
-    cache::encrypt_batch_token, generate_token, owner, put, salted_id,
+    DEFAULT_POLICY, ENTRY_VERSION, RANDOM_CHARS, ROOT_POLICY, TokenEntry, TokenOrigin,
+    WRAPPING_POLICY, cache::encrypt_batch_token, generate_token, owner, put, salted_id,
 };
 use crate::{
     message::error::ApiError,
@@ -61,6 +61,7 @@ const MAX_BATCH_ENTRY_BYTES: usize = 12_000;
 pub(crate) async fn issue(
     storage: &Storage,
     mut entry: TokenEntry,
+    origin: TokenOrigin<'_>,
     chosen_token: Option<&str>,
     batch: &mut Batch,
 ) -> Result<IssuedToken, ApiError> {
@@ -94,12 +95,13 @@ pub(crate) async fn issue(
     if entry.is_batch {
         Box::pin(owner::set_serial(storage, &mut entry, batch)).await?;
     }
-    generate_and_store(storage, entry, chosen_token, batch)
+    generate_and_store(storage, entry, origin, chosen_token, batch)
 }
 
 pub(crate) fn generate_and_store(
     storage: &Storage,
     mut entry: TokenEntry,
+    origin: TokenOrigin<'_>,
     chosen_token: Option<&str>,
     batch: &mut Batch,
 ) -> Result<IssuedToken, ApiError> {
@@ -113,7 +115,8 @@ pub(crate) fn generate_and_store(
             None => generate_token()?,
         };
         let barrier = storage.barrier();
-        put(barrier, &salted_id(barrier, &token), &entry, batch)?;
+        #[expect(clippy::disallowed_methods, reason = "the caller names the origin")]
+        put(barrier, &salted_id(barrier, &token), &entry, origin, batch)?;
         token
     };
     Ok(IssuedToken {
@@ -246,7 +249,7 @@ pub(crate) async fn issue_for_login(
     };
 
     entry.set_ttl(ttl, UnixMillis(login.now_ms));
-    let mut issued = issue(storage, entry, None, batch).await?;
+    let mut issued = issue(storage, entry, TokenOrigin::Request, None, batch).await?;
     issued.warnings.extend(warning);
     Ok(issued)
 }

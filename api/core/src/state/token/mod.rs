@@ -10,7 +10,7 @@
 //! - A token with the `root` policy is encrypted by the HSM itself ([`Layer::HsmSealed`]) and
 //!   stored in a separate folder, and is accepted only in that form. An attacker who has read the
 //!   barrier keys and data keys from a node's memory and can write to its disk still cannot create
-//!   one.
+//!   one, nor have a node create one from a forged entry ([`authorize_location`]).
 //! - A token is invalid on every node from the moment that its entry, or an ancestor's, is deleted
 //!   or expires. The leader cleans up its remaining data later (`jobs/token_cleanup.rs`).
 
@@ -129,7 +129,9 @@ pub(crate) fn create_root_token(
         path: ROOT_TOKEN_PATH.to_owned(),
         ..TokenEntry::default()
     };
-    put(barrier, &salted_id(barrier, &token), &entry, batch)?;
+    let id = salted_id(barrier, &token);
+    #[expect(clippy::disallowed_methods, reason = "for init and generate-root")]
+    put(barrier, &id, &entry, TokenOrigin::Operator, batch)?;
     Ok(token)
 }
 
@@ -153,6 +155,45 @@ fn entry_location(id: &str, is_root: bool) -> (String, Layer) {
     } else {
         (format!("{NON_ROOT_TOKENS_FOLDER}/{id}"), Layer::Barrier)
     }
+}
+
+/// On whose authority a token's entry is stored.
+#[derive(Clone, Copy)]
+pub(crate) enum TokenOrigin<'a> {
+    /// That of an operator who controls the whole cluster, as in `init` or an import.
+    Operator,
+    /// That of an entry from [`decode`]: the same token's previous one, or its creator's.
+    Token(&'a TokenEntry),
+    /// That of an auth method or of response wrapping.
+    Request,
+}
+
+/// A token has the `root` policy, and its [origin](TokenOrigin) does not allow that.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("only an operator or a root token can store a root token")]
+struct UnauthorizedRootToken;
+
+impl From<UnauthorizedRootToken> for ApiError {
+    fn from(error: UnauthorizedRootToken) -> Self {
+        Self::Internal(error.to_string())
+    }
+}
+
+/// The path and layer to which `entry` may be written. Every write of an entry asks here, because
+/// what the HSM has encrypted as a root token is accepted as one.
+fn authorize_location(
+    id: &str,
+    entry: &TokenEntry,
+    origin: TokenOrigin<'_>,
+) -> Result<(String, Layer), UnauthorizedRootToken> {
+    let is_root = entry.is_root();
+    let is_allowed = match origin {
+        TokenOrigin::Operator => true,
+        TokenOrigin::Token(source) => !is_root || source.is_root(),
+        TokenOrigin::Request => !is_root,
+    };
+    let location = is_allowed.then(|| entry_location(id, is_root));
+    location.ok_or(UnauthorizedRootToken)
 }
 
 fn accessor_path(barrier: &dyn Barrier, namespace: &Namespace, accessor: &str) -> String {
@@ -179,7 +220,8 @@ fn expiry_index_path(entry: &TokenEntry, id: &str) -> Option<String> {
     (expires_ms != 0).then(|| format!("{EXPIRY_FOLDER}/{}/h{id}", expiry_bucket(expires_ms)))
 }
 
-/// Replaces a token's `old` entry with `entry`, and updates its index entries.
+/// Replaces a token's `old` entry, which was read from storage, and updates its index entries.
+#[expect(clippy::disallowed_methods, reason = "`old` is the authority")]
 pub(crate) fn replace(
     barrier: &dyn Barrier,
     id: &str,
@@ -193,19 +235,19 @@ pub(crate) fn replace(
             expiry_index_path(entry, id).as_ref() != Some(old_expiry_path)
         }),
     );
-    put(barrier, id, entry, batch)
+    put(barrier, id, entry, TokenOrigin::Token(old), batch)
 }
 
-/// Writes a token's entry and its index entries. Use [`replace`] if an existing token's expiry time
-/// changes.
+/// Writes a new token's entry and its index entries. Use [`replace`] for an existing token.
 pub(crate) fn put(
     barrier: &dyn Barrier,
     id: &str,
     entry: &TokenEntry,
+    origin: TokenOrigin<'_>,
     batch: &mut Batch,
 ) -> Result<(), ApiError> {
     let json = entry.to_json()?;
-    let (entry_path, layer) = entry_location(id, entry.is_root());
+    let (entry_path, layer) = authorize_location(id, entry, origin)?;
     batch.put(entry_path, json, layer);
     let accessor_index_path = accessor_path(barrier, &entry.namespace, &entry.accessor);
     batch.put(accessor_index_path, id.as_bytes().to_vec(), Layer::Barrier);
@@ -516,16 +558,70 @@ pub(crate) async fn read(storage: &Storage, id: &str) -> Result<Option<StoredTok
         let Some(stored) = storage.get(&entry_path, layer).await? else {
             continue;
         };
-        let entry: TokenEntry = stored.to_record("token")?;
-        // Otherwise an attacker with the barrier keys and disk access could forge a root token.
-        if entry.version != ENTRY_VERSION || entry.is_root() != is_root {
-            return Err(StorageError::Malformed("token"));
-        }
         return Ok(Some(StoredToken {
-            entry,
+            entry: decode(&entry_path, &stored.value)?,
             path: entry_path,
             mod_index: stored.mod_index,
         }));
     }
     Ok(None)
+}
+
+/// Decodes the entry that was stored at `path`, in the layer that its folder requires.
+pub(crate) fn decode(path: &str, json: &[u8]) -> Result<TokenEntry, StorageError> {
+    let id = path.strip_prefix(ROOT_TOKENS_FOLDER);
+    let is_root = id.is_some_and(|id| id.starts_with('/'));
+    // Otherwise an attacker with the barrier keys and disk access could forge a root token.
+    let is_valid = |it: &TokenEntry| it.version == ENTRY_VERSION && it.is_root() == is_root;
+    let entry = strongroom_kit::record::decode(json).ok().filter(is_valid);
+    entry.ok_or(StorageError::Malformed("token"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(policy: &str) -> TokenEntry {
+        TokenEntry {
+            version: ENTRY_VERSION,
+            policies: vec![DEFAULT_POLICY.to_owned(), policy.to_owned()],
+            ..TokenEntry::default()
+        }
+    }
+
+    #[test]
+    fn only_an_operator_or_a_root_token_stores_a_root_token() {
+        let (root, other) = (entry(ROOT_POLICY), entry("app"));
+        for (origin, may_store_root) in [
+            (TokenOrigin::Operator, true),
+            (TokenOrigin::Token(&root), true),
+            (TokenOrigin::Token(&other), false),
+            (TokenOrigin::Request, false),
+        ] {
+            let expected = if may_store_root {
+                Ok(("sys/token/root/x".to_owned(), Layer::HsmSealed))
+            } else {
+                Err(UnauthorizedRootToken)
+            };
+            assert_eq!(authorize_location("x", &root, origin), expected);
+            assert_eq!(
+                authorize_location("x", &other, origin),
+                Ok(("sys/token/id/x".to_owned(), Layer::Barrier))
+            );
+        }
+    }
+
+    #[test]
+    fn an_entry_is_valid_only_in_the_folder_of_its_policies() {
+        let malformed = Some(StorageError::Malformed("token"));
+        for (path, policy, expected) in [
+            ("sys/token/root/x", ROOT_POLICY, None),
+            ("sys/token/id/x", "app", None),
+            ("sys/token/id/x", ROOT_POLICY, malformed.clone()),
+            ("sys/token/root/x", "app", malformed),
+        ] {
+            let json = entry(policy).to_json().unwrap();
+            assert_eq!(decode(path, &json).err(), expected, "{policy} at {path}");
+        }
+    }
 }

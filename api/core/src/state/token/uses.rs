@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use super::{CachedToken, TokenEntry, entry_location, expiry_index_path, put, revoke};
+use super::{
+    CachedToken, TokenEntry, TokenOrigin, authorize_location, expiry_index_path, replace, revoke,
+};
 use crate::{
     message::error::ApiError,
     ports::{Barrier, Precondition},
@@ -92,7 +94,8 @@ pub(crate) fn reserve(
 
     entry.expires_ms = USED_UP_EXPIRES_MS;
     let json = entry.to_json()?;
-    let (entry_path, layer) = entry_location(&cached_token.id, entry.is_root());
+    let origin = TokenOrigin::Token(&cached_token.entry);
+    let (entry_path, layer) = authorize_location(&cached_token.id, &entry, origin)?;
     batch.put(entry_path, json, layer);
     Ok(())
 }
@@ -103,9 +106,9 @@ fn put_decremented(
     entry: &TokenEntry,
     batch: &mut Batch,
 ) -> Result<(), ApiError> {
-    let entry = TokenEntry {
+    let decremented = TokenEntry {
         num_uses: entry.num_uses.saturating_sub(1),
         ..entry.clone()
     };
-    put(barrier, id, &entry, batch)
+    replace(barrier, id, entry, &decremented, batch)
 }

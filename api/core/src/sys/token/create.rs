@@ -28,7 +28,7 @@ use crate::{
     state::{
         mount_storage::MountStorage,
         token::{
-            AuthenticatedCaller, DEFAULT_POLICY, ROOT_POLICY, TokenEntry, encode_auth,
+            AuthenticatedCaller, DEFAULT_POLICY, ROOT_POLICY, TokenEntry, TokenOrigin, encode_auth,
             ensure_parent_marker, is_id_available,
             issue::{allowed_case_form, issue, normalize_names, normalize_policies, parse_cidrs},
             salted_id,
@@ -174,7 +174,8 @@ pub(super) async fn create_token(
             "cannot create a token with a duplicate ID",
         ));
     }
-    let issued = issue(storage, entry, custom_id, &mut batch).await?;
+    let origin = TokenOrigin::Token(&parent.cached_token.entry);
+    let issued = issue(storage, entry, origin, custom_id, &mut batch).await?;
 
     for name in &issued.entry.policies {
         if sys

@@ -44,7 +44,9 @@ pub(super) async fn changes(
     effects: Vec<KeyEffect>,
 ) -> Result<Vec<Row>, ReplicationError> {
     match layers.unwrap_effects(effects.clone()).await {
-        Err(ReplicationError::Unwrap(_)) => Box::pin(with_retained_keys(dr, layers, effects)).await,
+        Err(ReplicationError::Unwrap { .. }) => {
+            Box::pin(with_retained_keys(dr, layers, effects)).await
+        }
         result => result,
     }
 }
@@ -105,6 +107,7 @@ pub(crate) fn respond(
     let mut unwrapped = UnwrappedValues::new();
     for (position, path, envelope) in wrapped {
         let envelope = BASE64_STANDARD.decode(envelope).map_err(internal)?;
+        #[expect(clippy::disallowed_methods, reason = "the seal may be lost")]
         if let Some(value) = active.keys.seal_wrapper.unwrap_retained(path, &envelope) {
             unwrapped.insert(*position, BASE64_STANDARD.encode(value));
         }

@@ -10,7 +10,6 @@ use strongroom_core::{
 use strongroom_dr::{FenceCause, RoleError};
 use strongroom_kit::Failure;
 use strongroom_responses::phrases::PRIMARY_ADDRESSES;
-use strongroom_seal::hsm::HsmError;
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 
@@ -261,9 +260,13 @@ pub(crate) enum ReplicationError {
     #[error("a core parameter is never replicated")]
     CoreParameter,
     #[error("seal-wrapping a value failed")]
-    Wrap(#[source] HsmError),
-    #[error(transparent)]
-    Unwrap(HsmError),
+    Wrap(#[source] BarrierError),
+    /// `is_permanent`: the value is damaged or its seal key is gone, so a retry cannot succeed.
+    #[error("{cause}")]
+    Unwrap {
+        cause: BarrierError,
+        is_permanent: bool,
+    },
     #[error(
         "a value is unreadable ({}); start a rewrap, and delete the values that \
          sys/sealwrap/rewrap lists",

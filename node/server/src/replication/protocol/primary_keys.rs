@@ -29,7 +29,7 @@ use crate::{
     handles::KeyStore,
     keys::{
         SharedKeyring,
-        bundle::RECOVERY_KEY,
+        bundle::{RECOVERY_KEY, decrypt_recovery_record, wrap_recovery_record},
         core_parameters::{CoreParameterChange, CoreParameters},
         replication::{Authority, ReplicationState},
     },
@@ -52,6 +52,7 @@ pub(crate) fn addresses(
 }
 
 /// This cluster's keys for a secondary, without the recovery key. Needs no seal.
+#[expect(clippy::disallowed_methods, reason = "sends the keyring over TLS")]
 pub(crate) fn export(
     raft: &Raft,
     shared: &SharedKeyring,
@@ -86,7 +87,7 @@ pub(crate) async fn add_recovery_key(
     let rows = CoreParameters::read(&key_store.raft).map_err(internal)?;
     let config = rows.config().map_err(internal)?;
     let wrapped = rows.require(RECOVERY_KEY).map_err(internal)?;
-    let record = key_store.hsm.unwrap_core(RECOVERY_KEY, wrapped).await;
+    let record = decrypt_recovery_record(&key_store.hsm, wrapped).await;
     let mut record = record.map_err(internal)?;
     if record.len() == RECOVERY_KEY_LEN {
         record = shared_key::record(&config, &record);
@@ -95,6 +96,15 @@ pub(crate) async fn add_recovery_key(
     keys.shares = config.recovery().shares.into();
     keys.threshold = config.recovery().threshold.into();
     Ok(())
+}
+
+/// Decrypts the keyring in a result of [`export`].
+#[expect(clippy::disallowed_methods, reason = "the primary's keyring")]
+pub(crate) fn received_keyring(
+    keys: &KeysMessage,
+    transit_key: &RootKey,
+) -> Result<Keyring, ReplicationError> {
+    Keyring::decrypt(transit_key, &keys.keyring).map_err(internal)
 }
 
 pub(crate) fn terms(keyring: &Keyring) -> Vec<u32> {
@@ -141,7 +151,7 @@ impl PrimaryKeys {
         }
         state.role().apply(announcement(&message))?;
         Ok(Self {
-            terms: terms(&Keyring::decrypt(&transit_key, &message.keyring).map_err(internal)?),
+            terms: terms(&received_keyring(&message, &transit_key)?),
             recovery_key: Zeroizing::new(std::mem::take(&mut message.recovery_key)),
             transit_key,
             message,
@@ -149,7 +159,7 @@ impl PrimaryKeys {
     }
 
     pub(crate) fn keyring(&self) -> Result<Keyring, ReplicationError> {
-        Keyring::decrypt(&self.transit_key, &self.message.keyring).map_err(internal)
+        received_keyring(&self.message, &self.transit_key)
     }
 
     /// See [`KeysMessage::index`].
@@ -192,10 +202,8 @@ impl PrimaryKeys {
         };
 
         let _guard = key_store.update_lock.lock().await;
-        let own = key_store
-            .hsm
-            .unwrap_core(RECOVERY_KEY, rows.require(RECOVERY_KEY).map_err(internal)?)
-            .await;
+        let own = rows.require(RECOVERY_KEY).map_err(internal)?;
+        let own = decrypt_recovery_record(&key_store.hsm, own).await;
         if constant_time_eq(&own.map_err(internal)?, &self.recovery_key)
             && config.recovery() == recovery
         {
@@ -204,11 +212,7 @@ impl PrimaryKeys {
 
         let json = config.after_rekey(recovery).to_json().map_err(internal)?;
         SealConfig::from_json(&json).map_err(internal)?;
-        let version = config.active().map_or(0, |key| key.version);
-        let wrapped = key_store
-            .hsm
-            .wrap_core_with_key_version(version, RECOVERY_KEY, &self.recovery_key)
-            .await;
+        let wrapped = wrap_recovery_record(&key_store.hsm, &config, &self.recovery_key).await;
         Ok(vec![
             (SEAL_CONFIG, json),
             (RECOVERY_KEY, wrapped.map_err(internal)?),

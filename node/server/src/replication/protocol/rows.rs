@@ -8,11 +8,14 @@ use std::{io, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use strongroom_core::storage::{LOCAL_PATHS, PARTLY_WRAPPED};
+use strongroom_core::{
+    layers::{LayerRule, add_layer, open_layer},
+    ports::BarrierError,
+    storage::{LOCAL_PATHS, Layer, PARTLY_WRAPPED},
+};
 use strongroom_raft::{Checkpoint, KeyEffect, Op};
 use strongroom_seal::{
     barrier::{Barrier, core_key},
-    hsm::HsmError,
     wrap::{self, SealWrapper},
 };
 use tokio::{sync::mpsc, task::JoinHandle};
@@ -21,7 +24,7 @@ use super::{
     error::{ProtocolError, ReplicationError, internal},
     wire::{BATCH_BYTES, Row, RowForm},
 };
-use crate::cluster::candidate::is_transient;
+use crate::keys::adapters::SealWrapPort;
 
 const CONCURRENT_HSM_CALLS: usize = 16;
 
@@ -45,14 +48,14 @@ impl UnreplicatedPrefixes {
 
 /// Whether a value could not be unwrapped because it is damaged, or its seal key is gone.
 pub(crate) fn is_unreadable(error: &ReplicationError) -> bool {
-    !matches!(error, ReplicationError::Unwrap(cause) if is_transient(cause))
+    !matches!(error, ReplicationError::Unwrap { is_permanent, .. } if !is_permanent)
 }
 
 /// The barrier, which encrypts names, and the seal wrap, which `open` removes and `wrap` adds.
 #[derive(Clone, Copy)]
 pub(crate) struct Layers<'k> {
     pub(crate) barrier: &'k Barrier,
-    pub(crate) wrapper: &'k SealWrapper,
+    pub(crate) wrapper: &'k Arc<SealWrapper>,
 }
 
 impl Layers<'_> {
@@ -83,8 +86,7 @@ impl Layers<'_> {
                 (key, RowForm::Barrier, value)
             }
             KeyEffect::Put { key, value } => {
-                let opened = Box::pin(self.unwrap(&self.path(&key)?, &value)).await;
-                let (form, value) = opened.map_err(ReplicationError::Unwrap)?;
+                let (form, value) = Box::pin(self.unwrap(&self.path(&key)?, value)).await?;
                 (key, form, value)
             }
         };
@@ -95,20 +97,20 @@ impl Layers<'_> {
         })
     }
 
-    async fn unwrap(self, path: &str, stored: &[u8]) -> Result<(RowForm, Bytes), HsmError> {
-        if wrap::is_direct(stored) {
-            return Ok((
-                RowForm::Direct,
-                self.wrapper.unwrap_direct(path, stored).await?,
-            ));
-        }
-        match self.wrapper.unwrap(path, stored).await {
-            Err(HsmError::Rejected) => Ok((
-                RowForm::HsmSealed,
-                self.wrapper.hsm_open(path, stored).await?,
-            )),
-            opened => Ok((RowForm::SealWrapped, opened?)),
-        }
+    async fn unwrap(self, path: &str, stored: Bytes) -> Result<(RowForm, Bytes), ReplicationError> {
+        let seal_wrap = SealWrapPort::new(Arc::clone(self.wrapper));
+        let opened = open_layer(&seal_wrap, path, stored.clone(), LayerRule::Any).await;
+        let (layer, ciphertext) = opened.map_err(|cause| ReplicationError::Unwrap {
+            is_permanent: cause == BarrierError::Damaged || self.wrapper.lacks_key_for(&stored),
+            cause,
+        })?;
+        let form = match layer {
+            Layer::Barrier => RowForm::Barrier,
+            Layer::SealWrapped => RowForm::SealWrapped,
+            Layer::HsmSealed => RowForm::HsmSealed,
+            Layer::Direct { .. } => RowForm::Direct,
+        };
+        Ok((form, ciphertext))
     }
 
     /// What to store for `rows`, in order. `seal_key`: the version of the active seal key.
@@ -117,9 +119,10 @@ impl Layers<'_> {
         rows: Vec<Row>,
         seal_key: u32,
     ) -> Result<Vec<KeyEffect>, ReplicationError> {
+        let seal_wrap = SealWrapPort::new(Arc::new(self.wrapper.waiting_for_all_seals()));
         let each: Vec<_> = rows
             .into_iter()
-            .map(|row| self.wrap(row, seal_key))
+            .map(|row| self.wrap(&seal_wrap, row, seal_key))
             .collect();
         stream::iter(each)
             .buffered(CONCURRENT_HSM_CALLS)
@@ -127,17 +130,22 @@ impl Layers<'_> {
             .await
     }
 
-    async fn wrap(self, row: Row, seal_key: u32) -> Result<KeyEffect, ReplicationError> {
+    async fn wrap(
+        self,
+        seal_wrap: &SealWrapPort,
+        row: Row,
+        seal_key: u32,
+    ) -> Result<KeyEffect, ReplicationError> {
         let Row { key, value, form } = row;
         let form = RowForm::try_from(form).map_err(|_| ProtocolError::UnknownLayer)?;
-        let wrapper = self.wrapper.waiting_for_all_seals();
-        let wrapped = match form {
+        let layer = match form {
             RowForm::Deleted => return Ok(KeyEffect::Delete { key }),
             RowForm::Barrier => return Ok(KeyEffect::Put { key, value }),
-            RowForm::SealWrapped => Box::pin(wrapper.wrap(&self.path(&key)?, &value)).await,
-            RowForm::HsmSealed => Box::pin(wrapper.hsm_seal(&self.path(&key)?, &value)).await,
-            RowForm::Direct => Box::pin(wrapper.wrap_direct(&self.path(&key)?, &value)).await,
+            RowForm::SealWrapped => Layer::SealWrapped,
+            RowForm::HsmSealed => Layer::HsmSealed,
+            RowForm::Direct => Layer::Direct { cached: false },
         };
+        let wrapped = add_layer(seal_wrap, &self.path(&key)?, &value, layer).await;
         let value = wrapped.map_err(ReplicationError::Wrap)?;
         if wrap::wrapped_by(&value).is_some_and(|version| version < seal_key) {
             return Err(ReplicationError::OldSealKey);
@@ -151,13 +159,11 @@ impl Layers<'_> {
     /// Returns the operation that stores a marker: some values are wrapped by only some of several
     /// seals, so a later rewrap must add the others.
     pub(crate) fn partial_wrap_marker_op(self) -> Result<Op, ReplicationError> {
+        #[expect(clippy::disallowed_methods, reason = "the marker is empty")]
+        let marker = self.barrier.encrypt(PARTLY_WRAPPED, &[], 0);
         Ok(Op::Put {
             key: self.barrier.key(PARTLY_WRAPPED).map_err(internal)?.into(),
-            value: self
-                .barrier
-                .encrypt(PARTLY_WRAPPED, &[], 0)
-                .map_err(internal)?
-                .into(),
+            value: marker.map_err(internal)?.into(),
         })
     }
 }

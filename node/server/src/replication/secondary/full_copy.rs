@@ -287,14 +287,14 @@ impl<'c> FullCopy<'c> {
                 expect: KeyPrecondition::ModIndex(index),
             });
             let row = old.open(KeyEffect::Put { key, value }).await?;
-            let plaintext = old.barrier.decrypt(&path, &row.value).map_err(internal)?;
+            #[expect(clippy::disallowed_methods, reason = "changes to the primary's keys")]
+            let value = old
+                .barrier
+                .decrypt(&path, &row.value)
+                .and_then(|plaintext| self.barrier.encrypt(&path, &plaintext, 0));
             rows.push(Row {
                 key: self.barrier.key(&path).map_err(internal)?.into(),
-                value: self
-                    .barrier
-                    .encrypt(&path, &plaintext, 0)
-                    .map_err(internal)?
-                    .into(),
+                value: value.map_err(internal)?.into(),
                 form: row.form,
             });
         }

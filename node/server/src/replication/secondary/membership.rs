@@ -19,7 +19,8 @@ use crate::{
     },
     replication::{
         protocol::{
-            error::{MembershipError, ProtocolError, ReplicationError, internal},
+            error::{MembershipError, ProtocolError, ReplicationError},
+            primary_keys::received_keyring,
             wire::{self, Ack, Hello, PrimaryMessage},
         },
         shared::dial,
@@ -57,7 +58,7 @@ impl MembershipProof {
         };
         let transit_key = wire::transit_key(connection.get_ref().get_ref().1)?;
         Ok(Self {
-            keyring: Keyring::decrypt(&transit_key, &keys.keyring).map_err(internal)?,
+            keyring: received_keyring(&keys, &transit_key)?,
             set_id: keys.set_id,
         })
     }
@@ -92,6 +93,7 @@ mod tests {
     fn a_primary_that_reports_no_set_must_still_have_the_keys() {
         let generate = || Keyring::generate(1, b"certificate", b"key").unwrap();
         let (own, root_key) = (generate(), RootKey::generate().unwrap());
+        #[expect(clippy::disallowed_methods, reason = "copies a keyring")]
         let copy = || Keyring::decrypt(&root_key, &own.encrypt(&root_key).unwrap()).unwrap();
         let state = ReplicationState {
             set_id: "own".to_owned(),

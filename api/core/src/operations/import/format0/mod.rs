@@ -31,9 +31,9 @@ use crate::{
         effective_policies,
         mounts::{self, Mount},
         namespaces,
-        token::{self, ROOT_POLICY, TokenEntry},
+        token::{self, ROOT_POLICY, TokenEntry, TokenOrigin},
     },
-    storage::{self, Batch, Layer},
+    storage::{self, Batch, Layer, LayerRule, layer},
 };
 
 /// The mount types of format 0.
@@ -144,41 +144,36 @@ impl<'a> Format0Converter<'a> {
         let path =
             path.ok_or_else(|| Format0RecordError::Unknown(format!("`{}`", key.escape_ascii())))?;
 
+        let row = (path.as_str(), stored.to_vec().into());
+        let row = layer::decrypt_row(self.barrier, self.seal_wrap, row, LayerRule::AnyOfMounts);
         let decrypt_error = |source| Format0RecordError::Decrypt(redacted_path(&path), source);
-        let is_seal_wrapped = self.seal_wrap.wrapped_by(stored).is_some();
-        let value = if is_seal_wrapped {
-            let ciphertext = self
-                .seal_wrap
-                .unwrap(&path, stored)
-                .await
-                .map_err(decrypt_error)?;
-            self.barrier.decrypt(&path, &ciphertext)
-        } else {
-            self.barrier.decrypt(&path, stored)
-        };
-        let value = value.map_err(decrypt_error)?;
+        let (layer, value) = row.await.map_err(decrypt_error)?;
 
         let segments: Vec<&str> = path.split('/').collect();
-        match (segments.as_slice(), is_seal_wrapped) {
-            (["logical", uuid, _, ..], _) => {
+        match (segments.as_slice(), layer) {
+            (["logical", uuid, _, ..], Layer::Barrier | Layer::SealWrapped) => {
                 let contents = self.contents.entry((*uuid).to_owned()).or_default();
                 contents.secrets += 1;
-                contents.has_value_without_seal_wrap |= !is_seal_wrapped;
+                contents.has_value_without_seal_wrap |= layer == Layer::Barrier;
             }
-            (["sys", "token", "id", id], true) => self.add_root_token(&path, id, &value)?,
-            (["core", "mounts", _], false) => self.add_mount(&path, &value)?,
-            (["core", "raft", "autopilot"], false) => _ = parse::<AutopilotConfig>(&path, &value)?,
-            (["core", "snapshot-auto", "config", ..], false) => {
+            (["sys", "token", "id", id], Layer::SealWrapped) => {
+                self.add_root_token(&path, id, &value)?
+            }
+            (["core", "mounts", _], Layer::Barrier) => self.add_mount(&path, &value)?,
+            (["core", "raft", "autopilot"], Layer::Barrier) => {
+                _ = parse::<AutopilotConfig>(&path, &value)?
+            }
+            (["core", "snapshot-auto", "config", ..], Layer::Barrier) => {
                 parse::<SnapshotSchedule>(&path, &value)?;
             }
-            (["core", "snapshot-auto", "status", ..], false) => {
+            (["core", "snapshot-auto", "status", ..], Layer::Barrier) => {
                 parse::<SnapshotScheduleStatus>(&path, &value)?;
             }
             // Only its `mod_index` matters, so it is rewritten with an empty value.
-            (["core", "mounts-version"], false) => {
+            (["core", "mounts-version"], Layer::Barrier) => {
                 self.batch.put(&path, Vec::new(), Layer::Barrier);
             }
-            (["sys", "token", "accessor", _], false) => {}
+            (["sys", "token", "accessor", _], Layer::Barrier) => {}
             _ => return Err(Format0RecordError::Unknown(redacted_path(&path))),
         }
         Ok(())
@@ -204,7 +199,9 @@ impl<'a> Format0Converter<'a> {
             "issued_ms": old.creation_time.saturating_mul(1000),
         }));
         let entry = entry.map_err(|_| Format0RecordError::Malformed(redacted_path(path)))?;
-        token::put(self.barrier, id, &entry, &mut self.batch)
+        let origin = TokenOrigin::Operator;
+        #[expect(clippy::disallowed_methods, reason = "an operator converts offline")]
+        token::put(self.barrier, id, &entry, origin, &mut self.batch)
             .map_err(|_| Format0RecordError::Malformed(redacted_path(path)))?;
         self.batch.delete(path);
         self.root_tokens += 1;

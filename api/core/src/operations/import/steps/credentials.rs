@@ -9,7 +9,7 @@ use crate::{
         leases::{self, LeaseEntry},
         mount_storage::MountStorage,
         mounts::{Mount, MountTable},
-        token::{self, TokenEntry},
+        token::{self, TokenEntry, TokenOrigin},
     },
     storage::{Batch, Storage},
 };
@@ -114,6 +114,7 @@ fn salted_id_or_empty(storage: &Storage, token: Option<&Secret>) -> String {
 }
 
 impl ImportedToken {
+    #[expect(clippy::disallowed_methods, reason = "only a root token imports")]
     fn write(self, storage: &Storage, batch: &mut Batch) -> Result<(), Failure> {
         let mut entry = self.entry;
         if entry.is_batch || entry.accessor.is_empty() || self.token.reveal().is_empty() {
@@ -127,7 +128,8 @@ impl ImportedToken {
         if self.has_children {
             token::put_parent_marker(&id, batch);
         }
-        token::put(storage.barrier(), &id, &entry, batch)
+        let origin = TokenOrigin::Operator;
+        token::put(storage.barrier(), &id, &entry, origin, batch)
     }
 }
 

@@ -161,7 +161,7 @@ async fn detach_kept_tokens(
                 stored_token.path,
                 Precondition::ModIndex(stored_token.mod_index),
             );
-            token::put(storage.barrier(), id, &entry, batch)?;
+            token::replace(storage.barrier(), id, &stored_token.entry, &entry, batch)?;
         }
     }
     Ok(())
@@ -225,7 +225,8 @@ async fn final_batch(
             batch.delete(stored_token.path);
             continue;
         }
-        token::put(storage.barrier(), id, &stored_token.entry, &mut batch)?;
+        let entry = &stored_token.entry;
+        token::replace(storage.barrier(), id, entry, entry, &mut batch)?;
         if !stored_token.entry.parent.is_empty() {
             token::ensure_parent_marker(storage, &stored_token.entry.parent, &mut batch).await?;
         }

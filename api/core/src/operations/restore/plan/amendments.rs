@@ -8,7 +8,7 @@ use futures_util::TryStreamExt as _;
 use super::snapshot::{SnapshotReadError, SnapshotToRestore, StoredRow, setting_path};
 use crate::{
     state::{catalog::catalog, core::Core, import_state::ImportState},
-    storage::Layer,
+    storage::{Layer, layer::encrypt_row},
 };
 
 /// The result of [`SnapshotToRestore::advance_counters`].
@@ -51,7 +51,8 @@ impl SnapshotToRestore<'_> {
         }
         let json = strongroom_kit::response::to_json_bytes(&import);
         let json = json.map_err(|_| SnapshotReadError::Malformed)?;
-        self.encrypt(&setting_path::<ImportState>(), &json)
+        let path = setting_path::<ImportState>();
+        Ok(encrypt_row(self.source.barrier, &path, &json)?)
     }
 
     /// Advances the [counters](crate::catalog::MonotonicRecords) of all mounts beyond every value
@@ -100,7 +101,7 @@ impl SnapshotToRestore<'_> {
         let path = barrier.path(key).ok()??;
         let (mount, _) = self.mounts.find(&path)?;
         let records = catalog().monotonic_records(&mount.kind)?;
-        let restored = barrier.decrypt(&path, stored).ok()?;
+        let restored = self.source.decrypt_unwrapped(&path, stored).ok()?;
         // Without a readable current value, the new one is derived from the snapshot's value and
         // `now_ms` alone.
         let replaced = match current {
@@ -110,12 +111,6 @@ impl SnapshotToRestore<'_> {
         let replaced = replaced.flatten();
         let replaced = replaced.as_ref().map(|entry| entry.value.as_slice());
         let advanced = (records.advance)(&restored, replaced, now_ms)?;
-        self.encrypt(&path, &advanced).ok()
-    }
-
-    fn encrypt(&self, path: &str, plaintext: &[u8]) -> Result<StoredRow, SnapshotReadError> {
-        let barrier = self.source.barrier;
-        let stored = barrier.encrypt(path, plaintext)?;
-        Ok((barrier.key(path)?.into(), stored.into()))
+        encrypt_row(barrier, &path, &advanced).ok()
     }
 }

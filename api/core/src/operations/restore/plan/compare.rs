@@ -419,6 +419,7 @@ impl StateComparison<'_> {
     ) -> Result<Zeroizing<Vec<u8>>, SnapshotReadError> {
         let storage = self.core.storage();
         if storage.layer_of(stored) == Layer::Barrier {
+            #[expect(clippy::disallowed_methods, reason = "it has no seal wrap")]
             return Ok(storage.decrypt(path, stored).await?);
         }
         let current = self.read_current(path).await?;

@@ -196,7 +196,8 @@ impl<'a> PresentState<'a> {
             && self.plan.kept.has_token(&stored.entry)
         {
             let mut batch = Batch::default();
-            token::put(self.source.barrier, id, &stored.entry, &mut batch)
+            let entry = &stored.entry;
+            token::replace(self.source.barrier, id, entry, entry, &mut batch)
                 .map_err(|_| SnapshotReadError::Malformed)?;
             return Ok(Some(batch));
         }

@@ -14,7 +14,6 @@
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use serde::de::DeserializeOwned;
 use strongroom_kit::record;
 use tokio::task::coop::consume_budget;
 
@@ -134,7 +133,9 @@ impl ExpiryComparison<'_> {
         id: &str,
         stored: &Bytes,
     ) -> Result<Vec<StoredRow>, SnapshotReadError> {
-        let restored: LeaseEntry = self.read_restored(path, stored).await?;
+        let json = self.source.decrypt(path, stored).await?;
+        let restored: LeaseEntry =
+            record::decode(&json).map_err(|_| SnapshotReadError::Malformed)?;
         let issuing_path = id.rsplit_once('/').map(|(path, _)| path);
         let current = match self.current {
             Some(storage) => leases::read(storage, id).await?,
@@ -178,13 +179,13 @@ impl ExpiryComparison<'_> {
             {
                 return Ok(Vec::new());
             }
-            let restored = self.read_restored(path, stored).await?;
+            let restored = self.read_restored_token(path, stored).await?;
             if plan.replaced.has_token(&restored) {
-                return self.expire_token(id, restored).await;
+                return self.expire_token(id, &restored).await;
             }
         }
         let (Some(storage), Some(current)) = (self.current, current) else {
-            let restored: TokenEntry = self.read_restored(path, stored).await?;
+            let restored = self.read_restored_token(path, stored).await?;
             if restored.is_expired(self.now_ms) {
                 self.impact.add(ImpactKind::TokensExpired, None);
             }
@@ -194,11 +195,9 @@ impl ExpiryComparison<'_> {
             return Ok(Vec::new());
         }
         let current = current.entry;
-        let restored: TokenEntry = self.read_restored(path, stored).await?;
-        // A client-chosen ID may belong to another token by now. And the HSM must not encrypt a
-        // root token that it has not decrypted, which could be forged.
-        let is_same_token =
-            restored.accessor == current.accessor && restored.is_root() == current.is_root();
+        let restored = self.read_restored_token(path, stored).await?;
+        // A client-chosen ID may belong to another token by now.
+        let is_same_token = restored.accessor == current.accessor;
         // The entry of a token outlasts the revocation of its parent for a moment.
         if !is_same_token
             || current.expires_ms <= restored.expires_ms
@@ -211,10 +210,10 @@ impl ExpiryComparison<'_> {
             expires_ms: current.expires_ms,
             renewed_ms: current.renewed_ms,
             ttl: current.ttl,
-            ..restored
+            ..restored.clone()
         };
         let mut batch = Batch::default();
-        token::put(self.source.barrier, id, &renewed, &mut batch)
+        token::replace(self.source.barrier, id, &restored, &renewed, &mut batch)
             .map_err(|_| SnapshotReadError::Malformed)?;
         let rows = self.source.encrypt(batch).await?;
         self.impact.add(ImpactKind::TokenRenewalsKept, None);
@@ -225,25 +224,26 @@ impl ExpiryComparison<'_> {
     async fn expire_token(
         &self,
         id: &str,
-        mut entry: TokenEntry,
+        restored: &TokenEntry,
     ) -> Result<Vec<StoredRow>, SnapshotReadError> {
+        let mut entry = restored.clone();
         let mut batch = Batch::default();
         // The first write indexes the token where the sweep looks next. The second makes it invalid
         // on every node, whatever its clock says.
         for expires_ms in [self.now_ms, 1] {
             entry.expires_ms = expires_ms;
-            token::put(self.source.barrier, id, &entry, &mut batch)
+            token::replace(self.source.barrier, id, restored, &entry, &mut batch)
                 .map_err(|_| SnapshotReadError::Malformed)?;
         }
         Ok(self.source.encrypt(batch).await?)
     }
 
-    async fn read_restored<T: DeserializeOwned>(
+    async fn read_restored_token(
         &self,
         path: &str,
         stored: &Bytes,
-    ) -> Result<T, SnapshotReadError> {
+    ) -> Result<TokenEntry, SnapshotReadError> {
         let json = self.source.decrypt(path, stored).await?;
-        record::decode(&json).map_err(|_| SnapshotReadError::Malformed)
+        Ok(token::decode(path, &json)?)
     }
 }

@@ -21,7 +21,7 @@ use crate::{
         mounts::{Mount, MountTable},
         token::ROOT_TOKENS_FOLDER,
     },
-    storage::{self, Batch},
+    storage::{self, Batch, Layer, LayerRule, layer},
 };
 
 const MOUNTS_FOLDER: &str = "core/mounts";
@@ -156,7 +156,7 @@ impl<'a> SnapshotToRestore<'a> {
                 snapshot.settings.insert(path, stored);
                 continue;
             }
-            let entry = barrier.decrypt(&path, &stored).ok();
+            let entry = source.decrypt_unwrapped(&path, &stored).ok();
             match entry.and_then(|entry| record::decode::<Mount>(&entry).ok()) {
                 Some(mount) => mounts.push(mount),
                 None => snapshot.unreadable_mounts += 1,
@@ -253,7 +253,7 @@ impl<'a> SnapshotToRestore<'a> {
         let Some(stored) = self.settings.get(&path) else {
             return Ok(T::default());
         };
-        let json = self.source.barrier.decrypt(&path, stored)?;
+        let json = self.source.decrypt_unwrapped(&path, stored)?;
         record::decode(&json).map_err(|_| SnapshotReadError::Malformed)
     }
 }
@@ -273,16 +273,21 @@ impl SnapshotSource<'_> {
         path: &str,
         stored: &Bytes,
     ) -> Result<Zeroizing<Vec<u8>>, BarrierError> {
-        let seal_wrap = self.seal_wrap;
-        let ciphertext = if strip_folder(path, ROOT_TOKENS_FOLDER).is_some() {
-            seal_wrap.hsm_open(path, stored).await?
-        } else if seal_wrap.wrapped_by(stored).is_none() {
-            stored.clone()
-        } else if seal_wrap.is_direct(stored) {
-            seal_wrap.unwrap_direct(path, stored).await?
-        } else {
-            seal_wrap.unwrap(path, stored).await?
+        let rule = match strip_folder(path, ROOT_TOKENS_FOLDER) {
+            Some(_) => LayerRule::Required(Layer::HsmSealed),
+            None => LayerRule::AnyOfMounts,
         };
-        self.barrier.decrypt(path, &ciphertext)
+        let row = layer::decrypt_row(self.barrier, self.seal_wrap, (path, stored.clone()), rule);
+        Ok(row.await?.1)
+    }
+
+    /// Decrypts a value that must be in [`Layer::Barrier`].
+    #[expect(clippy::disallowed_methods, reason = "it never has seal wrap")]
+    pub(super) fn decrypt_unwrapped(
+        &self,
+        path: &str,
+        stored: &[u8],
+    ) -> Result<Zeroizing<Vec<u8>>, BarrierError> {
+        self.barrier.decrypt(path, stored)
     }
 }
