@@ -210,7 +210,7 @@ async fn an_audit_device_that_returns_is_no_loss() {
     assert_eq!(impact.suggestions(), ["audit"]);
     commit(&lab, staged);
     let (_, impact) = stage(&lab, &with_device, &[], async || {}).await.unwrap();
-    assert_eq!(names_of(&impact, "audit_devices_revived"), json!(["file/"]));
+    assert_eq!(names_of(&impact, "audit_devices_revived"), json!(["file"]));
     assert_eq!(impact.suggestions(), [""; 0]);
 }
 

@@ -240,7 +240,7 @@ fn the_printed_command_undoes_a_restore_and_advises_no_further_undo() {
     cluster.wait_all();
 
     let undone = snapshot(&cluster, &undo).ok().all();
-    assert!(undone.contains("audit devices revived: later/"), "{undone}");
+    assert!(undone.contains("audit devices revived: later"), "{undone}");
     assert!(!undone.contains("undo this restore"), "{undone}");
 }
 

@@ -417,6 +417,10 @@ impl StateComparison<'_> {
         path: &str,
         stored: &Bytes,
     ) -> Result<Zeroizing<Vec<u8>>, SnapshotReadError> {
+        if strip_folder(path, ROOT_TOKENS_FOLDER).is_some() {
+            let token = self.core.storage().get(path, Layer::HsmSealed).await?;
+            return Ok(token.ok_or(SnapshotReadError::Malformed)?.value);
+        }
         let storage = self.core.storage();
         if storage.layer_of(stored) == Layer::Barrier {
             #[expect(clippy::disallowed_methods, reason = "it has no seal wrap")]
