@@ -1,4 +1,5 @@
-//! No crate has an import cycle between its folders and files.
+//! No crate has an import cycle between its folders and files, and the core does not use its
+//! operations.
 //!
 //! The children of each module must have an order in which every child uses only those after it.
 //! The items of `lib.rs` count as one more child of the root, because shared types there would hide
@@ -116,6 +117,33 @@ fn no_crate_has_an_import_cycle() {
         found.is_empty(),
         "move what both sides need into a module below them:\n{found}"
     );
+}
+
+/// What keeps `operations` out of an audit of the core: only the crate's root names it, to
+/// re-export it, and it adds no inherent method to a type of the core, which no path would show.
+#[test]
+fn the_rest_of_the_core_does_not_use_its_operations() {
+    let tree = Tree::read(Path::new("../../api/core/src/lib.rs"));
+    let graphs = graphs(&tree);
+    let top = &graphs[&ModulePath::new()];
+    assert!(top["operations"].contains_key("state"));
+    let uses = top.values().filter_map(|used| used.get("operations"));
+    let uses: Vec<_> = uses.flatten().collect();
+    assert!(
+        uses.is_empty(),
+        "move what the core needs out of operations: {uses:#?}"
+    );
+
+    let is_operation = |module: &ModulePath| module.first().is_some_and(|it| it == "operations");
+    for (path, module) in tree.0.iter().filter(|(path, _)| is_operation(path)) {
+        for extended in &module.extended {
+            let owner = tree.owner(path, extended);
+            assert!(
+                owner.is_some_and(|owner| is_operation(&owner)),
+                "{path:?} extends {extended:?}"
+            );
+        }
+    }
 }
 
 #[test]

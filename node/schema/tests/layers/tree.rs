@@ -24,6 +24,8 @@ pub(crate) struct Module {
     imports: Vec<(String, Vec<String>)>,
     /// The paths that its code and its private imports name. A re-export is not a use.
     pub(crate) used: Vec<Vec<String>>,
+    /// The types for which it has an inherent `impl`.
+    pub(crate) extended: Vec<Vec<String>>,
 }
 
 #[derive(Default)]
@@ -133,6 +135,15 @@ enum Target {
 }
 
 impl Visit<'_> for Module {
+    fn visit_item_impl(&mut self, item: &syn::ItemImpl) {
+        if let (None, syn::Type::Path(name)) = (&item.trait_, &*item.self_ty) {
+            let segments = name.path.segments.iter();
+            self.extended
+                .push(segments.map(|it| it.ident.to_string()).collect());
+        }
+        syn::visit::visit_item_impl(self, item);
+    }
+
     fn visit_item_use(&mut self, import: &syn::ItemUse) {
         let first = self.imports.len();
         add_imports(&import.tree, Vec::new(), &mut self.imports);
