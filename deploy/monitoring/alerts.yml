@@ -48,12 +48,25 @@ groups:
           summary: "HSM calls on {{ $labels.instance }} take longer than a second"
           description: "Requests for seal-wrapped values that are not cached are delayed."
       - alert: StrongroomDiskNearlyFull
-        expr: strongroom_disk_free_bytes < 2 * clamp(strongroom_disk_size_bytes / 50, 100663296, 1073741824)
+        # The first line covers sealed nodes and versions before 0.5.0, and assumes the default disk_reserve.
+        expr: >-
+          strongroom_disk_free_bytes < 2 * clamp(strongroom_disk_size_bytes / 50, 100663296, 1073741824)
+          or max without (kind, level) (strongroom_condition{kind=~"disk-low|disk-full"}) == 1
         for: 5m
         labels: { severity: page }
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full"
           description: "Below its reserve, the node rejects writes. Enlarge the disk or move other files off it. Never delete files in the data directory."
+      - alert: StrongroomNodeCondition
+        # Every fault that has no alert of its own, also those of later versions.
+        expr: >-
+          strongroom_condition{level!="notice",
+          kind!~"not-serving|no-leader|fenced|disk-full|disk-low|storage-damaged|seal-proof-failed|seal-unavailable|cannot-unseal|keys-outdated|key-needs-rotation|audit-missing|audit-relayed"} == 1
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} has the condition {{ $labels.kind }}"
+          description: "`strongroom operator check` gives the cause and the fix. docs/operations/monitoring.md lists the conditions."
       - alert: StrongroomDiskSlow
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(strongroom_log_sync_seconds_bucket[10m]))) > 0.1
         for: 10m

@@ -46,6 +46,21 @@ tests:
             exp_annotations:
               summary: "The disk of a is nearly full"
               description: "Below its reserve, the node rejects writes. Enlarge the disk or move other files off it. Never delete files in the data directory."
+  - name: a has reached a large disk_reserve, b cannot write backups, c has only a notice
+    interval: 1m
+    input_series:
+      - { series: 'strongroom_disk_free_bytes{instance="a"}', values: "8000000000x10" }
+      - { series: 'strongroom_disk_size_bytes{instance="a"}', values: "100000000000x10" }
+      - { series: 'strongroom_condition{instance="a",kind="disk-full",level="error"}', values: "1x10" }
+      - { series: 'strongroom_condition{instance="a",kind="disk-low",level="warning"}', values: "0x10" }
+      - { series: 'strongroom_condition{instance="b",kind="backup-unwritable",level="warning"}', values: "1x10" }
+      - { series: 'strongroom_condition{instance="c",kind="software-token",level="notice"}', values: "1x10" }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="StrongroomDiskNearlyFull",instance="a"}', value: 1 }
+          - { labels: '{alertname="StrongroomNodeCondition",instance="b"}', value: 1 }
   - name: an import is not activated on a, and is activated in time on b
     interval: 1m
     input_series:

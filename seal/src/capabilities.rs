@@ -29,6 +29,13 @@ pub struct TokenIdentity {
     pub hardware: String,
 }
 
+/// The result of searching a token for other keys with the label of a seal key.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct LabelSearch {
+    pub(crate) token: TokenIdentity,
+    pub(crate) warnings: Vec<String>,
+}
+
 /// How a key encrypts on a module, which determines who generates the IV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

@@ -13,6 +13,7 @@ pub mod access;
 pub mod audit;
 pub mod check;
 pub mod cluster;
+pub mod conditions;
 pub mod control_groups;
 pub mod engines;
 pub mod envelope;

@@ -6,6 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 use serde_json::Value;
 
+use crate::conditions::Conditions;
+
 /// The health reports of all nodes.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -55,6 +57,13 @@ pub struct NodeReport {
     /// The damage that the node has found in its storage and not repaired yet.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub storage_damage: Option<String>,
+    /// What keeps the node from serving, or needs an operator's attention. Omitted by older
+    /// versions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub conditions: Option<Conditions>,
+    /// The node's API address. Omitted by older versions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api_addr: Option<String>,
 }
 
 /// The error of a node that says that it is sealed.

@@ -215,6 +215,9 @@ impl<'w> JsonSectionWriter<'w> {
         definition: &'w ItemDefinition,
         path: &str,
     ) -> Result<String, String> {
+        if definition.is_listed(scope::OPEN_TYPES) {
+            return Ok(definition.name.clone());
+        }
         if contains_definition(&self.in_progress, definition) {
             return Ok("recursive".to_owned());
         }

@@ -96,6 +96,10 @@ pub(crate) const EXCLUDED_PATHS: &[&str] = &[
 /// `Deserialize`, or are in one of the [`EXCLUDED_PATHS`].
 pub(crate) const EXTRA_JSON_TYPES: &[&str] = &["api DrStatus", "raft IdentityFileVersion"];
 
+/// Types in responses between nodes that are designed to grow, because a reader accepts variants
+/// that it does not know. The schema has only their names.
+pub(crate) const OPEN_TYPES: &[&str] = &["api/responses/src/conditions.rs"];
+
 /// Types that derive both `Serialize` and `Deserialize`, and are neither stored nor sent between
 /// nodes.
 pub(crate) const NOT_STORED: &[&str] = &[
@@ -118,6 +122,7 @@ pub(crate) const NOT_STORED: &[&str] = &[
     "engines OidcJwsHeader",
     // Messages to the HSM helper process.
     "seal EncryptionFailure",
+    "seal LabelSearch",
     "seal SealCiphertext",
     "seal/src/error.rs",
     "seal/src/mechanism.rs",

@@ -20,6 +20,19 @@ use crate::BINARY;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Makes the directory of its configuration file the working directory of `node`.
+pub(crate) fn run_in_own_directory(cluster: &mut Cluster, node: usize) {
+    let config = cluster.config_file(node);
+    let (dir, script) = (config.parent().unwrap(), config.with_file_name("start"));
+    let text = format!(
+        "#!/bin/sh\ncd {dir:?} && exec {:?} \"$@\"\n",
+        cluster.binary()
+    );
+    fs::write(&script, text).unwrap();
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o700)).unwrap();
+    cluster.set_binary(node, Some(&script));
+}
+
 /// Three nodes with a device at a relative path, so that each has its own file.
 fn audited() -> Cluster {
     let mut cluster = Cluster::prepare(&Options {
@@ -28,15 +41,7 @@ fn audited() -> Cluster {
         key_made_before: true,
     });
     for node in 1..=3 {
-        let config = cluster.config_file(node);
-        let (dir, script) = (config.parent().unwrap(), config.with_file_name("start"));
-        let text = format!(
-            "#!/bin/sh\ncd {dir:?} && exec {:?} \"$@\"\n",
-            cluster.binary()
-        );
-        fs::write(&script, text).unwrap();
-        fs::set_permissions(&script, fs::Permissions::from_mode(0o700)).unwrap();
-        cluster.set_binary(node, Some(&script));
+        run_in_own_directory(&mut cluster, node);
     }
     cluster.bring_up();
     cluster.mount_kv("kv", false);

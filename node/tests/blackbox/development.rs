@@ -129,7 +129,7 @@ fn a_log_that_takes_nothing_stops_no_node() {
     assert!(process.terminate(STOPPED).success());
 }
 
-fn static_seal(byte: &str) -> String {
+pub(crate) fn static_seal(byte: &str) -> String {
     let key = byte.repeat(32);
     format!("seal \"static\" {{\n  current_key_id = \"test\"\n  current_key = \"{key}\"\n}}")
 }

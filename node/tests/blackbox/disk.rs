@@ -12,13 +12,17 @@ use std::{
 };
 
 use serde_json::json;
+use strongroom_core::ports::ConditionKind;
 use strongroom_jepsen_tests::{
     Client, Cluster, Options,
     logs::{NODES_AWAY, STARTING},
     machine::{program, wait_for},
 };
 
-use crate::BINARY;
+use crate::{
+    BINARY,
+    conditions::{Operator, observe},
+};
 
 const MIB: u64 = 1 << 20;
 const SIZE: u64 = 400 * MIB;
@@ -110,6 +114,7 @@ fn a_full_disk() {
         let reserve = if number == 1 { RESERVE } else { 1 };
         cluster.configure(number, |node| {
             node.storage_extra = format!("disk_reserve = {reserve}");
+            observe(node);
         });
         cluster.start_node(number);
     }
@@ -121,7 +126,9 @@ fn a_full_disk() {
     assert_eq!(one.put("sys/mounts/kv", &json!({"type": "kv"})).status, 204);
     assert_eq!(put(one, "before"), 204);
 
+    let operator = Operator::log_in(&cluster, 2);
     refuses_a_snapshot(&disk, one);
+    operator.assert_verdict(&cluster, 1, ConditionKind::DiskLow);
     gives_leadership_away(&cluster, &disk, one);
     takes_nothing_and_says_so(&cluster, &disk, one, two);
     disk.make_room();

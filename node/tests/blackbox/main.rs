@@ -21,6 +21,7 @@ mod bad_input;
 mod cli_wait;
 mod clock;
 mod cloud_seals;
+mod conditions;
 mod configuration;
 mod connections;
 mod continuous_backup;

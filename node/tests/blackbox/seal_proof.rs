@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use strongroom_core::ports::ConditionKind;
 use strongroom_jepsen_tests::{
     Client, Cluster, Options,
     chaos::Chaos,
@@ -14,6 +15,7 @@ use strongroom_jepsen_tests::{
 
 use crate::{
     BINARY,
+    conditions::{Operator, observe},
     integrity::metric,
     multiseal::{prepared, second_hsm},
     seals::wait_fully_wrapped,
@@ -36,7 +38,7 @@ fn with_spare_key(nodes: usize) -> (Cluster, Vec<Chaos>) {
         let hsm = Chaos::make(&dir);
         cluster.configure(node, |config| {
             hsm.configure_with_log(config);
-            config.listener_extra = METRICS.to_owned();
+            observe(config);
         });
         hsms.push(hsm);
     }
@@ -110,6 +112,8 @@ fn a_leader_with_another_key_loses_no_write_and_is_replaced() {
         cluster.find_leader().filter(|next| *next != leader)
     });
     write(&cluster.client(next), "direct/b", "during");
+    let operator = Operator::log_in(&cluster, next);
+    operator.assert_verdict(&cluster, leader, ConditionKind::SealProofFailed);
 
     hsms[leader - 1].order("");
     wait_health(&cluster, leader, 200);

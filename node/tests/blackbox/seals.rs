@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use strongroom_core::ports::ConditionKind;
 use strongroom_jepsen_tests::{
     Cluster, Options,
     cluster::{NodeConfig, read, write},
@@ -12,7 +13,11 @@ use strongroom_jepsen_tests::{
     machine::wait_for,
 };
 
-use crate::{BINARY, seal_keys::wait_key};
+use crate::{
+    BINARY,
+    conditions::{Operator, observe},
+    seal_keys::wait_key,
+};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -25,6 +30,7 @@ fn without_stanza(nodes: usize) -> Cluster {
     });
     for node in 1..=nodes {
         cluster.configure(node, |config| config.seal = Some(String::new()));
+        cluster.configure(node, observe);
         cluster.start_node(node);
     }
     cluster
@@ -410,7 +416,9 @@ fn new_unseal_keys_take_the_place_of_the_old_ones() {
 
     // The nodes have only the new keys now: the snapshot's must be shown to exist.
     let restore = ["operator", "raft", "snapshot", "restore", &snapshot];
+    let operator = Operator::log_in(&cluster, 1);
     let refused = cluster.strongroom(1, &restore).expect(2).stderr;
+    operator.assert_verdict(&cluster, 2, ConditionKind::RestoreWaiting);
     for node in 1..=3 {
         let lacks = format!("node node-{node} cannot open key `unseal-key`");
         assert!(refused.contains(&lacks), "{refused}");

@@ -93,6 +93,13 @@ pub(crate) fn default_reserve(size: u64) -> u64 {
     (size / 50).clamp(96 << 20, 1 << 30)
 }
 
+/// Whether an operator should be warned before the disk of `size` bytes reaches its reserve: less
+/// than a default reserve is left above it. A reserve below the default does not delay the warning.
+pub(crate) fn is_near_reserve(size: u64, headroom: &DiskHeadroom) -> bool {
+    let margin = default_reserve(size);
+    headroom.free < headroom.reserve.max(margin).saturating_add(margin)
+}
+
 /// Why a proposal is refused before it reaches the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Backpressure {
@@ -106,6 +113,8 @@ pub(crate) enum Backpressure {
 #[derive(Debug, Default)]
 pub(crate) struct RaftVitals {
     free_space: AtomicU8,
+    /// See [`is_near_reserve`].
+    is_near_reserve: AtomicBool,
     is_backlogged: AtomicU8,
     /// Median sync duration over the last seconds, in microseconds; 0: unknown.
     median_sync_us: AtomicU64,
@@ -133,6 +142,14 @@ impl RaftVitals {
     pub(crate) fn set_free_space(&self, free_space: FreeSpace) {
         let number = u8::try_from(free_space.to_u32()).unwrap_or(u8::MAX);
         self.free_space.store(number, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_near_reserve(&self) -> bool {
+        self.is_near_reserve.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_near_reserve(&self, is_near: bool) {
+        self.is_near_reserve.store(is_near, Ordering::Relaxed);
     }
 
     pub(crate) fn set_backlog(&self, entries: u64) {
@@ -352,6 +369,27 @@ mod tests {
             Sufficient,
             "a reserve of zero is always met"
         );
+    }
+
+    #[test]
+    fn the_warning_precedes_the_configured_reserve() {
+        for (reserve, free, want) in [
+            (1, 2, false),
+            (1, 1, true),
+            (0, 1, true),
+            (10, 10, true),
+            (10, 11, false),
+        ] {
+            let headroom = DiskHeadroom {
+                free: free << 30,
+                reserve: reserve << 30,
+            };
+            assert_eq!(
+                is_near_reserve(100 << 30, &headroom),
+                want,
+                "{reserve} {free}"
+            );
+        }
     }
 
     #[test]

@@ -17,7 +17,7 @@ use crate::{
         fetch_health,
         vitals::{
             DiskHeadroom, FreeSpace, RaftVitals, SuccessorCandidate, UnfitToLead, choose_successor,
-            classify_free_space, default_reserve, unfit_reason,
+            classify_free_space, default_reserve, is_near_reserve, unfit_reason,
         },
     },
     net::cluster::ClusterHandle,
@@ -152,7 +152,9 @@ impl Watchdog {
         let vitals = &self.vitals;
         let previous = vitals.free_space();
         let free = space.free_bytes;
-        let current = classify_free_space(vitals.free_space(), DiskHeadroom { free, reserve });
+        let headroom = DiskHeadroom { free, reserve };
+        vitals.set_near_reserve(is_near_reserve(space.total_bytes, &headroom));
+        let current = classify_free_space(previous, headroom);
         if previous == current {
             return;
         }

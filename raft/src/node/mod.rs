@@ -541,6 +541,12 @@ impl Raft {
         self.0.members.vitals.free_space() != FreeSpace::Sufficient
     }
 
+    /// Whether the disk has reached its reserve, or will soon.
+    #[must_use]
+    pub fn is_disk_near_reserve(&self) -> bool {
+        self.0.members.vitals.is_near_reserve()
+    }
+
     /// Watches this node's role.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<RaftRole> {

@@ -29,7 +29,7 @@ use super::{
 };
 use crate::{
     blob::{MAX_WHOLE_VALUE_BYTES, SealCipher, SealKeyUse},
-    capabilities::KeyCapabilities,
+    capabilities::{KeyCapabilities, LabelSearch},
     config::{KeyOrigin, SealConfig, SealKey, SealKeyState},
     entropy,
     error::{HsmError, HsmFault, SealHealth, misconfigured},
@@ -293,7 +293,7 @@ impl Pkcs11Module {
         &self,
         config: SealConfig,
         version: u32,
-    ) -> Result<Vec<String>, HsmError> {
+    ) -> Result<LabelSearch, HsmError> {
         match &self.host {
             ModuleHost::InProcess(local) => local.duplicate_labels(config, version).await,
             ModuleHost::Helper(helper) => helper.duplicate_labels(&config, version).await,

@@ -14,6 +14,7 @@ use tokio::sync::{Mutex, watch};
 
 use super::backend::{NamedSeal, Seal, SealBackend, SealKeyLocation};
 use crate::{
+    capabilities::LabelSearch,
     config::{KeyProtectorKind, SealConfig},
     error::{HsmError, SealHealth},
     pkcs11::{config::HsmConfig, module::Pkcs11Module},
@@ -69,7 +70,7 @@ pub(super) struct SealHandleState {
     /// See [`Hsm::set_failed_unseal_trial`].
     pub(super) failed_unseal_trial: std::sync::Mutex<Option<FailedUnsealTrial>>,
     /// The results of [`Hsm::find_duplicate_labels`], by the fingerprint of the key.
-    pub(super) duplicate_labels: std::sync::Mutex<BTreeMap<Option<String>, Vec<String>>>,
+    pub(super) duplicate_labels: std::sync::Mutex<BTreeMap<Option<String>, LabelSearch>>,
     /// See [`Hsm::set_snapshot_unseal_key`].
     pub(super) snapshot_unseal_key:
         std::sync::Mutex<Option<(Arc<SecretBytes>, std::time::Instant)>>,

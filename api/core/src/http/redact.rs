@@ -174,7 +174,7 @@ impl ListenerApiOptions {
             // The `version` of a KV mount is a plain number.
             (_, "version") if self.redact_version && is_version(text) => text.clear(),
             ("build_date" | "fips_module", _) if self.redact_version => text.clear(),
-            (_, "error" | "errors" | "warnings" | "problems" | "action") => {
+            (_, "error" | "errors" | "warnings" | "message" | "problems" | "action") => {
                 *text = self.redact_message(text);
             }
             _ => {}
@@ -262,6 +262,7 @@ mod tests {
         };
         let mut document = json!({
             "errors": ["https://a/b: no route (10.0.0.1, [::1]:8201) to -addr=node:8201."],
+            "conditions": [{ "message": "waiting for 10.0.0.1" }],
             "warnings": ["n2 runs 0.2.0 since 2026-01-01T10:00:00Z", "Vault is sealed"],
             "data": { "primaries": [{ "api_address": "a" }], "known_primary_cluster_addrs": ["a"] },
             "options": { "version": "2" },
@@ -269,6 +270,7 @@ mod tests {
         options.redact_field("", &mut document);
         let want = json!({
             "errors": ["redacted: no route (redacted, redacted) to -addr=redacted."],
+            "conditions": [{ "message": "waiting for redacted" }],
             "warnings": ["n2 runs redacted since 2026-01-01T10:00:00Z", "Vault is sealed"],
             "data": { "primaries": [{ "api_address": "" }], "known_primary_cluster_addrs": [""] },
             "options": { "version": "2" },

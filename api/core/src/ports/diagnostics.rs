@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-pub use strongroom_responses::nodes::{DiskVitals, HsmVitals, NodeVitals};
+pub use strongroom_responses::{
+    conditions::{Condition, ConditionKind, ConditionSeverity, Conditions},
+    nodes::{DiskVitals, HsmVitals, NodeVitals},
+};
 
 /// What `sys/check` examines of a node's configuration and host.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]

@@ -9,7 +9,7 @@ use strongroom_kit::{
 
 use crate::{
     message::{VERSION, fields::parse_bool, response::to_json_object},
-    ports::{NodeRole, SealStatus, replication::DrMode},
+    ports::{ConditionKind, Conditions, LocalNode, NodeRole, SealStatus, replication::DrMode},
     sys::{Sys, SysContext},
 };
 
@@ -145,21 +145,15 @@ async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Respon
     let standby = !matches!(node.role(), NodeRole::Leader) || status.sealed || !status.initialized;
     let codes = HealthCodes::parse(&params)?;
 
-    let has_failed_unseal_trial = || {
-        health
-            .unseal_trial()
-            .is_some_and(|trial| trial.has_failed())
-    };
-    let has_failed_proof = health.has_failed_seal_proof();
-    let is_seal_unhealthy =
-        has_failed_proof || (codes.seal_unhealthy.is_some() && has_failed_unseal_trial());
+    let conditions = health.conditions();
+    let conditions = conditions.unwrap_or_else(|| conditions_from_parts(&**node, &status));
+    let has = |kind| conditions.has(kind);
+    let is_seal_unhealthy = has(ConditionKind::SealProofFailed)
+        || (codes.seal_unhealthy.is_some() && has(ConditionKind::CannotUnseal));
     let standby_ok = params.standbyok.as_deref();
     let standby_ok = standby_ok.is_some_and(|value| parse_bool(value) != Some(false));
-    let has_no_leader = status.initialized && !status.sealed && !health.has_leader();
+    let has_no_leader = !status.sealed && has(ConditionKind::NoLeader);
     let awaits_promotion = !status.sealed && !has_no_leader && health.awaits_promotion().await;
-    let is_damaged = health.storage_damage().is_some();
-    let is_audit_failing =
-        !status.sealed && node.core().is_some_and(|core| core.audit().is_failing());
     let is_fenced = !has_no_leader && stays_fenced(cx.engine).await;
     // Read after that wait, because a demotion also ends the fence.
     let dr_mode = node
@@ -168,9 +162,9 @@ async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Respon
 
     // A fault that all nodes share must not empty the load balancer.
     let faults = [
-        (is_damaged, codes.damaged),
+        (has(ConditionKind::StorageDamaged), codes.damaged),
         (is_seal_unhealthy, codes.seal_unhealthy),
-        (is_audit_failing, codes.audit_unhealthy),
+        (has(ConditionKind::AuditFailing), codes.audit_unhealthy),
     ];
     let sheds_traffic = faults.contains(&(true, None)) && health.should_shed_traffic().await;
     let default_code = sheds_traffic.then_some(codes.sealed);
@@ -187,7 +181,7 @@ async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Respon
         (true, _) if status.removed_from_cluster => codes.removed,
         (true, true) => codes.sealed,
         // Regardless of `standbyok`, because the node is about to stop.
-        (true, false) if health.is_leaving() => codes.sealed,
+        (true, false) if has(ConditionKind::Stopping) => codes.sealed,
         // Regardless of `standbyok`, because a load balancer would send it requests that it can
         // only hold and then reject.
         (true, false) if has_no_leader => codes.ha_unhealthy,
@@ -220,15 +214,11 @@ async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Respon
         "clock_skew_ms": 0,
         "replication_primary_canary_age_ms": 0,
     }))?;
-    for (name, is_set) in [
-        ("storage_damaged", is_damaged),
-        ("seal_proof_failed", has_failed_proof),
-        ("audit_failing", is_audit_failing),
-        ("awaiting_promotion", awaits_promotion),
-    ] {
-        if is_set {
-            body.insert(name.to_owned(), true.into());
-        }
+    let fields = conditions
+        .iter()
+        .filter_map(|condition| condition.kind.health_field());
+    for field in fields.chain(awaits_promotion.then_some("awaiting_promotion")) {
+        body.insert(field.to_owned(), true.into());
     }
     if has_no_leader || (standby && status.initialized && !status.sealed) {
         body.insert("ha_connection_healthy".to_owned(), (!has_no_leader).into());
@@ -244,6 +234,28 @@ async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Respon
         status: Some(code),
         ..Response::default()
     })
+}
+
+/// The conditions that affect the status code, for a node that does not list its own.
+fn conditions_from_parts(node: &dyn LocalNode, status: &SealStatus) -> Conditions {
+    use ConditionKind::*;
+    let health = node.health();
+    let is_audit_failing = node.core().is_some_and(|core| core.audit().is_failing());
+    let mut conditions = Conditions::default();
+    for (kind, is_present) in [
+        (NoLeader, status.initialized && !health.has_leader()),
+        (StorageDamaged, health.storage_damage().is_some()),
+        (AuditFailing, !status.sealed && is_audit_failing),
+        (SealProofFailed, health.has_failed_seal_proof()),
+        (
+            CannotUnseal,
+            health.unseal_trial().is_some_and(|it| it.has_failed()),
+        ),
+        (Stopping, health.is_leaving()),
+    ] {
+        conditions.add(kind, is_present.then_some(kind.name()));
+    }
+    conditions
 }
 
 /// A node of a DR primary is fenced when it starts. If the other members kept running, one of them

@@ -10,10 +10,12 @@
 
 use std::time::Duration;
 
+use serde::Deserialize as _;
 use serde_json::Value;
 use strongroom_base::errors::format_chain;
 use strongroom_cli::output::display_value;
 use strongroom_config::{NamedSealSettings, SealSettings, ServerConfig};
+use strongroom_core::ports::{ConditionKind, ConditionSeverity, Conditions};
 use strongroom_seal::{
     config::KeyOrigin,
     hsm::{self, Hsm, HsmError, RemoteKey as _, SealHealth},
@@ -40,7 +42,7 @@ pub(super) async fn check(
     report: &mut DiagnoseReport,
 ) {
     let (status, message) = match server {
-        LocalServerState::Responding(url) => check_running_server(url).await,
+        LocalServerState::Responding(url) => return check_running_server(url, report).await,
         LocalServerState::Unresponsive { .. } => (
             CheckStatus::Warn,
             "not checked: a server may be running, and its seal status cannot be read".to_owned(),
@@ -58,8 +60,8 @@ pub(super) async fn check(
     report.add(CHECK_NAME, status, message);
 }
 
-/// Reports the result of the running server's own periodic tests of the seal.
-async fn check_running_server(url: &str) -> SealCheckOutcome {
+/// Reports the result of the running server's own periodic tests of the seal, and its other faults.
+async fn check_running_server(url: &str, report: &mut DiagnoseReport) {
     let status = listeners::read_unauthenticated(url, "sys/seal-status")
         .await
         .unwrap_or_default();
@@ -113,7 +115,17 @@ async fn check_running_server(url: &str) -> SealCheckOutcome {
     let warnings = warnings_source.get("warnings").and_then(Value::as_array);
     let mut parts = vec![format!("the running server {description}")];
     parts.extend(warnings.into_iter().flatten().map(display_value));
-    (result, parts.join(": "))
+    report.add(CHECK_NAME, result, parts.join(": "));
+
+    // A notice follows from the configuration, so it leaves the exit code alone.
+    let conditions = status.get("conditions").map(Conditions::deserialize);
+    for condition in conditions.iter().flatten().flat_map(Conditions::iter) {
+        if condition.severity > ConditionSeverity::Notice
+            && condition.kind != ConditionKind::NotServing
+        {
+            report.add("Running server", CheckStatus::Warn, &condition.message);
+        }
+    }
 }
 
 async fn check_stopped_node(config: &mut ServerConfig, report: &mut DiagnoseReport) {

@@ -3,6 +3,7 @@
 
 pub(crate) mod continuous;
 mod copies;
+pub(crate) mod directories;
 pub(crate) mod discard;
 pub(crate) mod locations;
 pub(crate) mod manual;

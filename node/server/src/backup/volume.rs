@@ -22,7 +22,7 @@ use crate::keys::core_parameters::COMMIT_TIMEOUT;
 
 /// A configured directory, and the mount point of its file system on one node.
 #[derive(Clone, PartialEq, serde::Serialize, serde::Deserialize)]
-struct BackupVolume {
+pub(super) struct BackupVolume {
     raft_id: u64,
     directory: String,
     mount_point: String,
@@ -47,20 +47,35 @@ pub(super) async fn require_mounted(
     if destination.storage_type != StorageType::Local {
         return Ok(());
     }
-    let found = with_timeout(TIMEOUT, Box::pin(mount_point(&destination.path_prefix))).await?;
-    let core = snapshots.core()?;
+    let checked = check_mounted(snapshots, series, &destination.path_prefix, has_backups);
+    let Some(present) = with_timeout(TIMEOUT, Box::pin(checked)).await? else {
+        return Ok(());
+    };
+    let (core, path) = (snapshots.core()?, series.volume_path());
+    let deadline = Instant::now() + COMMIT_TIMEOUT;
+    let updated = record::update(core.storage(), &path, deadline, |_| present.clone());
+    Box::pin(updated).await.map_err(io::Error::other)
+}
+
+/// Like [`require_mounted`], but changes nothing. Returns the volume to record, if any.
+pub(super) async fn check_mounted(
+    snapshots: &Snapshots,
+    series: BackupSeries<'_>,
+    directory: &str,
+    has_backups: bool,
+) -> io::Result<Option<BackupVolume>> {
     let present = BackupVolume {
         raft_id: snapshots.cluster.raft_id.0,
-        directory: destination.path_prefix.clone(),
-        mount_point: found.display().to_string(),
+        directory: directory.to_owned(),
+        mount_point: mount_point(directory).await?.display().to_string(),
     };
-    let path = series.volume_path();
+    let (core, path) = (snapshots.core()?, series.volume_path());
     let recorded = record::load::<BackupVolume>(core.storage(), &path).await;
     if let Some(recorded) = recorded.map_err(io::Error::other)?
         && recorded.is_mounted_over(&present)
     {
         if has_backups && recorded.raft_id != present.raft_id {
-            return Ok(());
+            return Ok(None);
         }
         return Err(io::Error::other(format!(
             "the file system of the earlier backups is not mounted at {}; mount it, or write the \
@@ -68,9 +83,7 @@ pub(super) async fn require_mounted(
             recorded.mount_point
         )));
     }
-    let deadline = Instant::now() + COMMIT_TIMEOUT;
-    let updated = record::update(core.storage(), &path, deadline, |_| present.clone());
-    Box::pin(updated).await.map_err(io::Error::other)
+    Ok(Some(present))
 }
 
 /// Compares devices, because systemd's `ReadWritePaths` makes any directory a bind mount.

@@ -27,6 +27,7 @@ use strongroom_core::{
     storage::{Batch, Layer, ReadSetGuard, Storage, StorageError},
 };
 use strongroom_kit::Feature;
+use strongroom_raft::is_safeguard_disabled;
 use strongroom_seal::{
     config::{KeyOrigin, SealConfig, SealKey},
     usage::{
@@ -268,7 +269,9 @@ fn rotation_warning(seal: &str, encryptions: SealKeyEncryptions) -> Option<Strin
         ..
     } = encryptions;
     let bound = if is_lower_bound { "at least" } else { "about" };
-    (count >= GCM_ENCRYPTION_WARNING).then(|| {
+    // No test can make enough encryptions.
+    let is_due = count >= GCM_ENCRYPTION_WARNING || is_safeguard_disabled("seal-key-allowance");
+    is_due.then(|| {
         format!(
             "the key of the seal `{seal}` has made {bound} {count} encryptions, and AES-GCM allows \
              {GCM_ENCRYPTION_LIMIT}: replace it with `operator seal rotate`"

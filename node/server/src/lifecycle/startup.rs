@@ -169,7 +169,7 @@ pub(super) async fn start_unsealed_node(
 /// Starts each task with the handles that it uses.
 fn spawn_tasks(
     tasks: &CriticalTasks,
-    shared: &SharedNodeState,
+    shared: &Arc<SharedNodeState>,
     host: &Arc<HostHandle>,
     unsealed: &UnsealedNode,
     bundle: &SealBundle,
@@ -210,18 +210,22 @@ fn spawn_tasks(
             "continuous backup",
             continuous::run(Arc::clone(&unsealed.backup)),
         );
+        tasks.spawn(
+            "backup directories",
+            Arc::clone(&unsealed.backup_directories).run(),
+        );
     }
     tasks.spawn(
         "DR replication",
         replication::run(Arc::clone(&unsealed.replication)),
     );
     tasks.spawn("audit failover", audit_failover::run(cluster(), serving()));
+    let node = Arc::clone(shared);
     tasks.spawn(
         "health comparison",
         health_comparison::run(
             cluster(),
-            Arc::clone(&unsealed.key_store),
-            serving(),
+            move || node.conditions(),
             Arc::clone(&unsealed.health_comparison),
         ),
     );

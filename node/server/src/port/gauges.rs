@@ -1,18 +1,15 @@
 //! Gauges that are sampled on request: the process, the node, Raft and the databases.
 
-use std::{path::Path, sync::atomic::Ordering};
+use std::path::Path;
 
 use strongroom_core::{
-    audit::AuditCoverage,
+    ports::{ConditionKind, Conditions},
     usage::{Tally, UsageCounts},
 };
 use strongroom_seal::config::SealKey;
 use strongroom_telemetry::{GaugeSample, MetricSeries, process_start_ms};
 
-use crate::{
-    shared::{SharedNodeState, encryption_count},
-    unsealed_node::UnsealedNode,
-};
+use crate::{shared::SharedNodeState, unsealed_node::UnsealedNode};
 
 /// Linux counts CPU time in hundredths of a second on every platform that this server runs on.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -30,6 +27,17 @@ impl GaugeCollector {
             value,
             help,
         });
+    }
+
+    /// Adds one gauge for each name, value and description, all with the same labels.
+    fn add_all<const N: usize>(
+        &mut self,
+        labels: &[(&str, &str)],
+        rows: [(&str, f64, &'static str); N],
+    ) {
+        for (name, value, help) in rows {
+            self.add(name, labels, value, help);
+        }
     }
 }
 
@@ -61,50 +69,20 @@ pub(super) fn resident_bytes() -> Option<u64> {
     Some(proc_status_field("VmRSS:")?.saturating_mul(1024))
 }
 
+#[rustfmt::skip]
 fn add_process_gauges(gauges: &mut GaugeCollector) {
-    if let Some(bytes) = resident_bytes() {
-        gauges.add(
-            "process.resident_memory_bytes",
-            &[],
-            to_f64(bytes),
-            "Resident memory size in bytes.",
-        );
+    let open_fds = std::fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as u64);
+    for (name, value, help) in [
+        ("process.resident_memory_bytes", resident_bytes().map(to_f64),              "Resident memory size in bytes."),
+        ("process.threads",               proc_status_field("Threads:").map(to_f64), "Number of threads."),
+        ("process.open_fds",              open_fds.map(to_f64),                      "Number of open file descriptors."),
+        ("process.cpu_seconds_total",     cpu_seconds(),                             "CPU seconds that the process has used, in user and kernel mode"),
+        ("process.start_time_seconds",    Some(to_f64(process_start_ms() / 1000)),   "When the process started, in seconds since the Unix epoch"),
+    ] {
+        if let Some(value) = value {
+            gauges.add(name, &[], value, help);
+        }
     }
-
-    if let Some(threads) = proc_status_field("Threads:") {
-        gauges.add(
-            "process.threads",
-            &[],
-            to_f64(threads),
-            "Number of threads.",
-        );
-    }
-
-    if let Ok(open_fds) = std::fs::read_dir("/proc/self/fd") {
-        let open_fds = u64::try_from(open_fds.count()).unwrap_or(u64::MAX);
-        gauges.add(
-            "process.open_fds",
-            &[],
-            to_f64(open_fds),
-            "Number of open file descriptors.",
-        );
-    }
-
-    if let Some(seconds) = cpu_seconds() {
-        gauges.add(
-            "process.cpu_seconds_total",
-            &[],
-            seconds,
-            "CPU seconds that the process has used, in user and kernel mode",
-        );
-    }
-
-    gauges.add(
-        "process.start_time_seconds",
-        &[],
-        to_f64(process_start_ms() / 1000),
-        "When the process started, in seconds since the Unix epoch",
-    );
 }
 
 /// First number of a line of `/proc/self/status`.
@@ -123,97 +101,64 @@ fn cpu_seconds() -> Option<f64> {
     Some(to_f64(time()? + time()?) / TICKS_PER_SECOND)
 }
 
+#[rustfmt::skip]
 fn add_node_gauges(gauges: &mut GaugeCollector, shared: &SharedNodeState) {
     let unsealed = shared.unsealed();
-    let serving_node = unsealed
-        .as_ref()
-        .filter(|unsealed| unsealed.core().is_some());
+    let core = unsealed.as_ref().and_then(|unsealed| unsealed.core());
+    let serving_node = unsealed.as_ref().filter(|_| core.is_some());
     let cluster = serving_node.map_or("", |unsealed| unsealed.cluster.name.as_str());
-    let is_leader = unsealed
-        .as_ref()
-        .is_some_and(|unsealed| unsealed.raft.watch().borrow().is_ready_leader);
-    let label = [("cluster", cluster)];
+    let is_leader = unsealed.as_ref().is_some_and(|unsealed| unsealed.raft.watch().borrow().is_ready_leader);
+    gauges.add_all(&[("cluster", cluster)], [
+        ("vault.core.unsealed", as_gauge(core.is_some()), "1 while the node is unsealed"),
+        ("vault.core.active",   as_gauge(is_leader),      "1 on the leader"),
+    ]);
 
-    gauges.add(
-        "vault.core.unsealed",
-        &label,
-        as_gauge(serving_node.is_some()),
-        "1 while the node is unsealed",
-    );
-    gauges.add(
-        "vault.core.active",
-        &label,
-        as_gauge(is_leader),
-        "1 on the leader",
-    );
+    if let Some(storage) = core.as_ref().map(|core| core.storage()) {
+        gauges.add_all(&[], [
+            ("strongroom.barrier_key_encryptions", to_f64(storage.barrier().status().encryptions), "Encryptions with the active barrier key in the whole cluster; writes are rejected at 4294967296"),
+            ("strongroom.feature_level",           f64::from(storage.feature_level()),             "The cluster's active feature level"),
+        ]);
+    }
+    let max_level = f64::from(strongroom_kit::feature::MAX_LEVEL);
+    gauges.add("strongroom.feature_level_supported", &[], max_level, "The highest feature level that this node supports");
 
-    if let Some(core) = serving_node.and_then(|unsealed| unsealed.core()) {
-        gauges.add(
-            "strongroom.barrier_key_encryptions",
-            &[],
-            to_f64(core.storage().barrier().status().encryptions),
-            "Encryptions with the active barrier key in the whole cluster; writes are rejected at \
-             4294967296",
-        );
-        gauges.add(
-            "strongroom.feature_level",
-            &[],
-            f64::from(core.storage().feature_level()),
-            "The cluster's active feature level",
-        );
-        let coverage = core.audit().coverage();
-        gauges.add(
-            "strongroom.audit_relayed",
-            &[],
-            as_gauge(matches!(coverage, AuditCoverage::Relayed { .. })),
-            "1 while this node has no audit device, and another node records its requests",
-        );
-        gauges.add(
-            "strongroom.audit_device_missing",
-            &[],
-            as_gauge(coverage.is_missing()),
-            "1 while the cluster is audited, but no reachable node has an audit device",
-        );
+    let conditions = shared.conditions();
+    add_condition_gauges(gauges, &conditions, unsealed.as_deref());
+    add_seal_gauges(gauges, shared, unsealed.as_deref(), &conditions);
+}
+
+#[rustfmt::skip]
+fn add_condition_gauges(gauges: &mut GaugeCollector, conditions: &Conditions, unsealed: Option<&UnsealedNode>) {
+    use ConditionKind::*;
+    for &kind in ConditionKind::ALL {
+        let labels = [("kind", kind.name()), ("level", kind.severity().name())];
+        gauges.add("strongroom.condition", &labels, as_gauge(conditions.has(kind)), "1 while the node has the condition");
     }
 
-    gauges.add(
-        "strongroom.feature_level_supported",
-        &[],
-        f64::from(strongroom_kit::feature::MAX_LEVEL),
-        "The highest feature level that this node supports",
-    );
-
-    if let Some(unsealed) = &unsealed {
-        let keys_are_stale = &unsealed.key_store.keys_are_stale;
-        gauges.add(
-            "strongroom.keys_are_old",
-            &[],
-            as_gauge(keys_are_stale.load(Ordering::Relaxed)),
-            "1 while this node's seal cannot decrypt the cluster's rotated keys",
-        );
+    // These conditions also have a gauge of their own, which exists only while it can be known.
+    let is_unsealed = unsealed.is_some();
+    let is_serving = unsealed.is_some_and(|unsealed| unsealed.core().is_some());
+    for (name, kind, is_known, help) in [
+        ("strongroom.audit_relayed",        AuditRelayed,    is_serving,  "1 while this node has no audit device, and another node records its requests"),
+        ("strongroom.audit_device_missing", AuditMissing,    is_serving,  "1 while the cluster is audited, but no reachable node has an audit device"),
+        ("strongroom.keys_are_old",         KeysOutdated,    is_unsealed, "1 while this node's seal cannot decrypt the cluster's rotated keys"),
+        ("strongroom.storage_damaged",      StorageDamaged,  is_unsealed, "1 while this node's storage has unrepaired corruption"),
+        ("strongroom.seal_proof_failed",    SealProofFailed, true,        "1 while the seal responds, but does not decrypt with the cluster's key"),
+        ("strongroom.leaving",              Stopping,        true,        "1 while the node is shutting down"),
+    ] {
+        if is_known {
+            gauges.add(name, &[], as_gauge(conditions.has(kind)), help);
+        }
     }
-
-    add_seal_gauges(gauges, shared, unsealed.as_deref());
-    gauges.add(
-        "strongroom.leaving",
-        &[],
-        as_gauge(shared.stop_requested.is_cancelled()),
-        "1 while the node is shutting down",
-    );
 }
 
 fn add_seal_gauges(
     gauges: &mut GaugeCollector,
     shared: &SharedNodeState,
     unsealed: Option<&UnsealedNode>,
+    conditions: &Conditions,
 ) {
-    let has_failed_proof = shared.seal_proof_failure().is_some();
-    gauges.add(
-        "strongroom.seal_proof_failed",
-        &[],
-        as_gauge(has_failed_proof),
-        "1 while the seal responds, but does not decrypt with the cluster's key",
-    );
+    let has_failed_proof = conditions.has(ConditionKind::SealProofFailed);
     let health = shared.seal_health(&shared.phase.load());
     let cannot_encrypt = unsealed.is_some_and(|unsealed| unsealed.key_store.seal_cannot_encrypt());
     gauges.add(
@@ -236,8 +181,7 @@ fn add_seal_gauges(
         gauges.add(
             "strongroom.could_unseal",
             &[],
-            // `why` is the reason for a failure.
-            as_gauge(trial.why.is_none()),
+            as_gauge(!conditions.has(ConditionKind::CannotUnseal)),
             "1 if this node could auto-unseal after a restart",
         );
         for seal in &trial.seals {
@@ -251,151 +195,67 @@ fn add_seal_gauges(
     }
 }
 
+#[rustfmt::skip]
 fn add_seal_key_gauges(gauges: &mut GaugeCollector, shared: &SharedNodeState, part: &SealKey) {
-    let version = part.version.to_string();
-    let labels = [("seal", part.seal_name()), ("version", version.as_str())];
-    if let Some(count) = encryption_count(shared, part) {
-        gauges.add(
-            "strongroom.seal_key_encryptions",
-            &labels,
-            to_f64(count),
-            "Encryptions with the seal's active AES-GCM key in the whole cluster; one key allows \
-             4294967296",
-        );
-    }
-    if let Some(encryptions) = shared.seal_key_encryptions(part) {
-        gauges.add(
-            "strongroom.seal_key_counted_since_seconds",
-            &labels,
-            to_f64(encryptions.since_ms / 1000),
-            "Unix time from which the encryptions with the seal's active key are counted",
-        );
-    }
+    let Some(encryptions) = shared.seal_key_encryptions(part) else {
+        return;
+    };
+    gauges.add_all(&[("seal", part.seal_name()), ("version", &part.version.to_string())], [
+        ("strongroom.seal_key_encryptions",           to_f64(encryptions.count),           "Encryptions with the seal's active AES-GCM key in the whole cluster; one key allows 4294967296"),
+        ("strongroom.seal_key_counted_since_seconds", to_f64(encryptions.since_ms / 1000), "Unix time from which the encryptions with the seal's active key are counted"),
+    ]);
 }
 
+#[rustfmt::skip]
 fn add_disk_gauges(gauges: &mut GaugeCollector, dir: &Path) {
     // The directory may not exist yet.
     let Ok(stat) = rustix::fs::statvfs(dir) else {
         return;
     };
     let bytes = |blocks: u64| to_f64(blocks.saturating_mul(stat.f_frsize));
-    gauges.add(
-        "strongroom.disk_free_bytes",
-        &[],
-        bytes(stat.f_bavail),
-        "Free space on the data directory's file system, in bytes",
-    );
-    gauges.add(
-        "strongroom.disk_size_bytes",
-        &[],
-        bytes(stat.f_blocks),
-        "Size of the data directory's file system, in bytes",
-    );
+    gauges.add_all(&[], [
+        ("strongroom.disk_free_bytes", bytes(stat.f_bavail), "Free space on the data directory's file system, in bytes"),
+        ("strongroom.disk_size_bytes", bytes(stat.f_blocks), "Size of the data directory's file system, in bytes"),
+    ]);
 }
 
+#[rustfmt::skip]
 fn add_raft_gauges(gauges: &mut GaugeCollector, unsealed: &UnsealedNode) {
-    let status = unsealed.raft.status();
+    let raft = &unsealed.raft;
+    let status = raft.status();
     let local_member = status.members.iter().find(|m| m.raft_id == status.raft_id);
     let local_name = local_member.map_or("", |member| member.info.name.as_str());
-    let labels = [
-        ("cluster", unsealed.cluster.name.as_str()),
-        ("peer_id", local_name),
-    ];
-
-    for (name, value, help) in [
-        (
-            "applied_index",
-            status.applied,
-            "Highest log index that this node has applied",
-        ),
-        (
-            "commit_index",
-            status.committed,
-            "Highest log index this node knows to be committed",
-        ),
-        (
-            "fsm_pending",
-            status.committed.saturating_sub(status.applied),
-            "Committed log entries that are not applied yet",
-        ),
-        ("term", status.term, "Current Raft term"),
-    ] {
-        let name = format!("vault.raft_storage.stats.{name}");
-        gauges.add(&name, &labels, to_f64(value), help);
-    }
-
-    gauges.add(
-        "strongroom.raft_last_log_index",
-        &[],
-        to_f64(status.last_log),
-        "Index of the last entry in this node's log",
-    );
-    gauges.add(
-        "strongroom.raft_has_leader",
-        &[],
-        as_gauge(status.leader.is_some()),
-        "1 while this node knows a leader",
-    );
+    let pending = status.committed.saturating_sub(status.applied);
+    gauges.add_all(&[("cluster", &unsealed.cluster.name), ("peer_id", local_name)], [
+        ("vault.raft_storage.stats.applied_index", to_f64(status.applied),   "Highest log index that this node has applied"),
+        ("vault.raft_storage.stats.commit_index",  to_f64(status.committed), "Highest log index this node knows to be committed"),
+        ("vault.raft_storage.stats.fsm_pending",   to_f64(pending),          "Committed log entries that are not applied yet"),
+        ("vault.raft_storage.stats.term",          to_f64(status.term),      "Current Raft term"),
+    ]);
 
     let voters = status.members.iter().filter(|member| member.voter).count();
-    for (name, value, help) in [
-        (
-            "vault.raft.peers",
-            unsealed.raft.all_members().len(),
-            "Nodes in the cluster, including non-voters",
-        ),
-        ("strongroom.raft_voters", voters, "Voters in the cluster"),
-    ] {
-        gauges.add(
-            name,
-            &[],
-            to_f64(u64::try_from(value).unwrap_or(u64::MAX)),
-            help,
-        );
-    }
+    let usage = raft.usage();
+    gauges.add_all(&[], [
+        ("strongroom.raft_last_log_index",  to_f64(status.last_log),                 "Index of the last entry in this node's log"),
+        ("strongroom.raft_has_leader",      as_gauge(status.leader.is_some()),       "1 while this node knows a leader"),
+        ("vault.raft.peers",                to_f64(raft.all_members().len() as u64), "Nodes in the cluster, including non-voters"),
+        ("strongroom.raft_voters",          to_f64(voters as u64),                   "Voters in the cluster"),
+        ("strongroom.in_flight_bytes",      to_f64(usage.in_flight_bytes as u64),    "Size of proposed writes that are in flight, in bytes"),
+        ("strongroom.log_file_bytes",       to_f64(usage.log_bytes),                 "Size of the Raft log's segment files, including spare ones, in bytes"),
+        ("strongroom.rocksdb_file_bytes",   to_f64(usage.state.files),               "Size of RocksDB's table files, in bytes"),
+        ("strongroom.rocksdb_memory_bytes", to_f64(usage.state.memory),              "Size of RocksDB's write buffers, in bytes"),
+        ("strongroom.rocksdb_keys",         to_f64(usage.state.keys),                "Estimated number of keys in RocksDB"),
+    ]);
 
-    add_peer_gauges(gauges, &unsealed.raft);
-    add_snapshot_gauges(gauges, &unsealed.raft.snapshot_stats());
-    add_integrity_gauges(gauges, &unsealed.raft);
-
-    let usage = unsealed.raft.usage();
-    gauges.add(
-        "strongroom.in_flight_bytes",
-        &[],
-        to_f64(u64::try_from(usage.in_flight_bytes).unwrap_or(u64::MAX)),
-        "Size of proposed writes that are in flight, in bytes",
-    );
-    for (name, value, help) in [
-        (
-            "strongroom.log_file_bytes",
-            usage.log_bytes,
-            "Size of the Raft log's segment files, including spare ones, in bytes",
-        ),
-        (
-            "strongroom.rocksdb_file_bytes",
-            usage.state.files,
-            "Size of RocksDB's table files, in bytes",
-        ),
-        (
-            "strongroom.rocksdb_memory_bytes",
-            usage.state.memory,
-            "Size of RocksDB's write buffers, in bytes",
-        ),
-        (
-            "strongroom.rocksdb_keys",
-            usage.state.keys,
-            "Estimated number of keys in RocksDB",
-        ),
-    ] {
-        gauges.add(name, &[], to_f64(value), help);
-    }
+    add_peer_gauges(gauges, raft);
+    add_snapshot_gauges(gauges, &raft.snapshot_stats());
+    add_integrity_gauges(gauges, raft);
 }
 
 #[rustfmt::skip]
 fn add_integrity_gauges(gauges: &mut GaugeCollector, raft: &strongroom_raft::Raft) {
     let stats = raft.integrity_stats();
     for (name, value, help) in [
-        ("damaged",                           raft.damage().is_some().into(),  "1 while this node's storage has unrepaired corruption"),
         ("damage_total",                      stats.damage_found,              "Times that this node detected storage corruption"),
         ("repairs_total",                     stats.repairs,                   "Repairs that succeeded"),
         ("repair_failures_total",             stats.repair_failures,           "Repair attempts that failed"),
@@ -411,85 +271,24 @@ fn add_integrity_gauges(gauges: &mut GaugeCollector, raft: &strongroom_raft::Raf
     }
 }
 
+#[rustfmt::skip]
 fn add_snapshot_gauges(gauges: &mut GaugeCollector, stats: &strongroom_raft::SnapshotStats) {
-    for (name, value, help) in [
-        (
-            "snapshot_index",
-            stats.last_index,
-            "Log index of the latest Raft snapshot",
-        ),
-        (
-            "log_purged_index",
-            stats.purged,
-            "Index up to which the Raft log has been truncated",
-        ),
-        (
-            "snapshot_bytes",
-            stats.last_bytes,
-            "Size of the last Raft snapshot taken, in bytes",
-        ),
-        ("snapshots_taken_total", stats.built, "Raft snapshots taken"),
-        (
-            "snapshot_take_failures_total",
-            stats.build_failures,
-            "Failed attempts to take a Raft snapshot",
-        ),
-        (
-            "snapshots_sent_total",
-            stats.sent,
-            "Raft snapshots sent to other nodes",
-        ),
-        (
-            "snapshot_send_failures_total",
-            stats.send_failures,
-            "Failed attempts to send a Raft snapshot",
-        ),
-        (
-            "snapshot_sent_bytes_total",
-            stats.sent_bytes,
-            "Bytes of snapshots sent to other nodes",
-        ),
-        (
-            "snapshots_received_total",
-            stats.received,
-            "Raft snapshots received and installed",
-        ),
-        (
-            "snapshot_receive_failures_total",
-            stats.receive_failures,
-            "Failed attempts to receive or install a Raft snapshot",
-        ),
-        (
-            "snapshot_received_bytes_total",
-            stats.received_bytes,
-            "Bytes of snapshots received from other nodes",
-        ),
-    ] {
-        gauges.add(&format!("strongroom.{name}"), &[], to_f64(value), help);
-    }
-
-    for (name, time, help) in [
-        (
-            "snapshot_take_seconds",
-            stats.last_build,
-            "Time to take the last Raft snapshot, in seconds",
-        ),
-        (
-            "snapshot_install_seconds",
-            stats.last_install,
-            "Time for which installing the last Raft snapshot paused applying, in seconds",
-        ),
-    ] {
-        gauges.add(&format!("strongroom.{name}"), &[], time.as_secs_f64(), help);
-    }
-
-    let taken_at_secs = stats.last_built_ms / 1000;
-    gauges.add(
-        "strongroom.snapshot_taken_time_seconds",
-        &[],
-        to_f64(taken_at_secs),
-        "Unix time of the last Raft snapshot taken; 0 if none",
-    );
+    gauges.add_all(&[], [
+        ("strongroom.snapshot_index",                  to_f64(stats.last_index),           "Log index of the latest Raft snapshot"),
+        ("strongroom.log_purged_index",                to_f64(stats.purged),               "Index up to which the Raft log has been truncated"),
+        ("strongroom.snapshot_bytes",                  to_f64(stats.last_bytes),           "Size of the last Raft snapshot taken, in bytes"),
+        ("strongroom.snapshots_taken_total",           to_f64(stats.built),                "Raft snapshots taken"),
+        ("strongroom.snapshot_take_failures_total",    to_f64(stats.build_failures),       "Failed attempts to take a Raft snapshot"),
+        ("strongroom.snapshots_sent_total",            to_f64(stats.sent),                 "Raft snapshots sent to other nodes"),
+        ("strongroom.snapshot_send_failures_total",    to_f64(stats.send_failures),        "Failed attempts to send a Raft snapshot"),
+        ("strongroom.snapshot_sent_bytes_total",       to_f64(stats.sent_bytes),           "Bytes of snapshots sent to other nodes"),
+        ("strongroom.snapshots_received_total",        to_f64(stats.received),             "Raft snapshots received and installed"),
+        ("strongroom.snapshot_receive_failures_total", to_f64(stats.receive_failures),     "Failed attempts to receive or install a Raft snapshot"),
+        ("strongroom.snapshot_received_bytes_total",   to_f64(stats.received_bytes),       "Bytes of snapshots received from other nodes"),
+        ("strongroom.snapshot_take_seconds",           stats.last_build.as_secs_f64(),     "Time to take the last Raft snapshot, in seconds"),
+        ("strongroom.snapshot_install_seconds",        stats.last_install.as_secs_f64(),   "Time for which installing the last Raft snapshot paused applying, in seconds"),
+        ("strongroom.snapshot_taken_time_seconds",     to_f64(stats.last_built_ms / 1000), "Unix time of the last Raft snapshot taken; 0 if none"),
+    ]);
 }
 
 /// Each follower's replication progress, which only the leader knows.
@@ -552,48 +351,24 @@ fn add_leader_gauges(gauges: &mut GaugeCollector, unsealed: &UnsealedNode) {
     }
 }
 
-fn add_autopilot_gauges(
-    gauges: &mut GaugeCollector,
-    status: &strongroom_raft::AutopilotStatus,
-    applied: u64,
-) {
-    gauges.add(
-        "vault.autopilot.healthy",
-        &[],
-        to_f64(status.servers.iter().all(|server| server.healthy).into()),
-        "1 if all nodes are healthy",
-    );
-    gauges.add(
-        "vault.autopilot.failure_tolerance",
-        &[],
-        to_f64(status.failure_tolerance as u64),
-        "Voters that can fail without loss of quorum",
-    );
+#[rustfmt::skip]
+fn add_autopilot_gauges(gauges: &mut GaugeCollector, status: &strongroom_raft::AutopilotStatus, applied: u64) {
+    let is_healthy = status.servers.iter().all(|server| server.healthy);
+    gauges.add_all(&[], [
+        ("vault.autopilot.healthy",           as_gauge(is_healthy),                    "1 if all nodes are healthy"),
+        ("vault.autopilot.failure_tolerance", to_f64(status.failure_tolerance as u64), "Voters that can fail without loss of quorum"),
+    ]);
 
     for server in &status.servers {
         let name = server.info.name.as_str();
-        gauges.add(
-            "vault.autopilot.node.healthy",
-            &[("node_id", name)],
-            to_f64(server.healthy.into()),
-            "1 if the node is healthy",
-        );
-
+        gauges.add("vault.autopilot.node.healthy", &[("node_id", name)], as_gauge(server.healthy), "1 if the node is healthy");
         if server.leader {
             continue;
         }
-        gauges.add(
-            "vault.raft_storage.follower.applied_index_delta",
-            &[("peer_id", name)],
-            to_f64(applied.saturating_sub(server.last_index)),
-            "Log entries that the leader has applied and the follower has not acknowledged",
-        );
-        gauges.add(
-            "vault.raft_storage.follower.last_heartbeat_ms",
-            &[("peer_id", name)],
-            server.last_contact.as_secs_f64() * 1000.0,
-            "Time since the follower last responded to the leader, in milliseconds",
-        );
+        gauges.add_all(&[("peer_id", name)], [
+            ("vault.raft_storage.follower.applied_index_delta", to_f64(applied.saturating_sub(server.last_index)), "Log entries that the leader has applied and the follower has not acknowledged"),
+            ("vault.raft_storage.follower.last_heartbeat_ms",   server.last_contact.as_secs_f64() * 1000.0,        "Time since the follower last responded to the leader, in milliseconds"),
+        ]);
     }
 }
 

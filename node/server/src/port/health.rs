@@ -7,12 +7,22 @@ use std::{
 
 use async_trait::async_trait;
 use strongroom_base::clock;
-use strongroom_core::ports::{LeaderStatus, NodeHealth, NodeVitals, UnsealCheck};
+use strongroom_core::ports::{Conditions, LeaderStatus, NodeHealth, NodeVitals, UnsealCheck};
 
 use super::{NodePort, restart_check, vitals};
 
 #[async_trait]
 impl NodeHealth for NodePort {
+    fn conditions(&self) -> Option<Conditions> {
+        Some(self.0.conditions())
+    }
+
+    async fn refresh_conditions(&self) {
+        if let Some(unsealed) = self.0.unsealed() {
+            unsealed.backup_directories.examine().await;
+        }
+    }
+
     fn record_health_check(&self) {
         self.0.health_checked_at.store(Arc::new(Instant::now()));
     }
@@ -68,10 +78,6 @@ impl NodeHealth for NodePort {
         unsealed.unseal_trial.load().as_deref().cloned()
     }
 
-    fn has_failed_seal_proof(&self) -> bool {
-        self.0.seal_proof_failure().is_some()
-    }
-
     async fn should_shed_traffic(&self) -> bool {
         let Some(unsealed) = self.0.unsealed() else {
             return true;
@@ -95,10 +101,5 @@ impl NodeHealth for NodePort {
     /// Whether this node is shutting down.
     fn is_leaving(&self) -> bool {
         self.0.stop_requested.is_cancelled()
-    }
-
-    fn has_leader(&self) -> bool {
-        let unsealed = self.0.unsealed();
-        unsealed.is_none_or(|unsealed| unsealed.raft.has_confirmed_leader())
     }
 }

@@ -4,12 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use strongroom_config::{ListenerConfig, SealSettings, ServerConfig, TlsClientAuth, TlsVersion};
-use strongroom_core::{MetricsAccess, ports::HostFacts};
-
-use crate::{
-    net::tls_expiry,
-    shared::{NO_HSM_WARNING, NO_RECOVERY_KEYS_WARNING, SharedNodeState},
+use strongroom_core::{
+    MetricsAccess,
+    ports::{
+        ConditionKind::{NoRecoveryKeys, StaticSeal},
+        HostFacts,
+    },
 };
+
+use crate::{net::tls_expiry, shared::SharedNodeState};
 
 /// Reads files, and so may block.
 pub(super) fn collect(shared: &SharedNodeState) -> HostFacts {
@@ -44,12 +47,11 @@ pub(super) fn collect(shared: &SharedNodeState) -> HostFacts {
                 .insert(format!("{file:?}"), expiry_ms);
         }
     }
-    // Two warnings have rules of their own, so that an operator can ignore them separately.
-    for warning in shared.warnings(&shared.phase.load()) {
-        match warning.as_str() {
-            NO_HSM_WARNING => facts.has_static_seal = true,
-            NO_RECOVERY_KEYS_WARNING => {}
-            _ => facts.warnings.push(warning),
+    // For a leader of version 0.4.0, which has rules of its own for the conditions left out here.
+    for condition in shared.conditions().iter() {
+        facts.has_static_seal |= condition.kind == StaticSeal;
+        if !matches!(condition.kind, StaticSeal | NoRecoveryKeys) {
+            facts.warnings.push(condition.message.clone());
         }
     }
     facts

@@ -144,7 +144,7 @@ impl LocalNode for NodePort {
                 .any(|other| !other.disabled && other.seal.seal_type() != "pkcs11"),
             fips_mode: strongroom_kit::fips::ENABLED,
             fips_module: strongroom_kit::fips::module(),
-            warnings: self.0.warnings(&phase),
+            warnings: self.0.conditions_in(&phase).warnings(),
         }
     }
 

@@ -57,7 +57,7 @@ pub(crate) async fn handle_unseal_step(
         }
         return Err(UnsealError::Refused(format!(
             "this node uses auto-unseal and does not accept unseal keys; it is sealed because: {}",
-            shared.warnings(&shared.phase.load()).join("; ")
+            shared.conditions().warnings().join("; ")
         )));
     }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::Request;
 use http_body_util::{BodyExt as _, Full};
 use serde::Deserialize;
-use strongroom_core::{ApiConnection, Service};
+use strongroom_core::{ApiConnection, Service, ports::ConditionKind};
 
 use crate::shared::SharedNodeState;
 
@@ -42,7 +42,7 @@ impl PublishedState {
         let (head, body) = api.handle(request.ok()?, &connection).await.into_parts();
         let mut state: Self =
             serde_json::from_slice(&body.collect().await.ok()?.to_bytes()).ok()?;
-        state.problem = if shared.stop_requested.is_cancelled() {
+        state.problem = if shared.conditions().has(ConditionKind::Stopping) {
             Some("the node is stopping".to_owned())
         } else if !head.status.is_success() {
             Some(format!("sys/health returns {}", head.status.as_u16()))

@@ -1,145 +1,220 @@
-//! What keeps this node from serving, or needs an operator's attention.
+//! Computes this node's conditions: what keeps it from serving, or needs an operator's attention.
+//!
+//! Invariant: nothing here waits for the seal, another node or a backup's directory, because every
+//! health check computes the list. What needs such a call is the last result of a task.
+
+use std::sync::atomic::Ordering;
 
 use strongroom_config::SealSettings;
-use strongroom_seal::hsm::SealHealth;
+use strongroom_core::{
+    core::Core,
+    ports::{ConditionKind::*, Conditions},
+};
+use strongroom_seal::{hsm::SealHealth, report::is_software_token};
 
 use super::{NodePhase, PendingMigration, SharedNodeState};
-use crate::keys::snapshot_keys::ShareProgress;
+use crate::{
+    keys::snapshot_keys::ShareProgress, replication::shared::fence, unsealed_node::UnsealedNode,
+};
 
 /// Shown in `sys/seal-status`, and returned for a join request, after the node was removed.
 pub(crate) const REMOVED_MESSAGE: &str =
     "this node was removed from the cluster; to rejoin, start it with an empty data directory";
+/// Shown in `sys/seal-status` at the very start of the process.
+pub(crate) const STARTING_MESSAGE: &str = "starting";
 
-/// Shown in `sys/seal-status` while a static seal is enabled.
-pub(crate) const NO_HSM_WARNING: &str =
+const NO_HSM_WARNING: &str =
     "no HSM protects the keys: the seal key is in the server's configuration (seal \"static\")";
-
-/// Shown in `sys/seal-status` after an initialization without recovery shares.
-pub(crate) const NO_RECOVERY_KEYS_WARNING: &str = "the cluster has no recovery keys, so lost administrator \
+const NO_RECOVERY_KEYS_WARNING: &str = "the cluster has no recovery keys, so lost administrator \
     access cannot be regained: run `operator rotate-keys -target=recovery -init -verify`";
-
-/// Shown in `sys/seal-status` when the configured seal differs from the cluster's.
+const SOFTWARE_TOKEN_WARNING: &str =
+    "no hardware protects the keys: the seal is a software token, which is only for testing";
 const MIGRATION_NEEDED_WARNING: &str = "the cluster's seal differs from the one in this node's \
     configuration; to migrate, provide the recovery or unseal keys with `operator unseal \
     -migrate`";
 const MIGRATION_PENDING_WARNING: &str = "the seal migration starts when every node has the new \
     seal and the leader is authorized to migrate";
-
-/// Shown in `sys/seal-status` while `break_glass` is set.
 const BREAK_GLASS_WARNING: &str = "break_glass is set: if the cluster has a break-glass key, \
     unseal this node with its shares (`operator unseal -migrate`); remove the setting and restart \
     when sys/sealwrap/rewrap reports fully_wrapped";
 
-/// Shown in `sys/seal-status` at the very start of the process.
-pub(crate) const STARTING_MESSAGE: &str = "starting";
-
 impl SharedNodeState {
-    /// The warnings for `sys/seal-status`: what keeps the node from serving, and the state of its
-    /// seals.
-    pub(crate) fn warnings(&self, phase: &NodePhase) -> Vec<String> {
-        let mut warnings = Vec::new();
+    /// The present conditions of this node.
+    pub(crate) fn conditions(&self) -> Conditions {
+        self.conditions_in(&self.phase.load())
+    }
+
+    /// The conditions of this node in `phase`. The reason for not serving comes first.
+    pub(crate) fn conditions_in(&self, phase: &NodePhase) -> Conditions {
+        let mut list = Conditions::default();
         match phase {
-            NodePhase::Starting => warnings.push(STARTING_MESSAGE.to_owned()),
-            NodePhase::Uninitialized {
-                reason: Some(reason),
+            NodePhase::Starting => list.add(NotServing, [STARTING_MESSAGE]),
+            NodePhase::Uninitialized { reason } => {
+                list.add(NotServing, reason);
+                list.add(NotServing, self.self_init_status.load().as_deref());
             }
-            | NodePhase::Joining { reason, .. }
-            | NodePhase::Sealed { reason, .. } => {
-                warnings.push(reason.clone());
+            NodePhase::Joining { reason, .. } | NodePhase::Sealed { reason, .. } => {
+                list.add(NotServing, [reason]);
             }
-            NodePhase::Removed { .. } => warnings.push(REMOVED_MESSAGE.to_owned()),
-            NodePhase::Uninitialized { reason: None } | NodePhase::Unsealed(_) => {}
+            NodePhase::Removed { .. } => list.add(NotServing, [REMOVED_MESSAGE]),
+            NodePhase::Unsealed(node) => {
+                let reason = node.serving.unavailable_reason.load();
+                if node.key_store.keys_are_stale.load(Ordering::Relaxed) {
+                    let unknown = "this node cannot decrypt the cluster's new keys";
+                    list.add(
+                        KeysOutdated,
+                        [reason.as_deref().map_or(unknown, String::as_str)],
+                    );
+                } else {
+                    list.add(NotServing, reason.as_deref());
+                }
+                if let Some(core) = node.core() {
+                    add_core_conditions(&mut list, &core);
+                }
+                self.add_cluster_conditions(&mut list, node);
+                add_storage_conditions(&mut list, node);
+                self.add_key_conditions(&mut list, node);
+            }
         }
+        self.add_configured_conditions(&mut list);
 
-        if let NodePhase::Uninitialized { .. } = phase {
-            warnings.extend(self.self_init_status.load().as_deref().cloned());
-        }
-        if let NodePhase::Unsealed(unsealed) = phase
-            && let Some(reason) = unsealed.serving.unavailable_reason.load_full()
-        {
-            warnings.push(reason.to_string());
-        }
-        if let NodePhase::Unsealed(unsealed) = phase
-            && let Some(core) = unsealed.core()
-        {
-            warnings.extend(core.storage().barrier().status().warning);
-            warnings.extend(core.audit().coverage().warning());
-            if core.audit().is_failing() && !core.audit().coverage().is_missing() {
-                warnings.push("no audit device works, so requests are refused".to_owned());
-            }
-        }
-        if let NodePhase::Unsealed(unsealed) = phase {
-            if !unsealed.raft.has_confirmed_leader() {
-                warnings.extend(self.leaderless_warning.load().as_deref().cloned());
-            }
-            warnings.extend(unsealed.stalled_ca_rotation_warning());
-            let bundle = unsealed.key_store.bundle.load();
-            if unsealed.key_store.share_config().shares == 0 {
-                warnings.push(NO_RECOVERY_KEYS_WARNING.to_owned());
-            }
-            warnings.extend(self.seal_key_usage.warnings(&bundle.config));
-            let unavailable_seals = self.hsm.unavailable_seals(&bundle.config).into_iter();
-            warnings.extend(unavailable_seals.map(|name| {
-                format!(
-                    "the seal `{name}` is unavailable: new data is not wrapped with it, and keys \
-                     cannot be rotated"
-                )
-            }));
-            let failures = self.hsm.encryption_failures(&bundle.config).into_iter();
-            warnings.extend(failures.map(|(name, error)| format!("seal `{name}`: {error}")));
-            warnings.extend(unsealed.key_store.key_mismatch_warning().map(str::to_owned));
-            warnings.extend(self.hsm.duplicate_label_warnings(&bundle.config));
-            warnings.extend(self.hsm.ignored_settings(&bundle.config));
-        }
-
-        if self
-            .seals
-            .borrow()
-            .iter_named()
-            .any(|named| !named.disabled && matches!(named.seal, SealSettings::Static(_)))
-        {
-            warnings.push(NO_HSM_WARNING.to_owned());
-        }
-        if let Some(ShareProgress {
-            provided,
-            threshold,
-        }) = self.restore_coordinator.snapshot_unseal_keys.progress()
-        {
-            warnings.push(format!(
-                "a restore is waiting for the snapshot's unseal keys (`operator unseal`): \
-                 {provided} of {threshold} provided"
-            ));
-        }
-        if self.config.disable_sealwrap {
-            warnings.push(
-                "disable_sealwrap is set: while this node is the leader, mounts write without \
-                 seal wrap"
-                    .to_owned(),
-            );
-        }
-        match self.migration_state() {
-            _ if self.config.break_glass => warnings.push(BREAK_GLASS_WARNING.to_owned()),
-            None => {}
-            Some(PendingMigration::NeedsAuthorization) => {
-                warnings.push(MIGRATION_NEEDED_WARNING.to_owned())
-            }
-            Some(PendingMigration::Authorized) => {
-                warnings.push(MIGRATION_PENDING_WARNING.to_owned())
-            }
-        }
-
-        if let Some(reason) = self.seal_proof_failure() {
-            warnings.push(format!(
-                "the seal key failed its proof, so seal-wrapped writes are refused: {reason}"
-            ));
-        }
         let health = self.seal_health(phase);
         if !matches!(
             health,
             SealHealth::Ok | SealHealth::Connecting | SealHealth::Locked
         ) {
-            warnings.push(format!("HSM: {health}"));
+            list.add(SealUnavailable, [format!("HSM: {health}")]);
         }
-        warnings
+        if self.stop_requested.is_cancelled() {
+            list.add(Stopping, ["this node is shutting down"]);
+        }
+        list
     }
+
+    fn add_cluster_conditions(&self, list: &mut Conditions, node: &UnsealedNode) {
+        if node.raft.has_confirmed_leader() {
+            let cause = fence::cause(&node.replication);
+            list.add(Fenced, cause.map(|cause| cause.message()));
+        } else if let Some(diagnosis) = self.leaderless_warning.load().as_deref() {
+            list.add(NoLeader, [diagnosis]);
+        } else {
+            list.add(NoLeader, ["this node has not heard from a leader"]);
+        }
+        list.add(CaRotationStalled, node.stalled_ca_rotation_warning());
+    }
+
+    fn add_key_conditions(&self, list: &mut Conditions, node: &UnsealedNode) {
+        let keys = &node.key_store;
+        let config = &keys.bundle.load().config;
+        if keys.share_config().shares == 0 {
+            list.add(NoRecoveryKeys, [NO_RECOVERY_KEYS_WARNING]);
+        }
+        list.add(KeyNeedsRotation, self.seal_key_usage.warnings(config));
+        for name in self.hsm.unavailable_seals(config) {
+            let effect = "new data is not wrapped with it, and keys cannot be rotated";
+            list.add(
+                SealUnavailable,
+                [format!("the seal `{name}` is unavailable: {effect}")],
+            );
+        }
+        for (name, error) in self.hsm.encryption_failures(config) {
+            list.add(SealUnavailable, [format!("seal `{name}`: {error}")]);
+        }
+        list.add(SealConfiguration, keys.key_mismatch_warning());
+        list.add(SealConfiguration, self.hsm.duplicate_label_warnings(config));
+        list.add(SealConfiguration, self.hsm.ignored_settings(config));
+        if let Some(reason) = keys.seal_proof_failure() {
+            let message = "the seal key failed its proof, so seal-wrapped writes are refused";
+            list.add(SealProofFailed, [format!("{message}: {reason}")]);
+        }
+        let failure = node
+            .unseal_trial
+            .load_full()
+            .and_then(|trial| trial.why.clone());
+        list.add_with_details(
+            CannotUnseal,
+            "this node would stay sealed after a restart",
+            failure,
+        );
+        let tokens = self
+            .hsm
+            .active_tokens(config)
+            .into_iter()
+            .filter(is_software_token);
+        let names = tokens.map(|token| format!("{}, {}", token.manufacturer, token.model));
+        list.add_with_details(SoftwareToken, SOFTWARE_TOKEN_WARNING, names);
+    }
+
+    fn add_configured_conditions(&self, list: &mut Conditions) {
+        let is_static = self
+            .seals
+            .borrow()
+            .iter_named()
+            .any(|named| !named.disabled && matches!(named.seal, SealSettings::Static(_)));
+        list.add(StaticSeal, is_static.then_some(NO_HSM_WARNING));
+        if let Some(ShareProgress {
+            provided,
+            threshold,
+        }) = self.restore_coordinator.snapshot_unseal_keys.progress()
+        {
+            let message = "a restore is waiting for the snapshot's unseal keys (`operator unseal`)";
+            list.add(
+                RestoreWaiting,
+                [format!("{message}: {provided} of {threshold} provided")],
+            );
+        }
+        if self.config.disable_sealwrap {
+            let message = "disable_sealwrap is set: while this node is the leader, mounts write \
+                           without seal wrap";
+            list.add(SealWrapDisabled, [message]);
+        }
+        let migration = match self.migration_state() {
+            _ if self.config.break_glass => Some(BREAK_GLASS_WARNING),
+            None => None,
+            Some(PendingMigration::NeedsAuthorization) => Some(MIGRATION_NEEDED_WARNING),
+            Some(PendingMigration::Authorized) => Some(MIGRATION_PENDING_WARNING),
+        };
+        list.add(SealMigration, migration);
+    }
+}
+
+fn add_core_conditions(list: &mut Conditions, core: &Core) {
+    list.add(KeyNeedsRotation, core.storage().barrier().status().warning);
+    let coverage = core.audit().coverage();
+    let kind = if coverage.is_missing() {
+        AuditMissing
+    } else {
+        AuditRelayed
+    };
+    list.add(kind, coverage.warning());
+    if core.audit().is_failing() {
+        list.add(
+            AuditFailing,
+            ["no audit device works, so requests are refused"],
+        );
+    }
+}
+
+fn add_storage_conditions(list: &mut Conditions, node: &UnsealedNode) {
+    if node.raft.is_disk_full() {
+        let message = "the data disk has reached its disk_reserve, so this node refuses writes";
+        list.add(DiskFull, [message]);
+    } else if node.raft.is_disk_near_reserve() {
+        let message =
+            "the data disk is nearly full, and writes fail when it reaches its disk_reserve";
+        list.add(DiskLow, [message]);
+    }
+    let damage = node.raft.damage().map(|damage| damage.to_string());
+    list.add_with_details(
+        StorageDamaged,
+        "this node's copy of the data is damaged",
+        damage,
+    );
+    let message = "this node cannot write to a backup or snapshot directory, so that backup \
+                   fails while this node is the leader";
+    list.add_with_details(
+        BackupUnwritable,
+        message,
+        node.backup_directories.problems(),
+    );
 }

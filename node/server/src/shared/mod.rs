@@ -20,7 +20,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::{
-    conditions::{NO_HSM_WARNING, NO_RECOVERY_KEYS_WARNING, REMOVED_MESSAGE, STARTING_MESSAGE},
+    conditions::{REMOVED_MESSAGE, STARTING_MESSAGE},
     phase::{JoinSource, NodePhase},
     requests::{
         ALREADY_IN_CLUSTER, InitReply, LifecycleRequest, SNAPSHOT_NEEDS_UNSEAL_KEYS,
@@ -247,24 +247,12 @@ impl SharedNodeState {
         }
     }
 
-    /// The reason if this unsealed node's seal responds, but does not decrypt with the cluster's
-    /// key (a *failed proof*).
-    pub(crate) fn seal_proof_failure(&self) -> Option<String> {
-        self.unsealed()?.key_store.seal_proof_failure()
-    }
-
     /// The cluster's encryptions with `part`, or `None` if it is not an AES-GCM key or the count is
     /// unknown.
     pub(crate) fn seal_key_encryptions(&self, part: &SealKey) -> Option<SealKeyEncryptions> {
         let bundle = self.unsealed()?.key_store.bundle.load_full();
         self.seal_key_usage.encryptions(&bundle.config, part)
     }
-}
-
-/// The count of [`SharedNodeState::seal_key_encryptions`], which also tells since when it runs and
-/// whether it is only a lower bound.
-pub(crate) fn encryption_count(shared: &SharedNodeState, part: &SealKey) -> Option<u64> {
-    Some(shared.seal_key_encryptions(part)?.count)
 }
 
 /// How long after startup requests may be held for a node that is about to serve. A load balancer

@@ -9,7 +9,7 @@ use crate::{handles::KeyStore, process::jittered};
 /// The manual states this interval.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Keeps the warnings in the log and in `sys/seal-status` current. Never returns.
+/// Keeps the warnings and the known tokens current. Never returns.
 pub(crate) async fn run(hsm: Hsm, key_store: Arc<KeyStore>) {
     loop {
         let bundle = key_store.bundle.load_full();

@@ -9,6 +9,7 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use strongroom_core::ports::Conditions;
 use strongroom_raft::RaftId;
 use tokio::{
     sync::{Notify, watch},
@@ -16,7 +17,7 @@ use tokio::{
 };
 
 use super::transfer::{self, Impairment};
-use crate::handles::{KeyStore, NodeClusterHandle, ServingHandle};
+use crate::handles::NodeClusterHandle;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -66,8 +67,7 @@ impl SheddingRule {
 /// Asks the other members for their health while this node is impaired. Never returns.
 pub(crate) async fn run(
     cluster: Arc<NodeClusterHandle>,
-    key_store: Arc<KeyStore>,
-    serving: Arc<ServingHandle>,
+    conditions: impl Fn() -> Conditions,
     state: Arc<HealthComparison>,
 ) {
     let mut rule = SheddingRule {
@@ -75,16 +75,12 @@ pub(crate) async fn run(
     };
     loop {
         let _ = timeout(POLL_INTERVAL, state.requested.notified()).await;
-        let own = if serving.core().is_some_and(|core| core.audit().is_failing()) {
-            Impairment::Audit
-        } else if cluster.raft.damage().is_some() {
-            Impairment::Storage
-        } else if key_store.seal_proof_failure().is_some() {
-            Impairment::Seal
-        } else {
+        let conditions = conditions();
+        let own = Impairment::from_conditions(|kind| conditions.has(kind));
+        if own == Impairment::None {
             state.has_better_peer.send_replace(None);
             continue;
-        };
+        }
 
         let deadline = Instant::now() + PEER_TIMEOUT;
         let mut peers = FuturesUnordered::new();

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use http::{Request, StatusCode};
 use serde_json::Value;
+use strongroom_core::ports::ConditionKind;
 use strongroom_raft::{NextLeader, Raft, RaftId, TransferError};
 
 use crate::handles::NodeClusterHandle;
@@ -87,14 +88,22 @@ impl Impairment {
     /// has chosen for a fault, and only a failed unseal trial has no field in the body.
     fn from_health(status: StatusCode, body: &[u8]) -> Self {
         let body: Value = serde_json::from_slice(body).unwrap_or_default();
-        let has = |field: &str| body.get(field) == Some(&Value::Bool(true));
-        if !status.is_success() {
-            Self::NotServing
-        } else if has("audit_failing") {
+        let is_set = |field: &str| body.get(field) == Some(&Value::Bool(true));
+        let reported = Self::from_conditions(|kind| kind.health_field().is_some_and(is_set));
+        match status {
+            StatusCode::OK => reported,
+            _ if status.is_success() => reported.max(Self::Seal),
+            _ => Self::NotServing,
+        }
+    }
+
+    /// The impairment of a serving node, where `has` says which conditions it has.
+    pub(super) fn from_conditions(has: impl Fn(ConditionKind) -> bool) -> Self {
+        if has(ConditionKind::AuditFailing) {
             Self::Audit
-        } else if has("storage_damaged") {
+        } else if has(ConditionKind::StorageDamaged) {
             Self::Storage
-        } else if has("seal_proof_failed") || status != StatusCode::OK {
+        } else if has(ConditionKind::SealProofFailed) {
             Self::Seal
         } else {
             Self::None

@@ -8,6 +8,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
+use strongroom_core::ports::ConditionKind;
 use strongroom_database::testing::{Database, PASSWORD};
 use strongroom_jepsen_tests::{
     Client, Cluster,
@@ -19,6 +20,7 @@ use strongroom_jepsen_tests::{
 use super::{
     assert_no_panics, call, create_token, ok, rejected, replaced, status, text, with_unlimited_wait,
 };
+use crate::conditions::Operator;
 use crate::recovery::list_peers;
 
 /// What a node logs when an absence closes its fence.
@@ -235,6 +237,7 @@ fn a_restarted_primary_neither_serves_nor_rotates_before_its_secondary_has_calle
     let (mut sites, operator) = with_unlimited_wait(1);
     let root = sites.primary.client(1);
     let database = database_with_static_role(&root);
+    let observer = Operator::log_in(&sites.primary, 1);
 
     assert!(sites.secondary.terminate(1).success());
     assert!(sites.primary.terminate(1).success());
@@ -247,6 +250,7 @@ fn a_restarted_primary_neither_serves_nor_rotates_before_its_secondary_has_calle
     assert!(text(&fenced["recommended_action"]).contains("primary/resume"));
     assert_refuses_clients(&root);
     wait_fenced_health(&sites.primary, 1);
+    observer.assert_verdict(&sites.primary, 1, ConditionKind::Fenced);
     // This is logged several sweeps after the election.
     wait_for("the warning", TIMEOUT, || {
         let log = sites.primary.log_text(1);

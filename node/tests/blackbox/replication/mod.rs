@@ -56,6 +56,7 @@ fn with_unlimited_wait(nodes: usize) -> (Sites, String) {
         sites
             .primary
             .configure(node, |config| config.extra.push_str(setting));
+        sites.primary.configure(node, crate::conditions::observe);
     }
     sites.bring_up();
     sites.primary.mount_kv("kv", false);

@@ -5,9 +5,9 @@ mount -t tmpfs -o "uid=$(id -u strongroom)" none /var/backups/strongroom
 cluster 3
 before 'operator check'
 
-# These hosts cannot lock their memory.
-flags=()
-grep -q '^SwapTotal: *0 ' /proc/meminfo || flags=(-ignore=memory-swappable)
+# These hosts have a software token, and cannot lock their memory.
+flags=(-ignore=seal-static)
+grep -q '^SwapTotal: *0 ' /proc/meminfo || flags+=(-ignore=memory-swappable)
 exits_with() {
   local code=0
   VAULT_TOKEN=$CHECK_TOKEN strongroom operator check -format=json "${flags[@]}" "${@:2}" >report.json || code=$?

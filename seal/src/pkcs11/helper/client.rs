@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     blob::{SealCipher, SealKeyUse},
-    capabilities::KeyCapabilities,
+    capabilities::{KeyCapabilities, LabelSearch},
     config::{SealConfig, SealKey},
     envelope::{EnvelopeSuite, SealCiphertext, SealCiphertextRef},
     error::{HsmError, HsmFault, SealHealth, into_hsm_error, shutting_down, unavailable},
@@ -268,13 +268,13 @@ impl IsolatedModule {
         &self,
         config: &SealConfig,
         version: u32,
-    ) -> Result<Vec<String>, HsmError> {
+    ) -> Result<LabelSearch, HsmError> {
         let keys = ModuleKeyRecords::from_config(config);
         let request = HelperRequest::DuplicateLabels { keys, version };
-        let HelperResponse::Warnings(warnings) = self.send_request(1, request).await? else {
+        let HelperResponse::Labels(search) = self.send_request(1, request).await? else {
             return Err(unexpected_response());
         };
-        Ok(warnings)
+        Ok(search)
     }
 
     pub(crate) async fn check_restart(&self, config: &SealConfig) -> Result<(), HsmError> {

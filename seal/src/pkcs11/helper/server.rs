@@ -192,7 +192,7 @@ async fn handle_request(
             HelperResponse::Inspection(Box::new(inspection))
         }
         HelperRequest::DuplicateLabels { keys, version } => {
-            HelperResponse::Warnings(module.duplicate_labels(keys.into_config(), version).await?)
+            HelperResponse::Labels(module.duplicate_labels(keys.into_config(), version).await?)
         }
         HelperRequest::CheckRestart(keys) => {
             module.check_restart(keys.into_config()).await?;

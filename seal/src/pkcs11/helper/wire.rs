@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use zeroize::Zeroizing;
 
 use crate::{
-    capabilities::KeyCapabilities,
+    capabilities::{KeyCapabilities, LabelSearch},
     config::{SealConfig, SealKey, ShareConfig},
     envelope::SealCiphertext,
     error::{HsmError, SealHealth},
@@ -126,6 +126,7 @@ pub(super) enum HelperResponse {
     Capabilities(KeyCapabilities),
     Established(Box<EstablishedPart>),
     Warnings(Vec<String>),
+    Labels(LabelSearch),
     /// The keys that are now pinned, which a replacement helper must also prove.
     Opened(ModuleKeyRecords),
     Done,

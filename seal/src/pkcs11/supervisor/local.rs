@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     blob::{MAX_WHOLE_VALUE_BYTES, SealCipher, SealKeyUse},
-    capabilities::KeyCapabilities,
+    capabilities::{KeyCapabilities, LabelSearch},
     config::{KeyOrigin, SealConfig, SealKey},
     error::{
         HsmError, HsmFault, Pkcs11ErrorClass, SealHealth, classify, into_hsm_error,
@@ -301,11 +301,13 @@ impl InProcessModule {
         &self,
         config: SealConfig,
         version: u32,
-    ) -> Result<Vec<String>, HsmError> {
+    ) -> Result<LabelSearch, HsmError> {
         let hsm_config = Arc::clone(&self.shared.config);
         // The worker does not see a failure, so a search for a warning never ends the connection.
         let call = self.call(1, None, move |conn, _| {
-            Ok(duplicates::describe(conn, &config, version, &hsm_config))
+            let warnings = duplicates::describe(conn, &config, version, &hsm_config);
+            let token = conn.token.clone();
+            Ok(warnings.map(|warnings| LabelSearch { token, warnings }))
         });
         call.await?.map_err(into_hsm_error)
     }

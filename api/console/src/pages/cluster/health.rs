@@ -10,6 +10,7 @@ use strongroom_responses::{
     cluster::{
         AutopilotServerResponse, AutopilotStateResponse, AutopilotUpgradeResponse, LeaderStatus,
     },
+    conditions::{ConditionKind, ConditionSeverity, Conditions},
     keys::KeyStatusResponse,
     nodes::{
         DiskVitals, HsmVitals, NODE_IS_SEALED, NodeHealthResponse, NodeVitals, NodesHealthResponse,
@@ -31,6 +32,8 @@ use crate::{
 const LOW_DISK_SPACE_PERCENT: u64 = 15;
 /// A node that lags by more log entries than this is highlighted.
 const HIGH_LAG_ENTRIES: u64 = 1_000;
+/// A longer node ID, such as a generated one, is set in a smaller font.
+const LONG_NAME_BYTES: usize = 12;
 /// The timeout of requests that need the leader. The leader may have just failed, which is when the
 /// page is needed most.
 const LEADER_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -42,6 +45,8 @@ pub(super) struct NodeHealthView {
     /// The node's own health report; empty if it did not respond.
     vitals: NodeVitals,
     storage_damage: Option<String>,
+    conditions: Conditions,
+    api_addr: Option<String>,
     /// Why the node did not respond.
     error: String,
     /// The node's entry in the leader's autopilot state; empty if there is no leader, or the user
@@ -72,6 +77,19 @@ impl NodeHealthView {
     /// Also true if the autopilot state is not known.
     pub(super) fn is_voter(&self) -> bool {
         self.autopilot_server.status != "non-voter"
+    }
+
+    /// The host and port of the node's API address or, if it has not reported that, the host of its
+    /// cluster address.
+    fn host(&self) -> &str {
+        match &self.api_addr {
+            Some(url) => url.split('/').nth(2).unwrap_or(url),
+            None => self
+                .autopilot_server
+                .address
+                .rsplit_once(':')
+                .map_or("", |(host, _)| host),
+        }
     }
 
     /// The version in the node's own report, or else in the leader's.
@@ -105,6 +123,8 @@ impl NodeHealthView {
 #[derive(Default)]
 pub(super) struct ClusterHealthView {
     pub(super) nodes: BTreeMap<String, NodeHealthView>,
+    /// Says which reads have failed.
+    omissions: Markup,
     failure_tolerance: Option<usize>,
     upgrade: AutopilotUpgradeResponse,
     key_status: Option<KeyStatusResponse>,
@@ -129,10 +149,8 @@ impl ClusterHealthView {
         let (autopilot, key_status) = match has_leader {
             true => {
                 let get = async |path: &'static str| {
-                    timeout(LEADER_QUERY_TIMEOUT, user.get_never_stale(path))
-                        .await
-                        .ok()?
-                        .ok()
+                    let response = timeout(LEADER_QUERY_TIMEOUT, user.get_never_stale(path));
+                    response.await.ok()
                 };
                 join!(
                     get("sys/storage/raft/autopilot/state"),
@@ -142,6 +160,22 @@ impl ClusterHealthView {
             false => (None, None),
         };
 
+        let omissions = html! {
+            @for (subject, read) in [
+                ("The leader's address", Some(&leader)),
+                ("The nodes' reports", Some(&response)),
+                ("The seal status", Some(&seal_status)),
+                ("The autopilot state", autopilot.as_ref()),
+                ("The key status", key_status.as_ref()),
+            ] {
+                @if let Some(read) = read {
+                    (page::read_failure(subject, read))
+                } @else if has_leader {
+                    p.message { b.warning { (subject) " was not returned in time." } }
+                }
+            }
+        };
+        let [autopilot, key_status] = [autopilot, key_status].map(|read| read?.ok());
         if autopilot.is_none() {
             // A user who may read neither the nodes nor the autopilot state gets the error page.
             user.require_success(response.clone())?;
@@ -157,6 +191,8 @@ impl ClusterHealthView {
                     node.has_responded = true;
                     node.vitals = report.vitals;
                     node.storage_damage = report.storage_damage;
+                    node.conditions = report.conditions.unwrap_or_default();
+                    node.api_addr = report.api_addr;
                 }
                 NodeHealthResponse::Unreachable(unreachable) => node.error = unreachable.error,
                 NodeHealthResponse::Relayed(_) => {}
@@ -171,6 +207,7 @@ impl ClusterHealthView {
         let seal_status: SealStatus = seal_status.parse_body()?;
         Ok(Self {
             nodes,
+            omissions,
             failure_tolerance: autopilot.failure_tolerance,
             upgrade: autopilot.upgrade_info,
             key_status: key_status
@@ -185,6 +222,11 @@ impl ClusterHealthView {
     fn node_names_where(&self, predicate: impl Fn(&NodeHealthView) -> bool) -> Vec<&str> {
         let nodes = self.nodes.iter().filter(|(_, node)| predicate(node));
         nodes.map(|(name, _)| name.as_str()).collect()
+    }
+
+    /// The nodes whose most urgent condition has `severity`.
+    fn node_names_with(&self, severity: ConditionSeverity) -> Vec<&str> {
+        self.node_names_where(|node| node.conditions.severity() == Some(severity))
     }
 
     /// Whether the other voters that are serving are a majority; `None` if the voters are not known.
@@ -251,13 +293,23 @@ impl ClusterHealthView {
             let storage = describe(&damaged, "has damaged storage", "have damaged storage");
             return (Severity::Error, format!("{storage}."));
         }
+        let refusing = self.node_names_with(ConditionSeverity::Error);
+        if !refusing.is_empty() {
+            let refusal = describe(&refusing, "refuses", "refuse");
+            return (Severity::Error, format!("{refusal} some or all requests."));
+        }
 
         let all_serving = match self.nodes.len() {
             1 => "The node is serving requests.".to_owned(),
             count => format!("All {count} nodes are serving requests."),
         };
+        let faulty = self.node_names_with(ConditionSeverity::Warning);
         match without_auto_unseal.len() {
-            0 => (Severity::Success, all_serving),
+            0 if faulty.is_empty() => (Severity::Success, all_serving),
+            0 => {
+                let attention = describe(&faulty, "needs attention", "need attention");
+                (Severity::Warning, format!("{all_serving} {attention}."))
+            }
             1 => (
                 Severity::Warning,
                 format!("{all_serving} One would stay sealed after a restart."),
@@ -280,6 +332,8 @@ impl ClusterHealthView {
                 }
             }
             (self.render_alerts())
+            (self.render_conditions())
+            (self.omissions)
             section {
                 h2 { "Nodes" }
                 div.scroll #nodes tabindex="0" role="region" aria-label="Node status" {
@@ -288,6 +342,31 @@ impl ClusterHealthView {
             }
             (self.render_upgrade())
             div.columns.equal { (self.render_hsm()) (self.render_encryption_at_rest(user)) }
+        }
+    }
+
+    /// One alert for each condition, the most urgent first, with all nodes that have it.
+    fn render_conditions(&self) -> Markup {
+        let mut groups = BTreeMap::<_, Vec<&str>>::new();
+        for (name, node) in &self.nodes {
+            for condition in node.conditions.iter() {
+                // These two have alerts of their own, which nodes of every version can cause.
+                if !matches!(
+                    condition.kind,
+                    ConditionKind::StorageDamaged | ConditionKind::CannotUnseal
+                ) {
+                    let key = (condition.severity, condition.to_string());
+                    groups.entry(key).or_default().push(name);
+                }
+            }
+        }
+        html! {
+            @for ((severity, text), names) in groups.iter().rev() {
+                @let is_error = *severity == ConditionSeverity::Error;
+                (page::alert(if is_error { Severity::Error } else { Severity::Warning }, &html! {
+                    b { (names.join(", ")) ":" } " " (text) "."
+                }))
+            }
         }
     }
 
@@ -320,6 +399,8 @@ impl ClusterHealthView {
                         b { (name) " is unreachable." } " It may be stopped, cut off or sealed: "
                         (node.error)
                     }))
+                } @else if !node.is_sealed() && !node.error.is_empty() {
+                    p.message { b.warning { "The report of " (name) " could not be read. " } (node.error) }
                 }
             }
             @if self.failure_tolerance == Some(0) && self.nodes.len() > 1 {
@@ -359,7 +440,11 @@ impl ClusterHealthView {
                     tr {
                         td {}
                         @for (name, node) in &self.nodes {
-                            th scope="col" { b { (name) } (node.role_label()) }
+                            th scope="col" {
+                                b class=[(name.len() > LONG_NAME_BYTES).then_some("long")] { (name) }
+                                (node.role_label())
+                                span.host { (node.host()) }
+                            }
                         }
                     }
                 }

@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 use crate::{
     audit::AuditDeviceHealth,
     operations::members::nodes::{NodeQueryError, read_from_node},
-    ports::HostFacts,
+    ports::{ConditionKind, Conditions, HostFacts},
     sys::SysContext,
 };
 
@@ -36,6 +36,36 @@ pub(super) struct NodeFacts {
     pub(super) disk: DiskVitals,
     /// The damage that the node has found in its storage and not repaired yet.
     pub(super) storage_damage: Option<String>,
+    /// What keeps the node from serving, or needs an operator's attention. Null if it cannot list
+    /// that.
+    pub(super) conditions: Option<Conditions>,
+}
+
+impl NodeFacts {
+    /// The node's own list, or the conditions that follow from the other facts of version 0.4.0.
+    pub(super) fn conditions(&self) -> Conditions {
+        if let Some(conditions) = &self.conditions {
+            return conditions.clone();
+        }
+        let mut conditions = Conditions::default();
+        // Twice the default reserve, because that version does not report its own.
+        let min_free_bytes = 2 * (self.disk.size_bytes / 50).clamp(96 << 20, 1 << 30);
+        let is_low = self.disk.size_bytes > 0 && self.disk.free_bytes < min_free_bytes;
+        conditions.add(ConditionKind::DiskLow, is_low.then_some(""));
+        conditions.add_with_details(
+            ConditionKind::StorageDamaged,
+            "",
+            self.storage_damage.clone(),
+        );
+        if let Some(host) = &self.host {
+            conditions.add(
+                ConditionKind::StaticSeal,
+                host.has_static_seal.then_some(""),
+            );
+            conditions.add(ConditionKind::Other, &host.warnings);
+        }
+        conditions
+    }
 }
 
 pub(super) struct MemberFacts {
@@ -74,6 +104,7 @@ pub(super) async fn access_files<T: Send + 'static>(
 pub(super) async fn read_own(cx: SysContext<'_>, (): ()) -> Result<Data<NodeFacts>, Failure> {
     static GATE: Semaphore = Semaphore::const_new(1);
     let sys = cx.engine;
+    sys.node.health().refresh_conditions().await;
     let node = Arc::clone(&sys.node);
     let mut host = access_files(&GATE, move || node.diagnostics().host_facts()).await?;
     let audit = sys.core()?.audit();
@@ -100,6 +131,7 @@ pub(super) async fn read_own(cx: SysContext<'_>, (): ()) -> Result<Data<NodeFact
         audit_devices: sees_devices.then(|| audit.device_health()),
         disk: sys.node.health().vitals().disk,
         storage_damage: sys.node.health().storage_damage(),
+        conditions: sys.node.health().conditions(),
     }))
 }
 

@@ -25,7 +25,7 @@ use strongroom_responses::{
 
 use crate::{
     message::{client::CLIENT_ADDR_HEADER, headers::CONSISTENCY},
-    ports::{ForwardError, NodeVitals},
+    ports::{ConditionSeverity, Conditions, ForwardError, NodeVitals},
     sys::{Sys, SysContext},
 };
 
@@ -59,9 +59,14 @@ pub(super) struct NodeNamePath {
 }
 
 fn local_report(cx: SysContext<'_>, vitals: NodeVitals) -> NodeHealthResponse {
+    let node = &cx.engine.node;
+    let mut members = node.cluster().all_members().0.into_iter();
+    let member = members.rfind(|member| member.name == vitals.name);
     NodeHealthResponse::Report(Box::new(NodeReport {
         vitals,
-        storage_damage: cx.engine.node.health().storage_damage(),
+        storage_damage: node.health().storage_damage(),
+        conditions: node.health().conditions(),
+        api_addr: member.map(|member| member.api_addr),
     }))
 }
 
@@ -306,6 +311,8 @@ pub(crate) enum NodeQueryError {
     ShuttingDown,
     #[error("the node's storage is damaged")]
     StorageDamaged,
+    #[error("{0}")]
+    Faults(String),
     #[error("the node responded {NODE_STATUS} {0}")]
     Status(u16),
 }
@@ -344,29 +351,52 @@ pub(crate) async fn read_from_node(
 ) -> Result<Value, NodeQueryError> {
     let request = request_as_caller(cx, Method::GET, path).header(&CONSISTENCY, consistency);
     let response = send_to_node(cx, name, request, timeout).await?;
-    match response.status() {
-        StatusCode::OK => {}
-        StatusCode::SERVICE_UNAVAILABLE if reports_sealed(cx, name).await => {
-            return Err(NodeQueryError::Sealed);
-        }
-        StatusCode::SERVICE_UNAVAILABLE => return Err(NodeQueryError::NotServing),
-        status => return Err(NodeQueryError::Status(status.as_u16())),
+    if response.status() != StatusCode::OK {
+        return Err(explain_refusal(cx, name, response.status()).await);
     }
     let body: Value = serde_json::from_slice(response.body())?;
     Ok(body.get("data").cloned().unwrap_or_default())
 }
 
-/// Whether the node `name` itself says that it is sealed.
-pub(super) async fn reports_sealed(cx: SysContext<'_>, name: &str) -> bool {
-    is_sealed(cx, name, HEALTH_REPORT_TIMEOUT).await == Some(true)
+/// A node that fails a request still reports its conditions, in its seal status.
+async fn explain_refusal(cx: SysContext<'_>, name: &str, code: StatusCode) -> NodeQueryError {
+    if !code.is_server_error() {
+        return NodeQueryError::Status(code.as_u16());
+    }
+    let status = seal_status(cx, name, HEALTH_REPORT_TIMEOUT).await;
+    let status = status.unwrap_or_default();
+    let faults = status
+        .conditions
+        .iter()
+        .filter(|it| it.severity > ConditionSeverity::Notice);
+    let faults: Vec<_> = faults.map(|it| it.message.as_str()).collect();
+    if status.sealed == Some(true) {
+        NodeQueryError::Sealed
+    } else if !faults.is_empty() {
+        NodeQueryError::Faults(faults.join("; "))
+    } else if code == StatusCode::SERVICE_UNAVAILABLE {
+        NodeQueryError::NotServing
+    } else {
+        NodeQueryError::Status(code.as_u16())
+    }
 }
 
 /// Asks the node `name` whether it is sealed. `None` if it does not say.
 pub(super) async fn is_sealed(cx: SysContext<'_>, name: &str, timeout: Duration) -> Option<bool> {
+    seal_status(cx, name, timeout).await?.sealed
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ReportedStatus {
+    sealed: Option<bool>,
+    conditions: Conditions,
+}
+
+async fn seal_status(cx: SysContext<'_>, name: &str, timeout: Duration) -> Option<ReportedStatus> {
     let request = request_as_caller(cx, Method::GET, "seal-status");
     let response = send_to_node(cx, name, request, timeout).await.ok()?;
-    let status: Value = serde_json::from_slice(response.body()).ok()?;
-    status.get("sealed")?.as_bool()
+    serde_json::from_slice(response.body()).ok()
 }
 
 /// A request for `path`, which is relative to `sys/`, with the caller's token and address.

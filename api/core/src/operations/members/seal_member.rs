@@ -146,7 +146,7 @@ async fn relay(cx: SysContext<'_>, name: &str) -> Result<(), Failure> {
         )) => cause,
         Err(error) => error.to_string(),
     };
-    if nodes::reports_sealed(cx, name).await {
+    if nodes::is_sealed(cx, name, HEALTH_REPORT_TIMEOUT).await == Some(true) {
         return Ok(());
     }
     Err(Failure::Refused(format!(

@@ -1,4 +1,4 @@
-//! The node's interface for membership and upgrades, used by the handlers in `sys/cluster/`.
+//! The node's interface for membership and upgrades, used by the handlers in `operations/`.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! The node's interface for the handlers in `sys/diagnostics/`, and for
+//! The node's interface for the handlers in `operations/diagnostics/`, and for
 //! `sys/config/state/sanitized`.
 
 use bytes::Bytes;

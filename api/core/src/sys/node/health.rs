@@ -1,10 +1,10 @@
-//! The node's health interface, used by `sys/seal/status.rs` and `sys/cluster/nodes.rs`.
+//! The node's health interface, used by the status endpoints, `sys/nodes` and `sys/check`.
 
 use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::ports::{LeaderStatus, NodeVitals, UnsealCheck};
+use crate::ports::{Conditions, LeaderStatus, NodeVitals, UnsealCheck};
 
 /// Whether this node can serve, and whether it could after a restart.
 #[async_trait]
@@ -13,6 +13,13 @@ pub trait NodeHealth: Send + Sync {
     fn leader_status(&self) -> LeaderStatus;
     /// This node's health report. Cheap, and never calls the HSM.
     fn vitals(&self) -> NodeVitals;
+    /// Everything that keeps this node from serving, or needs an operator's attention. Cheap, and
+    /// never calls the HSM. If this is `None`, `sys/health` asks the other methods.
+    fn conditions(&self) -> Option<Conditions> {
+        None
+    }
+    /// Examines now what the node otherwise examines periodically for [`NodeHealth::conditions`].
+    async fn refresh_conditions(&self) {}
     /// Notes that `sys/health` was requested.
     fn record_health_check(&self) {}
     /// The time since `sys/health` was last requested, or else since the node started.

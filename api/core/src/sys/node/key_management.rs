@@ -1,4 +1,4 @@
-//! The node's interface for key rotation and the seal report, used by the handlers in `sys/seal/`.
+//! The node's interface for key rotation and the seal report, used by `operations/keys/`.
 
 use std::time::Instant;
 

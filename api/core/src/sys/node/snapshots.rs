@@ -1,4 +1,4 @@
-//! The node's interface for snapshots and backup, used by the handlers in `sys/cluster/`.
+//! The node's interface for snapshots and backup, used by the handlers in `operations/`.
 
 use async_trait::async_trait;
 use strongroom_responses::keys::{DiscardedBackups, PhysicalKey};

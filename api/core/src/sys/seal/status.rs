@@ -1,7 +1,7 @@
 //! The endpoints that unseal a node, and that report the status of its seal and of the barrier key.
 
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Endpoint, Envelope, Failure, Placement, PlainJson, Response, Secret, read, write,
 };
@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 use super::shares::decode_share;
 use crate::{
     message::VERSION,
-    ports::{SealStatus, UnsealStep},
+    ports::{Conditions, SealStatus, UnsealStep},
     state::{rewrap, token::format_timestamp},
     sys::{Sys, SysContext},
 };
@@ -33,8 +33,26 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     ]
 }
 
-async fn read_seal_status(cx: SysContext<'_>, (): ()) -> Result<PlainJson<SealStatus>, Failure> {
-    Ok(seal_status_response(cx).await)
+/// The seal status of a node.
+#[derive(Serialize, JsonSchema)]
+struct SealStatusResponse {
+    #[serde(flatten)]
+    status: SealStatus,
+    /// The warnings, each with its type and severity. Omitted if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    conditions: Option<Conditions>,
+}
+
+async fn read_seal_status(
+    cx: SysContext<'_>,
+    (): (),
+) -> Result<PlainJson<SealStatusResponse>, Failure> {
+    let conditions = cx.engine.node.health().conditions();
+    let conditions = conditions.filter(|conditions| conditions.severity().is_some());
+    Ok(PlainJson(SealStatusResponse {
+        status: seal_status_response(cx).await.0,
+        conditions: conditions.map(Conditions::without_details),
+    }))
 }
 
 /// The seal status, with the compatible Vault version by which clients enable features.

@@ -3,6 +3,7 @@
 mod access;
 mod audit;
 mod backup;
+mod conditions;
 mod dr;
 mod fixes;
 mod members;
@@ -21,15 +22,15 @@ pub(super) const SITE_RULES: &[Rule] = &[
     rule!("versions-differ",       Warning,  members::load_levels => members::versions_differ),
     rule!("upgrade-not-finalized", Warning,  members::load_levels => members::not_finalized),
     rule!("clocks-differ",         Warning,  nodes::load => nodes::clocks_differ),
-    rule!("disk-full",             Critical, nodes::load => nodes::disk_full),
-    rule!("storage-damaged",       Critical, nodes::load => nodes::storage_damaged),
+    rule!("disk-full",             Critical, nodes::load => conditions::disk_full),
+    rule!("storage-damaged",       Critical, nodes::load => conditions::storage_damaged),
     rule!("settings-differ",       Warning,  nodes::load_hosts => nodes::settings_differ),
     rule!("memory-swappable",      Warning,  nodes::load_hosts => nodes::memory_swappable),
-    rule!("node-warning",          Warning,  nodes::load_hosts => nodes::warnings),
+    rule!("node-warning",          Warning,  conditions::load_with_refusals => conditions::warnings),
     rule!("tls-disabled",          Critical, nodes::load_hosts => nodes::tls_disabled),
     rule!("tls-expiring",          Critical, nodes::load_hosts => nodes::tls_expiring),
     rule!("tls-files-invalid",     Critical, nodes::load_hosts => nodes::tls_files_invalid),
-    rule!("seal-static",           Warning,  nodes::load_hosts => nodes::static_seal),
+    rule!("seal-static",           Warning,  nodes::load => conditions::seal_without_hardware),
     rule!("cannot-unseal",         Critical, seal::load_trials => seal::cannot_unseal),
     rule!("recovery-keys-missing", Critical, seal::load_status => seal::no_recovery_keys),
     rule!("single-key-holder",     Warning,  seal::load_status => seal::single_key_holder),
@@ -42,6 +43,7 @@ pub(super) const SITE_RULES: &[Rule] = &[
     rule!("audit-unsafe",          Critical, audit::load => audit::unsafe_options),
     rule!("backup-missing",        Critical, backup::load => backup::missing),
     rule!("backup-failing",        Warning,  backup::load => backup::failing),
+    rule!("backup-unwritable",     Warning,  nodes::load => conditions::backup_unwritable),
     rule!("backup-on-data-disk",   Warning,  backup::on_data_disk),
     rule!("dr-unhealthy",          Critical, dr::load => dr::unhealthy),
     rule!("dr-replaced-data",      Warning,  dr::load => dr::replaced_data),

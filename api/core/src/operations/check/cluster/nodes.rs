@@ -88,32 +88,6 @@ pub(super) fn clocks_differ(nodes: &[ReportingNode<'_>], findings: &mut Findings
     }
 }
 
-pub(super) fn disk_full(nodes: &[ReportingNode<'_>], findings: &mut Findings) {
-    for &ReportingNode { name, facts, .. } in nodes {
-        // The same as in the alert `StrongroomDiskNearlyFull`.
-        let min_free_bytes = 2 * (facts.disk.size_bytes / 50).clamp(96 << 20, 1 << 30);
-        if facts.disk.size_bytes == 0 {
-            findings.not_checked(&format!("{name} has not measured its disk"));
-        } else if facts.disk.free_bytes < min_free_bytes {
-            let free = facts.disk.free_bytes >> 20;
-            findings.add(
-                name,
-                format!("The data disk has {free} MiB left, and writes fail when it is full."),
-                format!("lvextend --resizefs --size +SIZE VOLUME  # on {name}, or free some space"),
-            );
-        }
-    }
-}
-
-pub(super) fn storage_damaged(nodes: &[ReportingNode<'_>], findings: &mut Findings) {
-    for node in nodes {
-        if let Some(damage) = &node.facts.storage_damage {
-            let risk = format!("The node's copy of the data is damaged: {damage}.");
-            findings.add(node.name, risk, "strongroom operator raft verify -wait");
-        }
-    }
-}
-
 /// A setting that only some versions report is compared among those.
 pub(super) fn settings_differ(hosts: &[ReportingHost<'_>], findings: &mut Findings) {
     let mut settings = BTreeMap::<&str, BTreeMap<String, Vec<&str>>>::new();
@@ -147,18 +121,6 @@ pub(super) fn memory_swappable(hosts: &[ReportingHost<'_>], findings: &mut Findi
             ),
             Some(false) => {}
             None => findings.not_checked(&format!("{name} cannot tell whether it has swap")),
-        }
-    }
-}
-
-pub(super) fn warnings(hosts: &[ReportingHost<'_>], findings: &mut Findings) {
-    for &ReportingHost { name, facts, .. } in hosts {
-        for warning in &facts.warnings {
-            findings.add(
-                name,
-                format!("The node warns: {warning}."),
-                fixes::diagnose(name),
-            );
         }
     }
 }
@@ -210,15 +172,5 @@ pub(super) fn tls_files_invalid(hosts: &[ReportingHost<'_>], findings: &mut Find
             let risk = format!("The node could not restart with its TLS files: {error}.");
             findings.add(name, risk, fixes::reload(name, "repair the file"));
         }
-    }
-}
-
-pub(super) fn static_seal(hosts: &[ReportingHost<'_>], findings: &mut Findings) {
-    if hosts.iter().any(|host| host.facts.has_static_seal) {
-        findings.add(
-            fixes::CLUSTER,
-            "The seal key is in the configuration, so a copy of one host reveals all data.",
-            "strongroom operator unseal -migrate  # after you configure a migration to an HSM",
-        );
     }
 }

@@ -4,7 +4,7 @@
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::{audit, backup, dr, members, nodes, seal};
+use super::{audit, backup, conditions, dr, members, nodes, seal};
 use crate::{
     audit::AuditDeviceHealth,
     operations::check::rule::Findings,
@@ -58,8 +58,18 @@ fn node_rules() {
     let reports = [("a", 0, 5000), ("b", 1, 5001), ("c", 2, 0)]
         .map(|(name, index, clock_skew_ms): (_, usize, _)| nodes::ReportingNode { name, facts: &facts[index], clock_skew_ms });
     assert_eq!(outline(nodes::clocks_differ, &reports[..]), "b");
-    assert_eq!(outline(nodes::disk_full, &reports[..]), "b ?");
-    assert_eq!(outline(nodes::storage_damaged, &reports[..]), "b");
+    assert_eq!(outline(conditions::disk_full, &reports[..]), "b ?");
+    assert_eq!(outline(conditions::storage_damaged, &reports[..]), "b");
+}
+
+#[test]
+#[rustfmt::skip]
+fn the_facts_of_the_previous_version_count_as_conditions() {
+    let facts = parse(json!({ "host": { "warnings": ["w"], "has_static_seal": true } }));
+    let reports = [nodes::ReportingNode { name: "a", facts: &facts, clock_skew_ms: 0 }];
+    assert_eq!(outline(conditions::warnings, &reports[..]), "a");
+    assert_eq!(outline(conditions::seal_without_hardware, &reports[..]), "cluster");
+    assert_eq!(outline(conditions::backup_unwritable, &reports[..]), "?");
 }
 
 #[test]
@@ -67,17 +77,15 @@ fn node_rules() {
 fn host_rules() {
     type HostRule = fn(&[nodes::ReportingHost<'_>], &mut Findings);
     let sound: HostFacts = parse(json!({ "settings": { "ui": true }, "may_swap": false, "certificate_expiry_ms": { "f": 15 * DAY_MS } }));
-    let cases: [(HostRule, _, _); 10] = [
+    let cases: [(HostRule, _, _); 8] = [
         (nodes::settings_differ,   json!({ "settings": { "ui": false, "newer": 1 } }), "ui"),
         (nodes::memory_swappable,  json!({ "may_swap": true }), "b"),
         (nodes::memory_swappable,  json!({}), "?"),
-        (nodes::warnings,          json!({ "warnings": ["w"] }), "b"),
         (nodes::tls_disabled,      json!({ "cleartext_listeners": ["0.0.0.0:8200"] }), "b"),
         (nodes::tls_expiring,      json!({ "certificate_expiry_ms": { "f": 15 * DAY_MS - 1 } }), "b"),
         (nodes::tls_expiring,      json!({ "certificate_expiry_ms": { "f": 1 } }), "b"),
         (nodes::tls_expiring,      json!({ "certificate_expiry_ms": { "f": null } }), "?"),
         (nodes::tls_files_invalid, json!({ "tls_errors": ["e"] }), "b"),
-        (nodes::static_seal,       json!({ "has_static_seal": true }), "cluster"),
     ];
     for (rule, faulty, expected) in cases {
         let faulty: HostFacts = parse(faulty);

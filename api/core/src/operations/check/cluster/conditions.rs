@@ -1,0 +1,136 @@
+//! Rules that report the conditions of each node. The node has judged them, so these rules agree
+//! with its status and its metrics.
+
+use super::{
+    fixes,
+    nodes::{self, ReportingNode},
+};
+use crate::{
+    operations::{
+        check::{
+            inspector::{Inspector, NotChecked},
+            node_facts::NoFacts,
+            rule::Findings,
+        },
+        members::nodes::NodeQueryError,
+    },
+    ports::{
+        Condition,
+        ConditionKind::{self, *},
+    },
+};
+
+/// `node-warning` leaves these to other rules, so that an operator can ignore them separately.
+const HAVE_OWN_RULE: [ConditionKind; 8] = [
+    DiskFull,
+    DiskLow,
+    StorageDamaged,
+    BackupUnwritable,
+    StaticSeal,
+    SoftwareToken,
+    NoRecoveryKeys,
+    CannotUnseal,
+];
+
+/// The conditions of the selected kinds, each with its node.
+fn select<'a>(
+    nodes: &'a [ReportingNode<'a>],
+    is_selected: impl Fn(ConditionKind) -> bool,
+) -> Vec<(&'a ReportingNode<'a>, Condition)> {
+    let mut selected = Vec::new();
+    for node in nodes {
+        let conditions = node.facts.conditions();
+        let conditions = conditions.iter().filter(|it| is_selected(it.kind));
+        selected.extend(conditions.map(|condition| (node, condition.clone())));
+    }
+    selected
+}
+
+/// Like [`nodes::load`], and also reports the conditions of the nodes that failed the request.
+pub(super) async fn load_with_refusals<'a>(
+    cluster: &'a Inspector<'_>,
+    findings: &mut Findings,
+) -> Result<Vec<ReportingNode<'a>>, NotChecked> {
+    for member in cluster.members()? {
+        if let Err(NoFacts::Remote(NodeQueryError::Faults(faults))) = &member.facts {
+            add_warning(findings, &member.name, faults);
+        }
+    }
+    nodes::load(cluster, findings).await
+}
+
+fn add_warning(findings: &mut Findings, node: &str, warning: &str) {
+    findings.add(
+        node,
+        format!("The node warns: {warning}."),
+        fixes::diagnose(node),
+    );
+}
+
+pub(super) fn warnings(nodes: &[ReportingNode<'_>], findings: &mut Findings) {
+    for (node, condition) in select(nodes, |kind| !HAVE_OWN_RULE.contains(&kind)) {
+        add_warning(findings, node.name, &condition.to_string());
+    }
+}
+
+pub(super) fn disk_full(nodes: &[ReportingNode<'_>], findings: &mut Findings) {
+    for node in nodes.iter().filter(|node| node.facts.disk.size_bytes == 0) {
+        findings.not_checked(&format!("{} has not measured its disk", node.name));
+    }
+    for (&ReportingNode { name, facts, .. }, condition) in
+        select(nodes, |kind| matches!(kind, DiskFull | DiskLow))
+    {
+        let free = facts.disk.free_bytes >> 20;
+        let effect = if condition.kind == DiskFull {
+            "the node refuses writes because that is not above its disk_reserve"
+        } else {
+            "writes fail when it is full"
+        };
+        findings.add(
+            name,
+            format!("The data disk has {free} MiB left, and {effect}."),
+            format!("lvextend --resizefs --size +SIZE VOLUME  # on {name}, or free some space"),
+        );
+    }
+}
+
+pub(super) fn storage_damaged(nodes: &[ReportingNode<'_>], findings: &mut Findings) {
+    for (node, condition) in select(nodes, |kind| kind == StorageDamaged) {
+        let damage = condition.detail.unwrap_or_default();
+        let risk = format!("The node's copy of the data is damaged: {damage}.");
+        findings.add(node.name, risk, "strongroom operator raft verify -wait");
+    }
+}
+
+pub(super) fn backup_unwritable(nodes: &[ReportingNode<'_>], findings: &mut Findings) {
+    for node in nodes.iter().filter(|node| node.facts.conditions.is_none()) {
+        findings.not_checked(&format!("{} runs a version before 0.5.0", node.name));
+    }
+    for (node, condition) in select(nodes, |kind| kind == BackupUnwritable) {
+        let cause = condition.detail.unwrap_or_default();
+        findings.add(
+            node.name,
+            format!(
+                "A backup fails while this node is the leader, because it cannot write to {cause}."
+            ),
+            fixes::restart(
+                node.name,
+                "mount the directory, and add it to the unit's ReadWritePaths",
+            ),
+        );
+    }
+}
+
+pub(super) fn seal_without_hardware(nodes: &[ReportingNode<'_>], findings: &mut Findings) {
+    for (_, condition) in select(nodes, |kind| matches!(kind, StaticSeal | SoftwareToken)) {
+        let place = match condition.detail {
+            Some(token) => format!("a software token ({token})"),
+            None => "the configuration".to_owned(),
+        };
+        findings.add(
+            fixes::CLUSTER,
+            format!("The seal key is in {place}, so a copy of one host reveals all data."),
+            "strongroom operator unseal -migrate  # after you configure a migration to an HSM",
+        );
+    }
+}
