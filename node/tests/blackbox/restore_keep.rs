@@ -246,6 +246,26 @@ fn the_printed_command_undoes_a_restore_and_advises_no_further_undo() {
 
 #[test]
 #[ignore = "needs SoftHSM"]
+fn a_backup_that_lacks_changes_is_not_offered_as_the_undo() {
+    let cluster = Cluster::initialized(1, BINARY);
+    let file = save(&cluster);
+    let from = start_backup(&cluster);
+    let directory = from.strip_prefix("-from=").unwrap();
+    std::fs::rename(directory, format!("{directory}.gone")).unwrap();
+    let device = json!({ "type": "file", "options": { "file_path": "discard" } });
+    put(&cluster, "sys/audit/later", &device);
+
+    let forced = snapshot(&cluster, &["restore", "-force", &file]).ok().all();
+    assert!(forced.contains("permanently lost"), "{forced}");
+    assert!(
+        forced.contains("Restore a snapshot from just before it"),
+        "{forced}"
+    );
+    assert!(!forced.contains("-timeline="), "{forced}");
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
 fn a_dr_secondary_receives_the_kept_data() {
     let mut sites = Sites::start(1, BINARY);
     let operator = dr::batch_token(&sites.primary);

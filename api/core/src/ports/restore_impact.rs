@@ -200,7 +200,7 @@ impl ImpactKind {
             Self::TokensRevived => "{n} revoked or used token(s) are valid again: revoke them",
             Self::RootTokensRevived => {
                 "{n} of the tokens that are valid again are root token(s), which no policy limits: \
-                 revoke them first, by their accessors, which `operator check` lists too"
+                 revoke them once an administrator can log in; `operator check` lists them too"
             }
             Self::WrappingTokensRevived => "{n} wrapping token(s) can be unwrapped again",
             Self::SecretIdsRevived => {

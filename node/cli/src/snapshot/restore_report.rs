@@ -70,20 +70,12 @@ pub(super) fn print_keep_command(cx: &mut CommandContext<'_>, report: &Value, in
     }
 }
 
-/// Prints what to do after a restore: revoke the root tokens that it has revived, and undo it if it
-/// has lost keys or safeguards.
+/// Prints what to do after a restore: undo it if it has lost keys or safeguards, or else revoke the
+/// root tokens that it has revived. In that order, because such a token may be the only one that
+/// can undo it.
 pub(super) fn print_next_steps(cx: &mut CommandContext<'_>, report: &Value) {
     let of_kind =
         |kind: &str| items(report, FINDINGS).find(|finding| text(finding, "/kind") == kind);
-    let root_tokens = of_kind("root_tokens_revived").unwrap_or(&Value::Null);
-    for accessor in listed_names(root_tokens, "/names") {
-        cx.print_stderr(&format!(
-            "To revoke a root token that is valid again, with its children, run:\n\n  \
-             strongroom token revoke -accessor {}\n",
-            shell::operand(accessor)
-        ));
-    }
-
     // Keeping a setting is also suggested if it only changes, and by older servers if it returns.
     let has_any = |kinds: [&str; 2]| kinds.into_iter().any(|kind| of_kind(kind).is_some());
     let is_lost = |name: &str| match name.trim_start_matches("sys/") {
@@ -96,6 +88,16 @@ pub(super) fn print_next_steps(cx: &mut CommandContext<'_>, report: &Value) {
         cx.print_stderr(&render_undo(report));
         print_keep_command(cx, report, "Then repeat the restore, and keep them");
     }
+
+    let root_tokens = of_kind("root_tokens_revived").unwrap_or(&Value::Null);
+    for accessor in listed_names(root_tokens, "/names") {
+        cx.print_stderr(&format!(
+            "A root token is valid again. If you keep this restore, make sure that an \
+             administrator can log in. Then revoke that token, with its children:\n\n  \
+             strongroom token revoke -accessor {}\n",
+            shell::operand(accessor)
+        ));
+    }
 }
 
 fn render_undo(report: &Value) -> String {
@@ -103,8 +105,8 @@ fn render_undo(report: &Value) -> String {
     let from = shell::quoted(&format!("-from={}", from.unwrap_or("DIRECTORY_OR_URL")));
     let (how, flag) = match text(report, "/data/undo_timeline") {
         "" => (
-            "Restore a snapshot from just before it. Or, if a continuous backup was running, find \
-             the timeline that has just ended, and restore it with -timeline",
+            "Restore a snapshot from just before it. Or, if a continuous backup had all changes, \
+             find the timeline that has just ended, and restore it with -timeline",
             "-list".to_owned(),
         ),
         timeline => (
@@ -213,9 +215,14 @@ mod tests {
     }
 
     #[test]
-    fn a_revived_root_token_gets_its_revocation_command() {
+    fn a_revived_root_token_is_revoked_only_after_the_undo() {
         let finding = json!({ "kind": "root_tokens_revived", "names": ["abc"] });
-        let advice = next_steps(&json!({ "impact": [finding] }));
-        assert!(advice.contains("strongroom token revoke -accessor abc\n"));
+        let advice = next_steps(&json!({ "impact": [finding], "suggested_keep": ["transit/"] }));
+        let (before, _) = advice
+            .split_once("strongroom token revoke -accessor abc\n")
+            .unwrap();
+        assert!(
+            before.contains("undo this restore") && before.contains("administrator can log in")
+        );
     }
 }

@@ -18,7 +18,7 @@ pub(super) const FLUSHES_BEFORE_STAGING: usize = 3;
 /// snapshot in the log. Otherwise a large snapshot would be rejected at every attempt.
 pub(super) const FLUSHES_BEFORE_COMMIT: usize = 30;
 
-const LOST_CHANGES_WARNING: &str =
+pub(super) const LOST_CHANGES_WARNING: &str =
     "the continuous backup lacks the latest changes, so they are permanently lost";
 
 /// Waits up to `flushes` times for the backup to catch up. If it does not, rejects the restore.

@@ -194,7 +194,15 @@ pub(crate) async fn restore(
         tokio::time::sleep(RESTORE_RETRY_DELAY).await;
     }
     let mut outcome = outcome(report, plan);
-    (outcome.undo_from, outcome.undo_timeline) = (undo_from, undo_timeline);
+    // A backup that lacks changes would return to some earlier state instead of undoing this.
+    if !outcome
+        .report
+        .warnings
+        .iter()
+        .any(|it| it == backup_guard::LOST_CHANGES_WARNING)
+    {
+        (outcome.undo_from, outcome.undo_timeline) = (undo_from, undo_timeline);
+    }
     Ok(outcome)
 }
 
