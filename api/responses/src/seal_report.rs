@@ -120,7 +120,8 @@ pub fn describe_missing_seal_wrap(paths: &[&str]) -> Option<String> {
     (!paths.is_empty()).then(|| {
         format!(
             "These mounts have secrets without seal wrap, which only the barrier encrypts: {list}. \
-             The flag -seal-wrap of auth tune and secrets tune converts any mount but a cubbyhole."
+             The flag -seal-wrap of auth tune and secrets tune converts any mount but a cubbyhole. \
+             For a mount in a namespace, pass the namespace with -namespace."
         )
     })
 }

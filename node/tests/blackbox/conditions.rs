@@ -217,9 +217,9 @@ fn a_follower_reports_the_backup_directories_that_it_could_not_write() {
         assert!(find(&cluster.seal_status(1), BackupUnwritable).is_none());
         assert!(!cluster.seal_status(2).to_string().contains(path));
         assert!(operator.health_page(&cluster).contains(path));
-        assert!(
-            diagnose(&cluster, 2).contains("[ warning ] Running server: this node cannot write")
-        );
+        let diagnosis = diagnose(&cluster, 2);
+        assert!(diagnosis.contains("[ warning ] Running server: this node cannot write"));
+        assert_eq!(diagnosis.matches("this node cannot write").count(), 1);
         assert_eq!([cluster.health(1), cluster.health(2)], [200, 200]);
 
         fs::create_dir(&followers).unwrap();

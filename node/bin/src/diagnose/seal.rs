@@ -112,19 +112,22 @@ async fn check_running_server(url: &str, report: &mut DiagnoseReport) {
         )
     };
 
-    let warnings = warnings_source.get("warnings").and_then(Value::as_array);
-    let mut parts = vec![format!("the running server {description}")];
-    parts.extend(warnings.into_iter().flatten().map(display_value));
-    report.add(CHECK_NAME, result, parts.join(": "));
-
     // A notice follows from the configuration, so it leaves the exit code alone.
     let conditions = status.get("conditions").map(Conditions::deserialize);
-    for condition in conditions.iter().flatten().flat_map(Conditions::iter) {
-        if condition.severity > ConditionSeverity::Notice
-            && condition.kind != ConditionKind::NotServing
-        {
-            report.add("Running server", CheckStatus::Warn, &condition.message);
-        }
+    let conditions = conditions.iter().flatten().flat_map(Conditions::iter);
+    let faults = conditions.filter(|it| {
+        it.severity > ConditionSeverity::Notice && it.kind != ConditionKind::NotServing
+    });
+    let faults: Vec<_> = faults.map(|condition| &condition.message).collect();
+
+    let warnings = warnings_source.get("warnings").and_then(Value::as_array);
+    let warnings = warnings.into_iter().flatten().map(display_value);
+    let mut parts = vec![format!("the running server {description}")];
+    parts
+        .extend(warnings.filter(|warning| result != CheckStatus::Ok || !faults.contains(&warning)));
+    report.add(CHECK_NAME, result, parts.join(": "));
+    for fault in faults {
+        report.add("Running server", CheckStatus::Warn, fault);
     }
 }
 

@@ -7,7 +7,7 @@ use strongroom_config::{ListenerConfig, SealSettings, ServerConfig, TlsClientAut
 use strongroom_core::{
     MetricsAccess,
     ports::{
-        ConditionKind::{NoRecoveryKeys, StaticSeal},
+        ConditionKind::{NoRecoveryKeys, SoftwareToken, StaticSeal},
         HostFacts,
     },
 };
@@ -47,10 +47,11 @@ pub(super) fn collect(shared: &SharedNodeState) -> HostFacts {
                 .insert(format!("{file:?}"), expiry_ms);
         }
     }
-    // For a leader of version 0.4.0, which has rules of its own for the conditions left out here.
+    // For a leader of version 0.4.0, which has rules of its own for the conditions left out here,
+    // or would report them under a rule that an operator cannot ignore separately.
     for condition in shared.conditions().iter() {
         facts.has_static_seal |= condition.kind == StaticSeal;
-        if !matches!(condition.kind, StaticSeal | NoRecoveryKeys) {
+        if !matches!(condition.kind, StaticSeal | SoftwareToken | NoRecoveryKeys) {
             facts.warnings.push(condition.message.clone());
         }
     }

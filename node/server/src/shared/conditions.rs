@@ -197,7 +197,8 @@ fn add_core_conditions(list: &mut Conditions, core: &Core) {
 
 fn add_storage_conditions(list: &mut Conditions, node: &UnsealedNode) {
     if node.raft.is_disk_full() {
-        let message = "the data disk has reached its disk_reserve, so this node refuses writes";
+        let message = "the data disk has reached its disk_reserve, so this node refuses writes as \
+                       the leader, and may stop replicating";
         list.add(DiskFull, [message]);
     } else if node.raft.is_disk_near_reserve() {
         let message =

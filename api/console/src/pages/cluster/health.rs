@@ -293,10 +293,10 @@ impl ClusterHealthView {
             let storage = describe(&damaged, "has damaged storage", "have damaged storage");
             return (Severity::Error, format!("{storage}."));
         }
-        let refusing = self.node_names_with(ConditionSeverity::Error);
-        if !refusing.is_empty() {
-            let refusal = describe(&refusing, "refuses", "refuse");
-            return (Severity::Error, format!("{refusal} some or all requests."));
+        let impaired = self.node_names_with(ConditionSeverity::Error);
+        if !impaired.is_empty() {
+            let fault = describe(&impaired, "has a serious fault", "have serious faults");
+            return (Severity::Error, format!("{fault}."));
         }
 
         let all_serving = match self.nodes.len() {

@@ -81,15 +81,18 @@ pub(super) fn disk_full(nodes: &[ReportingNode<'_>], findings: &mut Findings) {
         select(nodes, |kind| matches!(kind, DiskFull | DiskLow))
     {
         let free = facts.disk.free_bytes >> 20;
-        let effect = if condition.kind == DiskFull {
-            "the node refuses writes because that is not above its disk_reserve"
+        let (effect, remedy) = if condition.kind == DiskFull {
+            let effect = "has reached its disk_reserve, so the node accepts no writes, and may stop replicating";
+            (effect, ", or lower disk_reserve")
         } else {
-            "writes fail when it is full"
+            ("writes fail when it is full", "")
         };
         findings.add(
             name,
             format!("The data disk has {free} MiB left, and {effect}."),
-            format!("lvextend --resizefs --size +SIZE VOLUME  # on {name}, or free some space"),
+            format!(
+                "lvextend --resizefs --size +SIZE VOLUME  # on {name}, or free some space{remedy}"
+            ),
         );
     }
 }
@@ -115,7 +118,7 @@ pub(super) fn backup_unwritable(nodes: &[ReportingNode<'_>], findings: &mut Find
             ),
             fixes::restart(
                 node.name,
-                "mount the directory, and add it to the unit's ReadWritePaths",
+                "check the directory's mount, owner and mode, and the unit's ReadWritePaths",
             ),
         );
     }
