@@ -128,7 +128,9 @@ fn a_full_disk() {
 
     let operator = Operator::log_in(&cluster, 2);
     refuses_a_snapshot(&disk, one);
+    disk.leave(2 * RESERVE);
     operator.assert_verdict(&cluster, 1, ConditionKind::DiskLow);
+    disk.make_room();
     gives_leadership_away(&cluster, &disk, one);
     takes_nothing_and_says_so(&cluster, &disk, one, two);
     disk.make_room();
