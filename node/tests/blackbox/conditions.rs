@@ -141,7 +141,11 @@ impl Operator {
 /// The rule of the check that reports `kind`, and the console's text if that is not its message.
 fn expectation(kind: ConditionKind) -> (&'static str, Option<&'static str>) {
     let special = [
-        (NotServing, "node-unhealthy", Some("is sealed")),
+        (
+            NotServing,
+            "node-unhealthy",
+            Some("may be stopped, cut off or sealed"),
+        ),
         (NoLeader, "node-warning", Some("no leader")),
         (DiskFull, "disk-full", None),
         (DiskLow, "disk-full", None),

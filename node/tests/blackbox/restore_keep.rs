@@ -256,7 +256,10 @@ fn a_backup_that_lacks_changes_is_not_offered_as_the_undo() {
     put(&cluster, "sys/audit/later", &device);
 
     let forced = snapshot(&cluster, &["restore", "-force", &file]).ok().all();
-    assert!(forced.contains("permanently lost"), "{forced}");
+    assert!(
+        forced.contains("backup lacks the latest changes"),
+        "{forced}"
+    );
     assert!(
         forced.contains("Restore a snapshot from just before it"),
         "{forced}"

@@ -71,10 +71,11 @@ pub(super) fn resident_bytes() -> Option<u64> {
 
 #[rustfmt::skip]
 fn add_process_gauges(gauges: &mut GaugeCollector) {
+    let threads = proc_status_field("Threads:");
     let open_fds = std::fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as u64);
     for (name, value, help) in [
         ("process.resident_memory_bytes", resident_bytes().map(to_f64),              "Resident memory size in bytes."),
-        ("process.threads",               proc_status_field("Threads:").map(to_f64), "Number of threads."),
+        ("process.threads",               threads.map(to_f64),                       "Number of threads."),
         ("process.open_fds",              open_fds.map(to_f64),                      "Number of open file descriptors."),
         ("process.cpu_seconds_total",     cpu_seconds(),                             "CPU seconds that the process has used, in user and kernel mode"),
         ("process.start_time_seconds",    Some(to_f64(process_start_ms() / 1000)),   "When the process started, in seconds since the Unix epoch"),
