@@ -21,6 +21,8 @@ use crate::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(4);
+/// Ends before [`TIMEOUT`], so that its error can say what holds up the member.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(3500);
 
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -171,7 +173,7 @@ async fn fetch(cx: SysContext<'_>, name: &str) -> Result<NodeFacts, NoFacts> {
         return Ok(read_own(cx, ()).await?.0);
     }
     // A stale read is never forwarded, so the response is about that node.
-    match read_from_node(cx, name, "check/node", "stale", TIMEOUT).await {
+    match read_from_node(cx, name, "check/node", "stale", REQUEST_TIMEOUT).await {
         Ok(data) => Ok(serde_json::from_value(data).map_err(NodeQueryError::from)?),
         Err(NodeQueryError::Status(404)) => Err(NoFacts::OlderVersion),
         Err(error) => Err(error.into()),

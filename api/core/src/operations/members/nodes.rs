@@ -350,7 +350,19 @@ pub(crate) async fn read_from_node(
     timeout: Duration,
 ) -> Result<Value, NodeQueryError> {
     let request = request_as_caller(cx, Method::GET, path).header(&CONSISTENCY, consistency);
-    let response = send_to_node(cx, name, request, timeout).await?;
+    // A node that lacks the newest keys holds the request. Ask it why, while there is still time.
+    let mut fault = None;
+    let diagnosis = async {
+        tokio::time::sleep(timeout / 2).await;
+        let status = seal_status(cx, name, timeout / 2).await;
+        fault = status.and_then(ReportedStatus::into_fault);
+        std::future::pending().await
+    };
+    let response = tokio::select! {
+        response = send_to_node(cx, name, request, timeout) => response,
+        never = Box::pin(diagnosis) => never,
+    };
+    let response = response.map_err(|error| fault.unwrap_or(error))?;
     if response.status() != StatusCode::OK {
         return Err(explain_refusal(cx, name, response.status()).await);
     }
@@ -364,20 +376,10 @@ async fn explain_refusal(cx: SysContext<'_>, name: &str, code: StatusCode) -> No
         return NodeQueryError::Status(code.as_u16());
     }
     let status = seal_status(cx, name, HEALTH_REPORT_TIMEOUT).await;
-    let status = status.unwrap_or_default();
-    let faults = status
-        .conditions
-        .iter()
-        .filter(|it| it.severity > ConditionSeverity::Notice);
-    let faults: Vec<_> = faults.map(|it| it.message.as_str()).collect();
-    if status.sealed == Some(true) {
-        NodeQueryError::Sealed
-    } else if !faults.is_empty() {
-        NodeQueryError::Faults(faults.join("; "))
-    } else if code == StatusCode::SERVICE_UNAVAILABLE {
-        NodeQueryError::NotServing
-    } else {
-        NodeQueryError::Status(code.as_u16())
+    match status.and_then(ReportedStatus::into_fault) {
+        Some(fault) => fault,
+        None if code == StatusCode::SERVICE_UNAVAILABLE => NodeQueryError::NotServing,
+        None => NodeQueryError::Status(code.as_u16()),
     }
 }
 
@@ -391,6 +393,20 @@ pub(super) async fn is_sealed(cx: SysContext<'_>, name: &str, timeout: Duration)
 struct ReportedStatus {
     sealed: Option<bool>,
     conditions: Conditions,
+}
+
+impl ReportedStatus {
+    fn into_fault(self) -> Option<NodeQueryError> {
+        if self.sealed == Some(true) {
+            return Some(NodeQueryError::Sealed);
+        }
+        let faults = self
+            .conditions
+            .iter()
+            .filter(|it| it.severity > ConditionSeverity::Notice);
+        let faults: Vec<_> = faults.map(|it| it.message.as_str()).collect();
+        (!faults.is_empty()).then(|| NodeQueryError::Faults(faults.join("; ")))
+    }
 }
 
 async fn seal_status(cx: SysContext<'_>, name: &str, timeout: Duration) -> Option<ReportedStatus> {
