@@ -3,6 +3,7 @@ strongroom secrets enable -seal-wrap kv
 strongroom kv put kv/app value=1
 strongroom auth enable ldap
 strongroom write auth/ldap/config url=ldap://127.0.0.1:1 binddn=cn=reader bindpass=example
+strongroom secrets disable secret
 strongroom secrets enable -path=secret kv
 strongroom kv put secret/app value=1
 strongroom policy write assessor - <<<'path "sys/sealwrap/report" { capabilities = ["read", "sudo"] }'
