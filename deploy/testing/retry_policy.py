@@ -45,7 +45,7 @@ LOST_WITH_LEADER = re.compile(
     r"(none was started, or the leader has changed|no [\w ]+ verification in progress|No [\w ]+ is in progress\. Start|no snapshot with this ID is loaded)"
 )
 # In a node's log. The first leader of a cluster has term 2.
-ELECTION = re.compile(r"role_tracker: role term=([3-9]|\d\d+) ")
+ELECTION = re.compile(r"role_tracker: role:? term=([3-9]|\d\d+) ")
 # The main thread passes on the panic of another thread, which is judged by its own message.
 PASSED_ON = re.compile(r"a scoped thread panicked$|called `Result::unwrap\(\)` on an `Err` value: (Any \{ \.\. \}|JoinError::Panic)", re.MULTILINE)
 # With its message on the next line, as Rust prints it. A node's panic in a log does not match SLOW_CLUSTER.

@@ -130,7 +130,7 @@ def test_only_a_slow_cluster_is_retried(output, allowed):
 )
 def test_state_in_the_leaders_memory_may_be_lost_only_in_an_election(message: str) -> None:
     def may_retry(output: str, term: int) -> bool:
-        log = f"---- node-1 ----\nINFO strongroom_raft::node::role_tracker: role term={term} leader=Some(5) ready=true\n"
+        log = f"---- node-1 ----\n[INFO]  strongroom_raft::node::role_tracker: role: term={term} leader=Some(5) ready=true\n"
         return may_retry_rust(Failure("strongroom::blackbox", "rekey::a_test", output + log))
 
     lost_write = panic('assertion `left == right` failed: {"errors":[]}\n  left: 404\n right: 200')

@@ -3,7 +3,7 @@
 //! A `kms_library` is a configured PKCS#11 library for managed keys; its field `guards` is the
 //! directory of the PIN guards for their HSM logins.
 
-use std::{io::IsTerminal as _, path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
+use std::{path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
 
 use clap::Args;
 use serde_json::json;
@@ -14,6 +14,7 @@ use strongroom_config::{
     self as config, LoadedConfig, LogFormat, LogLevel, SealSettings, ServerConfig,
     ServerConfigError,
 };
+use strongroom_core::ports::MonitorFormat;
 use strongroom_server::{DevServerOptions, ScratchDir};
 use strongroom_telemetry::log_file::{self, LogFileOptions};
 use tracing::Level;
@@ -242,16 +243,10 @@ pub(super) fn init_logging(level: LogLevel, format: LogFormat) {
 
     let (filter, handle) = reload::Layer::new(levels::filter(level));
     levels::register_reload_handle(level, handle);
-    let output = tracing_subscriber::fmt::layer()
-        .with_writer(|| log_file::LogOutput)
-        .with_ansi(std::io::stderr().is_terminal() && !log_file::is_configured())
-        // Otherwise the layer reports a failed write on standard error, and panics if that fails
-        // too. A closed log pipe must not stop a node.
-        .log_internal_errors(false);
-    let output = match format {
-        LogFormat::Standard => output.boxed(),
-        LogFormat::Json => output.json().boxed(),
-    };
+    let output = log_file::layer(match format {
+        LogFormat::Standard => MonitorFormat::Standard,
+        LogFormat::Json => MonitorFormat::Json,
+    });
 
     let started = tracing_subscriber::registry()
         .with(output.with_filter(filter))

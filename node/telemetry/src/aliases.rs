@@ -1,6 +1,8 @@
 //! Metrics that are also exported under a second name: Vault's, or a clearer one that replaces a
 //! released name. Aliases are computed only when metrics are read.
 
+use strongroom_core::mounts::ROUTE_METRICS;
+
 use super::{MetricSeries, MetricsSnapshot};
 
 /// A second name for a metric.
@@ -29,7 +31,7 @@ const fn alias(source: &'static str, name: &'static str, help: &'static str) -> 
     }
 }
 
-/// Vault's summaries, derived from `strongroom.*` histograms. All series of the source are merged,
+/// Vault's summaries, derived from other distributions. All series of the source are merged,
 /// without labels.
 const SUMMARY_ALIASES: &[MetricAlias] = &[
     alias(
@@ -41,6 +43,21 @@ const SUMMARY_ALIASES: &[MetricAlias] = &[
         "strongroom.log_sync_seconds",
         "vault.raft.leader.dispatchLog",
         "Time of one sync of the Raft log to disk, in milliseconds",
+    ),
+    alias(
+        "strongroom.log_sync_seconds",
+        "vault.raft.rpc.appendEntries.storeLogs",
+        "Time of one sync of the Raft log to disk, in milliseconds",
+    ),
+    alias(
+        "vault.raft_storage.get",
+        "vault.raft.get",
+        "Time to read a value from this node's database, in milliseconds",
+    ),
+    alias(
+        "vault.raft_storage.list",
+        "vault.raft.list",
+        "Time to scan a range of keys in this node's database, in milliseconds",
     ),
     alias(
         "strongroom.apply_seconds",
@@ -178,6 +195,13 @@ pub(super) fn with_aliases(snapshot: &MetricsSnapshot) -> MetricsSnapshot {
         }
     }
     aliased
+}
+
+/// Vault's JSON name for a timer of the Raft storage. In Prometheus, both names are the same.
+pub(super) fn hyphenated(series: &MetricSeries) -> Option<MetricSeries> {
+    let name = series.name.replace(".raft_storage.", ".raft-storage.");
+    (name != series.name && !series.name.starts_with(ROUTE_METRICS))
+        .then(|| MetricSeries::unlabelled(&name))
 }
 
 fn renamed_series(series: &MetricSeries) -> Option<MetricSeries> {

@@ -11,6 +11,7 @@ mod aliases;
 mod filter;
 pub mod levels;
 pub mod log_file;
+mod log_line;
 pub mod monitor;
 mod registry;
 mod render;

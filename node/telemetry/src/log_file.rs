@@ -1,4 +1,4 @@
-//! Copies the server's log to a file, and rotates the file by age and size.
+//! Writes the server's log to standard error and to a file, which it rotates by age and size.
 //!
 //! Invariants
 //! - An unwritable file never stops the node: every line still goes to standard error, and the file
@@ -19,6 +19,11 @@ use std::{
 
 use parking_lot::Mutex;
 use strongroom_base::clock;
+use strongroom_core::ports::MonitorFormat;
+use tracing::{Level, Subscriber};
+use tracing_subscriber::{Layer, registry::LookupSpan};
+
+use super::log_line::{LogLine, LogLineLayer};
 
 /// The file name if `log_file` is a directory. It is Vault's, so that existing log collectors find
 /// the file.
@@ -43,15 +48,11 @@ pub struct LogFileOptions {
     pub max_files: i64,
 }
 
-/// Makes [`LogOutput`] write to the configured file, if there is one.
+/// Makes [`layer`] write to the configured file, if there is one.
 pub fn configure(options: &LogFileOptions) {
     if let Some(path) = &options.path {
         LOG_FILE.get_or_init(|| Mutex::new(LogFile::new(path, options.clone())));
     }
-}
-
-pub fn is_configured() -> bool {
-    LOG_FILE.get().is_some()
 }
 
 /// Opens the file immediately, and logs any failure. Called at startup, and after another program
@@ -73,32 +74,28 @@ pub fn reopen() {
     }
 }
 
-/// Writes to standard error and the log file. Each `write` must be one whole line.
-pub struct LogOutput;
+/// The layer that writes every event to standard error and the log file.
+pub fn layer<S: Subscriber + for<'a> LookupSpan<'a>>(format: MonitorFormat) -> impl Layer<S> {
+    LogLineLayer(move |line: &LogLine| write(line, format))
+}
 
-impl Write for LogOutput {
-    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        if let Some(file) = LOG_FILE.get() {
-            let mut file = file.lock();
-            let written = file.append(line, clock::now_ms());
-            let was_failing = std::mem::replace(&mut file.is_failing, written.is_err());
-            if let Err(error) = written
-                && !was_failing
-            {
-                // Bypass `tracing`, which is in the middle of writing this line.
-                let path = file.path.display();
-                let _ = writeln!(
-                    io::stderr(),
-                    "log_file {path} cannot be written or rotated: {error}"
-                );
-            }
+fn write(line: &LogLine, format: MonitorFormat) {
+    let mut text = line.render(format);
+    if let Some(file) = LOG_FILE.get() {
+        let mut file = file.lock();
+        let written = file.append(text.as_bytes(), clock::now_ms());
+        let was_failing = std::mem::replace(&mut file.is_failing, written.is_err());
+        if let Err(error) = written
+            && !was_failing
+        {
+            // Bypass `tracing`, which is in the middle of writing this line.
+            let path = file.path.display();
+            let message = format!("log_file {path} cannot be written or rotated: {error}");
+            text += &LogLine::notice(Level::ERROR, module_path!(), message).render(format);
         }
-        io::stderr().write_all(line).map(|()| line.len())
     }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
+    // A closed log pipe must not stop a node.
+    drop(io::stderr().write_all(text.as_bytes()));
 }
 
 struct LogFile {

@@ -1,5 +1,4 @@
-//! The tracing layer behind `sys/monitor`: copies log events to subscribers, in the formats of
-//! Vault's logger.
+//! The tracing layer behind `sys/monitor`: copies log lines to subscribers.
 //!
 //! Invariants
 //! - Logging never waits for a subscriber. One that is too slow loses lines, and is told how many.
@@ -9,36 +8,27 @@
 //!   debug output can contain secrets.
 //! - Without a subscriber the layer enables no event, so it costs nothing.
 
-use std::fmt::{self, Write as _};
-
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use serde_json::{Map, Value};
-use strongroom_base::clock;
 use strongroom_core::ports::{ClusterError, MonitorFormat};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-use tracing::{
-    Event, Level, Metadata, Subscriber,
-    field::{Field, Visit},
-    level_filters::LevelFilter,
-    span,
-    subscriber::Interest,
-};
+use tracing::{Level, Metadata, Subscriber, level_filters::LevelFilter, subscriber::Interest};
 use tracing_subscriber::{
     Layer,
     filter::FilterExt,
     layer::{Context, Filter},
-    registry::{LookupSpan, Scope},
+    registry::LookupSpan,
 };
 
-use super::levels;
+use super::{
+    levels,
+    log_line::{LogLine, LogLineLayer},
+};
 
 const MAX_SUBSCRIBERS: usize = 16;
 /// Buffer size for each subscriber, as in Vault.
 const BUFFERED_LINES: usize = 512;
-/// Messages and field values are truncated to this length.
-const MAX_VALUE_CHARS: usize = 4096;
 
 static SUBSCRIBERS: Mutex<Vec<MonitorSubscription>> = Mutex::new(Vec::new());
 /// The most verbose level of all subscribers. It has its own lock, because `tracing` reads it while
@@ -51,7 +41,7 @@ static CALLSITE_REBUILD_LOCK: Mutex<()> = Mutex::new(());
 /// would hide events from this layer.
 pub fn layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> impl Layer<S> {
     let filter = FilterExt::<S>::and(SubscribedLevelFilter, levels::monitor_filter());
-    Layer::<S>::with_filter(MonitorLayer, filter)
+    Layer::<S>::with_filter(LogLineLayer(send_to_subscribers), filter)
 }
 
 /// Subscribes until the receiver is dropped or `stop` is cancelled.
@@ -110,19 +100,16 @@ struct MonitorSubscription {
 }
 
 impl MonitorSubscription {
-    fn send(&mut self, line: &MonitorLine<'_>) {
+    fn send(&mut self, line: &LogLine) {
         // After dropped lines, the notice about them needs a slot too.
         if self.sender.capacity() <= usize::from(self.dropped_lines > 0) {
             self.dropped_lines += 1;
             return;
         }
         let dropped = std::mem::take(&mut self.dropped_lines);
-        let notice = (dropped > 0).then(|| MonitorLine {
-            time_ms: line.time_ms,
-            level: Level::WARN,
-            module: module_path!(),
-            message: format!("Monitor dropped {dropped} logs during monitor request"),
-            fields: Map::new(),
+        let notice = (dropped > 0).then(|| {
+            let message = format!("Monitor dropped {dropped} logs during monitor request");
+            LogLine::notice(Level::WARN, module_path!(), message)
         });
         for line in notice.iter().chain([line]) {
             // Capacity was checked, so this fails only if the client has disconnected.
@@ -152,163 +139,19 @@ impl<S> Filter<S> for SubscribedLevelFilter {
     }
 }
 
-struct MonitorLayer;
-
-impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for MonitorLayer {
-    fn on_new_span(&self, attributes: &span::Attributes<'_>, id: &span::Id, cx: Context<'_, S>) {
-        if let Some(span) = cx.span(id) {
-            let mut fields = LogEventFields::default();
-            attributes.record(&mut fields);
-            span.extensions_mut().replace(fields);
+fn send_to_subscribers(line: &LogLine) {
+    for subscriber in SUBSCRIBERS.lock().iter_mut() {
+        if line.level <= subscriber.level {
+            subscriber.send(line);
         }
-    }
-
-    fn on_event(&self, event: &Event<'_>, cx: Context<'_, S>) {
-        let mut fields = LogEventFields::default();
-        for span in cx.event_scope(event).into_iter().flat_map(Scope::from_root) {
-            if let Some(LogEventFields(inherited)) = span.extensions().get::<LogEventFields>() {
-                fields.0.extend(inherited.clone());
-            }
-        }
-        // Record before taking the lock, because formatting a value may log.
-        event.record(&mut fields);
-
-        let LogEventFields(mut fields) = fields;
-        let message = fields.remove("message");
-        let line = MonitorLine {
-            time_ms: clock::now_ms(),
-            level: *event.metadata().level(),
-            module: event.metadata().target(),
-            message: message
-                .as_ref()
-                .and_then(Value::as_str)
-                .unwrap_or_default()
-                .to_owned(),
-            fields,
-        };
-
-        for subscriber in SUBSCRIBERS
-            .lock()
-            .iter_mut()
-            .filter(|subscriber| line.level <= subscriber.level)
-        {
-            subscriber.send(&line);
-        }
-    }
-}
-
-/// The fields of an event or a span.
-#[derive(Default)]
-struct LogEventFields(Map<String, Value>);
-
-impl Visit for LogEventFields {
-    fn record_bool(&mut self, field: &Field, value: bool) {
-        self.0.insert(field.name().to_owned(), value.into());
-    }
-
-    fn record_i64(&mut self, field: &Field, value: i64) {
-        self.0.insert(field.name().to_owned(), value.into());
-    }
-
-    fn record_u64(&mut self, field: &Field, value: u64) {
-        self.0.insert(field.name().to_owned(), value.into());
-    }
-
-    fn record_str(&mut self, field: &Field, value: &str) {
-        let truncated: String = value.chars().take(MAX_VALUE_CHARS).collect();
-        self.0.insert(field.name().to_owned(), truncated.into());
-    }
-
-    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        self.record_str(field, &format!("{value:?}"));
-    }
-}
-
-struct MonitorLine<'a> {
-    time_ms: u64,
-    level: Level,
-    module: &'a str,
-    message: String,
-    fields: Map<String, Value>,
-}
-
-impl MonitorLine<'_> {
-    /// Renders exactly one line, including its line break.
-    fn render(&self, format: MonitorFormat) -> String {
-        let time = i64::try_from(self.time_ms)
-            .ok()
-            .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok())
-            .unwrap_or_default();
-        match format {
-            MonitorFormat::Standard => self.render_standard(time),
-            MonitorFormat::Json => self.render_json(time),
-        }
-    }
-
-    fn render_standard(&self, time: jiff::Timestamp) -> String {
-        let level = format!("[{}]", self.level);
-        let message = self.message.replace(char::is_control, " ");
-        let mut text = format!("{time:.3} {level:<7} {}: {message}", self.module);
-        for (index, (name, value)) in self.fields.iter().enumerate() {
-            let separator = if index == 0 { ": " } else { " " };
-            let needs_no_quotes = |text: &&str| {
-                !text.is_empty()
-                    && text
-                        .bytes()
-                        .all(|byte| byte.is_ascii_graphic() && byte != b'"')
-            };
-            let _ = match value.as_str().filter(needs_no_quotes) {
-                Some(unquoted) => write!(text, "{separator}{name}={unquoted}"),
-                None => write!(text, "{separator}{name}={value}"),
-            };
-        }
-        text + "\n"
-    }
-
-    fn render_json(&self, time: jiff::Timestamp) -> String {
-        let standard_fields = [
-            ("@level", self.level.as_str().to_ascii_lowercase()),
-            ("@message", self.message.clone()),
-            ("@module", self.module.to_owned()),
-            ("@timestamp", format!("{time:.6}")),
-        ];
-        let all_fields = standard_fields
-            .into_iter()
-            .map(|(name, value)| (name.to_owned(), Value::from(value)))
-            .chain(self.fields.clone());
-        format!("{}\n", Value::Object(all_fields.collect()))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
     use tracing_subscriber::layer::SubscriberExt as _;
 
     use super::*;
-
-    #[test]
-    fn lines_have_vaults_formats() {
-        let line = MonitorLine {
-            time_ms: 1_795_455_635_100,
-            level: Level::INFO,
-            module: "core",
-            message: "a\nb".to_owned(),
-            fields: serde_json::from_value(json!({ "count": 2, "kind": "kv", "why": "x y\n" }))
-                .unwrap(),
-        };
-        assert_eq!(
-            line.render(MonitorFormat::Standard),
-            "2026-11-23T17:40:35.100Z [INFO]  core: a b: count=2 kind=kv why=\"x y\\n\"\n"
-        );
-        assert_eq!(
-            serde_json::from_str::<Value>(&line.render(MonitorFormat::Json)).unwrap(),
-            json!({
-                "@level": "info", "@message": "a\nb", "@module": "core", "@timestamp": "2026-11-23T17:40:35.100000Z",
-                "count": 2, "kind": "kv", "why": "x y\n",
-            })
-        );
-    }
 
     /// The queued lines, without time and level.
     fn drain(lines: &mut mpsc::Receiver<Bytes>) -> Vec<String> {
@@ -327,9 +170,7 @@ mod tests {
     /// A single test, because the list of subscribers is global to the process.
     #[tokio::test]
     async fn subscribers_are_bounded_and_independent_of_the_log_level() {
-        let own_log = tracing_subscriber::fmt::layer()
-            .with_writer(std::io::sink)
-            .with_filter(levels::filter(Level::ERROR));
+        let own_log = LogLineLayer(|_: &LogLine| {}).with_filter(levels::filter(Level::ERROR));
         let _default = tracing::subscriber::set_default(
             tracing_subscriber::registry().with(own_log).with(layer()),
         );

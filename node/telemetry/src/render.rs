@@ -300,7 +300,8 @@ fn add_summary(
     );
 }
 
-/// Renders the last complete interval in the JSON format of go-metrics.
+/// Renders the last complete interval in the JSON format of go-metrics. Gauges, and a counter's
+/// `Count`, `Sum`, `Min` and `Max`, are integers: Telegraf rejects the whole page for a `1.0`.
 pub fn render_json(gauges: &[GaugeSample], naming: &MetricNaming, now_ms: u64) -> Value {
     let started_ms = process_start_ms();
     let (begin, end) = REGISTRY.last_interval(started_ms).unwrap_or_else(|| {
@@ -338,6 +339,8 @@ fn json_page(
         .chain(registered_gauges)
         .filter_map(|(series, value)| {
             let series = naming.apply(series)?;
+            #[expect(clippy::cast_possible_truncation, reason = "rounded, and saturates")]
+            let value = value.round() as i64;
             Some(json!({ "Name": series.name, "Value": value, "Labels": labels(&series) }))
         })
         .collect();
@@ -357,9 +360,9 @@ fn json_page(
         .filter(|(_, count)| *count > 0)
         .filter_map(|(series, count)| {
             let series = naming.apply(&series)?;
-            let sum = count_as_f64(count);
+            let rate = count_as_f64(count) / seconds;
             Some(json!({
-                "Name": series.name, "Count": count, "Rate": sum / seconds, "Sum": sum,
+                "Name": series.name, "Count": count, "Rate": rate, "Sum": count,
                 "Min": 1, "Max": 1, "Mean": 1, "Stddev": 0, "Labels": labels(&series),
             }))
         })
@@ -368,13 +371,15 @@ fn json_page(
     let deltas = interval_end
         .distributions
         .iter()
-        .map(|(series, cumulative)| {
+        .flat_map(|(series, cumulative)| {
             let delta = cumulative.since(interval_start.distributions.get(series));
-            (series.clone(), delta, unit_scale(series))
+            let names = [series.clone()].into_iter();
+            let names = names.chain(aliases::hyphenated(series));
+            names.map(move |series| (unit_scale(&series), series, delta.clone()))
         });
     let samples: Vec<Value> = deltas
-        .filter(|(_, delta, _)| delta.count > 0)
-        .filter_map(|(series, delta, scale)| {
+        .filter(|(.., delta)| delta.count > 0)
+        .filter_map(|(scale, series, delta)| {
             let series = naming.apply(&series)?;
             let (mean, deviation) = delta.mean_and_stddev();
             let quantile = |fraction| delta.quantile(fraction).unwrap_or(0.0) * scale;
@@ -495,7 +500,7 @@ mod tests {
         assert_eq!(page["Timestamp"], "1970-01-01 00:00:00 +0000 UTC");
         assert_eq!(
             page["Gauges"][0],
-            json!({"Name": "vault.core.unsealed", "Value": 1.0, "Labels": {"host": "h"}})
+            json!({"Name": "vault.core.unsealed", "Value": 1, "Labels": {"host": "h"}})
         );
         let samples = page["Samples"].as_array().unwrap();
         let commits = samples
@@ -508,6 +513,7 @@ mod tests {
         assert_eq!(commits["Max"], 2000.0);
         let refused = &page["Counters"][0];
         assert_eq!(refused["Count"], 3);
+        assert_eq!(refused["Sum"].to_string(), "3");
         assert_eq!(refused["Labels"]["why"], "a\"b");
     }
 

@@ -67,7 +67,7 @@ fn a_node_outlives_its_helper_and_not_the_other_way_round() {
     let helper = |nth| {
         wait_for("a helper", 3 * PATIENCE, || {
             let log = cluster.log_text(1);
-            let rest = log.split("helper process has started pid=").nth(nth)?;
+            let rest = log.split("helper process has started: pid=").nth(nth)?;
             rest.split_once('\n').map(|(pid, _)| pid.to_owned())
         })
     };

@@ -120,7 +120,7 @@ fn a_file_that_is_no_module() {
                 let log = cluster.log_text(1);
                 let named = log
                     .lines()
-                    .any(|line| line.contains(&name) && !line.contains(" INFO "));
+                    .any(|line| line.contains(&name) && !line.contains(" [INFO] "));
                 (named && (!cluster.runs(1) || cluster.health(1) == 503)).then_some(())
             },
         );

@@ -126,7 +126,7 @@ fn a_request_is_recorded_although_the_leader_has_no_device() {
     };
     assert_eq!(first["type"], "request");
     assert_eq!(first["auth"]["policies"], json!(["root"]));
-    assert_eq!(last["error"], "request failed");
+    assert_eq!(last["error"], "1 error occurred:\n\t* invalid request\n\n");
 }
 
 #[test]

@@ -42,6 +42,7 @@ use super::{
 };
 use crate::{
     net::error::PeerError,
+    process::metrics::ReplicationInstruments,
     types::{AppendRequest, AppendResult, RpcError, ids::LogIndex},
 };
 
@@ -128,6 +129,7 @@ impl AppendChannel {
 /// One stream of append requests and their responses.
 pub(crate) struct AppendClientSession<'channel, S> {
     channel: &'channel mut AppendChannel,
+    instruments: &'channel ReplicationInstruments,
     input: S,
     input_ended: bool,
     /// Sequence number of the session's first request.
@@ -144,6 +146,8 @@ pub(crate) struct AppendClientSession<'channel, S> {
 struct InFlightAppend {
     seq: u64,
     bytes: usize,
+    entries: usize,
+    sent_at: Instant,
 }
 
 impl<'channel, S> AppendClientSession<'channel, S>
@@ -153,12 +157,14 @@ where
     /// Starts a session on `channel`, whose connection must be open.
     pub(crate) fn new(
         channel: &'channel mut AppendChannel,
+        instruments: &'channel ReplicationInstruments,
         input: S,
         response_timeout: Duration,
     ) -> Self {
         let first_seq = channel.last_seq + 1;
         Self {
             channel,
+            instruments,
             input,
             input_ended: false,
             first_seq,
@@ -200,8 +206,12 @@ where
                             .as_mut()
                             .reset(Instant::now() + self.response_timeout);
                     }
-                    self.in_flight
-                        .push_back(InFlightAppend { seq, bytes: length });
+                    self.in_flight.push_back(InFlightAppend {
+                        seq,
+                        bytes: length,
+                        entries: request.entries.len(),
+                        sent_at: Instant::now(),
+                    });
                     self.in_flight_bytes += length;
 
                     let flags = if seq == self.first_seq {
@@ -246,19 +256,24 @@ where
                 continue;
             }
 
-            let Some(InFlightAppend { seq, bytes }) = self.in_flight.pop_front() else {
+            let Some(append) = self.in_flight.pop_front() else {
                 return Poll::Ready(Err(io::Error::other(PeerError::OutOfOrder)));
             };
-            if seq != frame.seq {
+            if append.seq != frame.seq {
                 return Poll::Ready(Err(io::Error::other(PeerError::OutOfOrder)));
             }
-            self.in_flight_bytes -= bytes;
+            self.in_flight_bytes -= append.bytes;
+            self.instruments.append.record(append.sent_at.elapsed());
             self.deadline
                 .as_mut()
                 .reset(Instant::now() + self.response_timeout);
 
             let reply = AppendReply::decode(frame.body).map_err(io::Error::other)?;
-            return Poll::Ready(reply.into_result().map_err(io::Error::other));
+            let result = reply.into_result().map_err(io::Error::other)?;
+            if result.is_ok() {
+                self.instruments.entries.increment(append.entries as u64);
+            }
+            return Poll::Ready(Ok(result));
         }
     }
 

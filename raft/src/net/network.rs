@@ -33,6 +33,7 @@ use super::{
 };
 use crate::{
     disk::{log::LogStore, state::SnapshotDir},
+    process::{metrics::ReplicationInstruments, runtime::Instant},
     types::{
         AppendRequest, AppendResult, Member, RpcError, TypeConfig, Vote,
         error::error_chain,
@@ -50,6 +51,7 @@ pub(crate) struct RaftPeerClient {
     peer_id: u64,
     links: Option<Arc<PeerLinks>>,
     channel: PeerChannel,
+    instruments: ReplicationInstruments,
 }
 
 enum PeerChannel {
@@ -82,6 +84,7 @@ impl PeerClientFactory {
             peer_id: id,
             links: self.0.clone(),
             channel,
+            instruments: ReplicationInstruments::register(&info.info.name),
         }
     }
 }
@@ -123,10 +126,12 @@ impl RaftPeerClient {
             links.record_sent_commit_index(request.leader_commit.map(|id| id.index));
         }
         let call = PeerCall::Append(AppendCall::from(&request));
+        let sent_at = Instant::now();
         let PeerReply::Append(reply) = self.call(RPCTypes::AppendEntries, call, option).await?
         else {
             return Err(unexpected_response_error());
         };
+        self.instruments.heartbeat.record(sent_at.elapsed());
         match reply.into_result() {
             // A heartbeat refers to an entry that the member has acknowledged, so a conflict means
             // that the member has lost it. Openraft must not see that conflict; see `append.rs`.
@@ -219,8 +224,9 @@ impl NetStreamAppend<TypeConfig> for RaftPeerClient {
                 ))))
             });
 
-            let responses: BoxStream<'s, _> =
-                Box::pin(AppendClientSession::new(channel, input, response_timeout).chain(failure));
+            let session =
+                AppendClientSession::new(channel, &self.instruments, input, response_timeout);
+            let responses: BoxStream<'s, _> = Box::pin(session.chain(failure));
             Ok(responses)
         })
     }

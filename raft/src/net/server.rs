@@ -65,6 +65,7 @@ use crate::{
     },
     net::{cluster::ClusterHandle, error::PeerError},
     process::{
+        metrics::instruments,
         runtime::{Instant, TcpListener, TcpStream},
         tasks::TaskSupervisor,
     },
@@ -544,11 +545,17 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         from: u64,
     ) -> Result<PeerReply, RaftCallError> {
         let openraft_handle = &self.cluster.openraft_handle;
+        let received_at = Instant::now();
         match call {
             None => Err(RaftCallError::UnknownCall),
-            Some(PeerCall::Append(append)) => self.handle_heartbeat(append).await,
+            Some(PeerCall::Append(append)) => {
+                let reply = self.handle_heartbeat(append).await?;
+                instruments().handle_heartbeat.record(received_at.elapsed());
+                Ok(reply)
+            }
             Some(PeerCall::Vote(vote)) => {
                 let response = openraft_handle.vote(vote.try_into()?).await?;
+                instruments().handle_vote.record(received_at.elapsed());
                 Ok(PeerReply::Vote((&response).into()))
             }
             Some(PeerCall::PreVote(vote)) => {
@@ -659,8 +666,8 @@ type AppendResultStream = Pin<Box<dyn Stream<Item = Result<AppendResult, Fatal>>
 struct AppendServerSession {
     requests: mpsc::Sender<AppendRequest>,
     results: AppendResultStream,
-    /// Sequence numbers of the requests in flight.
-    in_flight: VecDeque<u64>,
+    /// The sequence number and arrival time of each request in flight.
+    in_flight: VecDeque<(u64, Instant)>,
 }
 
 impl AppendServerSession {
@@ -726,7 +733,7 @@ fn submit_append(
     // Without a session, the request was in flight when the last session ended, and the dialing
     // side expects no response.
     if let Some(session) = session {
-        session.in_flight.push_back(frame.seq);
+        session.in_flight.push_back((frame.seq, Instant::now()));
         session
             .requests
             .try_send(request)
@@ -742,10 +749,11 @@ async fn next_append_result(
     let Some(session) = session else {
         return std::future::pending().await;
     };
-    let Some(seq) = session.in_flight.front().copied() else {
+    let Some((seq, received_at)) = session.in_flight.front().copied() else {
         return std::future::pending().await;
     };
     let result = session.results.next().await;
     session.in_flight.pop_front();
+    instruments().handle_append.record(received_at.elapsed());
     (seq, result)
 }

@@ -3,7 +3,7 @@
 //! Invariants
 //! - Recording takes a few atomic operations and no lock, and nothing at all when no recorder is
 //!   installed.
-//! - The set of series is fixed: no label comes from a client or a peer.
+//! - No label comes from a client. The only one that is not fixed is the node ID of a member.
 
 use std::{sync::LazyLock, time::Duration};
 
@@ -49,6 +49,39 @@ pub(crate) struct RaftInstruments {
     pub(crate) lost_leader: Counter,
     /// Sampled time since the quorum last responded to this leader.
     pub(crate) leader_contact: Histogram,
+    /// Time to handle an append of the leader.
+    pub(crate) handle_append: Histogram,
+    pub(crate) handle_heartbeat: Histogram,
+    pub(crate) handle_vote: Histogram,
+    /// Reads that the value cache served.
+    pub(crate) cache_hits: Counter,
+    /// Reads that went past the value cache to the database.
+    pub(crate) cache_misses: Counter,
+    /// Writes of a key that is in the value cache.
+    pub(crate) cache_writes: Counter,
+    /// Deletions of a key that is in the value cache.
+    pub(crate) cache_deletes: Counter,
+}
+
+/// The leader's metrics of the replication to one member.
+pub(crate) struct ReplicationInstruments {
+    /// Round trip of an append.
+    pub(crate) append: Histogram,
+    /// Entries that the member has accepted.
+    pub(crate) entries: Counter,
+    /// Round trip of a heartbeat.
+    pub(crate) heartbeat: Histogram,
+}
+
+impl ReplicationInstruments {
+    pub(crate) fn register(node_id: &str) -> Self {
+        let labels = [("peer_id", node_id.to_owned())];
+        Self {
+            append: histogram!("vault.raft.replication.appendEntries.rpc", &labels),
+            entries: counter!("vault.raft.replication.appendEntries.logs", &labels),
+            heartbeat: histogram!("vault.raft.replication.heartbeat", &labels),
+        }
+    }
 }
 
 /// The metrics of one kind of read index probe.
@@ -78,6 +111,7 @@ pub(crate) fn count_as_f64(number: usize) -> f64 {
 impl RaftInstruments {
     fn register() -> Self {
         describe();
+        describe_replication_and_cache();
 
         // The label `asks` names whom a probe queries, and `why` the reason for a refusal.
         let probe = |target: &'static str| ReadIndexInstruments {
@@ -108,6 +142,13 @@ impl RaftInstruments {
             became_follower: role_change("follower"),
             lost_leader: role_change("none"),
             leader_contact: histogram!("strongroom.leader_contact_seconds"),
+            handle_append: histogram!("vault.raft.rpc.appendEntries"),
+            handle_heartbeat: histogram!("vault.raft.rpc.processHeartbeat"),
+            handle_vote: histogram!("vault.raft.rpc.requestVote"),
+            cache_hits: counter!("vault.cache.hit"),
+            cache_misses: counter!("vault.cache.miss"),
+            cache_writes: counter!("vault.cache.write"),
+            cache_deletes: counter!("vault.cache.delete"),
         }
     }
 }
@@ -175,5 +216,45 @@ fn describe() {
     describe_histogram!(
         "strongroom.leader_contact_seconds",
         "Sampled time since a quorum last responded to this leader"
+    );
+}
+
+fn describe_replication_and_cache() {
+    describe_histogram!(
+        "vault.raft.replication.appendEntries.rpc",
+        "Time from sending log entries to the follower until it responds, in milliseconds"
+    );
+    describe_counter!(
+        "vault.raft.replication.appendEntries.logs",
+        "Log entries that the follower has accepted from this node"
+    );
+    describe_histogram!(
+        "vault.raft.replication.heartbeat",
+        "Time from sending a heartbeat to the follower until it responds, in milliseconds"
+    );
+    describe_histogram!(
+        "vault.raft.rpc.appendEntries",
+        "Time to handle log entries from the leader, in milliseconds"
+    );
+    describe_histogram!(
+        "vault.raft.rpc.processHeartbeat",
+        "Time to handle a heartbeat, in milliseconds"
+    );
+    describe_histogram!(
+        "vault.raft.rpc.requestVote",
+        "Time to handle a request for a vote, in milliseconds"
+    );
+    describe_counter!(
+        "vault.cache.hit",
+        "Reads of a key that the value cache served"
+    );
+    describe_counter!(
+        "vault.cache.miss",
+        "Reads of a key that went to the database"
+    );
+    describe_counter!("vault.cache.write", "Writes that replaced a cached value");
+    describe_counter!(
+        "vault.cache.delete",
+        "Deletions that removed a cached value"
     );
 }

@@ -59,6 +59,7 @@ use tokio::{sync::oneshot, time::timeout};
 pub(crate) use self::health::AuditDeviceHealth;
 pub(crate) use self::{
     control_group::{AuditControlGroup, AuditEntity},
+    errors::response_error,
     relay::ClusterAuditing,
 };
 use self::{

@@ -78,7 +78,8 @@ pub struct AuditRecord<'a> {
     pub namespace: &'a str,
     /// The namespace's ID. Ignored for the root namespace.
     pub namespace_id: &'a str,
-    /// The reason for refusing the request, if that is already decided.
+    /// The reason for refusing the request, if that is already decided. In a response record, it
+    /// replaces the response's message in the field `error`.
     pub error: &'a str,
 }
 
@@ -272,8 +273,6 @@ pub(super) struct FormattedRecord {
     pub(super) bytes: AuditBuffer,
     /// Whether values were truncated to fit the device's size limit.
     pub(super) is_truncated: bool,
-    /// Position of the value of `time` in `bytes`.
-    time: Range<usize>,
     /// Position of the caller's fields of `auth`.
     caller: Range<usize>,
     /// Position of the fields of `request`.
@@ -322,19 +321,12 @@ impl AuditFormatter<'_> {
     ) -> FormattedRecord {
         let mut bytes = AuditBuffer::with_capacity(2048);
         bytes.extend_from_slice(self.format.prefix.as_bytes());
-        let mut time_range = 0..0;
         let mut caller = 0..0;
         let mut request = 0..0;
 
         write_object(&mut bytes, limit, |out| {
             out.name("time");
-            // Both records have the time at which the request arrived.
-            time_range = match request_record
-                .and_then(|request_record| request_record.bytes.get(request_record.time.clone()))
-            {
-                Some(time) => out.capture_range(|out| out.raw(time)),
-                None => out.capture_range(|out| out.quoted(&rfc3339(record.time_ms))),
-            };
+            out.quoted(&rfc3339(record.time_ms));
             let kind = if response.is_some() {
                 "response"
             } else {
@@ -389,7 +381,8 @@ impl AuditFormatter<'_> {
                 out.object("control_group", |out| held.write(out, &accessor));
             }
 
-            match response.map_or(record.error, |response| response.error) {
+            let fallback = response.filter(|_| record.error.is_empty());
+            match fallback.map_or(record.error, |response| response.error) {
                 error if self.format.log_raw => out.text("error", error),
                 error => out.text("error", &errors::without_secrets(error)),
             }
@@ -399,7 +392,6 @@ impl AuditFormatter<'_> {
         FormattedRecord {
             bytes,
             is_truncated: limit.is_some(),
-            time: time_range,
             caller,
             request,
         }

@@ -48,7 +48,9 @@ fn audit_subject<'a>(
         mount: routed.mount,
         caller,
         creates,
+        is_login: routed.is_login(),
         now_ms: routed.now_ms,
+        node: &**routed.node,
     }
 }
 
@@ -203,8 +205,9 @@ async fn log_response(
         }
         Ok(RequestOutcome::Replayed(final_response)) => {
             if let Some(trail) = trail {
+                let status = final_response.response.status;
                 let body = &final_response.response.body;
-                wait_for_audit_record(routed, || trail.log_replayed(body)).await?;
+                wait_for_audit_record(routed, || trail.log_replayed(status, body)).await?;
             }
             with_mount_type(final_response)
         }

@@ -2,7 +2,7 @@
 //!
 //! `request.recovery()` is set if the request recovers a secret from a loaded snapshot.
 
-use std::{borrow::Cow, net::SocketAddr, sync::OnceLock};
+use std::{borrow::Cow, sync::OnceLock};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use http::StatusCode;
@@ -19,10 +19,11 @@ use super::{ApiRequest, kmip, outcome::PipelineResponse, replay};
 use crate::{
     audit::{
         AuditAuth, AuditBroker, AuditControlGroup, AuditMount, AuditRecord, AuditResponse,
-        AuditWrapInfo, AuthKey, CachedRequestRecords, QueuedAuditRecord, operation,
+        AuditWrapInfo, AuthKey, CachedRequestRecords, QueuedAuditRecord, operation, response_error,
     },
     message::error::{ApiError, HttpErrorMapping as _},
     state::{core::Core, mounts, namespaces::Namespace, token::AuthenticatedCaller},
+    sys::LocalNode,
 };
 
 /// For a request without a valid token, the size limit of each of these parts of a record: the
@@ -45,7 +46,11 @@ pub(super) struct AuditSubject<'a> {
     pub(super) caller: Option<&'a AuthenticatedCaller>,
     /// The request writes something that does not exist yet.
     pub(super) creates: bool,
+    pub(super) is_login: bool,
+    /// The time of the request record.
     pub(super) now_ms: u64,
+    /// Supplies the time of the response record.
+    pub(super) node: &'a dyn LocalNode,
 }
 
 /// Writes the request record and the response record of one request.
@@ -235,7 +240,7 @@ impl<'a> AuditTrail<'a> {
             namespace_id: subject.namespace.id(),
             fields: Some(self.kmip_fields.as_ref().unwrap_or(&request.fields)),
             headers: Some(&request.headers),
-            client: Some(SocketAddr::new(request.client.ip(), 0)),
+            client: Some(request.client.socket_addr()),
             wrap_ttl: request.wrap_ttl.unwrap_or_default(),
             client_token: token,
             auth,
@@ -271,6 +276,8 @@ impl<'a> AuditTrail<'a> {
         let is_denied = refusal.is_some_and(|error| error.status() == StatusCode::FORBIDDEN);
         // Without a token, no policy was evaluated.
         let allowed = (refusal.is_none() || self.subject.caller.is_some()).then_some(!is_denied);
+        // As in Vault, an unknown path is an error only in the response record.
+        let refusal = refusal.filter(|error| error.status() != StatusCode::NOT_FOUND);
         self.queue_decision(allowed, refusal).await
     }
 
@@ -318,11 +325,11 @@ impl<'a> AuditTrail<'a> {
 
     /// Writes the response record of a request that has failed.
     pub(super) async fn log_error(&self, error: &ApiError) -> Result<(), ApiError> {
-        self.write_response(&AuditResponse {
-            error: &self.error_text(error),
+        let response = AuditResponse {
+            error: &self.error_text(&failure_message(error)),
             ..AuditResponse::default()
-        })
-        .await
+        };
+        self.write_response(error.status(), &response, None).await
     }
 
     /// Writes the record of a handler's response.
@@ -362,7 +369,8 @@ impl<'a> AuditTrail<'a> {
         let handler_response = &response.handler_response;
         let raw = raw_body_as_json(handler_response)?;
         let data = raw.as_ref().or(handler_response.data.as_ref());
-        let error = handler_response.refusal.as_ref().map(ToString::to_string);
+        let refusal = handler_response.refusal.as_deref();
+        let error = refusal.map(failure_message);
         let warnings = handler_response.all_warnings();
         let audited = AuditResponse {
             lease_id: &handler_response.lease_id,
@@ -374,22 +382,36 @@ impl<'a> AuditTrail<'a> {
             warnings: if self.is_abbreviated { &[] } else { &warnings },
             error: error.as_deref().unwrap_or_default(),
         };
-        self.write_response_with(&audited, response.control_group.as_deref())
+        let status = refusal.map_or(StatusCode::OK, ApiError::status);
+        self.write_response(status, &audited, response.control_group.as_deref())
             .await
     }
 
     /// Writes the response record of a replay.
-    pub(super) async fn log_replayed(&self, body: &[u8]) -> Result<(), ApiError> {
-        self.log_rendered(body, REPLAYED_WARNING).await
+    pub(super) async fn log_replayed(
+        &self,
+        status: StatusCode,
+        body: &[u8],
+    ) -> Result<(), ApiError> {
+        self.log_rendered(status, body, REPLAYED_WARNING).await
     }
 
     /// Writes the record of the leader's response.
-    pub(super) async fn log_forwarded_response(&self, body: &[u8]) -> Result<(), ApiError> {
-        self.log_rendered(body, FORWARDED_WARNING).await
+    pub(super) async fn log_forwarded_response(
+        &self,
+        status: StatusCode,
+        body: &[u8],
+    ) -> Result<(), ApiError> {
+        self.log_rendered(status, body, FORWARDED_WARNING).await
     }
 
-    /// Writes the record of a response of which only the HTTP body is known.
-    async fn log_rendered(&self, body: &[u8], warning: &str) -> Result<(), ApiError> {
+    /// Writes the record of a response of which only the HTTP status and body are known.
+    async fn log_rendered(
+        &self,
+        status: StatusCode,
+        body: &[u8],
+        warning: &str,
+    ) -> Result<(), ApiError> {
         let body = offload_if_heavy(body.len() > LARGE_BODY_BYTES, || {
             replay::parse_body_fields(body)
         });
@@ -406,7 +428,7 @@ impl<'a> AuditTrail<'a> {
             .and_then(|errors| errors.get(0)?.as_str());
         let lease_id = body.get("lease_id").and_then(Value::as_str);
 
-        self.write_response(&AuditResponse {
+        let audited = AuditResponse {
             lease_id: lease_id.unwrap_or_default(),
             data: data.as_ref().map(|data| data.as_slice()),
             auth: field("auth", "client_token").map(|client_token| AuditAuth {
@@ -424,17 +446,14 @@ impl<'a> AuditTrail<'a> {
             }),
             warnings: &[warning.to_owned()],
             error: &self.error_text(&error.unwrap_or_default()),
-        })
-        .await
-    }
-
-    async fn write_response(&self, response: &AuditResponse<'_>) -> Result<(), ApiError> {
-        self.write_response_with(response, None).await
+        };
+        self.write_response(status, &audited, None).await
     }
 
     /// `control_group` replaces that of the request record.
-    async fn write_response_with(
+    async fn write_response(
         &self,
+        status: StatusCode,
         response: &AuditResponse<'_>,
         control_group: Option<&AuditControlGroup>,
     ) -> Result<(), ApiError> {
@@ -448,7 +467,8 @@ impl<'a> AuditTrail<'a> {
         let request_record = self.request_record.get();
         let record = AuditRecord {
             allowed: request_record.and_then(|logged| logged.allowed),
-            error: response.error,
+            error: response_error(status, response.error, self.subject.is_login),
+            time_ms: self.subject.node.now_ms().max(self.subject.now_ms),
             ..self.base_record()
         };
         let written = self.audit.log_response(
@@ -458,6 +478,15 @@ impl<'a> AuditTrail<'a> {
             control_group.or(self.control_group.as_deref()),
         );
         Ok(written.await?)
+    }
+}
+
+/// As in Vault, finding nothing is not a failure.
+fn failure_message(error: &ApiError) -> String {
+    if *error == ApiError::NotFound {
+        String::new()
+    } else {
+        error.to_string()
     }
 }
 

@@ -5,46 +5,55 @@
 
 use std::sync::atomic::Ordering;
 
+use strongroom_kit::AuthRequirement;
+
 use super::{
     ApiRequest,
     audit_trail::{AuditSubject, AuditTrail},
+    endpoint_properties,
     rate_limit::current_mounts,
 };
 use crate::{
     message::{error::ApiError, hsm_outage, response::HttpResponse},
     state::{core::Core, token::AuthenticatedCaller},
+    sys::LocalNode,
 };
 
 /// Runs `send` between the request record and the response record, if this node must write them.
 pub(crate) async fn audit_forwarding(
+    node: &dyn LocalNode,
     core: &Core,
     request: &ApiRequest,
-    now_ms: u64,
     send: impl Future<Output = Result<HttpResponse, ApiError>>,
 ) -> Result<HttpResponse, ApiError> {
     if core.audit().has_declared_devices() {
-        Box::pin(send_with_records(core, request, now_ms, send)).await
+        Box::pin(send_with_records(node, core, request, send)).await
     } else {
         send.await
     }
 }
 
 async fn send_with_records(
+    node: &dyn LocalNode,
     core: &Core,
     request: &ApiRequest,
-    now_ms: u64,
     send: impl Future<Output = Result<HttpResponse, ApiError>>,
 ) -> Result<HttpResponse, ApiError> {
+    let now_ms = node.now_ms();
     let mounts = current_mounts(core).await?;
     mounts.configure_audit(core.audit());
     let caller = known_caller(core, request, now_ms).await?;
+    let mount = mounts.route(&request.path).map(|(mount, _)| &**mount);
+    let endpoint = endpoint_properties(Some(core), request.operation, &request.path);
     let subject = AuditSubject {
         request,
         namespace: mounts.namespace_of(&request.path),
-        mount: mounts.route(&request.path).map(|(mount, _)| &**mount),
+        mount,
         caller: caller.as_ref(),
         creates: false,
+        is_login: endpoint.auth == AuthRequirement::None && mount.is_some_and(|it| it.is_auth()),
         now_ms,
+        node,
     };
     let is_system_endpoint = subject.mount.is_some_and(|mount| mount.kind == "system");
     let Some(trail) = AuditTrail::for_execution(core, subject, is_system_endpoint) else {
@@ -59,7 +68,10 @@ async fn send_with_records(
     }
     let outcome = send.await;
     match &outcome {
-        Ok(response) => trail.log_forwarded_response(&response.body).await?,
+        Ok(response) => {
+            let (status, body) = (response.status, &response.body);
+            trail.log_forwarded_response(status, body).await?;
+        }
         Err(ApiError::NotLeader | ApiError::NoLeader) => {}
         Err(error) => {
             // An audit error must not hide that the request may have been applied.

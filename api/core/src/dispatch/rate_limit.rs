@@ -113,7 +113,9 @@ pub(crate) async fn enforce_rate_limit(
             mount: route.map(|(mount, _)| &**mount),
             caller: None,
             creates: false,
+            is_login: false,
             now_ms: node.now_ms(),
+            node: &**node,
         };
         let trail = if request.cached_token.is_some() {
             AuditTrail::new(core.audit(), subject)

@@ -6,7 +6,7 @@
 use std::{sync::Once, time::Instant};
 
 use metrics::{counter, describe_counter};
-use strongroom_kit::{AuthRequirement, Operation};
+use strongroom_kit::Operation;
 
 use super::{
     DispatchMode,
@@ -142,10 +142,8 @@ fn endpoint_timer(target: RouteTarget<'_>, operation: Operation) -> Option<&'sta
 }
 
 fn mark_executed_here(routed: &RoutedRequest<'_>) {
-    let is_auth = routed.target.is_some_and(|target| target.mount.is_auth());
-    let is_login = is_auth && routed.auth_requirement() == AuthRequirement::None;
     // Every attempt of a request sets the same value.
-    let _ = routed.request.shared.is_login.set(is_login);
+    let _ = routed.request.shared.is_login.set(routed.is_login());
 }
 
 fn count_issued(routed: &RoutedRequest<'_>, response: &PipelineResponse) {

@@ -393,6 +393,12 @@ impl RoutedRequest<'_> {
         row.map_or(AuthRequirement::Capability, |row| row.auth)
     }
 
+    /// Whether the request goes to an endpoint of an auth method that needs no token.
+    pub(super) fn is_login(&self) -> bool {
+        let is_auth = self.target.is_some_and(|target| target.mount.is_auth());
+        is_auth && self.auth_requirement() == AuthRequirement::None
+    }
+
     /// The error for a request without a target.
     pub(super) fn no_target_error(&self) -> ApiError {
         // An unsupported mount does not return 404, which clients interpret as a secret that does

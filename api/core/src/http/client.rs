@@ -45,6 +45,13 @@ impl ApiConnection {
         }
     }
 
+    /// Sets the client's port, for audit records.
+    #[must_use]
+    pub fn with_port(mut self, port: u16) -> Self {
+        self.address = self.address.with_port(port);
+        self
+    }
+
     /// Sets the certificates that the client has presented in the handshake.
     #[must_use]
     pub fn with_certificates(mut self, certificates: Certificates) -> Self {
@@ -158,7 +165,8 @@ impl ForwardedFor {
             );
         };
         match parse_address(hop.trim()) {
-            Some(address) => Ok(address.into()),
+            // As in Vault, the port stays that of the connection.
+            Some(address) => Ok(ClientAddr::from(address).with_port(peer.socket_addr().port())),
             None => refused("malformed x-forwarded-for request: the value is not an IP address"),
         }
     }
@@ -192,8 +200,8 @@ pub(super) fn forwarded_client_address(
     connection: &ApiConnection,
     headers: &mut HeaderMap,
 ) -> ClientAddr {
-    let header = headers.remove(&CLIENT_ADDR_HEADER);
-    let address = header.as_ref().and_then(ClientAddr::from_header_value);
+    let address = ClientAddr::decode(headers);
+    headers.remove(&CLIENT_ADDR_HEADER);
     address.unwrap_or(connection.address)
 }
 
@@ -206,12 +214,14 @@ mod tests {
         let connection = ApiConnection::new([10, 0, 0, 1].into(), None);
         for address in ["192.0.2.7", "2001:db8::7"] {
             let plain = ClientAddr::from(address.parse::<IpAddr>().unwrap());
-            for client in [plain, plain.for_kmip()] {
-                let header = (
-                    CLIENT_ADDR_HEADER.clone(),
-                    client.to_header_value().unwrap(),
-                );
-                let mut headers = HeaderMap::from_iter([header]);
+            for client in [plain, plain.with_port(4711), plain.with_port(1).for_kmip()] {
+                let mut headers = HeaderMap::new();
+                client.encode(&mut headers).unwrap();
+                // What a node of 0.4.0 reads, and all that it sends.
+                let first = headers.clone().remove(&CLIENT_ADDR_HEADER).unwrap();
+                let mut older = HeaderMap::from_iter([(CLIENT_ADDR_HEADER.clone(), first)]);
+                let from_older = forwarded_client_address(&connection, &mut older);
+                assert_eq!(from_older, client.with_port(0));
                 let forwarded = forwarded_client_address(&connection, &mut headers.clone());
                 assert_eq!(forwarded, client);
                 let direct = client_address(&connection, &ForwardedFor::default(), &mut headers);

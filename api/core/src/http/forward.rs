@@ -9,7 +9,6 @@ use super::{HttpServer, certificate, request, timeouts::leader_wait_deadline};
 use crate::{
     dispatch::{ApiRequest, audit_forwarding},
     message::{
-        client::CLIENT_ADDR_HEADER,
         error::{ApiError, is_retryable_status},
         headers::{CLIENT_CHOSEN_ID, NOT_LEADER, NOTHING_DONE},
         response::HttpResponse,
@@ -73,14 +72,14 @@ impl HttpServer {
             let attempt = if request.is_retry { "retry" } else { "first" };
             headers.insert(&CLIENT_CHOSEN_ID, HeaderValue::from_static(attempt));
         }
-        headers.insert(&CLIENT_ADDR_HEADER, request.client.to_header_value()?);
+        request.client.encode(&mut headers)?;
         certificate::add_forwarding_header(&request.certificates, &mut headers)?;
         let mut forwarded = Request::new(body.clone());
         *forwarded.method_mut() = request.shared.method.clone();
         *forwarded.uri_mut() = request.shared.uri.clone();
         *forwarded.headers_mut() = headers;
         let send = async { from_leader_response(self.node.forward(forwarded, deadline).await) };
-        audit_forwarding(core, request, self.node.now_ms(), send).await
+        audit_forwarding(&*self.node, core, request, send).await
     }
 }
 

@@ -30,9 +30,7 @@ use super::{
 };
 use crate::{
     dispatch::{self, ApiRequest, DispatchMode},
-    message::{
-        client::CLIENT_ADDR_HEADER, error::ApiError, response::HttpResponse, upload::UploadBody,
-    },
+    message::{error::ApiError, response::HttpResponse, upload::UploadBody},
     ports::{BodyStream, NodeRole},
     state::core::Core,
     sys::{Operations as _, Sys, snapshot_paths},
@@ -168,16 +166,14 @@ impl HttpServer {
                     *forwarded.method_mut() = request.shared.method.clone();
                     *forwarded.uri_mut() = request.shared.uri.clone();
                     *forwarded.headers_mut() = request.headers.clone();
-                    forwarded
-                        .headers_mut()
-                        .insert(&CLIENT_ADDR_HEADER, request.client.to_header_value()?);
+                    request.client.encode(forwarded.headers_mut())?;
                     let send = async {
                         from_leader_response(
                             self.node.forward_stream(forwarded, leader_deadline).await,
                         )
                     };
-                    let now_ms = self.node.now_ms();
-                    return match dispatch::audit_forwarding(core, request, now_ms, send).await {
+                    let audited = dispatch::audit_forwarding(&*self.node, core, request, send);
+                    return match audited.await {
                         // The body is consumed, so the client must send it again.
                         Err(ApiError::NotLeader) => Err(ApiError::NoLeader),
                         other => other,

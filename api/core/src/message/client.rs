@@ -1,15 +1,16 @@
 //! The address and the certificates of a request's client.
 
 use std::{
-    net::{IpAddr, Ipv6Addr},
+    net::{IpAddr, Ipv6Addr, SocketAddr},
     sync::Arc,
 };
 
-use http::{HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue};
 
 use super::error::ApiError;
 
-/// The client's address, on a request forwarded by another node.
+/// The client's address, on a request forwarded by another node. A second value is its port. Nodes
+/// up to 0.4.0 read only the first value, and replace all that a client has sent.
 pub(crate) static CLIENT_ADDR_HEADER: HeaderName = HeaderName::from_static("x-strongroom-client");
 
 /// Precedes the address of a KMIP client in [`CLIENT_ADDR_HEADER`]. Nodes of every release overwrite
@@ -20,25 +21,43 @@ const KMIP_PREFIX: &str = "kmip ";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ClientAddr {
     ip: IpAddr,
+    /// 0 if unknown.
+    port: u16,
     is_kmip: bool,
 }
 
 impl ClientAddr {
-    /// The value of [`CLIENT_ADDR_HEADER`].
-    pub(crate) fn to_header_value(self) -> Result<HeaderValue, ApiError> {
+    /// Sets [`CLIENT_ADDR_HEADER`].
+    pub(crate) fn encode(self, headers: &mut HeaderMap) -> Result<(), ApiError> {
         let prefix = if self.is_kmip { KMIP_PREFIX } else { "" };
-        let text = format!("{prefix}{}", self.ip);
-        HeaderValue::from_str(&text).map_err(|error| ApiError::Internal(error.to_string()))
+        let address = HeaderValue::from_str(&format!("{prefix}{}", self.ip))
+            .map_err(|error| ApiError::Internal(error.to_string()))?;
+        headers.insert(&CLIENT_ADDR_HEADER, address);
+        headers.append(&CLIENT_ADDR_HEADER, self.port.into());
+        Ok(())
     }
 
-    /// Parses the value of [`CLIENT_ADDR_HEADER`], which must come from another node.
-    pub(crate) fn from_header_value(value: &HeaderValue) -> Option<Self> {
-        let text = value.to_str().ok()?;
+    /// Parses [`CLIENT_ADDR_HEADER`], which must come from another node.
+    pub(crate) fn decode(headers: &HeaderMap) -> Option<Self> {
+        let values = headers.get_all(&CLIENT_ADDR_HEADER).iter();
+        let mut values = values.map(|value| value.to_str().unwrap_or_default());
+        let text = values.next()?;
+        let port = values.next().and_then(|port| port.parse().ok());
         let parse = |text: &str| text.parse::<IpAddr>().ok().map(Self::from);
-        match text.strip_prefix(KMIP_PREFIX) {
-            Some(address) => parse(address).map(Self::for_kmip),
-            None => parse(text),
-        }
+        let client = match text.strip_prefix(KMIP_PREFIX) {
+            Some(address) => parse(address)?.for_kmip(),
+            None => parse(text)?,
+        };
+        Some(client.with_port(port.unwrap_or_default()))
+    }
+
+    pub(crate) fn with_port(self, port: u16) -> Self {
+        Self { port, ..self }
+    }
+
+    /// The IP address and the port, which is 0 if unknown.
+    pub(crate) fn socket_addr(self) -> SocketAddr {
+        SocketAddr::new(self.ip, self.port)
     }
 
     /// Marks the client as one whose certificate a KMIP listener has verified.
@@ -65,6 +84,7 @@ impl From<IpAddr> for ClientAddr {
     fn from(address: IpAddr) -> Self {
         Self {
             ip: address.to_canonical(),
+            port: 0,
             is_kmip: false,
         }
     }

@@ -1,7 +1,11 @@
 //! Accepts the connections of a listener, whatever protocol it serves: determines each client's
 //! address, and limits their number.
 
-use std::{io, net::IpAddr, time::Duration};
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
 use strongroom_config::ProxyProtocolPolicy;
 use strongroom_core::{
@@ -26,7 +30,7 @@ pub(crate) trait ClientListener: Send + Sync {
     type Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static;
 
     /// Accepts the next connection, and returns it with the peer's address.
-    fn next_client(&self) -> impl Future<Output = io::Result<(Self::Stream, IpAddr)>> + Send;
+    fn next_client(&self) -> impl Future<Output = io::Result<(Self::Stream, SocketAddr)>> + Send;
 }
 
 /// Bytes that the kernel queues for a client beyond its receive window. Without a limit, a socket
@@ -37,7 +41,7 @@ const MAX_UNSENT_BYTES: u32 = 128 << 10;
 impl ClientListener for TcpListener {
     type Stream = TcpStream;
 
-    async fn next_client(&self) -> io::Result<(TcpStream, IpAddr)> {
+    async fn next_client(&self) -> io::Result<(TcpStream, SocketAddr)> {
         let (stream, peer_addr) = self.accept().await?;
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "TCP_NODELAY could not be set");
@@ -46,7 +50,7 @@ impl ClientListener for TcpListener {
         {
             tracing::debug!(%error, "TCP_NOTSENT_LOWAT could not be set");
         }
-        Ok((stream, peer_addr.ip()))
+        Ok((stream, peer_addr))
     }
 }
 
@@ -55,11 +59,11 @@ impl ClientListener for TcpListener {
 pub(super) async fn accept_until<L: ClientListener>(
     listener: L,
     stop: &CancellationToken,
-    mut spawn: impl FnMut(L::Stream, IpAddr),
+    mut spawn: impl FnMut(L::Stream, SocketAddr),
 ) {
     while let Some(accepted) = stop.run_until_cancelled(listener.next_client()).await {
         match accepted {
-            Ok((stream, peer_ip)) => spawn(stream, peer_ip),
+            Ok((stream, peer)) => spawn(stream, peer),
             Err(error) => {
                 // Usually the process is out of descriptors: wait for a connection to close instead
                 // of spinning.
@@ -96,13 +100,14 @@ impl ConnectionGate {
     pub(super) async fn admit<S: AsyncRead + Unpin>(
         &self,
         stream: S,
-        peer_ip: IpAddr,
+        peer: SocketAddr,
     ) -> Option<(PrefixedStream<S>, IpAddr, ApiConnection)> {
+        let peer_ip = peer.ip();
         let slot = self.acquire_slot(peer_ip)?;
-        let read_address = proxy::read_client_address(stream, peer_ip, self.proxies.as_ref());
+        let read_address = proxy::read_client_address(stream, peer, self.proxies.as_ref());
         let resolved =
             slot.run_until_evicted(tokio::time::timeout(HANDSHAKE_TIMEOUT, read_address));
-        let (client_ip, stream) = match resolved.await {
+        let (client, stream) = match resolved.await {
             Ok(Ok(Ok(resolved))) => resolved,
             Ok(Ok(Err(error))) => {
                 // Any other error is a disconnect, such as that of a TCP health check.
@@ -117,6 +122,7 @@ impl ConnectionGate {
             Ok(Err(_)) | Err(_) => return None,
         };
 
+        let client_ip = client.ip();
         let slot = if client_ip == peer_ip {
             slot
         } else {
@@ -124,7 +130,8 @@ impl ConnectionGate {
             drop(slot);
             self.acquire_slot(client_ip)?
         };
-        Some((stream, client_ip, ApiConnection::new(client_ip, Some(slot))))
+        let connection = ApiConnection::new(client_ip, Some(slot)).with_port(client.port());
+        Some((stream, client_ip, connection))
     }
 
     fn acquire_slot(&self, address: IpAddr) -> Option<FairSlot> {

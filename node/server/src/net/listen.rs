@@ -6,7 +6,7 @@
 //!   connections (those that have sent no valid token) has one of them closed (*evicted*).
 //! - A peer that stalls in the handshake or in the request head is disconnected.
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use rustix::process::{Resource, getrlimit};
 use strongroom_config::ListenerConfig;
@@ -70,9 +70,9 @@ pub(crate) async fn serve(
         stop: stop.clone(),
     });
 
-    accept_until(listener, &stop, |stream, peer_ip| {
+    accept_until(listener, &stop, |stream, peer| {
         let shutdown = context.shutdown_sender.subscribe();
-        tokio::spawn(Arc::clone(&acceptor).serve_client(stream, peer_ip, shutdown));
+        tokio::spawn(Arc::clone(&acceptor).serve_client(stream, peer, shutdown));
     })
     .await;
 
@@ -94,12 +94,12 @@ impl ClientAcceptor {
     async fn serve_client<S>(
         self: Arc<Self>,
         stream: S,
-        peer_ip: IpAddr,
+        peer: SocketAddr,
         shutdown: watch::Receiver<()>,
     ) where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let Some((stream, client_ip, client)) = self.gate.admit(stream, peer_ip).await else {
+        let Some((stream, client_ip, client)) = self.gate.admit(stream, peer).await else {
             return;
         };
         let accepted = AcceptedConnection {

@@ -11,7 +11,7 @@
 //!
 //! Source: <https://www.haproxy.org/download/2.8/doc/proxy-protocol.txt>
 
-use std::{io, net::IpAddr};
+use std::{io, net::SocketAddr};
 
 use proxy_header::{Error, ParseConfig, ProxyHeader};
 use strongroom_config::ProxyProtocolPolicy;
@@ -25,24 +25,24 @@ const MAX_HEADER_BYTES: usize = 4096;
 const V1_SIGNATURE: &[u8] = b"PROXY ";
 const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 
-/// Returns the client's address, and the stream after the PROXY header if there is one. `peer_ip`
+/// Returns the client's address, and the stream after the PROXY header if there is one. `peer`
 /// is the address of the TCP peer.
 ///
 /// # Errors
 /// The peer is not allowed, or the header is malformed or truncated. The connection must be closed.
 pub(crate) async fn read_client_address<S: AsyncRead + Unpin>(
     mut stream: S,
-    peer_ip: IpAddr,
+    peer: SocketAddr,
     proxies: Option<&ProxyProtocolPolicy>,
-) -> io::Result<(IpAddr, PrefixedStream<S>)> {
+) -> io::Result<(SocketAddr, PrefixedStream<S>)> {
     let is_trusted = match proxies {
-        None => return Ok((peer_ip, PrefixedStream::new(Vec::new(), stream))),
+        None => return Ok((peer, PrefixedStream::new(Vec::new(), stream))),
         Some(ProxyProtocolPolicy::UseAlways) => true,
         Some(ProxyProtocolPolicy::Authorized {
             addresses,
             deny_unauthorized,
         }) => {
-            let is_listed = is_in_networks(addresses, peer_ip);
+            let is_listed = is_in_networks(addresses, peer.ip());
             if *deny_unauthorized && !is_listed {
                 let reason = "the address is not in proxy_protocol_authorized_addrs";
                 return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
@@ -64,12 +64,12 @@ pub(crate) async fn read_client_address<S: AsyncRead + Unpin>(
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
             }
-            ProxyHeaderState::Absent => return Ok((peer_ip, PrefixedStream::new(buffer, stream))),
+            ProxyHeaderState::Absent => return Ok((peer, PrefixedStream::new(buffer, stream))),
             ProxyHeaderState::Complete { client, length } => {
                 let client = if is_trusted {
-                    client.unwrap_or(peer_ip)
+                    client.unwrap_or(peer)
                 } else {
-                    peer_ip
+                    peer
                 };
                 let rest = buffer.split_off(length);
                 return Ok((client, PrefixedStream::new(rest, stream)));
@@ -86,7 +86,7 @@ enum ProxyHeaderState {
     Absent,
     Complete {
         /// `None` for the load balancer's own connection, such as a health check.
-        client: Option<IpAddr>,
+        client: Option<SocketAddr>,
         length: usize,
     },
 }
@@ -103,9 +103,7 @@ fn parse_header(buffer: &[u8]) -> io::Result<ProxyHeaderState> {
     };
     match ProxyHeader::parse(buffer, addresses_only) {
         Ok((header, length)) => Ok(ProxyHeaderState::Complete {
-            client: header
-                .proxied_address()
-                .map(|addresses| addresses.source.ip()),
+            client: header.proxied_address().map(|addresses| addresses.source),
             length,
         }),
         Err(Error::BufferTooShort) if buffer.len() < MAX_HEADER_BYTES => {
@@ -117,6 +115,8 @@ fn parse_header(buffer: &[u8]) -> io::Result<ProxyHeaderState> {
 
 #[cfg(test)]
 mod tests {
+    use std::net::IpAddr;
+
     use proptest::prelude::*;
     use proxy_header::ProxiedAddress;
     use tokio::io::AsyncWriteExt as _;
@@ -149,7 +149,7 @@ mod tests {
         sender.write_all(b"GET / HTTP/1.1").await.unwrap();
         drop(sender);
         // The IPv4-mapped address that a dual-stack socket reports.
-        let from = "::ffff:10.0.0.9".parse().unwrap();
+        let from = "[::ffff:10.0.0.9]:1".parse().unwrap();
         let (client, mut stream) = read_client_address(receiver, from, proxies.as_ref()).await?;
         let mut rest = Vec::new();
         stream.read_to_end(&mut rest).await.unwrap();
@@ -159,7 +159,7 @@ mod tests {
             rest.len(),
             14 + if proxies.is_none() { prefix.len() } else { 0 }
         );
-        Ok(client.to_canonical())
+        Ok(client.ip().to_canonical())
     }
 
     #[tokio::test]
@@ -215,12 +215,12 @@ mod tests {
 
         #[test]
         fn a_header_is_incomplete_until_its_last_byte(address: [u8; 4], port: u16) {
-            let client = std::net::SocketAddr::from((address, port));
+            let client = SocketAddr::from((address, port));
             let whole = v2_header(&client.to_string());
             for length in 0..whole.len() {
                 prop_assert_eq!(parse_header(&whole[..length]).unwrap(), ProxyHeaderState::Incomplete);
             }
-            let found = ProxyHeaderState::Complete { client: Some(client.ip()), length: whole.len() };
+            let found = ProxyHeaderState::Complete { client: Some(client), length: whole.len() };
             prop_assert_eq!(parse_header(&whole).unwrap(), found);
         }
     }

@@ -71,9 +71,9 @@ async fn remove_stale(path: &Path) -> io::Result<()> {
 impl ClientListener for UnixSocketListener {
     type Stream = UnixStream;
 
-    async fn next_client(&self) -> io::Result<(UnixStream, std::net::IpAddr)> {
+    async fn next_client(&self) -> io::Result<(UnixStream, std::net::SocketAddr)> {
         let (stream, _) = self.listener.accept().await?;
-        Ok((stream, config::UnixListenerConfig::CLIENT_IP))
+        Ok((stream, (config::UnixListenerConfig::CLIENT_IP, 0).into()))
     }
 }
 

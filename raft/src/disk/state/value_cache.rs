@@ -28,6 +28,7 @@ use parking_lot::RwLock;
 use quick_cache::{DefaultHashBuilder, Weighter, unsync};
 
 use super::apply::StateChange;
+use crate::process::metrics::instruments;
 
 /// A key's `mod_index` and value; `None`: the key does not exist.
 pub(super) type ModIndexAndValue = Option<(u64, Bytes)>;
@@ -197,7 +198,10 @@ impl ValueCache {
             Some(shard.write_sequence)
         };
         let cached = shard.entries.get(key).or_else(|| shard.absent.get(key));
-        cached.and_then(extract).map_or(
+        let found = cached.and_then(extract);
+        // A miss is counted in `fill`, because its caller may look the key up again first.
+        let found = found.inspect(|_| instruments().cache_hits.increment(1));
+        found.map_or(
             ValueCacheLookup::Miss(CacheFillTicket {
                 write_sequence,
                 max_value_bytes,
@@ -233,6 +237,7 @@ impl ValueCache {
         versioned: Option<(u64, &[u8])>,
         is_live: impl FnOnce() -> bool,
     ) {
+        instruments().cache_misses.increment(1);
         let Some(write_sequence) = ticket.write_sequence else {
             return;
         };
@@ -326,8 +331,10 @@ impl ValueCache {
                 // entries of this batch. A write does not count as a use for the eviction policy.
                 // An entry that is too large, including its key, is dropped.
                 drop(shard.entries.replace(key[..].into(), cached, true));
+                instruments().cache_writes.increment(1);
             } else if let Some((key, _)) = shard.entries.remove(&key[..]) {
                 shard.absent.insert(key, cached);
+                instruments().cache_deletes.increment(1);
             }
         }
 

@@ -10,7 +10,7 @@ mod framing;
 mod identity;
 mod resolver;
 
-use std::{io, net::IpAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use socket2::{SockRef, TcpKeepalive};
 use strongroom_config::KmipListenerConfig;
@@ -77,8 +77,8 @@ pub(crate) async fn serve(
     let preloading = Arc::clone(&acceptor).preload_identity();
     tokio::spawn(stop.clone().run_until_cancelled_owned(preloading));
     let connections = TaskTracker::new();
-    accept_until(listener, &stop, |stream, peer_ip| {
-        connections.spawn(Arc::clone(&acceptor).serve_client(stream, peer_ip));
+    accept_until(listener, &stop, |stream, peer| {
+        connections.spawn(Arc::clone(&acceptor).serve_client(stream, peer));
     })
     .await;
 
@@ -93,9 +93,9 @@ impl KmipAcceptor {
         self.identity.keep_loaded(&self.context.service).await;
     }
 
-    async fn serve_client(self: Arc<Self>, stream: TcpStream, peer_ip: IpAddr) {
+    async fn serve_client(self: Arc<Self>, stream: TcpStream, peer: SocketAddr) {
         let context = &self.context;
-        let admission = self.gate.admit(stream, peer_ip);
+        let admission = self.gate.admit(stream, peer);
         let admitted = context.drain_ended.run_until_cancelled(admission).await;
         let Some((stream, client_ip, client)) = admitted.flatten() else {
             return;
