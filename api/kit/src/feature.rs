@@ -119,6 +119,11 @@ pub enum Feature {
     MlDsaCertificates,
     /// A longer response is stored for retries.
     LongStoredResponses,
+    /// Settings are stored as they were written: the capitals in the policy names of entities and
+    /// groups, and the slashes of a backup's `path_prefix`.
+    VerbatimSettings,
+    /// An import records that it must be compared with its source before it is activated.
+    ImportVerification,
 }
 
 impl Feature {
@@ -167,6 +172,7 @@ impl Feature {
             | Self::MlDsaCertificates
             | Self::LongStoredResponses
             | Self::SynchronousDr => 4,
+            Self::VerbatimSettings | Self::ImportVerification => 5,
         }
     }
 
@@ -176,10 +182,11 @@ impl Feature {
             Self::DowngradeProtection => "downgrade protection",
             Self::SealKeyTracking => "seal key tracking",
             Self::FolderVersions => "folder versions",
-            Self::RoleConstraints | Self::VaultSettings => "this setting",
+            Self::RoleConstraints | Self::VaultSettings | Self::VerbatimSettings => "this setting",
             Self::DirectSealWrap => "direct seal wrap",
             Self::CloudSeals => "a cloud seal",
             Self::Import => "importing a snapshot",
+            Self::ImportVerification => "an import that must be compared with its source",
             Self::SubgroupRows => "storing subgroups as rows",
             Self::ContinuousBackup => "continuous backup",
             Self::Replication => "DR replication",

@@ -67,6 +67,9 @@ pub(crate) struct ImportState {
     /// By how much TTLs are extended. Set by the activation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) outage_length_ms: Option<u64>,
+    /// Whether the import may be activated only after it has been compared with its source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) needs_verification: bool,
 }
 
 impl StoredRecord for ImportState {

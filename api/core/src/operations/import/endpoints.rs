@@ -52,6 +52,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint<Sys>> {
         write("import/batch/{id}/{sequence}", load_batch,         "Stores a batch of records in the internal format of `strongroom operator import`; requires a root token").runs_on(Leader).accepts_raw_body(),
         read ("import/audit-test",            test_audit_devices, "Tests the audit devices of an unfinished import on the node that responds; requires a root token"),
         write("import/finish/{id}",           finish_import,      "Completes an import, so that the cluster serves it without changing other systems; requires a root token").runs_on(Leader),
+        write("import/verified/{id}",         record_verification, "Records that `strongroom operator import -verify-against` has found no difference from the source; requires a root token").runs_on(Leader),
         write("import/activate",              activate_import,    "Starts lease revocation and credential rotation after an import or a paused restore; after an import, permanently disables importing; requires a root token").runs_on(Leader),
         write("import/discard",               discard_import,     "Deletes an import that is not activated, and everything written since, without revoking anything; requires a root token").runs_on(Leader),
     ];
@@ -88,6 +89,8 @@ struct ImportStatusResponse {
     extension_pending: bool,
     /// The length of the outage by which the activation extends TTLs, in seconds.
     outage: Option<u64>,
+    /// Whether the import must be compared with its source before it can be activated.
+    needs_verification: bool,
     /// The number of stored batches.
     batches: u64,
     /// The number of stored items: mounts, records, tokens, leases and audit settings.
@@ -125,6 +128,7 @@ impl ImportStatusResponse {
             activation_time: token::format_timestamp(import.activated_ms),
             extension_pending: import.outage_start_ms.is_some(),
             outage: import.outage_length_ms.map(|ms| ms / 1000),
+            needs_verification: import.needs_verification,
             batches: import.batches,
             items: import.items,
             warnings: import.warnings.clone(),
@@ -200,6 +204,8 @@ struct BeginImportRequest {
     /// When the source's data was saved, in milliseconds since the Unix epoch. If it is set, the
     /// activation extends TTLs by the time since then.
     outage_start_ms: Option<u64>,
+    /// Whether the import must be compared with its source before it can be activated.
+    needs_verification: bool,
 }
 
 async fn begin_import(
@@ -225,6 +231,10 @@ async fn begin_import(
     if let Some(start_ms) = params.outage_start_ms {
         Feature::OutageExtension.require(sys.core()?.storage().feature_level())?;
         import::outage::check_start(start_ms, cx.request.now_ms)?;
+    }
+
+    if params.needs_verification {
+        Feature::ImportVerification.require(sys.core()?.storage().feature_level())?;
     }
 
     // Discard an interrupted import first. If one request cannot delete all of it, the client
@@ -256,6 +266,7 @@ async fn begin_import(
         sha256: params.sha256,
         began_ms: cx.request.now_ms,
         outage_start_ms: params.outage_start_ms,
+        needs_verification: params.needs_verification,
         ..ImportState::default()
     };
     let status = ImportStatusResponse::new(sys, &new_import, &table);
@@ -387,6 +398,32 @@ async fn finish_import(
     Ok(Data(ImportStatusResponse::new(sys, &state, &table)))
 }
 
+#[derive(Deserialize, JsonSchema)]
+struct VerifiedImportPath {
+    /// The ID of the import that was compared.
+    id: String,
+}
+
+async fn record_verification(
+    cx: SysContext<'_>,
+    VerifiedImportPath { id }: VerifiedImportPath,
+) -> Result<(), Failure> {
+    let sys = cx.engine;
+    require_root_and_modifiable(sys).await?;
+    let table = sys.mounts().await?;
+    let mut state = ImportState::clone(table.import_state());
+    if state.phase != ImportPhase::Loaded || state.id != id {
+        return Err(Failure::bad_request(
+            "no import with this ID is loaded: it was discarded or replaced during the comparison",
+        ));
+    }
+    state.needs_verification = false;
+    let mut batch = Batch::default();
+    state.store(&table, &mut batch)?;
+    sys.commit_with_response(batch);
+    Ok(())
+}
+
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct ActivateImportRequest {
@@ -395,11 +432,17 @@ struct ActivateImportRequest {
     /// For an import that extends TTLs, the length of the outage: at most 24 hours. Defaults to the
     /// time since the source's data was saved.
     outage: Option<Seconds>,
+    /// Activates an import that needs a comparison with its source, although it has not passed one.
+    skip_verification: bool,
 }
 
 async fn activate_import(
     cx: SysContext<'_>,
-    ActivateImportRequest { id, outage }: ActivateImportRequest,
+    ActivateImportRequest {
+        id,
+        outage,
+        skip_verification,
+    }: ActivateImportRequest,
 ) -> Result<Data<ImportStatusResponse>, Failure> {
     let sys = cx.engine;
     require_root_token(sys)?;
@@ -435,6 +478,19 @@ async fn activate_import(
             "the source audited its requests, and none of its audit devices could be enabled; \
              enable an audit device, then activate the import",
         ));
+    }
+
+    if std::mem::take(&mut state.needs_verification) {
+        if !skip_verification {
+            return Err(Failure::bad_request(
+                "the import was read from Vault Enterprise or from a source that kept changing, \
+                 and no comparison has found it equal to its source; run `strongroom operator \
+                 import -verify-against=ADDRESS`, or accept the risk with `-activate \
+                 -skip-verification`",
+            ));
+        }
+        let warning = "the import was activated with -skip-verification";
+        state.warnings.push(warning.to_owned());
     }
 
     let requested_secs = outage.map(|outage| outage.0);

@@ -2,8 +2,9 @@
 //! data was imported into.
 //!
 //! Invariants
-//! - Both servers are only read. Some `GET` requests issue credentials or generate keys, so only
-//!   known endpoints are called, and only in a mount that has the same type on both servers.
+//! - The data of both servers is only read. Some `GET` requests issue credentials or generate keys,
+//!   so only known endpoints are called, and only in a mount that has the same type on both servers.
+//!   The one write tells the cluster that an import which needs a comparison has passed it.
 //! - The report has paths, accessors, capabilities and the names of settings, but no value, and no
 //!   key of a secret.
 //! - What could not be read never counts as equal.
@@ -18,6 +19,7 @@ mod servers;
 mod source_acl;
 mod tokens;
 
+use http::Method;
 use serde_json::Value;
 
 use self::{report::ComparisonReport, servers::ComparedServers};
@@ -53,12 +55,12 @@ pub fn run(
                 .to_owned(),
         ));
     }
-    require_import(&mut target)?;
+    let unverified_id = require_import(&mut target)?;
     source.set_token(source_access::read_token(cx)?);
 
     let mut servers = ComparedServers {
         source: MigrationSource::new(source),
-        target: MigrationSource::named("target", target),
+        target: MigrationSource::named("target", target.try_clone()?),
         kv_data_folders: Vec::new(),
         report: ComparisonReport::default(),
     };
@@ -66,7 +68,12 @@ pub fn run(
     servers.report.finished = outcome.is_ok();
     servers.report.print(cx)?;
     outcome.map_err(|error| CliError::Remote(format!("Stopped: {error}")))?;
-    servers.report.to_exit_code()
+    servers.report.to_exit_code()?;
+    if let Some(id) = unverified_id {
+        let recorded = target.call(Method::POST, &format!("sys/import/verified/{id}"), None);
+        recorded.map_err(|error| error.with_context("Error recording the comparison"))?;
+    }
+    Ok(())
 }
 
 /// Reads a server's cluster ID, without a token.
@@ -78,13 +85,17 @@ fn cluster_id(api: &CliClient, context: &str) -> Result<Option<Value>, CliError>
     Ok(status.and_then(|status| status.get("cluster_id").cloned()))
 }
 
-fn require_import(target: &mut CliClient) -> Result<(), CliError> {
+/// Fails unless the cluster holds an import. Returns its ID if it needs a comparison.
+fn require_import(target: &mut CliClient) -> Result<Option<String>, CliError> {
     let status = target.get("sys/import");
     let status =
         status.map_err(|error| error.with_context("Error reading the state of the import"))?;
     let status = status.unwrap_or_default();
-    match status.pointer("/data/state").and_then(Value::as_str) {
-        Some("loaded" | "active") => Ok(()),
+    let text = |pointer| status.pointer(pointer).and_then(Value::as_str);
+    let needs_verification = status.pointer("/data/needs_verification") == Some(&Value::Bool(true));
+    match text("/data/state") {
+        Some("loaded") if needs_verification => Ok(text("/data/id").map(str::to_owned)),
+        Some("loaded" | "active") => Ok(None),
         _ => Err(CliError::Remote(
             "The cluster holds no complete import to compare.".to_owned(),
         )),
