@@ -243,6 +243,15 @@ impl CliClient {
         })
     }
 
+    /// A copy for many reads on another thread: see [`HttpClient::enable_bulk_reads`]. Retries are
+    /// left to the caller.
+    pub fn bulk_reader(&self) -> Result<Self, CliError> {
+        let mut reader = self.try_clone()?;
+        reader.client.enable_bulk_reads();
+        reader.disable_retries();
+        Ok(reader)
+    }
+
     /// Connects through `proxies` from now on.
     pub fn set_proxies(&mut self, proxies: OutboundProxies) {
         self.client.set_proxies(proxies);

@@ -19,7 +19,7 @@ pub struct StageProgress {
 }
 
 struct PrintedProgress {
-    stage: &'static str,
+    stage: String,
     percent: u64,
     printed_at: Instant,
 }
@@ -44,7 +44,7 @@ impl<'a> ProgressPrinter<'a> {
 
     /// Reports the progress of a stage. Cheap to call often, because it prints only when the
     /// percentage has changed.
-    pub fn update(&mut self, stage: &'static str, StageProgress { done, total }: StageProgress) {
+    pub fn update(&mut self, stage: &str, StageProgress { done, total }: StageProgress) {
         let percent = done.saturating_mul(100).checked_div(total);
         let percent = percent.unwrap_or(100).min(100);
         match &self.last_printed {
@@ -60,7 +60,7 @@ impl<'a> ProgressPrinter<'a> {
         }
 
         self.last_printed = Some(PrintedProgress {
-            stage,
+            stage: stage.to_owned(),
             percent,
             printed_at: Instant::now(),
         });

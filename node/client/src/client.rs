@@ -2,8 +2,7 @@
 //!
 //! Invariants
 //! - Every request of [`HttpClient::send`] completes or fails by its deadline, and its response
-//!   body is at most [`MAX_BODY_BYTES`](crate::limits::MAX_BODY_BYTES) bytes. Streamed bodies
-//!   (`transfer.rs`) have neither limit.
+//!   body has a size limit (`limits.rs`). Streamed bodies (`transfer.rs`) have neither limit.
 //! - A redirect from HTTPS to HTTP is never followed, because it would expose the token and the
 //!   body.
 //! - A request that may have been executed is not sent again, unless it is a read.
@@ -20,9 +19,8 @@ use tokio::time::{Instant, timeout_at};
 use url::{Origin, Url};
 
 use crate::{
-    ClientTlsSettings, HttpClientError, OutboundProxies,
-    limits::MAX_REDIRECTS,
-    transport::{HttpTransport, collect_body},
+    ClientTlsSettings, HttpClientError, OutboundProxies, limits::MAX_REDIRECTS,
+    transport::HttpTransport,
 };
 
 /// Delay before the first retry. It doubles with each further retry.
@@ -125,6 +123,12 @@ impl HttpClient {
         self.transport.allows_remote_cleartext = false;
     }
 
+    /// Keeps the connection open between later requests, and accepts larger responses. The client
+    /// must then send only reads.
+    pub fn enable_bulk_reads(&mut self) {
+        self.transport.enable_bulk_reads();
+    }
+
     /// Sends a request, follows redirects, and retries where that is safe.
     ///
     /// # Errors
@@ -173,7 +177,8 @@ impl HttpClient {
             let pending_response = self
                 .transport
                 .send(method, &url, headers, body.clone().into());
-            let response = collect_body(pending_response.await?).await?;
+            let response = pending_response.await?;
+            let response = self.transport.collect_body(response).await?;
             match self.redirect_target(&url, method, &response)? {
                 Some(next) => url = next,
                 None => return Ok(response),

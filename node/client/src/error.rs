@@ -3,7 +3,7 @@
 use std::{error::Error, io};
 
 use super::{ClientTlsError, tls};
-use crate::limits::{MAX_BODY_BYTES, MAX_REDIRECTS};
+use crate::limits::MAX_REDIRECTS;
 
 /// A request failed without a usable response. After `Interrupted`, `Timeout`, `ResponseTooLarge`
 /// and `FileIo` the server may have executed the request.
@@ -41,8 +41,8 @@ pub enum HttpClientError {
     #[error("the request timed out")]
     Timeout,
     /// The response body exceeds the size limit.
-    #[error("the response is larger than {MAX_BODY_BYTES} bytes")]
-    ResponseTooLarge,
+    #[error("the response is larger than {0} bytes")]
+    ResponseTooLarge(usize),
     /// The redirect limit was exceeded.
     #[error("more than {MAX_REDIRECTS} redirects")]
     TooManyRedirects,

@@ -19,7 +19,7 @@ use reqwest::Body;
 use tokio::{io::AsyncReadExt as _, sync::mpsc::Receiver};
 
 use crate::limits::MAX_REDIRECTS;
-use crate::{HttpClient, HttpClientError, client::parse_url, transport::collect_body};
+use crate::{HttpClient, HttpClientError, client::parse_url};
 
 /// Bytes read from a file at a time.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -71,8 +71,9 @@ impl HttpClient {
             let (body, len) = file_body(file).await.map_err(HttpClientError::FileIo)?;
             headers.insert(CONTENT_LENGTH, HeaderValue::from(len));
             let pending_response = self.transport.send(&Method::POST, &url, &headers, body);
+            let response = pending_response.await?;
             let response =
-                with_timeout(self.timeout, collect_body(pending_response.await?)).await??;
+                with_timeout(self.timeout, self.transport.collect_body(response)).await??;
             match self.redirect_target(&url, &Method::POST, &response)? {
                 Some(next) => url = next,
                 None => return Ok(response),
@@ -100,8 +101,9 @@ impl HttpClient {
             });
             let body = Body::wrap(StreamBody::new(chunks));
             let pending_response = self.transport.send(&Method::POST, &url, headers, body);
+            let response = pending_response.await?;
             let response =
-                with_timeout(self.timeout, collect_body(pending_response.await?)).await??;
+                with_timeout(self.timeout, self.transport.collect_body(response)).await??;
             match self.redirect_target(&url, &Method::POST, &response)? {
                 Some(next) => url = next,
                 None => return Ok(response),
@@ -135,7 +137,8 @@ impl HttpClient {
                 return Ok(Response::<Body>::from(response).map(|_| Bytes::new()));
             }
 
-            let response = with_timeout(self.timeout, collect_body(response)).await??;
+            let response =
+                with_timeout(self.timeout, self.transport.collect_body(response)).await??;
             match self.redirect_target(&url, &Method::GET, &response)? {
                 Some(next) => url = next,
                 None => return Ok(response),

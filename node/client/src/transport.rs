@@ -1,8 +1,8 @@
 //! Sends one request over one connection with reqwest: directly, through a proxy, or to a Unix
 //! socket.
 //!
-//! Invariant: reqwest never retries, follows a redirect or reuses a connection. A write on a
-//! connection that the server has already closed would have an unknown outcome.
+//! Invariant: reqwest never retries or follows a redirect, and reuses a connection only for bulk
+//! reads. A write on a connection that the server has already closed would have an unknown outcome.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -20,7 +20,7 @@ use strongroom_kit::{
 use url::{Origin, Url};
 
 use super::{ClientTlsSettings, HttpClientError, OutboundProxies};
-use crate::limits::MAX_BODY_BYTES;
+use crate::limits::{MAX_BODY_BYTES, MAX_BULK_BODY_BYTES};
 
 /// The placeholder URL of the Unix socket, as in Vault.
 pub const UNIX_SOCKET_URL: &str = "http://localhost";
@@ -52,6 +52,7 @@ pub(super) struct HttpTransport {
     /// Replaces the `Host` header of requests to one origin.
     pub(super) host_header: Option<(Origin, HeaderValue)>,
     pub(super) allows_remote_cleartext: bool,
+    is_bulk_reader: bool,
     tls: ClientTlsSettings,
     connect_timeout: Duration,
     /// The client that the last request used.
@@ -65,11 +66,38 @@ impl HttpTransport {
             socket: None,
             host_header: None,
             allows_remote_cleartext: true,
+            is_bulk_reader: false,
             tls,
             // Expires before the request's deadline, so that an unsent request is not reported as
             // having an unknown outcome.
             connect_timeout: MAX_CONNECT_TIMEOUT.min(timeout - timeout / 10),
             cached_client: None,
+        }
+    }
+
+    pub(super) fn enable_bulk_reads(&mut self) {
+        self.is_bulk_reader = true;
+        // A copy of another transport would share its connections, which that one's runtime drives.
+        self.cached_client = None;
+    }
+
+    /// Reads the whole body, up to the size limit.
+    pub(super) async fn collect_body(
+        &self,
+        response: reqwest::Response,
+    ) -> Result<Response<Bytes>, HttpClientError> {
+        let limit = if self.is_bulk_reader {
+            MAX_BULK_BODY_BYTES
+        } else {
+            MAX_BODY_BYTES
+        };
+        let (parts, body) = Response::<Body>::from(response).into_parts();
+        match Limited::new(body, limit).collect().await {
+            Ok(body) => Ok(Response::from_parts(parts, body.to_bytes())),
+            Err(error) if error.is::<LengthLimitError>() => {
+                Err(HttpClientError::ResponseTooLarge(limit))
+            }
+            Err(error) => Err(HttpClientError::Interrupted(error)),
         }
     }
 
@@ -153,7 +181,7 @@ impl HttpTransport {
         let to_client_error =
             |error| HttpClientError::from_reqwest(&error, describe_destination(route, url));
         let builder = http_client::builder(tls, EnvironmentProxies::Ignore)
-            .pool_max_idle_per_host(0)
+            .pool_max_idle_per_host(usize::from(self.is_bulk_reader))
             // A server may stop reading an upload for a long time while it writes to its disk.
             .tcp_user_timeout(None)
             .connect_timeout(self.connect_timeout);
@@ -175,18 +203,6 @@ impl HttpTransport {
             client: client.clone(),
         });
         Ok(client)
-    }
-}
-
-/// Reads the whole body, up to [`MAX_BODY_BYTES`].
-pub(super) async fn collect_body(
-    response: reqwest::Response,
-) -> Result<Response<Bytes>, HttpClientError> {
-    let (parts, body) = Response::<Body>::from(response).into_parts();
-    match Limited::new(body, MAX_BODY_BYTES).collect().await {
-        Ok(body) => Ok(Response::from_parts(parts, body.to_bytes())),
-        Err(error) if error.is::<LengthLimitError>() => Err(HttpClientError::ResponseTooLarge),
-        Err(error) => Err(HttpClientError::Interrupted(error)),
     }
 }
 

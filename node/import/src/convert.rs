@@ -6,7 +6,7 @@ use crate::{
     differences, engines, identity,
     job::{ConversionContext, MountJob, SourceNamespace},
     methods, missing_files,
-    source::ConversionStatus,
+    source::{ConversionStatus, SourceOrigin},
     system, tokens,
 };
 
@@ -26,7 +26,7 @@ pub fn convert(
     options: ConversionOptions,
     sink: &mut dyn ImportSink,
 ) -> Result<ConversionReport, ImportError> {
-    if source.is_directory {
+    if !matches!(source.origin, SourceOrigin::Archive) {
         missing_files::require_essential_records(source)?;
     }
     let context = ConversionContext::new(source, sink, options.now_ms)?;
@@ -55,7 +55,7 @@ pub fn convert(
         }
     }
     differences::report(&context, &namespaces)?;
-    if source.is_directory {
+    if source.is_directory() {
         missing_files::report(&context, &namespaces)?;
     }
 

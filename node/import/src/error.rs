@@ -18,6 +18,9 @@ pub enum ImportError {
     /// A local file cannot be read or written.
     #[error("{0}")]
     Io(String),
+    /// A running source is unavailable, refuses a request, or keeps changing.
+    #[error("{0}")]
+    Source(String),
     /// The [`ImportSink`](crate::ImportSink) accepts no more items.
     #[error("the import was stopped")]
     Stopped,

@@ -1,8 +1,8 @@
-//! Converts a Raft snapshot or the file storage of Vault or OpenBao into Strongroom's records. Only
+//! Converts the storage of Vault or OpenBao into Strongroom's records. Only
 //! `strongroom operator import` uses it.
 //!
-//! In: a snapshot, and the key of its seal. Out: [`ImportItem`]s for the server, and a
-//! [`ConversionReport`].
+//! In: a [snapshot] or a storage directory with the key of its seal, or a running [server]. Out:
+//! [`ImportItem`]s for the server, and a [`ConversionReport`].
 //!
 //! The *source* is the Vault or OpenBao server that wrote the snapshot, and a *record* is one
 //! key-value pair of its storage. A *finding* is an entry of the report: a difference from the
@@ -34,6 +34,7 @@ mod report;
 mod root_rotation;
 #[cfg(test)]
 mod root_rotation_tests;
+pub mod server;
 pub mod snapshot;
 mod source;
 mod system;

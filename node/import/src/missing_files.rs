@@ -25,9 +25,11 @@ pub(crate) fn require_essential_records(source: &SourceSnapshot) -> Result<(), I
     for path in ESSENTIAL_RECORDS {
         // OpenBao may store a table as a folder.
         if !root.contains(path) && !has_records(&root, &format!("{path}/")) {
-            return Err(ImportError::Damaged(format!(
-                "the directory is incomplete: it has no record {path}; copy it again"
-            )));
+            return Err(ImportError::Damaged(if source.is_directory() {
+                format!("the directory is incomplete: it has no record {path}; copy it again")
+            } else {
+                format!("the copy of the source is incomplete: it has no record {path}")
+            }));
         }
     }
     Ok(())

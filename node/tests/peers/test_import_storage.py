@@ -114,7 +114,7 @@ def consul(home):
 
 
 @pytest.mark.full_tier
-def test_consul_storage_is_imported_as_the_manual_describes(tmp_path):
+def test_consul_storage_is_imported_after_a_copy_to_files(tmp_path):
     vault = program("STRONGROOM_TEST_VAULT")
     with consul(tmp_path) as address:
         stanza = f'"consul" {{\naddress = "{address}"\npath = "vault/"\n}}\n'

@@ -55,6 +55,9 @@ pub(super) struct ClusterImportStatus {
     pub(super) extension_pending: bool,
     /// The seconds by which the activation extends TTLs.
     pub(super) outage: Option<u64>,
+    /// Whether the import must be compared with its source before it can be activated.
+    #[serde(default)]
+    pub(super) needs_verification: bool,
     pub(super) batches: u64,
     pub(super) items: u64,
     pub(super) warnings: Vec<String>,
@@ -78,6 +81,22 @@ impl ClusterImportStatus {
 #[derive(Deserialize)]
 struct ImportStatusEnvelope {
     data: ClusterImportStatus,
+}
+
+/// What the cluster records about an import when it begins.
+pub(super) struct NewImport<'a> {
+    pub(super) sha256: &'a str,
+    pub(super) product: &'a str,
+    pub(super) product_version: &'a str,
+    pub(super) outage_start_ms: Option<u64>,
+    pub(super) needs_verification: bool,
+}
+
+/// The operator's options for an activation.
+#[derive(Clone, Copy)]
+pub(super) struct ActivationOptions {
+    pub(super) outage_secs: Option<u64>,
+    pub(super) skip_verification: bool,
 }
 
 /// A client for the cluster that is imported into.
@@ -172,20 +191,18 @@ impl ImportClient {
     /// Starts an import.
     pub(super) fn begin(
         &mut self,
-        sha256: &str,
-        product: &str,
-        version: &str,
-        outage_start_ms: Option<u64>,
+        import: &NewImport<'_>,
     ) -> Result<ClusterImportStatus, CliError> {
         let body = json!({
             "version": VERSION,
-            "product": product,
-            "product_version": version,
-            "outage_start_ms": outage_start_ms,
+            "product": import.product,
+            "product_version": import.product_version,
+            "outage_start_ms": import.outage_start_ms,
+            "needs_verification": import.needs_verification,
         });
-        let action = format!("begin/{sha256}");
+        let action = format!("begin/{}", import.sha256);
         let status = self.call_while_discarding(&action, &body, "Error starting the import")?;
-        if outage_start_ms.is_some() && !status.extension_pending {
+        if import.outage_start_ms.is_some() && !status.extension_pending {
             let reason = "The cluster's leader does not support -extend-ttls.";
             return Err(CliError::Remote(reason.to_owned()));
         }
@@ -213,12 +230,12 @@ impl ImportClient {
     pub(super) fn activate(
         &mut self,
         id: &str,
-        outage_secs: Option<u64>,
+        options: ActivationOptions,
     ) -> Result<ClusterImportStatus, CliError> {
         let mut status = self.status()?;
         // A repeated command only waits.
-        if !status.is_extending() || outage_secs.is_some() || !id.is_empty() {
-            status = self.request_activation(&status, id, outage_secs)?;
+        if !status.is_extending() || options.outage_secs.is_some() || !id.is_empty() {
+            status = self.request_activation(&status, id, options)?;
         }
         for _ in 0..MAX_EXTENSION_POLLS {
             if !status.is_extending() {
@@ -245,14 +262,14 @@ impl ImportClient {
         &mut self,
         before: &ClusterImportStatus,
         id: &str,
-        outage_secs: Option<u64>,
+        options: ActivationOptions,
     ) -> Result<ClusterImportStatus, CliError> {
         let import_id = if id.is_empty() {
             before.id.as_str()
         } else {
             id
         };
-        let body = json!({ "id": import_id, "outage": outage_secs });
+        let body = json!({ "id": import_id, "outage": options.outage_secs, "skip_verification": options.skip_verification });
         let activated = self.call("activate", &body, "Error activating the import");
         // If the response was lost, the server rejects the retry although the import is active.
         activated.or_else(|failure| match self.status() {

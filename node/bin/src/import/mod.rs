@@ -8,6 +8,7 @@ mod cluster;
 mod dry_run;
 mod outage;
 mod report;
+mod server;
 mod unlock;
 mod upload;
 
@@ -29,7 +30,11 @@ use strongroom_import::ConversionOptions;
 use strongroom_kit::{Feature, feature::MAX_LEVEL};
 use strongroom_server::{MemoryLocking, harden};
 
-use self::{cluster::ImportClient, outage::OutageFlags, report::ImportOutcome};
+use self::{
+    cluster::{ActivationOptions, ImportClient},
+    outage::OutageFlags,
+    report::ImportOutcome,
+};
 
 /// The exit code if something is not imported or is disabled.
 const EXIT_CODE_INCOMPLETE: u8 = 3;
@@ -40,7 +45,7 @@ const NOT_ACTIVATED_WARNING: &str = "the import was not activated, because somet
 /// `operator import`.
 #[derive(Args)]
 pub(crate) struct ImportCommand {
-    /// Convert the snapshot and print the report, without a cluster.
+    /// Convert the source and print the report, without a cluster.
     #[arg(long, requires = "snapshot", conflicts_with = "activate")]
     dry_run: bool,
     /// The feature level of the cluster that a dry run assumes. The default is the highest.
@@ -55,8 +60,14 @@ pub(crate) struct ImportCommand {
     /// imported as disabled. Also activates a cluster after `snapshot restore -paused`.
     #[arg(long)]
     activate: bool,
+    /// Activate an import of Vault Enterprise, or one made with -allow-changes, although
+    /// -verify-against has not found it equal to its source.
+    #[arg(long, requires = "activate")]
+    skip_verification: bool,
     #[command(flatten)]
     seal: unlock::SourceSealFlags,
+    #[command(flatten)]
+    server: server::SourceServerFlags,
     /// Print the state of the import.
     #[arg(long, conflicts_with_all = ["snapshot", "activate", "discard"])]
     status: bool,
@@ -66,14 +77,15 @@ pub(crate) struct ImportCommand {
     #[command(flatten)]
     outage: OutageFlags,
     /// Compare the imported cluster with the running source at this address, without changing
-    /// either. The source's token is read from STRONGROOM_FROM_TOKEN, or from standard input.
+    /// the data of either. The source's token is read from STRONGROOM_FROM_TOKEN, or from standard input.
     #[arg(long, value_name = "ADDRESS")]
     #[arg(conflicts_with_all = ["snapshot", "activate", "status", "discard"])]
     verify_against: Option<String>,
     #[command(flatten)]
     source_tls: SourceTlsFlags,
-    /// The Raft snapshot, or the directory of a storage "file".
-    #[arg(value_name = "SNAPSHOT")]
+    /// The source: the address of a running server, whose token is read from STRONGROOM_FROM_TOKEN
+    /// or from standard input; a Raft snapshot; or the directory of a storage "file".
+    #[arg(value_name = "SOURCE")]
     snapshot: Option<PathBuf>,
 }
 
@@ -84,22 +96,18 @@ impl RunCommand for ImportCommand {
         if let Some(address) = self.verify_against {
             return compare::run(cx, address, self.source_tls);
         }
-        if self.source_tls.is_set() {
-            let reason = "The TLS flags of the source need -verify-against.";
-            return Err(CliError::Local(reason.to_owned()));
-        }
+        self.check_flags_fit_source()?;
         if let Some(snapshot) = &self.snapshot {
             return self.import(cx, snapshot);
         }
         let status = if self.status {
             ImportClient::new(cx)?.status()?
         } else if self.activate {
-            ImportClient::new(cx)?.activate("", self.outage.outage_secs)?
+            ImportClient::new(cx)?.activate("", self.activation())?
         } else if self.discard {
             ImportClient::new(cx)?.discard()?
         } else {
-            let reason =
-                "A snapshot file, -status, -verify-against, -activate or -discard is required.";
+            let reason = "A snapshot file, an address, -status, -verify-against, -activate or -discard is required.";
             return Err(CliError::Local(reason.to_owned()));
         };
         report::print_status(cx, &status)
@@ -107,6 +115,31 @@ impl RunCommand for ImportCommand {
 }
 
 impl ImportCommand {
+    fn check_flags_fit_source(&self) -> Result<(), CliError> {
+        let is_address = self
+            .snapshot
+            .as_deref()
+            .and_then(server::as_address)
+            .is_some();
+        let reason = if is_address && self.seal.is_set() {
+            "A running source decrypts its own data: omit -from-seal."
+        } else if !is_address && self.source_tls.is_set() {
+            "The TLS flags of the source need -verify-against, or an address as the source."
+        } else if !is_address && self.server.is_set() {
+            "-allow-changes and -skip-record need an address as the source."
+        } else {
+            return Ok(());
+        };
+        Err(CliError::Local(reason.to_owned()))
+    }
+
+    fn activation(&self) -> ActivationOptions {
+        ActivationOptions {
+            outage_secs: self.outage.outage_secs,
+            skip_verification: self.skip_verification,
+        }
+    }
+
     fn import(&self, cx: &mut CommandContext<'_>, snapshot: &Path) -> Result<(), CliError> {
         let mut cluster = None;
         if !self.dry_run {
@@ -114,8 +147,22 @@ impl ImportCommand {
         }
 
         protect_memory()?;
+        let address = server::as_address(snapshot);
+        let opened = match address {
+            Some(address) => server::read(
+                cx,
+                address,
+                self.source_tls.clone(),
+                &self.server,
+                self.dry_run,
+            )?,
+            None => unlock::open(
+                snapshot,
+                &self.seal,
+                &mut ProgressPrinter::new(&mut *cx.err),
+            )?,
+        };
         let mut progress = ProgressPrinter::new(&mut *cx.err);
-        let opened = unlock::open(snapshot, &self.seal, &mut progress)?;
 
         let outage_start_ms = self.outage.start_ms(&opened.source)?;
         let options = ConversionOptions {
@@ -124,6 +171,7 @@ impl ImportCommand {
         };
         let mut outcome = ImportOutcome::new(&opened.source, opened.sha256);
         outcome.outage_start_ms = outage_start_ms;
+        outcome.is_from_server = address.is_some();
         if self.dry_run {
             outcome.outage_forecast = self.outage.forecast(&opened.source)?;
         }
@@ -145,7 +193,7 @@ impl ImportCommand {
                 Ok(())
             }
             Some(cluster) if self.activate => {
-                let status = cluster.activate(&outcome.id, self.outage.outage_secs);
+                let status = cluster.activate(&outcome.id, self.activation());
                 status.map(|status| outcome.record_activation(status))
             }
             Some(_) | None => Ok(()),

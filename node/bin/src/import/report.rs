@@ -44,6 +44,11 @@ pub(super) struct ImportOutcome {
     /// With `-extend-ttls`, when the outage began.
     #[serde(skip)]
     pub(super) outage_start_ms: Option<u64>,
+    /// Whether the import must be compared with its source before it can be activated.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) needs_verification: bool,
+    #[serde(skip)]
+    pub(super) is_from_server: bool,
     /// The seconds by which the activation has extended TTLs.
     #[serde(skip_serializing_if = "Option::is_none")]
     outage: Option<u64>,
@@ -66,6 +71,8 @@ impl ImportOutcome {
             warnings: Vec::new(),
             outage_forecast: Vec::new(),
             outage_start_ms: None,
+            needs_verification: source.needs_verification(),
+            is_from_server: false,
             outage: None,
         }
     }
@@ -74,6 +81,7 @@ impl ImportOutcome {
         self.state = status.state;
         self.warnings = status.warnings;
         self.outage = status.outage;
+        self.needs_verification = status.needs_verification;
     }
 }
 
@@ -82,8 +90,13 @@ pub(super) fn print(cx: &mut CommandContext<'_>, outcome: &ImportOutcome) -> Res
         return response::print_structured(cx, outcome);
     }
     let source = format!("{} {}", outcome.product, outcome.product_version);
+    let origin = if outcome.is_from_server {
+        "Copy"
+    } else {
+        "Snapshot"
+    };
     let mut text = format!(
-        "Snapshot of {}, SHA-256 {}\n\n{}",
+        "{origin} of {}, SHA-256 {}\n\n{}",
         replace_control_characters(source.trim_end()),
         outcome.sha256,
         format_counts(&outcome.report)
@@ -93,7 +106,11 @@ pub(super) fn print(cx: &mut CommandContext<'_>, outcome: &ImportOutcome) -> Res
     if let Some(seconds) = outcome.outage {
         text += &format!("\nTTLs were extended by {}.\n", format_seconds(seconds));
     }
-    text += &format_footer(&outcome.state, &outcome.warnings);
+    text += &format_footer(
+        &outcome.state,
+        outcome.needs_verification,
+        &outcome.warnings,
+    );
     cx.print(&text)
 }
 
@@ -129,7 +146,7 @@ pub(super) fn print_status(
         .map(|(name, value)| (name.to_owned(), value))
         .collect();
 
-    let footer = format_footer(&status.state, &status.warnings);
+    let footer = format_footer(&status.state, status.needs_verification, &status.warnings);
     cx.print(&format!("{}{footer}", render_key_values(&rows)))
 }
 
@@ -224,7 +241,7 @@ fn heading(effect: FindingEffect) -> &'static str {
 }
 
 /// Formats the server's warnings and the operator's next step.
-fn format_footer(state: &str, warnings: &[String]) -> String {
+fn format_footer(state: &str, needs_verification: bool, warnings: &[String]) -> String {
     let next_step = match state {
         DRY_RUN_STATE => {
             "This was a dry run. To import the snapshot, run the command without -dry-run."
@@ -232,6 +249,12 @@ fn format_footer(state: &str, warnings: &[String]) -> String {
         "loading" => {
             "The import is incomplete, and the cluster serves no clients. If it was interrupted, \
              run it again, or run\n\
+             `strongroom operator import -discard`."
+        }
+        "loaded" if needs_verification => {
+            "The cluster serves the imported data, but does not revoke leases or rotate \
+             credentials. Before it can be activated, compare it with the running source:\n\
+             `strongroom operator import -verify-against=ADDRESS`. To end a rehearsal, run \
              `strongroom operator import -discard`."
         }
         "loaded" => {

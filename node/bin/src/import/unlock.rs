@@ -47,6 +47,12 @@ pub(super) struct SourceSealFlags {
     reset_pin_guard: bool,
 }
 
+impl SourceSealFlags {
+    pub(super) fn is_set(&self) -> bool {
+        self.from_seal.is_some()
+    }
+}
+
 /// Reads and decrypts the snapshot. Blocks, and must not run inside an async runtime.
 pub(super) fn open(
     snapshot: &Path,

@@ -21,7 +21,11 @@ use strongroom_import::{
 };
 use strongroom_kit::{Feature, ZeroizingVec, response};
 
-use super::{cluster::ImportClient, conversion_error, report::ImportOutcome};
+use super::{
+    cluster::{ImportClient, NewImport},
+    conversion_error,
+    report::ImportOutcome,
+};
 
 /// The maximum size of a batch, unless a single item is larger.
 const MAX_BATCH_BYTES: usize = 1 << 20;
@@ -119,12 +123,13 @@ fn convert_and_upload(
     outcome: &mut ImportOutcome,
     progress: &mut ProgressPrinter<'_>,
 ) -> Result<(), CliError> {
-    let status = cluster.begin(
-        &outcome.sha256,
-        &outcome.product,
-        &outcome.product_version,
-        outcome.outage_start_ms,
-    )?;
+    let status = cluster.begin(&NewImport {
+        sha256: &outcome.sha256,
+        product: &outcome.product,
+        product_version: &outcome.product_version,
+        outage_start_ms: outcome.outage_start_ms,
+        needs_verification: outcome.needs_verification,
+    })?;
     let id = status.id;
     let feature_level = status.feature_level.unwrap_or(Feature::Import.level());
 

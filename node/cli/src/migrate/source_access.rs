@@ -8,7 +8,7 @@ use zeroize::Zeroizing;
 
 use crate::{CliError, CommandContext, api::CliClient, connection::ServerOptions};
 
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub struct SourceTlsFlags {
     /// File with the CA certificates (PEM) to verify the source's certificate with.
     #[arg(long, value_name = "FILE")]
@@ -27,6 +27,18 @@ impl SourceTlsFlags {
         self.from_ca_cert.is_some()
             || self.from_client_cert.is_some()
             || self.from_client_key.is_some()
+    }
+
+    /// A client with the source's token, which sends nothing to another machine without TLS.
+    pub fn connect(
+        self,
+        cx: &mut CommandContext<'_>,
+        address: String,
+    ) -> Result<CliClient, CliError> {
+        let mut source = self.client(cx, address, None)?;
+        source.forbid_remote_cleartext();
+        source.set_token(read_token(cx)?);
+        Ok(source)
     }
 
     /// A client without a token.

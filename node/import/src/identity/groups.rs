@@ -19,6 +19,7 @@ use crate::{
     FindingEffect, ImportError,
     error::ConversionError,
     job::{MountJob, SourceNamespace},
+    source::SourceOrigin,
 };
 
 /// The result of the first pass over all groups, which is needed to convert a group or an entity.
@@ -159,15 +160,22 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
         Ok(())
     }
 
-    /// Whether an ID that is unknown in this namespace ends with `.` and the ID of another imported
-    /// namespace. An ID without such a suffix belongs to the root namespace.
+    /// Whether an ID that is unknown in this namespace belongs to another imported namespace. In
+    /// OpenBao it then ends with `.` and that namespace's ID, unless that is the root namespace.
     fn is_in_other_namespace(&self, id: &str) -> bool {
-        let suffix = id.split_once('.').map_or("root", |(_, suffix)| suffix);
-        suffix != self.job.namespace.id
+        let owner = match &self.job.context.source.origin {
+            SourceOrigin::EnterpriseServer {
+                namespace_by_identity_id,
+            } => namespace_by_identity_id.get(id).map_or("", String::as_str),
+            SourceOrigin::Archive | SourceOrigin::Directory | SourceOrigin::Server => {
+                id.split_once('.').map_or("root", |(_, suffix)| suffix)
+            }
+        };
+        owner != self.job.namespace.id
             && self
                 .namespaces
                 .iter()
-                .any(|namespace| namespace.id == suffix)
+                .any(|namespace| namespace.id == owner)
     }
 
     /// Checks for memberships across namespaces, which Strongroom does not support. A membership

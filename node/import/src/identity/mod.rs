@@ -10,6 +10,7 @@ mod groups;
 mod messages;
 mod mfa;
 mod oidc;
+pub(crate) mod shared_buckets;
 #[cfg(test)]
 mod tests;
 

@@ -29,7 +29,7 @@ const SECONDS_PER_DAY: u64 = 86_400;
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let has_issuer = job.convert_record(CONFIG_PATH, |stored| convert_config(job, stored))?;
     let has_roles = job.source.relative_paths(ROLES_PREFIX).next().is_some();
-    if job.context.source.is_directory && !job.source.contains(CONFIG_PATH) {
+    if job.context.source.is_directory() && !job.source.contains(CONFIG_PATH) {
         let reason = "no issuer is stored, but vault operator migrate does not copy it; if you use \
                       identity tokens, set issuer to the source's, or else to its api_addr";
         job.add_finding(FindingEffect::Changed, "oidc/config", reason);

@@ -18,18 +18,28 @@ pub(super) const KEYRING_PATH: &str = "core/keyring";
 /// interrupted it.
 const RAFT_CHUNKS_PREFIX: &str = "raftchunking/";
 /// The length of an AES-GCM nonce, in bytes.
-pub(super) const NONCE_LEN: usize = 12;
+pub(crate) const NONCE_LEN: usize = 12;
 
 /// An AES-256-GCM key. AWS-LC wipes it on drop.
-pub(super) struct SourceCipher(LessSafeKey);
+pub(crate) struct SourceCipher(LessSafeKey);
 
 impl SourceCipher {
-    pub(super) fn new(key: &[u8]) -> Option<Self> {
+    pub(crate) fn new(key: &[u8]) -> Option<Self> {
         let key = UnboundKey::new(&AES_256_GCM, key).ok()?;
         Some(Self(LessSafeKey::new(key)))
     }
 
-    pub(super) fn decrypt(
+    /// The caller must never use a `nonce` twice.
+    pub(crate) fn encrypt(&self, nonce: [u8; NONCE_LEN], plaintext: &[u8]) -> Option<ZeroizingVec> {
+        let mut buffer = ZeroizingVec::new(plaintext.to_vec());
+        let nonce = Nonce::assume_unique_for_key(nonce);
+        let sealed = self
+            .0
+            .seal_in_place_append_tag(nonce, Aad::empty(), &mut *buffer);
+        sealed.ok().map(|()| buffer)
+    }
+
+    pub(crate) fn decrypt(
         &self,
         nonce: &[u8],
         aad: &[u8],

@@ -14,7 +14,7 @@
 //! record's path and its position there.
 
 mod archive;
-mod barrier;
+pub(crate) mod barrier;
 mod directory;
 #[cfg(test)]
 mod directory_tests;
@@ -25,11 +25,11 @@ pub mod fuzz;
 mod listing;
 mod namespaces;
 mod seal;
-mod spool;
-mod state;
+pub(crate) mod spool;
+pub(crate) mod state;
 #[cfg(test)]
 mod tests;
-mod version;
+pub(crate) mod version;
 
 use std::{io::Read, path::Path};
 
@@ -48,9 +48,12 @@ use self::{
 pub use crate::compat::snapshot::*;
 use crate::{
     FindingEffect, ImportError, ImportFinding, SourceSnapshot,
-    source::{SourceRecord, storage_finding},
+    source::{SourceOrigin, SourceRecord, SourceValueReader as _, storage_finding},
 };
 
+/// What to do about a snapshot that only its own server can decrypt.
+pub(crate) const USE_RUNNING_SERVER: &str =
+    "import from the running server, with its address in place of the file";
 /// The maximum number of paths that an error lists.
 const MAX_PATHS_IN_ERROR: usize = 5;
 
@@ -194,7 +197,11 @@ impl EncryptedSourceSnapshot {
         let mut findings = namespaces::remove_own_seal_namespaces(&mut entries, &barrier)?;
         // Identify the version first, because an unsupported one is the likely cause of records
         // that do not decrypt.
-        let version = version::identify(&entries, &barrier)?;
+        let paths = entries.iter().map(|entry| &*entry.path);
+        let version = version::identify(paths, false, &mut |path| {
+            let entry = entries.iter().find(|entry| *entry.path == *path);
+            barrier.read(path, entry.ok_or_else(|| missing_record(path))?.location)
+        })?;
         let entries = file_names::resolve(entries, &barrier, kind, &mut findings)?;
         findings.extend(self.findings);
         findings.extend(version.finding);
@@ -206,7 +213,9 @@ impl EncryptedSourceSnapshot {
         let values = Box::new(barrier);
         let mut source = SourceSnapshot::new(version.product, version.number, records, values);
         source.saved_ms = self.saved_ms;
-        source.is_directory = kind == SourceStorageKind::File;
+        if kind == SourceStorageKind::File {
+            source.origin = SourceOrigin::Directory;
+        }
         source.findings = findings;
         source.unreadable_count = unreadable_count;
         Ok(source)

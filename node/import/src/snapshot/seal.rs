@@ -7,6 +7,7 @@ use serde::Deserialize;
 use strongroom_kit::{ZeroizingVec, encoding};
 
 use super::{
+    USE_RUNNING_SERVER,
     barrier::{NONCE_LEN, SourceCipher, is_encrypted},
     errors::damaged_snapshot,
 };
@@ -109,9 +110,8 @@ impl SourceSeal {
                     .find(|supported_type| *supported_type == seal_type);
                 supported_type.map(Self::Auto).ok_or_else(|| {
                     ImportError::Unsupported(format!(
-                        "the snapshot has a {seal_type:?} seal, which cannot be opened: migrate \
-                         the source, or a restored copy of it, to one of these seals and take a \
-                         new snapshot: shamir, {}",
+                        "the snapshot has a {seal_type:?} seal, which cannot be opened: \
+                         {USE_RUNNING_SERVER}. A snapshot needs one of these seals: shamir, {}",
                         AUTO_UNSEAL_TYPES.join(", ")
                     ))
                 })
@@ -183,7 +183,7 @@ impl SealBlobProto {
         blob.filter(|blob| !blob.ciphertext.is_empty()).ok_or_else(|| {
             ImportError::Unsupported(format!(
                 "{name} has an unknown format: the snapshot is damaged, or uses Seal HA of Vault \
-                 Enterprise, which is not supported"
+                 Enterprise; for that, {USE_RUNNING_SERVER}"
             ))
         })
     }
@@ -197,12 +197,10 @@ impl SealBlobProto {
         let key = self.key_info();
         let (label, id) = key.id.rsplit_once(':').unwrap_or_default();
         if !key.wrapped_key.is_empty() || (label.is_empty() && id.is_empty()) {
-            return Err(ImportError::Unsupported(
+            return Err(ImportError::Unsupported(format!(
                 "the snapshot's keys are not in the form of OpenBao's \"pkcs11\" seal: complete \
-                 any seal migration or, with Vault Enterprise, migrate a restored copy to unseal \
-                 keys"
-                    .to_owned(),
-            ));
+                 any seal migration or, with Vault Enterprise, {USE_RUNNING_SERVER}"
+            )));
         }
         // The built-in seal reads the ID as hexadecimal, and otherwise ignores it. The plugin reads
         // it as text, unless it starts with `0x`.

@@ -1,5 +1,6 @@
 //! The *spool*: an unnamed temporary file with the snapshot's values as the source stored them.
-//! Those behind the source's barrier are still encrypted.
+//! Those behind the source's barrier are still encrypted. The values of a running server are
+//! encrypted before they are appended.
 
 use std::{
     fs::File,
@@ -9,21 +10,23 @@ use std::{
 
 use crate::{ImportError, source::SpoolLocation};
 
-pub(super) struct SpoolWriter {
+pub(crate) struct SpoolWriter {
     file: BufWriter<File>,
+    reader: Spool,
     len: u64,
 }
 
 impl SpoolWriter {
-    pub(super) fn new() -> Result<Self, ImportError> {
+    pub(crate) fn new() -> Result<Self, ImportError> {
         let file = tempfile::tempfile().map_err(temp_file_error)?;
         Ok(Self {
+            reader: Spool(file.try_clone().map_err(temp_file_error)?),
             file: BufWriter::with_capacity(256 << 10, file),
             len: 0,
         })
     }
 
-    pub(super) fn append(&mut self, value: &[u8]) -> Result<SpoolLocation, ImportError> {
+    pub(crate) fn append(&mut self, value: &[u8]) -> Result<SpoolLocation, ImportError> {
         let len =
             u32::try_from(value.len()).map_err(|error| temp_file_error(io::Error::other(error)))?;
         self.file.write_all(value).map_err(temp_file_error)?;
@@ -32,18 +35,27 @@ impl SpoolWriter {
         Ok(SpoolLocation { offset, len })
     }
 
-    pub(super) fn finish(self) -> Result<Spool, ImportError> {
-        let file = self.file.into_inner();
-        Ok(Spool(
-            file.map_err(|error| temp_file_error(error.into_error()))?,
-        ))
+    /// The offset that the next value gets.
+    pub(crate) fn next_offset(&self) -> u64 {
+        self.len
+    }
+
+    /// The values so far.
+    pub(crate) fn flushed(&mut self) -> Result<&Spool, ImportError> {
+        self.file.flush().map_err(temp_file_error)?;
+        Ok(&self.reader)
+    }
+
+    pub(crate) fn finish(mut self) -> Result<Spool, ImportError> {
+        self.flushed()?;
+        Ok(self.reader)
     }
 }
 
-pub(super) struct Spool(File);
+pub(crate) struct Spool(File);
 
 impl Spool {
-    pub(super) fn read(&self, location: SpoolLocation) -> Result<Vec<u8>, ImportError> {
+    pub(crate) fn read(&self, location: SpoolLocation) -> Result<Vec<u8>, ImportError> {
         let mut value = vec![0; location.len as usize];
         let read = self.0.read_exact_at(&mut value, location.offset);
         read.map(|()| value).map_err(temp_file_error)

@@ -6,6 +6,7 @@ use std::io::{BufRead, Read as _};
 use prost::Message as _;
 
 use super::{
+    USE_RUNNING_SERVER,
     errors::{damaged_snapshot, from_read_error},
     seal::{self, SourceSealWrap},
     spool::{Spool, SpoolWriter},
@@ -60,8 +61,7 @@ impl SpooledState {
         if let Some(wrapped) = summarize_paths(entries.filter(|entry| entry.is_seal_wrapped)) {
             return Err(ImportError::Unsupported(format!(
                 "the snapshot contains seal-wrapped records of Vault Enterprise, which cannot be \
-                 imported ({wrapped}): migrate a restored copy of the source to unseal keys, or \
-                 use `strongroom migrate`"
+                 imported ({wrapped}): {USE_RUNNING_SERVER}"
             )));
         }
         Ok(())
@@ -70,12 +70,12 @@ impl SpooledState {
 
 /// Bounds the memory of a list of paths.
 #[derive(Default)]
-pub(super) struct IndexBudget {
+pub(crate) struct IndexBudget {
     used_bytes: usize,
 }
 
 impl IndexBudget {
-    pub(super) fn add(&mut self, path_len: usize) -> Result<(), ImportError> {
+    pub(crate) fn add(&mut self, path_len: usize) -> Result<(), ImportError> {
         if path_len > MAX_PATH_LEN {
             return Err(damaged_snapshot("a path is longer than 32 KiB"));
         }

@@ -2,18 +2,17 @@
 //!
 //! `core/versions/` lists every version that has run on the data. The highest version is used,
 //! because a downgrade does not undo its changes.
-//!
-//! A `SpoolIndexEntry` is a record's path and the position of its value in a temporary file.
 
 use serde::Deserialize;
+use strongroom_kit::ZeroizingVec;
 
-use super::{barrier::SourceBarrier, file_names::replaced_paths, state::SpoolIndexEntry};
+use super::file_names::replaced_paths;
 use crate::{
     FindingEffect, ImportError, ImportFinding, SourceProduct,
-    source::{SourceValueReader as _, parse_version, storage_finding},
+    source::{parse_version, storage_finding},
 };
 
-const VERSIONS_PREFIX: &str = "core/versions/";
+pub(crate) const VERSIONS_PREFIX: &str = "core/versions/";
 const SUPPORTED_VERSIONS_MESSAGE: &str = "Vault 1.14 to 2.x and OpenBao 2.x are supported";
 const NEWEST_MAJOR: u32 = 2;
 /// The minor versions whose real servers the import was tested with.
@@ -24,11 +23,11 @@ const TESTED_VERSIONS: [(SourceProduct, u32, u32); 4] = [
     (SourceProduct::OpenBao, 2, 7),
 ];
 
-pub(super) struct SourceVersion {
-    pub(super) product: SourceProduct,
-    pub(super) number: String,
+pub(crate) struct SourceVersion {
+    pub(crate) product: SourceProduct,
+    pub(crate) number: String,
     /// Set if the import was not tested with the minor version.
-    pub(super) finding: Option<ImportFinding>,
+    pub(crate) finding: Option<ImportFinding>,
 }
 
 #[derive(Default, Deserialize)]
@@ -37,33 +36,35 @@ struct SourceVersionRecord {
     build_date: String,
 }
 
-pub(super) fn identify(
-    entries: &[SpoolIndexEntry],
-    barrier: &SourceBarrier,
+/// `paths` must include the names in `core/` and in [`VERSIONS_PREFIX`]. `is_vault` is set if the
+/// product is known already.
+pub(crate) fn identify<'p>(
+    mut paths: impl Iterator<Item = &'p str> + Clone,
+    is_vault: bool,
+    read: &mut dyn FnMut(&str) -> Result<ZeroizingVec, ImportError>,
 ) -> Result<SourceVersion, ImportError> {
-    let versions = entries.iter().filter_map(|entry| {
-        let number = entry.path.strip_prefix(VERSIONS_PREFIX)?;
+    let versions = paths.clone().filter_map(|path| {
+        let number = path.strip_prefix(VERSIONS_PREFIX)?;
         // A temporary file does not decrypt under its name.
         if replaced_paths(number).next().is_some() {
             return None;
         }
-        Some((parse_version(number)?, number, entry))
+        Some((parse_version(number)?, number, path))
     });
-    let Some(([major, minor, _], number, entry)) = versions.max_by_key(|(parts, ..)| *parts) else {
+    let Some(([major, minor, _], number, path)) = versions.max_by_key(|(parts, ..)| *parts) else {
         return Err(ImportError::Unsupported(format!(
             "the snapshot does not record the version of its server, as before Vault 1.9; \
              {SUPPORTED_VERSIONS_MESSAGE}. Upgrade and unseal the source, or a copy of it"
         )));
     };
 
-    let version_record = barrier.read(&entry.path, entry.location)?;
+    let version_record = read(path)?;
     let version_record: SourceVersionRecord =
         serde_json::from_slice(&version_record).unwrap_or_default();
-    let mut paths = entries.iter().map(|entry| &*entry.path);
     // OpenBao 2.0 has Vault's storage paths. It was built in 2024, before any Vault 2.
     let is_openbao = paths.any(|path| path == "core/root-key" || path.starts_with("core/mounts/"))
         || (major == 2 && version_record.build_date.starts_with("2024-"));
-    let (product, name, oldest) = if is_openbao {
+    let (product, name, oldest) = if is_openbao && !is_vault {
         (SourceProduct::OpenBao, "OpenBao", (2, 0))
     } else {
         (SourceProduct::Vault, "Vault", (1, 14))

@@ -6,8 +6,9 @@ pub(crate) mod compression;
 mod folder;
 pub(crate) mod json_record;
 pub(crate) mod time;
+pub(crate) mod unneeded;
 
-use std::cell::Cell;
+use std::{cell::Cell, collections::HashMap};
 
 use serde::Serialize;
 use strongroom_kit::ZeroizingVec;
@@ -87,15 +88,28 @@ impl SourceRecord {
     }
 }
 
-/// An opened snapshot.
+/// Where the records were read from.
+pub(crate) enum SourceOrigin {
+    Archive,
+    /// Files, some of which may be missing.
+    Directory,
+    Server,
+    EnterpriseServer {
+        /// The ID of each entity's and group's namespace, by its own ID.
+        namespace_by_identity_id: HashMap<String, String>,
+    },
+}
+
+/// An opened snapshot, or the copy of a directory's or a running server's records.
 pub struct SourceSnapshot {
     /// The product that wrote it.
     pub product: SourceProduct,
     /// The newest version that has run on its data, such as `2.0.1`.
     pub version: String,
     pub(crate) saved_ms: Option<u64>,
-    /// Whether it was read from files, some of which may be missing.
-    pub(crate) is_directory: bool,
+    pub(crate) origin: SourceOrigin,
+    /// Whether the running server's data changed while it was read.
+    pub(crate) has_changed: bool,
     /// The findings from opening it.
     pub(crate) findings: Vec<ImportFinding>,
     /// The number of records that are not in `records`, such as those of namespaces with their own
@@ -121,7 +135,8 @@ impl SourceSnapshot {
             product,
             version,
             saved_ms: None,
-            is_directory: false,
+            origin: SourceOrigin::Archive,
+            has_changed: false,
             findings: Vec::new(),
             unreadable_count: 0,
             records,
@@ -135,6 +150,20 @@ impl SourceSnapshot {
     #[must_use]
     pub fn saved_ms(&self) -> Option<u64> {
         self.saved_ms
+    }
+
+    /// Whether an import of it must be compared with its source before it is activated.
+    #[must_use]
+    pub fn needs_verification(&self) -> bool {
+        self.has_changed || self.is_enterprise()
+    }
+
+    pub(crate) fn is_directory(&self) -> bool {
+        matches!(self.origin, SourceOrigin::Directory)
+    }
+
+    pub(crate) fn is_enterprise(&self) -> bool {
+        matches!(self.origin, SourceOrigin::EnterpriseServer { .. })
     }
 
     /// Whether the source is a Vault older than `version`.

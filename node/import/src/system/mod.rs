@@ -7,6 +7,7 @@ mod lockout;
 mod mount_entry;
 mod mount_tables;
 mod namespaces;
+mod plugins;
 mod policies;
 mod quotas;
 #[cfg(test)]
@@ -14,9 +15,10 @@ mod tests;
 mod unconverted;
 
 use crate::{
-    FindingEffect, ImportError, ImportItem,
+    FindingEffect, ImportError, ImportItem, SourceProduct, SourceSnapshot,
     error::ConversionError,
     job::{ConversionContext, MountJob, SourceNamespace},
+    snapshot::USE_RUNNING_SERVER,
     source::ConversionStatus,
 };
 
@@ -44,6 +46,7 @@ pub(crate) fn convert_settings(
     policies::convert(job)?;
     lockout::convert(job)?;
     unconverted::mark_and_report(job);
+    plugins::report_catalogs(job)?;
     if !job.namespace.path.is_empty() {
         return Ok(());
     }
@@ -77,6 +80,16 @@ fn convert_record_outside_mount(
         );
     }
     Ok(())
+}
+
+/// For a source with namespaces: fails if it is a snapshot or directory of Vault Enterprise.
+fn require_known_layout(source: &SourceSnapshot) -> Result<(), ImportError> {
+    if source.product == SourceProduct::OpenBao || source.is_enterprise() {
+        return Ok(());
+    }
+    Err(ImportError::Unsupported(format!(
+        "the snapshot has Vault Enterprise namespaces: {USE_RUNNING_SERVER}"
+    )))
 }
 
 /// Turns the error of a record that the import cannot do without into one that stops the import.

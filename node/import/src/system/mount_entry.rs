@@ -9,8 +9,10 @@ use strongroom_api::{
 };
 use strongroom_responses::phrases::UNKNOWN_MOUNT_TYPE;
 
+use super::plugins;
 use crate::{
-    SourceSnapshot, error::ConversionError, job::ConversionContext, source::json_record::JsonRecord,
+    FindingEffect, SourceSnapshot, error::ConversionError, job::ConversionContext,
+    source::json_record::JsonRecord,
 };
 
 /// An entry of a mount table: the parsed fields that identify and locate the mount, and its
@@ -106,11 +108,17 @@ impl SourceMountEntry {
                  snapshot",
             ));
         }
+        let mut replaced_plugin = None;
         if self.is_external_plugin(context.source) {
-            return Err(ConversionError::Skipped(format!(
-                "it runs the external plugin {}, and Strongroom has only built-in ones",
-                self.mount_type
-            )));
+            let built_in =
+                plugins::built_in_type(context.source, self.plugin_type(), &self.mount_type)?;
+            let built_in = built_in.ok_or_else(|| {
+                ConversionError::Skipped(format!(
+                    "it runs the external plugin {}, and Strongroom has only built-in ones",
+                    self.mount_type
+                ))
+            })?;
+            replaced_plugin = Some(std::mem::replace(&mut self.mount_type, built_in));
         }
         // An empty mount would look like a working one, and tell clients that their keys are gone.
         if self.mount_type == "kmip" {
@@ -136,7 +144,20 @@ impl SourceMountEntry {
         }
         let new_mount = new_mount?;
         new_mount.require_level(context.feature_level)?;
-        self.apply_to(new_mount)
+        let mount = self.apply_to(new_mount)?;
+        if let Some(plugin) = replaced_plugin {
+            let reason = format!(
+                "it ran the external plugin {plugin}, and now runs Strongroom's built-in type {}; \
+                 test it, unless that plugin was OpenBao's own",
+                mount.kind
+            );
+            context.add_finding(FindingEffect::Changed, &mount.path, &mount.path, reason);
+        }
+        Ok(mount)
+    }
+
+    fn plugin_type(&self) -> &'static str {
+        if self.is_auth { "auth" } else { "secret" }
     }
 
     /// Whether the mount runs an external plugin. A plugin in the catalog replaces a built-in one
@@ -150,9 +171,9 @@ impl SourceMountEntry {
         };
         let is_external_version =
             |version: &str| !version.is_empty() && !version.contains("+builtin");
-        let catalog = source.folder("core/plugin-catalog/");
+        let catalog = source.folder(plugins::CATALOG_PREFIX);
         let mount_type = &self.mount_type;
-        let plugin_type = if self.is_auth { "auth" } else { "secret" };
+        let plugin_type = self.plugin_type();
         let is_replaced = catalog.contains(&format!("{plugin_type}/{mount_type}"))
             || catalog.contains(&format!("pinned/{plugin_type}/{mount_type}"));
         !string_field("running_sha256").is_empty()

@@ -5,9 +5,11 @@ use std::collections::{HashMap, HashSet};
 use serde_json::{Map, Value};
 use strongroom_api::{import::layout, mounts::Mount};
 
-use super::{into_fatal_error, mark_unknown_folders, mount_entry::SourceMountEntry};
+use super::{
+    into_fatal_error, mark_unknown_folders, mount_entry::SourceMountEntry, require_known_layout,
+};
 use crate::{
-    FindingEffect, ImportError, SourceProduct,
+    FindingEffect, ImportError,
     error::ConversionError,
     job::{ConversionContext, SourceMount, SourceNamespace},
     source::{ConversionStatus, compression::decompress, json_record::JsonRecord},
@@ -95,7 +97,7 @@ pub(super) fn read(
         // Folders without a mount hold records that a mount wrote while it was being removed.
         for table in ["logical/", "auth/"] {
             let prefix = [namespace.folder.as_str(), table].concat();
-            if context.source.is_directory {
+            if context.source.is_directory() || context.source.is_enterprise() {
                 report_folders_without_mount(context, &prefix, &uuids);
             }
             mark_unknown_folders(
@@ -107,11 +109,8 @@ pub(super) fn read(
         }
     }
 
-    if context.source.product == SourceProduct::Vault && !by_namespace.is_empty() {
-        return Err(ImportError::Unsupported(
-            "the snapshot has mounts in Vault Enterprise namespaces, which cannot be imported"
-                .to_owned(),
-        ));
+    if !by_namespace.is_empty() {
+        require_known_layout(context.source)?;
     }
     Ok(())
 }
@@ -204,13 +203,19 @@ fn add_mount(
     Ok(())
 }
 
-/// In a directory, the file that lists such a folder's mount may be missing or outdated.
+/// In a directory, the file that lists such a folder's mount may be missing or outdated. Vault
+/// Enterprise may have mount tables that are not known.
 fn report_folders_without_mount(
     context: &ConversionContext<'_>,
     prefix: &str,
     uuids: &HashSet<String>,
 ) {
     let records = context.source.folder(prefix);
+    let cause = if context.source.is_directory() {
+        "the directory is incomplete"
+    } else {
+        "its mount table was not found"
+    };
     let mut reported = HashSet::new();
     for path in records.relative_paths("") {
         if let Some((uuid, _)) = path.split_once('/')
@@ -218,8 +223,9 @@ fn report_folders_without_mount(
         {
             records.mark(path, ConversionStatus::Reported);
             if reported.insert(uuid) {
-                let reason = "no mount owns this folder; unless it is left from a removed mount, \
-                              the directory is incomplete";
+                let reason = format!(
+                    "no mount owns this folder; unless it is left from a removed mount, {cause}"
+                );
                 context.add_finding(
                     FindingEffect::NotImported,
                     "sys/",

@@ -1,5 +1,6 @@
 //! Reads OpenBao's namespaces. Each has a record in its parent's `core/namespaces/`, and its own
-//! records below `namespaces/<uuid>/`.
+//! records below `namespaces/<uuid>/`. The reader of a running server gives Vault Enterprise's
+//! namespaces the same layout.
 //!
 //! If a namespace is left out, so are its tokens, mounts and descendants, and nothing in it can be
 //! reached.
@@ -9,9 +10,9 @@ use std::collections::{HashMap, HashSet};
 use strongroom_api::{import::layout, namespaces::Namespace};
 use strongroom_kit::{Secret, fields::StringMap};
 
-use super::{into_fatal_error, mark_unknown_folders};
+use super::{into_fatal_error, mark_unknown_folders, require_known_layout};
 use crate::{
-    FindingEffect, ImportError, SourceProduct,
+    FindingEffect, ImportError,
     error::ConversionError,
     job::{ConversionContext, SourceMount, SourceNamespace},
     source::{ConversionStatus, json_record::JsonRecord},
@@ -30,10 +31,8 @@ struct SourceNamespaceEntry {
 /// Returns the namespaces, parents first, each with the default built-in mounts of a new namespace.
 pub(super) fn read(context: &ConversionContext<'_>) -> Result<Vec<SourceNamespace>, ImportError> {
     let source = context.source;
-    if source.product == SourceProduct::Vault && !source.records(NAMESPACE_DATA_PREFIX).is_empty() {
-        return Err(ImportError::Unsupported(
-            "the snapshot has Vault Enterprise namespaces, which cannot be imported".to_owned(),
-        ));
+    if !source.records(NAMESPACE_DATA_PREFIX).is_empty() {
+        require_known_layout(source)?;
     }
 
     let root = new_source_namespace("root", "", String::new(), Namespace::default());
@@ -41,8 +40,12 @@ pub(super) fn read(context: &ConversionContext<'_>) -> Result<Vec<SourceNamespac
     let mut used_ids = HashSet::new();
     let mut namespaces = vec![root];
     // Folders without an imported namespace are left over from deleted namespaces, unless a
-    // namespace was left out.
-    let mut unknown_folder_status = ConversionStatus::Unneeded;
+    // namespace was left out. Reading Vault Enterprise has added a finding for each.
+    let mut unknown_folder_status = if source.is_enterprise() {
+        ConversionStatus::Reported
+    } else {
+        ConversionStatus::Unneeded
+    };
 
     // A breadth-first traversal, with `namespaces` as the queue.
     let mut next_index = 0;
@@ -162,7 +165,8 @@ fn convert_namespace(
         .and_then(|parent_path| by_path.get(parent_path));
     let parent = parent.ok_or_else(|| ConversionError::skipped("its parent is not imported"))?;
     let target = layout::namespace(parent, name, &id)?;
-    if by_path.contains_key(path) || !used_ids.insert(id.clone()) || !used_ids.insert(uuid) {
+    let mut own_ids = HashSet::from([id.clone(), uuid]).into_iter();
+    if by_path.contains_key(path) || !own_ids.all(|own_id| used_ids.insert(own_id)) {
         return Err(ConversionError::skipped(
             "another namespace has its path or ID",
         ));

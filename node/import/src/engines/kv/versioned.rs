@@ -62,7 +62,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     converter.convert_unmoved_v1_secrets()?;
     converter.convert_config()?;
 
-    if !all_imported || job.context.source.is_directory {
+    if !all_imported || job.context.source.is_directory() {
         let reason = if all_imported {
             "no secret refers to this version; check that the directory is complete"
         } else {
@@ -126,7 +126,7 @@ impl Kv2Converter<'_, '_, '_> {
             return Ok(false);
         };
 
-        if job.context.source.is_directory {
+        if job.context.source.is_directory() {
             self.mark_pruned_versions(&name, first_version);
         }
         for (number, version) in (first_version..=u64::MAX).zip(&mut history.versions) {
@@ -165,7 +165,7 @@ impl Kv2Converter<'_, '_, '_> {
         let subject = format!("{name} (version {number})");
         let has_data = job.convert_atomically(&subject, || {
             let Some(stored) = job.consume_record(&path)? else {
-                if job.context.source.is_directory {
+                if job.context.source.is_directory() {
                     return Err(ConversionError::skipped(
                         "its data is missing, so it is shown as destroyed; check that the \
                          directory is complete",
