@@ -1,4 +1,4 @@
-"""Time and peak memory of `strongroom operator import`, from snapshots of a real Vault or OpenBao into three new SoftHSM nodes."""
+"""Time and peak memory of `strongroom operator import`, from a real Vault or OpenBao or its snapshot into three new SoftHSM nodes."""
 
 import argparse
 import contextlib
@@ -23,6 +23,10 @@ FIXED_RECORDS = 290
 # So that the credentials in a cached snapshot stay valid.
 TTL = "87600h"
 ROLE_ID = "bench"
+# As many as the import uses.
+SOURCE_CONNECTIONS = 8
+# The import does not read these.
+UNREAD = ("core/", "sys/token/accessor/", "sys/token/parent/")
 
 
 @dataclass
@@ -48,6 +52,8 @@ class Result:
     seconds: float
     cli_mib: float
     node_mib: float
+    # For a running source, the time in which it serves two passes to a client that discards them.
+    source_seconds: float | None = None
 
 
 def secret(number: int) -> dict[str, str]:
@@ -90,18 +96,41 @@ def fill(connections: list[Connection], records: int) -> list[Sample]:
     ]
 
 
-def make_snapshot(args: argparse.Namespace, tls: Path, records: int, snapshot: Path) -> Estate:
-    """Fills a single node whose storage is in memory."""
+@contextlib.contextmanager
+def filled_source(args: argparse.Namespace, tls: Path, records: int) -> Iterator[tuple[Cluster, Estate]]:
+    """A single node whose storage is in memory."""
     with tempfile.TemporaryDirectory(dir="/dev/shm") as directory:
-        cluster = peer_cluster("the source", args.vault or args.bao, Path(directory), tls, VAULT_PORT, 1, disable_mlock=True if args.vault else None)
+        settings = {"disable_mlock": True if args.vault else None, "raw_storage_endpoint": True}
+        cluster = peer_cluster("the source", args.vault or args.bao, Path(directory), tls, VAULT_PORT, 1, **settings)
         try:
             cluster.wait_ready()
             with connected(cluster, cluster.leader(), CONNECTIONS) as connections:
                 samples = fill(connections, records)
-                snapshot.write_bytes(call(connections[0], Request("GET", "sys/storage/raft/snapshot")).body)
+            yield cluster, Estate(cluster.unseal_keys[0], cluster.api.token, samples)
         finally:
             cluster.nodes[0].kill()
-    return Estate(cluster.unseal_keys[0], cluster.api.token, samples)
+
+
+def make_snapshot(args: argparse.Namespace, tls: Path, records: int, snapshot: Path) -> Estate:
+    with filled_source(args, tls, records) as (cluster, estate), connected(cluster, cluster.leader(), 1) as (connection,):
+        snapshot.write_bytes(call(connection, Request("GET", "sys/storage/raft/snapshot")).body)
+    return estate
+
+
+def serve_two_passes(source: Cluster) -> float:
+    """Sends the import's requests, and returns the seconds that they take."""
+    started = time.monotonic()
+    with connected(source, source.leader(), SOURCE_CONNECTIONS) as connections:
+        for _ in range(2):
+            folders, paths = [""], []
+            while folders:
+                listings = pipeline(connections, (Request("GET", f"sys/raw/{folder}?list=true") for folder in folders))
+                found = [folder + name for folder, listing in zip(folders, listings, strict=True) for name in listing.data["keys"]]
+                folders = [path for path in found if path.endswith("/")]
+                paths += [path for path in found if not path.endswith("/") and not path.startswith(UNREAD)]
+            for _ in pipeline(connections, (Request("GET", f"sys/raw/{path}?encoding=base64&compressed=false") for path in paths)):
+                pass
+    return time.monotonic() - started
 
 
 def cached_snapshot(args: argparse.Namespace, tls: Path, records: int) -> tuple[Path, Estate]:
@@ -124,15 +153,16 @@ def check(connection: Connection, sample: Sample) -> None:
     call(connection, Request("POST", "auth/approle/login", {"role_id": ROLE_ID, "secret_id": sample.secret_id}, token=""))
 
 
-def run_import(args: argparse.Namespace, cluster: Cluster, snapshot: Path, share: str) -> Result:
+def run_import(args: argparse.Namespace, cluster: Cluster, source: list[str], secret_input: str) -> Result:
+    """`source` has the argument and its flags. `secret_input` is its unseal key or its token."""
     environment = {"VAULT_ADDR": cluster.leader().url, "VAULT_TOKEN": cluster.api.token, "VAULT_CACERT": str(cluster.api.ca)}
     environment["TMPDIR"] = tempfile.gettempdir()
     with tempfile.NamedTemporaryFile("r") as peak:
         # A direct child would inherit this process's peak memory, which includes a whole snapshot.
         command = ["/usr/bin/time", "--format=%M", f"--output={peak.name}", str(args.binary)]
-        command += ["operator", "import", "-activate", "-format=json", str(snapshot)]
+        command += ["operator", "import", "-activate", "-format=json", *source]
         started = time.monotonic()
-        done = subprocess.run(command, input=f"{share}\n", env=environment, capture_output=True, text=True, check=False)
+        done = subprocess.run(command, input=f"{secret_input}\n", env=environment, capture_output=True, text=True, check=False)
         seconds = time.monotonic() - started
         require(done.returncode == 0, f"the import exited with {done.returncode}: {done.stderr[-2000:]}{done.stdout[:2000]}")
         node_mib = max(node.resident_mib("VmHWM") for node in cluster.nodes)
@@ -144,8 +174,13 @@ def measure(args: argparse.Namespace, records: int) -> Result:
         cluster, tls = strongroom_cluster(args, Path(work))
         try:
             cluster.wait_ready()
-            snapshot, estate = cached_snapshot(args, tls, records)
-            result = run_import(args, cluster, snapshot, estate.share)
+            if args.running:
+                with filled_source(args, tls, records) as (source, estate):
+                    result = run_import(args, cluster, [f"-from-ca-cert={source.api.ca}", source.leader().url], estate.root_token)
+                    result.source_seconds = serve_two_passes(source)
+            else:
+                snapshot, estate = cached_snapshot(args, tls, records)
+                result = run_import(args, cluster, [str(snapshot)], estate.share)
             cluster.api.token = estate.root_token
             with connected(cluster, cluster.leader(), 1) as (connection,):
                 for sample in estate.samples:
@@ -164,6 +199,7 @@ def main() -> None:
     parser.add_argument("--vault", type=Path, default=os.environ.get("STRONGROOM_TEST_VAULT") or None, help="default: $STRONGROOM_TEST_VAULT")
     parser.add_argument("--records", type=int, nargs="+", default=[10_000, 100_000], metavar="N", help="default: 10000 100000")
     parser.add_argument("--cache", type=Path, required=True, metavar="DIR", help="keeps the snapshots; default: in the cache of deploy/")
+    parser.add_argument("--running", action="store_true", help="read the running source, instead of its snapshot")
     parser.set_defaults(hsm_delay=0)
     args = parser.parse_args()
     with telling_steal():
@@ -172,6 +208,10 @@ def main() -> None:
         for result in results:
             ratios = f"{result.records / results[0].records:.1f} | {result.seconds / results[0].seconds:.1f}"
             print(f"| {result.records:,} | {result.seconds:.1f} | {ratios} | {result.cli_mib:.0f} | {result.node_mib:.0f} |")
+        for result in results:
+            if result.source_seconds:
+                ratio = result.seconds / result.source_seconds
+                print(f"{result.records:,} records: the source serves two passes in {result.source_seconds:.1f} s; the import takes {ratio:.2f} times that")
 
 
 if __name__ == "__main__":

@@ -58,8 +58,9 @@ HCL
 }
 
 # OpenBao on Raft storage, unsealed with $KEYS, as the server of $VAULT_ADDR. Its process is $SOURCE.
-import_source() {
+import_source() { # [SETTING]
   cat >bao.hcl <<HCL
+${1:-}
 api_addr     = "http://127.0.0.1:8400"
 cluster_addr = "https://127.0.0.1:8401"
 storage "raft" {
