@@ -1,21 +1,26 @@
 //! Validates the policy names and metadata of entities, groups and aliases. Errors do not quote the
 //! input.
 
-use strongroom_kit::{Failure, case::Case as _, fields::StringMap};
+use strongroom_kit::{Failure, Feature, case::Case as _, fields::StringMap};
 
 const MAX_METADATA_PAIRS: usize = 64;
 const MAX_KEY_BYTES: usize = 128;
 const MAX_VALUE_BYTES: usize = 512;
 
-/// Normalizes policy names: trimmed, in lowercase, sorted and without duplicates. Rejects `root`.
+/// Normalizes policy names: trimmed, sorted and without duplicates. Rejects `root`. They keep their
+/// capitals only if every node converts them to lower case when it uses them.
 pub(crate) fn policies(names: Vec<String>, feature_level: u32) -> Result<Vec<String>, Failure> {
-    let names = names
-        .iter()
-        .map(|name| name.trim().lowercase_at_level(feature_level));
+    let names = names.iter().map(|name| name.trim()).map(|name| {
+        if feature_level >= Feature::VerbatimSettings.level() {
+            name.to_owned()
+        } else {
+            name.lowercase_at_level(feature_level)
+        }
+    });
     let mut names: Vec<_> = names.filter(|name| !name.is_empty()).collect();
     names.sort();
     names.dedup();
-    if names.iter().any(|name| name == "root") {
+    if names.iter().any(|name| name.fold_case() == "root") {
         return Err(Failure::bad_request("policies cannot contain root"));
     }
     Ok(names)

@@ -189,7 +189,7 @@ pub struct ResolvedIdentity {
     pub entity: EntityAttributes,
     /// All groups that it is in, directly or through other groups.
     pub groups: Vec<GroupAttributes>,
-    /// Its own policies and those of all these groups, sorted and without duplicates.
+    /// Its own policies and those of all these groups: in lower case, sorted and without duplicates.
     pub policies: Vec<String>,
 }
 
@@ -261,9 +261,13 @@ pub(super) async fn resolve_identity(
 ) -> Result<ResolvedIdentity, Failure> {
     let (mut groups, inherited) = direct_and_inherited_groups(store, &entity).await?;
     groups.extend(inherited);
-    let mut policies: BTreeSet<_> = entity.policies.into_iter().collect();
+    let mut policies: BTreeSet<_> = entity
+        .policies
+        .iter()
+        .map(|name| name.fold_case())
+        .collect();
     let attributes = |group: Arc<Group>| {
-        policies.extend(group.policies.iter().cloned());
+        policies.extend(group.policies.iter().map(|name| name.fold_case()));
         GroupAttributes {
             id: group.id.clone(),
             name: group.name.clone(),

@@ -44,6 +44,7 @@ pub(crate) struct Entity {
     pub(crate) id: String,
     pub(crate) name: String,
     pub(crate) metadata: StringMap,
+    /// The names may have capitals, which do not distinguish policies.
     pub(crate) policies: Vec<String>,
     pub(crate) disabled: bool,
     /// Its ID in another system, unique among entities, or empty.
@@ -71,6 +72,7 @@ pub(crate) struct Group {
     /// Whether an auth method decides the members at login, through the group's alias.
     pub(crate) external: bool,
     pub(crate) metadata: StringMap,
+    /// The names may have capitals, which do not distinguish policies.
     pub(crate) policies: Vec<String>,
     pub(crate) alias: Option<AliasRecord>,
     /// The IDs of the groups that this one is a direct member of. Each of them stores the reverse

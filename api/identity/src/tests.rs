@@ -44,7 +44,8 @@ pub(super) fn within<T>(
 
 /// `{name}` in a recording stands for an id that came up there, `*` for what differs each time.
 /// Where Strongroom answers otherwise on purpose, it holds what Strongroom answers: 400 instead of
-/// 500 for mistakes, texts without what was sent, and nothing left of an alias that lost a merge.
+/// 500 for mistakes, texts without what was sent, nothing left of an alias that lost a merge, and
+/// policy names with their capitals, as in Vault.
 #[test]
 fn answers_are_those_of_the_real_server() {
     let mut failures = Vec::new();
@@ -243,11 +244,11 @@ fn standing_tells_all_that_rights_depend_on() {
     let bob = login(&mount.data, "a1", "bob", "x", &[]).entity_id;
     write(
         &format!("entity/id/{bob}"),
-        json!({ "name": "Bob", "policies": "own", "metadata": { "team": "t" } }),
+        json!({ "name": "Bob", "policies": "Own,own", "metadata": { "team": "t" } }),
     );
     let inner = json!({ "name": "in", "policies": "p", "member_entity_ids": bob });
     let inner = write("group", inner)["id"].clone();
-    let outer = json!({ "name": "out", "policies": "q", "member_group_ids": inner, "metadata": { "a": "b" } });
+    let outer = json!({ "name": "out", "policies": "Q", "member_group_ids": inner, "metadata": { "a": "b" } });
     let outer = write("group", outer)["id"].clone();
     let ask = |id: &str| {
         within(&mount.data, async |store| {

@@ -157,3 +157,32 @@ async fn a_new_chain_needs_level_3_and_a_configuration() {
             > backup::config_version(&core).await.unwrap()
     );
 }
+
+#[tokio::test]
+async fn path_prefix_keeps_its_slashes_once_every_node_ignores_them() {
+    const SCHEDULE: &str = "sys/storage/raft/snapshot-auto/config/a";
+    let lab = Lab::new(1).await;
+    let core = lab.nodes[0].core().unwrap();
+    let local = json!({ "storage_type": "local", "interval": "1h", "path_prefix": "/backup//" });
+    let mut in_bucket = bucket();
+    in_bucket["path_prefix"] = "/prod/".into();
+    let mut locations = Vec::new();
+    for level in [4, 5] {
+        core.storage().raise_feature_level(level);
+        for (path, body, trimmed) in [
+            (CONFIG, &in_bucket, "prod"),
+            (CONFIG, &local, "/backup"),
+            (SCHEDULE, &local, "/backup"),
+        ] {
+            lab.set(path, body.clone()).await;
+            let read = lab.as_root(0, &format!("GET {path}")).await.json();
+            let sent = body["path_prefix"].as_str().unwrap();
+            let want = if level == 5 { sent } else { trimmed };
+            assert_eq!(read["data"]["path_prefix"], want);
+            locations.push(read["data"]["location"].clone());
+            let used = backup::config(&core).await.unwrap().unwrap();
+            assert_eq!(used.destination.path_prefix, trimmed);
+        }
+    }
+    assert_eq!(locations[..3], locations[3..]);
+}

@@ -64,6 +64,21 @@ async fn policy_names_have_vaults_form_once_no_older_node_can_read_them() {
 }
 
 #[tokio::test]
+async fn policy_names_of_identities_keep_their_capitals_once_every_node_ignores_them() {
+    for (level, want) in [(4, ["alpha", "zeta"]), (5, ["Zeta", "alpha"])] {
+        let lab = lab_at(level).await;
+        for path in ["identity/entity/name/e", "identity/group/name/g"] {
+            lab.set(path, json!({ "policies": ["alpha", " Zeta", "alpha"] }))
+                .await;
+            assert_eq!(read(&lab, path).await["policies"], json!(want));
+            let root = json!({ "policies": ["ROOT"] });
+            let refused = lab.call(0, &format!("PUT {path}"), &lab.root, root).await;
+            assert_eq!(refused.error(), "policies cannot contain root");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_deny_holds_whichever_forms_the_policy_and_the_reference_have() {
     for [typed, folded, legacy] in NAMES {
         for stored in [folded, legacy] {

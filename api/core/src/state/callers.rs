@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use strongroom_identity as identity;
-use strongroom_kit::{ReadWriteSet, Transaction};
+use strongroom_kit::{ReadWriteSet, Transaction, case::Case as _};
 
 use super::{
     acl_cache::{AclSources, CompiledAcl},
@@ -38,7 +38,7 @@ impl Core {
         self.policies().version_key(self.storage())
     }
 
-    /// Reads the policy with this name, if it exists.
+    /// Reads the policy with this name, ignoring case, if it exists.
     pub(crate) async fn read_policy(
         &self,
         namespace: &Namespace,
@@ -46,7 +46,7 @@ impl Core {
     ) -> Result<Option<Arc<AclPolicy>>, ApiError> {
         let mut sources = AclSources::default();
         self.policies()
-            .read_policy(self.storage(), namespace, name, &mut sources)
+            .read_policy(self.storage(), namespace, &name.fold_case(), &mut sources)
             .await
     }
 

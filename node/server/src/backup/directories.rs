@@ -108,7 +108,7 @@ async fn configured(core: &Core) -> Result<Vec<Directory>, StorageError> {
     }
     for (name, schedule, _) in snapshot_auto::schedules(core).await? {
         if schedule.location.is_empty() {
-            directories.push((Some(name), schedule.path_prefix));
+            directories.push((Some(name), schedule.directory().to_owned()));
         }
     }
     Ok(directories)

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use maud::{Markup, html};
+use strongroom_kit::case::Case as _;
 use strongroom_responses::pki::{PkiIssuerListEntry, PkiListResponse};
 
 use super::{
@@ -287,9 +288,11 @@ fn render_policy_checkboxes(
     let existing_policies: Vec<_> = existing_policies
         .filter(|name| !name.contains(['\r', '\n']))
         .collect();
-    let offered = existing_policies
-        .iter()
-        .filter(|name| **name != "root" || assigned.contains(*name));
+    // A policy that is assigned with capitals is offered only in that spelling.
+    let in_lower_case: BTreeSet<String> = assigned.iter().map(|name| name.fold_case()).collect();
+    let offered = existing_policies.iter().filter(|name| {
+        assigned.contains(*name) || (**name != "root" && !in_lower_case.contains(**name))
+    });
     let missing = assigned
         .iter()
         .filter(|name| !existing_policies.contains(*name));
@@ -305,7 +308,7 @@ fn render_policy_checkboxes(
                             checked[assigned.contains(name)];
                         span {
                             span.mono { (name) }
-                            @if !existing_policies.contains(name) {
+                            @if !existing_policies.contains(&name.fold_case().as_str()) {
                                 " " span.badge.warning { "Does not exist" }
                             }
                         }

@@ -134,6 +134,14 @@ pub async fn config_version(core: &Core) -> Result<Option<u64>, StorageError> {
 /// # Errors
 /// When it cannot be read or unwrapped.
 pub async fn config(core: &Core) -> Result<Option<Config>, StorageError> {
+    let mut config = config_as_written(core).await?;
+    if let Some(config) = &mut config {
+        config.destination.trim_path_prefix();
+    }
+    Ok(config)
+}
+
+async fn config_as_written(core: &Core) -> Result<Option<Config>, StorageError> {
     get(core, CONFIG, Layer::SealWrapped).await
 }
 
@@ -309,7 +317,7 @@ async fn write_config(
     let core = cx.engine.core()?;
     Feature::ContinuousBackup.require(core.storage().feature_level())?;
 
-    let destination = request.destination.checked(cx.request.fields)?;
+    let mut destination = request.destination.checked(cx.request.fields)?;
     let params = request.own;
     let interval = seconds(&params.interval, 2)
         .filter(|seconds| (1..=3600).contains(seconds))
@@ -337,6 +345,9 @@ async fn write_config(
     let mut revision = uuid::Uuid::new_v4().to_string();
     if params.delete_earlier_timelines || was_covered {
         revision = format!("{revision}@{timeline}");
+    }
+    if core.storage().feature_level() >= Feature::VerbatimSettings.level() {
+        destination.path_prefix = destination.path_prefix_as_sent(cx.request.fields);
     }
     let config = Config {
         destination,
@@ -387,8 +398,10 @@ async fn warn_if_not_shared(sys: &Sys, destination: &Destination) -> Result<Resp
 }
 
 async fn read_config(cx: SysContext<'_>, (): ()) -> Result<Data<Map<String, Value>>, Failure> {
-    let config = config(cx.engine.core()?).await?.ok_or(Failure::NotFound)?;
+    let config = config_as_written(cx.engine.core()?).await?;
+    let mut config = config.ok_or(Failure::NotFound)?;
     let mut data = config.destination.redacted();
+    config.destination.trim_path_prefix();
     let location = location_id(&config.destination);
     data.insert("location".to_owned(), location.into());
     data.insert("interval".to_owned(), config.interval.into());

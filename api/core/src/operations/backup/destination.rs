@@ -237,13 +237,13 @@ impl DestinationFields {
             )?;
         }
 
-        let prefix = if destination.storage_type == StorageType::Local {
-            let dir = path.trim_end_matches('/');
-            let is_absolute = dir.starts_with('/') && dir.split('/').all(|part| part != "..");
+        destination.path_prefix.clone_from(&path);
+        destination.trim_path_prefix();
+        let prefix = &destination.path_prefix;
+        if destination.storage_type == StorageType::Local {
+            let is_absolute = prefix.starts_with('/') && prefix.split('/').all(|part| part != "..");
             require(is_absolute, "path_prefix must be an absolute directory")?;
-            dir
         } else {
-            let prefix = path.trim_matches('/');
             let has_names = prefix.is_empty()
                 || prefix
                     .split('/')
@@ -256,9 +256,7 @@ impl DestinationFields {
                 "path_prefix must be \"/\" or a path of at most 512 bytes, \
                  without control characters and empty, '.' or '..' segments",
             )?;
-            prefix
-        };
-        prefix.clone_into(&mut destination.path_prefix);
+        }
         Ok(destination)
     }
 
@@ -417,6 +415,22 @@ impl Destination {
             (false, true) => format!("http://{host}"),
             (false, false) => format!("https://{host}"),
         }
+    }
+
+    /// The `path_prefix` in the request `fields` that this was built from. Reads return it with its
+    /// slashes, or Terraform would plan a change each time.
+    pub(super) fn path_prefix_as_sent(&self, fields: &Map<String, Value>) -> String {
+        let sent = fields.get("path_prefix").and_then(Value::as_str);
+        sent.unwrap_or(&self.path_prefix).to_owned()
+    }
+
+    /// Removes the slashes that `path_prefix` must not have.
+    pub(super) fn trim_path_prefix(&mut self) {
+        self.path_prefix = if self.storage_type == StorageType::Local {
+            self.path_prefix.trim_end_matches('/').to_owned()
+        } else {
+            self.path_prefix.trim_matches('/').to_owned()
+        };
     }
 
     /// The path or object key of the file `name`.

@@ -72,7 +72,8 @@ pub struct SnapshotSchedule {
     pub interval: u64,
     /// The number of snapshots to retain.
     pub retain: u32,
-    /// An absolute directory, or the prefix in the bucket exactly as it was configured.
+    /// An absolute directory, or the prefix in the bucket, with the slashes that it was written
+    /// with. See [`SnapshotSchedule::directory`].
     pub path_prefix: String,
     /// The prefix of the file names.
     pub file_prefix: String,
@@ -84,6 +85,14 @@ pub struct SnapshotSchedule {
     /// Set only for a bucket. It changes with each write of the schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
+}
+
+impl SnapshotSchedule {
+    /// The directory of a local schedule, without a trailing slash.
+    #[must_use]
+    pub fn directory(&self) -> &str {
+        self.path_prefix.trim_end_matches('/')
+    }
 }
 
 /// The results of a schedule's attempts. Times are milliseconds since the Unix epoch, and 0 means
@@ -378,6 +387,9 @@ async fn write_schedule(
     let (mut schedule, destination) = validate_schedule(params, cx.request.fields)?;
     let is_bucket = destination.storage_type != StorageType::Local;
     Feature::VaultSettings.require_for("storage_type", is_bucket, storage.feature_level())?;
+    if !is_bucket && storage.feature_level() < Feature::VerbatimSettings.level() {
+        schedule.path_prefix.clone_from(&destination.path_prefix);
+    }
 
     let conflicting_schedule = if is_bucket {
         let location = BucketLocation {
@@ -601,15 +613,10 @@ fn validate_schedule(
         ));
     }
 
-    // A bucket's prefix is stored as it was sent, so that a read returns it unchanged.
-    let path_prefix = match fields.get("path_prefix").and_then(Value::as_str) {
-        Some(sent) if is_bucket => sent.to_owned(),
-        Some(_) | None => destination.path_prefix.clone(),
-    };
     let schedule = SnapshotSchedule {
         interval,
         retain,
-        path_prefix,
+        path_prefix: destination.path_prefix_as_sent(fields),
         file_prefix,
         local_max_space,
         location: String::new(),

@@ -209,7 +209,7 @@ pub(crate) struct SnapshotDirectory {
 impl SnapshotDirectory {
     pub(super) fn of_schedule(schedule: &SnapshotSchedule) -> Self {
         Self {
-            path_prefix: schedule.path_prefix.clone(),
+            path_prefix: schedule.directory().to_owned(),
             file_prefix: schedule.file_prefix.clone(),
             inode: None,
         }

@@ -110,7 +110,7 @@ pub(super) struct ScheduleFiles {
 /// The destination of a schedule that writes to a directory.
 pub(super) fn directory_of(schedule: &SnapshotSchedule) -> Destination {
     Destination {
-        path_prefix: schedule.path_prefix.clone(),
+        path_prefix: schedule.directory().to_owned(),
         ..Destination::default()
     }
 }
