@@ -160,6 +160,16 @@ impl Hsm {
             .unwrap_or(SealHealth::Ok)
     }
 
+    /// Whether this node can never open `config`, because none of its seals, enabled or not, is for
+    /// the active key. Never calls the HSM.
+    #[must_use]
+    pub fn lacks_seal_for(&self, config: &SealConfig) -> bool {
+        let is_missing = |part| self.part_health(part).is_none();
+        self.awaits_break_glass(config).is_none()
+            && !self.has_break_glass_key(config)
+            && config.active_parts().all(is_missing)
+    }
+
     /// Returns the health for a new cluster, which needs all enabled seals. Never calls the HSM.
     #[must_use]
     pub fn health(&self) -> SealHealth {

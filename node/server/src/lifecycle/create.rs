@@ -28,7 +28,7 @@ use crate::{
     },
     keys::bundle::SealBundle,
     restore::{audit_check, checks, plan},
-    shared::{JoinSource, NodePhase, SNAPSHOT_NEEDS_UNSEAL_KEYS, SharedNodeState},
+    shared::{JoinSource, NodePhase, SharedNodeState},
 };
 
 /// How long the response to an init waits for the node to serve. The keys exist by then, so the
@@ -119,14 +119,18 @@ pub(crate) async fn check_snapshot(
 ) -> Result<(strongroom_seal::hsm::Hsm, SnapshotReport), SnapshotError> {
     let seal_config = &candidate.bundle.config;
     if shared.hsm.health_for(Some(seal_config)) == SealHealth::Locked {
+        let reason = format!(
+            "the snapshot is from a cluster with a Shamir seal: provide a threshold of that \
+             cluster's unseal keys to this node (`{}`), and restore the snapshot again; nothing \
+             was restored",
+            shared.unseal_command(seal_config)
+        );
         shared.set_phase(NodePhase::Joining {
             config: seal_config.clone(),
             source: JoinSource::Snapshot,
-            reason: SNAPSHOT_NEEDS_UNSEAL_KEYS.to_owned(),
+            reason: reason.clone(),
         });
-        return Err(SnapshotError::Unavailable(
-            SNAPSHOT_NEEDS_UNSEAL_KEYS.to_owned(),
-        ));
+        return Err(SnapshotError::Unavailable(reason));
     }
 
     let was_waiting = matches!(

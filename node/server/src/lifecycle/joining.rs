@@ -27,9 +27,6 @@ use crate::{
 /// The number of targets beyond which join requests do not extend the list. Each target that does
 /// not respond adds seconds to a round, which is one attempt at every target.
 const MAX_TARGETS: usize = 16;
-/// The reason that `seal-status` reports.
-pub(crate) const WAITING_FOR_UNSEAL_KEYS: &str =
-    "the node is waiting for unseal keys (`operator unseal`)";
 
 /// A `retry_join` stanza, or a node from a join request, that is tried in every round.
 pub(crate) struct RetryTarget {
@@ -43,13 +40,13 @@ pub(crate) struct RetryTarget {
 /// Enters the phase in which the node has found a cluster, but needs that cluster's unseal keys to
 /// authenticate.
 pub(crate) fn wait_for_unseal_keys(shared: &SharedNodeState, config: SealConfig) {
-    let reason = WAITING_FOR_UNSEAL_KEYS.to_owned();
+    let reason = shared.waiting_for_unseal_keys(&config);
     let is_already_waiting = matches!(
         &**shared.phase.load(),
         NodePhase::Joining { config: current, .. } if *current == config
     );
     if !is_already_waiting {
-        tracing::info!("found a cluster to join; {WAITING_FOR_UNSEAL_KEYS}");
+        tracing::info!("found a cluster to join; {reason}");
     }
     shared.set_phase(NodePhase::Joining {
         config,

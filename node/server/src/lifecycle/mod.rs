@@ -49,8 +49,8 @@ use tracing::Instrument as _;
 use self::{
     create::{INIT_RESPONSE_LOST, initialize, reply_when_ready, restore},
     joining::{
-        RetryTarget, WAITING_FOR_UNSEAL_KEYS, configured_targets, handle_join_request,
-        try_each_join_target, wait_for_unseal_keys,
+        RetryTarget, configured_targets, handle_join_request, try_each_join_target,
+        wait_for_unseal_keys,
     },
     stage::{DataDirectoryError, FatalError, LifecycleStage, NodeStartError, SealedNode},
     startup::{local_peer_info, publish_peer_info, start_unsealed_node},
@@ -69,6 +69,8 @@ use crate::{
     tasks::feature_level,
 };
 
+const MISSING_SEAL_ADVICE: &str = "put that seal in this node's configuration and restart; if the \
+    cluster is migrating from it, its stanza needs `disabled = true`";
 /// The initial and the maximum delay between attempts to unseal.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(200);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -317,13 +319,21 @@ async fn unseal(
     ) {
         let needs_unseal_keys = shared.hsm.health_for(Some(&bundle.config)) == SealHealth::Locked;
         let reason = if needs_unseal_keys {
-            WAITING_FOR_UNSEAL_KEYS
+            let reason = shared.waiting_for_unseal_keys(&bundle.config);
+            tracing::info!("{reason}");
+            reason
         } else {
-            shared.seals.borrow().preferred.seal.waiting_message()
+            shared
+                .seals
+                .borrow()
+                .preferred
+                .seal
+                .waiting_message()
+                .to_owned()
         };
         shared.set_phase(NodePhase::Sealed {
             config: bundle.config.clone(),
-            reason: reason.to_owned(),
+            reason,
             unseal_failed: false,
         });
     }
@@ -340,6 +350,9 @@ async fn unseal(
         };
         let reason = match opened {
             Ok(keyring) => return Some(keyring),
+            Err(error) if shared.hsm.lacks_seal_for(&bundle.config) => {
+                format!("unsealing: {}; {MISSING_SEAL_ADVICE}", format_chain(&error))
+            }
             Err(error) => format!("unsealing: {}", format_chain(&error)),
         };
 
@@ -456,8 +469,12 @@ async fn run_unsealed(
             let bundle = SealBundle::clone(&running.key_store.bundle.load());
             let can_unseal_again = shared.hsm.lock(&bundle.config);
             // From this phase change on, nothing is served, so the seal request gets its response.
-            let reason = if can_unseal_again { WAITING_FOR_UNSEAL_KEYS } else { SEALED_BY_REQUEST };
-            set_unseal_failed(shared, &bundle, reason);
+            let reason = if can_unseal_again {
+                shared.waiting_for_unseal_keys(&bundle.config)
+            } else {
+                SEALED_BY_REQUEST.to_owned()
+            };
+            set_unseal_failed(shared, &bundle, &reason);
             shut_down_raft(&running).await;
             if can_unseal_again {
                 Ok(SealedNode { identity, bundle, stores: None }.into())

@@ -153,12 +153,13 @@ async fn prepare_step(
     Ok(config)
 }
 
-/// Whether the node is sealed, but its seal needs no unseal keys.
+/// Whether the node is sealed, but has the cluster's seal, and that needs no unseal keys.
 fn can_auto_unseal(shared: &SharedNodeState) -> bool {
     matches!(
         &**shared.phase.load(),
         NodePhase::Sealed { config, .. }
             if shared.hsm.health_for(Some(config)) != SealHealth::Locked
+                && !shared.hsm.lacks_seal_for(config)
     )
 }
 

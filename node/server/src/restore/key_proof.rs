@@ -48,6 +48,8 @@ const NEEDS_SNAPSHOT_UNSEAL_KEYS: &str = "this node does not have the unseal key
     the request";
 const NEEDS_MANUAL_UNSEAL: &str = "it requires unseal keys or break-glass shares that this node \
     has not received for its configuration; restore into an empty node, which asks for them";
+const NEEDS_OTHER_SEAL: &str = "restore into an empty node whose seal has that key, or if it is a \
+    former seal of this cluster, put its stanza back on every node with `disabled = true`";
 
 /// The handles that a node needs for a proof, whether or not it is in a cluster.
 #[derive(Clone)]
@@ -176,10 +178,25 @@ async fn open_as_after_restart(
             .start_collecting(config);
     }
 
+    let is_missing = |failure: &SealKeyFailure| {
+        matches!(
+            failure.error,
+            HsmError::Misconfigured { .. }
+                | HsmError::KeyMissing { .. }
+                | HsmError::KeyForeign { .. }
+        )
+    };
     let describe = |failure: &SealKeyFailure| KeyProofFailure {
         message: match (is_locked(failure), accepts_unseal_keys) {
             (true, true) => format!("{}: {NEEDS_SNAPSHOT_UNSEAL_KEYS}", failure.key_name()),
             (true, false) => format!("{}: {NEEDS_MANUAL_UNSEAL}", failure.key_name()),
+            (false, _) if is_missing(failure) => {
+                format!(
+                    "{}: {}; {NEEDS_OTHER_SEAL}",
+                    failure.key_name(),
+                    failure.error
+                )
+            }
             (false, _) => format!("{}: {}", failure.key_name(), failure.error),
         },
         is_transient: !is_locked(failure) && is_transient(&failure.error),

@@ -85,6 +85,9 @@ const GENERATION_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Why activation is waiting after a rekey.
 const NEEDS_UNSEAL_KEYS: &str = "the new seal key becomes active when every node has received the \
     current unseal keys (`operator unseal`, even if the node is unsealed)";
+/// What completes a seal migration that waits for some nodes.
+pub(crate) const MIGRATION_ADVICE: &str = "restart each remaining node with the new seal, and keep \
+    its old stanza, if it has one, with `disabled = true`";
 
 /// Takes part in seal key rotations, and drives them while this node leads. Runs while the node is
 /// unsealed.
@@ -374,12 +377,16 @@ async fn activate(
         pending_members = members_failing_proof(&rotation.reporter, key).await;
     }
     if !pending_members.is_empty() {
-        return Ok(Some(format!(
+        let mut reason = format!(
             "the new key `{}` becomes active when every node has found it in its HSM; waiting for \
              {}",
             key.label,
             pending_members.join(", ")
-        )));
+        );
+        if rotation.host.hsm.is_migration(config) {
+            reason = format!("{reason}; {MIGRATION_ADVICE}");
+        }
+        return Ok(Some(reason));
     }
 
     // Clear the reason first: a request that sees the commit before this returns must not mistake

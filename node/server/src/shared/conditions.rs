@@ -10,11 +10,12 @@ use strongroom_core::{
     core::Core,
     ports::{ConditionKind::*, Conditions},
 };
-use strongroom_seal::{hsm::SealHealth, report::is_software_token};
+use strongroom_seal::{config::SealConfig, hsm::SealHealth, report::is_software_token};
 
 use super::{NodePhase, PendingMigration, SharedNodeState};
 use crate::{
-    keys::snapshot_keys::ShareProgress, replication::shared::fence, unsealed_node::UnsealedNode,
+    keys::snapshot_keys::ShareProgress, replication::shared::fence,
+    rotation::seal_key::MIGRATION_ADVICE, unsealed_node::UnsealedNode,
 };
 
 /// Shown in `sys/seal-status`, and returned for a join request, after the node was removed.
@@ -29,9 +30,10 @@ const NO_RECOVERY_KEYS_WARNING: &str = "the cluster has no recovery keys, so los
     access cannot be regained: run `operator rotate-keys -target=recovery -init -verify`";
 const SOFTWARE_TOKEN_WARNING: &str =
     "no hardware protects the keys: the seal is a software token, which is only for testing";
-const MIGRATION_NEEDED_WARNING: &str = "the cluster's seal differs from the one in this node's \
-    configuration; to migrate, provide the recovery or unseal keys with `operator unseal \
-    -migrate`";
+const SEAL_DIFFERS_WARNING: &str =
+    "the cluster's seal differs from the one in this node's configuration";
+const AUTHORIZATION_ADVICE: &str =
+    "to migrate, provide the recovery or unseal keys with `operator unseal -migrate`";
 const MIGRATION_PENDING_WARNING: &str = "the seal migration starts when every node has the new \
     seal and the leader is authorized to migrate";
 const BREAK_GLASS_WARNING: &str = "break_glass is set: if the cluster has a break-glass key, \
@@ -42,6 +44,21 @@ impl SharedNodeState {
     /// The present conditions of this node.
     pub(crate) fn conditions(&self) -> Conditions {
         self.conditions_in(&self.phase.load())
+    }
+
+    /// The reason for not serving while this node waits for the unseal keys of `config`.
+    pub(crate) fn waiting_for_unseal_keys(&self, config: &SealConfig) -> String {
+        let command = self.unseal_command(config);
+        format!("the node is waiting for unseal keys (`{command}`)")
+    }
+
+    /// The command with which this node accepts the unseal keys of `config`.
+    pub(crate) fn unseal_command(&self, config: &SealConfig) -> &'static str {
+        if self.hsm.is_migration(config) {
+            "operator unseal -migrate"
+        } else {
+            "operator unseal"
+        }
     }
 
     /// The conditions of this node in `phase`. The reason for not serving comes first.
@@ -76,9 +93,10 @@ impl SharedNodeState {
                 self.add_key_conditions(&mut list, node);
             }
         }
-        self.add_configured_conditions(&mut list);
-
         let health = self.seal_health(phase);
+        let accepts_keys = matches!(phase, NodePhase::Unsealed(_)) || health == SealHealth::Locked;
+        self.add_configured_conditions(&mut list, accepts_keys);
+
         if !matches!(
             health,
             SealHealth::Ok | SealHealth::Connecting | SealHealth::Locked
@@ -145,7 +163,8 @@ impl SharedNodeState {
         list.add_with_details(SoftwareToken, SOFTWARE_TOKEN_WARNING, names);
     }
 
-    fn add_configured_conditions(&self, list: &mut Conditions) {
+    /// `accepts_keys`: whether `operator unseal -migrate` can succeed now.
+    fn add_configured_conditions(&self, list: &mut Conditions, accepts_keys: bool) {
         let is_static = self
             .seals
             .borrow()
@@ -169,10 +188,15 @@ impl SharedNodeState {
             list.add(SealWrapDisabled, [message]);
         }
         let migration = match self.migration_state() {
-            _ if self.config.break_glass => Some(BREAK_GLASS_WARNING),
+            _ if self.config.break_glass => Some(BREAK_GLASS_WARNING.to_owned()),
             None => None,
-            Some(PendingMigration::NeedsAuthorization) => Some(MIGRATION_NEEDED_WARNING),
-            Some(PendingMigration::Authorized) => Some(MIGRATION_PENDING_WARNING),
+            Some(_) if !accepts_keys => Some(SEAL_DIFFERS_WARNING.to_owned()),
+            Some(PendingMigration::NeedsAuthorization) => {
+                Some(format!("{SEAL_DIFFERS_WARNING}; {AUTHORIZATION_ADVICE}"))
+            }
+            Some(PendingMigration::Authorized) => {
+                Some(format!("{MIGRATION_PENDING_WARNING}; {MIGRATION_ADVICE}"))
+            }
         };
         list.add(SealMigration, migration);
     }

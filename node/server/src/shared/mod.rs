@@ -23,8 +23,8 @@ pub(crate) use self::{
     conditions::{REMOVED_MESSAGE, STARTING_MESSAGE},
     phase::{JoinSource, NodePhase},
     requests::{
-        ALREADY_IN_CLUSTER, InitReply, LifecycleRequest, SNAPSHOT_NEEDS_UNSEAL_KEYS,
-        SelfInitTrigger, create_cluster_from_snapshot,
+        ALREADY_IN_CLUSTER, InitReply, LifecycleRequest, SelfInitTrigger,
+        create_cluster_from_snapshot,
     },
 };
 use crate::{

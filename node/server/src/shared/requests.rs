@@ -96,11 +96,6 @@ impl SharedNodeState {
     }
 }
 
-/// Why a snapshot of a cluster with a Shamir seal cannot be restored into an empty node yet.
-pub(crate) const SNAPSHOT_NEEDS_UNSEAL_KEYS: &str = "the snapshot is from a cluster with a Shamir \
-    seal: provide a threshold of that cluster's unseal keys to this node (`operator unseal`), and \
-    restore the snapshot again; nothing was restored";
-
 /// The error for a request to create a cluster on a node that is already in one.
 pub(crate) const ALREADY_IN_CLUSTER: &str =
     "the node has joined a cluster or has been initialized in the meantime";

@@ -183,16 +183,15 @@ async fn unseal(
             return Ok(seal_status_response(cx).await);
         }
 
-        match (params.migrate, status.migration) {
-            (true, false) => {
-                let reason = "can't perform a seal migration, no migration seal found";
-                return Err(Failure::bad_request(reason));
-            }
-            (false, true) => {
-                let reason = "migrate option not provided and seal migration is pending";
-                return Err(Failure::bad_request(reason));
-            }
-            (true, true) | (false, false) => {}
+        if params.migrate != status.migration {
+            let reason = if params.migrate {
+                "can't perform a seal migration, no migration seal found"
+            } else {
+                "migrate option not provided and seal migration is pending"
+            };
+            // The warnings say what to do instead.
+            let messages = [vec![reason.to_owned()], status.warnings].concat();
+            return Err(Failure::BadRequest(messages.join("; ")));
         }
 
         let needs_share = !status.recovery_seal || params.migrate;

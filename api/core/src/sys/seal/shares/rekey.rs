@@ -63,6 +63,8 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
         let rows = [
             read  (init,   read_status,               "Returns the progress of the current rekey").response_schema::<RekeyStatusResponse>(),
             write (init,   start_rekey,               "Starts a rekey, which replaces the key shares; with auto-unseal, paths without `recovery` replace the root key instead").not_idempotent().response_schema::<RekeyStatusResponse>()
+                // Vault's CLI and Go client capitalize this field.
+                .field_aliases(&[("Backup", "backup")])
                 .unsupported(&[UnsupportedField::ignored("nonce", "the server generates the nonce")]),
             delete(init,   cancel_rekey,              "Cancels the current rekey").response_schema::<()>(),
             write (update, submit_share,              "Submits a current key share; the last required share completes the rekey and returns any new shares").not_idempotent().response_schema::<RekeyStatusResponse>(),
