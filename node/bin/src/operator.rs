@@ -75,7 +75,7 @@ pub(crate) enum OperatorCommand {
     /// Test an HSM.
     #[command(subcommand)]
     Hsm(HsmCommand),
-    /// Import a Raft snapshot of Vault or OpenBao into an empty cluster.
+    /// Import a running Vault or OpenBao, or its Raft snapshot, into an empty cluster.
     ///
     /// Requires a root token. The command prompts for the source's unseal key shares, or reads one
     /// from each line of standard input. The cluster serves no clients until the import is loaded.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use strongroom_kit::time;
+use strongroom_kit::{case::Case as _, time};
 
 use crate::migrate::{server::MigratedFields, settings::is_unset};
 
@@ -170,6 +170,8 @@ pub(super) fn is_same_when_rounded(source: &Value, target: &Value) -> bool {
 fn to_set(name: &str, items: &[Value]) -> BTreeSet<String> {
     let to_text = |item: &Value| match item.as_str() {
         Some(kind) if name == "auth_method_types" => canonical_type(kind).to_owned(),
+        // Capitals do not distinguish policies, and not every response keeps them.
+        Some(policy) if matches!(name, "policies" | "identity_policies") => policy.fold_case(),
         _ => item.to_string(),
     };
     items.iter().map(to_text).collect()
