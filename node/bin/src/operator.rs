@@ -77,14 +77,16 @@ pub(crate) enum OperatorCommand {
     Hsm(HsmCommand),
     /// Import a running Vault or OpenBao, or its Raft snapshot, into an empty cluster.
     ///
-    /// Requires a root token. The command prompts for the source's unseal key shares, or reads one
-    /// from each line of standard input. The cluster serves no clients until the import is loaded.
-    /// It then serves them without revoking leases or rotating credentials in other systems, until
-    /// you activate the import. The exit code is 3 if any item was not imported or was imported as
+    /// Requires a root token. For a snapshot, the command prompts for the source's unseal key
+    /// shares, or reads one from each line of standard input. A running source needs
+    /// `raw_storage_endpoint = true`. The cluster serves no clients until the import is loaded. It
+    /// then serves them without revoking leases or rotating credentials in other systems, until you
+    /// activate the import. The exit code is 3 if any item was not imported or was imported as
     /// disabled.
     #[command(after_help = "Examples:
   $ strongroom operator import -dry-run vault.snap
   $ strongroom operator import vault.snap
+  $ strongroom operator import https://vault.example.com:8200
   $ strongroom operator import -activate")]
     Import(WithServer<WithFormat<ImportCommand>>),
     /// Initialize a cluster.

@@ -93,13 +93,14 @@ def test_namespaces_and_seal_wrap_move_and_need_a_comparison(estate, target, mou
         Vault(target.address, estate.tokens["team/"]).read("kv/app")
 
     assert "-verify-against" in activate(target).stderr
+    assert imported.verify()[0] == 0
     target.write("team/kv/app", namespace="changed")
     assert imported.verify()[0] == 3
     assert "-verify-against" in activate(target).stderr
     target.write("team/kv/app", namespace="team/")
     code, report = imported.verify()
     assert code == 0, report
-    assert activate(target).returncode == 0
+    assert "Verified" in activate(target).stdout
     assert target.log_in("team/inner/auth/userpass/login/ann", password="secret")["identity_policies"] == ["app"]
 
 

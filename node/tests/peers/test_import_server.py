@@ -79,6 +79,7 @@ def test_a_token_without_the_capability_is_refused(source, target):
 def test_flags_of_the_other_kind_of_source_are_refused(source, target, tmp_path):
     for done, text in [
         (import_server(target, source, "-from-seal=seal.hcl"), "omit -from-seal"),
+        (run_import(target, "vault.test:8200", []), "must start with https://"),
         (run_import(target, tmp_path, [], "-allow-changes"), "need an address"),
         (run_import(target, tmp_path, [], "-from-ca-cert=ca.pem"), "an address as the source"),
     ]:
@@ -121,27 +122,36 @@ def test_a_rehearsal_of_a_busy_source_needs_a_flag_and_is_not_activated(source, 
     assert target.read("sys/import")["state"] == "loaded"
 
 
-def test_tokens_that_end_during_the_import_are_no_error(source, target):
-    def create(parent, **body):
-        return Vault(source.address, parent).write("auth/token/create", **body)["auth"]["client_token"]
-
-    source.write("sys/policies/acl/parent", policy='path "auth/token/create" { capabilities = ["update"] }')
-    parents = [create(source.token, policies=["parent"]) for _ in range(8)]
-    children = {parent: create(parent) for parent in parents}
-    for child in children.values():
-        Vault(source.address, child).write("cubbyhole/a", a=1)
+def test_a_token_that_is_revoked_during_the_import_stays_revoked(source, target):
+    """The first is revoked before the second pass has read it, and the other one afterwards."""
+    tokens = [source.write("auth/token/create", policies=["default"])["auth"]["client_token"] for _ in range(3)]
+    root = Vault(source.address, source.token)
     passes = []
 
-    def revoke_in_the_second_pass(path, is_list):
+    def revoke(path, _is_list):
         passes.extend([path] if path == "sys/raw/" else [])
-        if len(passes) == 2 and not is_list and path.startswith("sys/raw/sys/token/id/") and parents[1:]:
-            Vault(source.address, source.token).write("auth/token/revoke", token=parents.pop())
+        if len(passes) == 2 and path in ("sys/raw/", "sys/health"):
+            root.write("auth/token/revoke", token=tokens[path == "sys/health"])
 
-    with proxy(source, revoke_in_the_second_pass) as address:
-        imported = load(target, source, address=address)
-    assert len(passes) == 2
-    assert not any("orphans" in reason for reason in imported.findings("auth/token/").values())
-    assert Vault(target.address, children[parents[0]]).read("cubbyhole/a") == {"a": 1}
+    with proxy(source, revoke) as address:
+        load(target, source, address=address)
+    assert [target.http("GET", "/v1/auth/token/lookup-self", headers={"X-Vault-Token": token}).status_code for token in tokens] == [403, 403, 200]
+
+
+def test_a_secret_that_is_named_like_the_issuer_is_kept(source, target):
+    for name in ["config", "named_keys/k"]:
+        source.write(f"kv/oidc_tokens/{name}", name=name)
+    load(target, source)
+    assert target.read("kv/oidc_tokens/config") == {"name": "config"}
+
+
+def test_the_capitals_of_a_policy_name_are_no_difference(target):
+    with raft_server("vault", RAW) as source:
+        source.write("sys/auth/userpass", type="userpass")
+        source.write("auth/userpass/users/ann", password="secret")
+        entity = source.log_in("auth/userpass/login/ann", password="secret")["entity_id"]
+        source.write("identity/group", name="admins", policies=["Admins"], member_entity_ids=[entity])
+        load(target, source).assert_verified()
 
 
 @pytest.mark.parametrize("product", EITHER_PRODUCT)

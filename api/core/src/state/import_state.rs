@@ -70,6 +70,9 @@ pub(crate) struct ImportState {
     /// Whether the import may be activated only after it has been compared with its source.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) needs_verification: bool,
+    /// When the last comparison of such an import ended, if it found no difference.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) verified_ms: Option<u64>,
 }
 
 impl StoredRecord for ImportState {
@@ -86,6 +89,11 @@ impl ImportState {
             start_ms: self.outage_start_ms?,
             length_ms: self.outage_length_ms?,
         })
+    }
+
+    /// Whether the import needs a comparison with its source, and has not passed the last one.
+    pub(crate) fn is_unverified(&self) -> bool {
+        self.needs_verification && self.verified_ms.is_none()
     }
 
     /// Whether the data is incomplete, so that no client and no background job may use it.

@@ -58,6 +58,7 @@ pub(super) struct ClusterImportStatus {
     /// Whether the import must be compared with its source before it can be activated.
     #[serde(default)]
     pub(super) needs_verification: bool,
+    pub(super) verification_time: Option<String>,
     pub(super) batches: u64,
     pub(super) items: u64,
     pub(super) warnings: Vec<String>,

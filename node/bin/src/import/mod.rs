@@ -60,8 +60,8 @@ pub(crate) struct ImportCommand {
     /// imported as disabled. Also activates a cluster after `snapshot restore -paused`.
     #[arg(long)]
     activate: bool,
-    /// Activate an import of Vault Enterprise, or one made with -allow-changes, although
-    /// -verify-against has not found it equal to its source.
+    /// Activate an import of Vault Enterprise, or one made with -allow-changes or -skip-record,
+    /// although -verify-against has not found it equal to its source.
     #[arg(long, requires = "activate")]
     skip_verification: bool,
     #[command(flatten)]
@@ -127,6 +127,8 @@ impl ImportCommand {
             "The TLS flags of the source need -verify-against, or an address as the source."
         } else if !is_address && self.server.is_set() {
             "-allow-changes and -skip-record need an address as the source."
+        } else if !is_address && self.snapshot.as_deref().is_some_and(server::lacks_scheme) {
+            "There is no such file. The address of a running source must start with https://."
         } else {
             return Ok(());
         };

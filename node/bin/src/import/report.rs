@@ -136,6 +136,7 @@ pub(super) fn print_status(
         ("Snapshot SHA-256", status.sha256.clone()),
         ("Started", time(&status.begin_time)),
         ("Loaded", time(&status.finish_time)),
+        ("Verified", time(&status.verification_time)),
         ("Activated", time(&status.activation_time)),
         ("TTL Extension", extension),
         ("Items", status.items.to_string()),

@@ -48,6 +48,12 @@ pub(super) fn as_address(argument: &Path) -> Option<&str> {
     matches!(scheme.to_ascii_lowercase().as_str(), "http" | "https").then_some(text)
 }
 
+/// Whether the command's argument is no file, and ends like an address with its port.
+pub(super) fn lacks_scheme(argument: &Path) -> bool {
+    let port = argument.to_str().and_then(|text| text.rsplit_once(':'));
+    port.is_some_and(|(_, port)| port.parse::<u16>().is_ok()) && !argument.exists()
+}
+
 struct HttpSourceConnection(CliClient);
 
 impl SourceConnection for HttpSourceConnection {

@@ -295,7 +295,10 @@ impl SourceApi {
         if status == 404 && errors.as_ref().is_ok_and(Vec::is_empty) {
             return Ok(Attempt::Absent);
         }
-        let text = errors.unwrap_or_default().join(" ");
+        let text = errors.map_or_else(
+            |_| String::from_utf8_lossy(&body).into_owned(),
+            |errors| errors.join(" "),
+        );
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
         let quoted: String = text.chars().take(MAX_QUOTED_CHARS).collect();
         let reason = format!("the source returned {status} {quoted:?}");
@@ -308,7 +311,8 @@ impl SourceApi {
             404 if path == PROBE_PATH && text.contains("unsupported path") => {
                 Err(ImportError::Source(
                     "the server does not offer sys/raw: set `raw_storage_endpoint = true` in the \
-                     configuration of every node of the source, and restart them"
+                     configuration of every node of the source, and restart them. Also check \
+                     that this is the address of the source, and not of the new cluster"
                         .to_owned(),
                 ))
             }

@@ -72,7 +72,7 @@ pub fn read(
         return Err(too_few());
     }
 
-    let mut health = api.first_health()?;
+    let health = api.first_health()?;
     let version = identify(&mut api, &health)?;
     let reports_enterprise = health.is_enterprise();
     if reports_enterprise {
@@ -83,24 +83,25 @@ pub fn read(
     let mut copy = SourceCopy::new()?;
     let mut pass = Pass::new(version.product, &options.skipped_paths);
     let mut difference = PassDifference::default();
+    let mut source_ms = 0;
     for (index, pause_secs) in [0].into_iter().chain(PAUSES_SECS).enumerate() {
-        require_current_data(&mut api, &health, version.product)?;
+        require_current_data(&mut readers, version.product)?;
         api.wait(Duration::from_secs(pause_secs));
         let changes = pass.run(index + 1, &mut readers, &mut copy, progress)?;
-        health = api.health()?;
+        source_ms = api.health()?.time_ms().unwrap_or_else(now_ms);
         if index > 0 {
-            difference = PassDifference::new(changes, &mut copy)?;
+            difference = PassDifference::new(changes, &mut copy, source_ms)?;
             if difference.changed_paths.is_empty() || options.allow_changes {
                 break;
             }
         }
     }
-    require_current_data(&mut api, &health, version.product)?;
+    require_current_data(&mut readers, version.product)?;
 
     let mut findings = pass.findings();
+    let may_differ = !findings.is_empty() || !difference.changed_paths.is_empty();
     findings.extend(version.finding);
-    let has_changed = !difference.changed_paths.is_empty();
-    if has_changed {
+    if !difference.changed_paths.is_empty() {
         let names = name_changes(&difference.changed_paths, &mut copy)?;
         if !options.allow_changes {
             return Err(keeps_changing(&names));
@@ -126,9 +127,9 @@ pub fn read(
     }
 
     let mut source = copy.into_snapshot(version.product, version.number)?;
-    source.saved_ms = Some(health.time_ms().unwrap_or_else(now_ms));
+    source.saved_ms = Some(source_ms);
     source.origin = origin;
-    source.has_changed = has_changed;
+    source.may_differ = may_differ;
     source.findings = findings;
     Ok((source, sha256))
 }
@@ -145,22 +146,22 @@ fn identify(api: &mut SourceApi, health: &SourceHealth) -> Result<SourceVersion,
     })
 }
 
-/// Fails if the node responds from its own copy of the data. Two passes would agree on a copy that
-/// is outdated. Vault's other standbys forward every request.
-fn require_current_data(
-    api: &mut SourceApi,
-    health: &SourceHealth,
-    product: SourceProduct,
-) -> Result<(), ImportError> {
-    if !health.performance_standby && !(health.standby && product == SourceProduct::OpenBao) {
-        return Ok(());
+/// Fails if a node responds from its own copy of the data, because two passes would agree on a copy
+/// that is outdated. Vault's other standbys forward every request. Each connection asks, since a
+/// load balancer may lead them to different nodes.
+fn require_current_data(apis: &mut [SourceApi], product: SourceProduct) -> Result<(), ImportError> {
+    for api in apis {
+        let health = api.health()?;
+        if health.performance_standby || (health.standby && product == SourceProduct::OpenBao) {
+            let leader = api.leader_address()?;
+            let leader = leader.map_or_else(String::new, |address| format!(", {address:?}"));
+            return Err(ImportError::Source(format!(
+                "this node is a standby that serves reads from its own data, which may be \
+                 outdated; run the command with the address of the active node{leader}"
+            )));
+        }
     }
-    let leader = api.leader_address()?;
-    let leader = leader.map_or_else(String::new, |address| format!(", {address:?}"));
-    Err(ImportError::Source(format!(
-        "this node is a standby that serves reads from its own data, which may be outdated; run \
-         the command with the address of the active node{leader}"
-    )))
+    Ok(())
 }
 
 fn name_changes(paths: &[Box<str>], copy: &mut SourceCopy) -> Result<Vec<String>, ImportError> {

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use strongroom_kit::ZeroizingVec;
+
 use super::{
     SourceServerProgressFn,
     api::{SourceApi, SourceReply},
@@ -84,10 +86,13 @@ impl<'a> Pass<'a> {
         let (mut done, total) = (0, jobs.len() as u64);
         let missed_before = std::mem::take(&mut self.missing_paths);
         let mut changes = Vec::new();
-        let request = |api: &mut SourceApi, (path, _): &(Box<str>, Listed)| api.read(path);
+        let request = |api: &mut SourceApi, (path, _): &(Box<str>, Listed)| read(api, path);
         workers::run(apis, jobs, request, |(path, listed), reply, _| {
             done += 1;
             progress(&stage, done, total);
+            let Some(reply) = reply else {
+                return Ok(());
+            };
             let value = match reply {
                 SourceReply::Found(value) => value,
                 SourceReply::Absent if listed == Listed::Possible => return Ok(()),
@@ -118,8 +123,8 @@ impl<'a> Pass<'a> {
         }
 
         // Only a further pass shows whether a new record was deleted, or cannot be read.
-        let is_new = |path: &&Box<str>| number > 1 && !previous.contains_key(*path);
-        let new_missing = self.missing_paths.iter().filter(is_new);
+        let missing = self.missing_paths.iter();
+        let new_missing = missing.filter(|path| number > 1 && !previous.contains_key(*path));
         let mut gone: Vec<_> = new_missing.map(|path| (path.clone(), None)).collect();
         let deleted = previous.into_iter().filter(|(_, old)| *old != UNREAD);
         gone.extend(deleted.map(|(path, old)| (path, Some(old))));
@@ -172,9 +177,6 @@ impl<'a> Pass<'a> {
                 // The issuer of identity tokens is stored at `config/`. File storage lists it without
                 // the slash, and OpenBao on PostgreSQL not at all.
                 if folder.ends_with("/oidc_tokens/") {
-                    if names.contains("named_keys/") {
-                        names.remove("config");
-                    }
                     names.insert("config/".to_owned());
                 }
                 for name in names.iter().filter(|name| !name.is_empty()) {
@@ -242,11 +244,22 @@ impl<'a> Pass<'a> {
             storage_finding(
                 FindingEffect::NotImported,
                 path,
-                "it was left out with -skip-record",
+                "it was left out with -skip-record; if it restricted access, that restriction is lost",
             )
         };
         self.found_skipped_paths.iter().map(finding).collect()
     }
+}
+
+/// Reads a record. Returns `None` if `path` is only the name under which file storage lists the
+/// issuer of identity tokens.
+fn read(api: &mut SourceApi, path: &str) -> Result<Option<SourceReply<ZeroizingVec>>, ImportError> {
+    if path.ends_with("/oidc_tokens/config")
+        && let SourceReply::Found(_) = api.read(&format!("{path}/"))?
+    {
+        return Ok(None);
+    }
+    api.read(path).map(Some)
 }
 
 fn is_unread(path: &str) -> bool {

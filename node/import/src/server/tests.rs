@@ -129,65 +129,97 @@ fn passes_are_repeated_until_two_agree() {
     }
 }
 
+/// The source's clock is at 11 seconds.
+const DUE: &str = "1970-01-01T00:00:05Z";
+const LATER: &str = "2030-01-01T00:00:00Z";
+
 #[test]
-fn only_the_end_of_a_credential_is_no_disagreement() {
-    let lease = |year: u32| json!({ "expire_time": format!("{year}-01-01T00:00:00Z") }).to_string();
-    let entries =
+fn an_expiry_is_no_disagreement_and_a_revocation_is_one() {
+    let token = |id: &str, parent: &str| json!({ "id": id, "parent": parent, "ttl": 1 });
+    let token_lease =
+        |id: &str, end: &str| json!({ "client_token": id, "auth": {}, "expire_time": end });
+    let lease = |id: &str, end: &str| json!({ "client_token": id, "expire_time": end });
+    let mounts =
         json!([{ "uuid": "u", "type": "approle" }, { "uuid": "cubby", "type": "cubbyhole" }]);
-    let table = json!({ "entries": entries }).to_string();
-    for (path, old, new, expected_passes) in [
-        ("sys/expire/id/a/b", lease(2030), None, 2),
-        ("sys/expire/id/a/b", lease(2030), Some(lease(2029)), 2),
-        ("sys/expire/id/a/b", lease(2030), Some(lease(2031)), 3),
+    let records = [
+        ("core/mounts", json!({ "entries": mounts })),
+        ("sys/token/id/root", json!({ "id": "root" })),
+        ("sys/token/id/valid", token("valid", "root")),
+        ("sys/token/id/due", token("due", "root")),
+        ("sys/token/id/child", token("child", "due")),
+        ("sys/expire/id/valid", token_lease("valid", LATER)),
+        ("sys/expire/id/due", token_lease("due", DUE)),
+        ("sys/expire/id/child", token_lease("child", LATER)),
+        ("sys/expire/id/db/due", lease("valid", DUE)),
+        ("sys/expire/id/db/valid", lease("valid", LATER)),
+        ("sys/expire/id/db/of-child", lease("child", LATER)),
+        ("auth/u/secret_id/r/due", json!({ "expiration_time": DUE })),
         (
-            "sys/token/id/h",
-            "{}".into(),
-            Some(r#"{"num_uses":-1}"#.into()),
-            2,
+            "auth/u/secret_id/r/valid",
+            json!({ "expiration_time": LATER }),
         ),
+        ("auth/u/secret_id/r/forever", json!({})),
+        ("logical/cubby/token/a", json!({})),
         (
-            "sys/token/id/h",
-            "{}".into(),
-            Some(r#"{"num_uses":1}"#.into()),
-            3,
+            "logical/other/secret_id/r/due",
+            json!({ "expiration_time": DUE }),
         ),
-        ("auth/u/secret_id/r/s", "{}".into(), None, 2),
-        ("auth/u/role/r", "{}".into(), None, 3),
-        ("logical/cubby/token/a", "{}".into(), None, 2),
-        ("logical/other/secret_id/r/s", "{}".into(), None, 3),
+    ]
+    .map(|(path, value)| (path, value.to_string()));
+    let records = records
+        .each_ref()
+        .map(|(path, value)| (*path, value.as_str()));
+
+    for (path, new, is_expiry) in [
+        ("sys/token/id/root", None, false),
+        ("sys/token/id/valid", None, false),
+        ("sys/token/id/valid", Some(json!({ "num_uses": -1 })), false),
+        ("sys/token/id/due", None, true),
+        ("sys/token/id/due", Some(json!({ "num_uses": -1 })), true),
+        ("sys/token/id/due", Some(json!({ "num_uses": 1 })), false),
+        ("sys/token/id/child", None, true),
+        ("sys/expire/id/valid", None, false),
+        ("sys/expire/id/child", None, true),
+        ("sys/expire/id/db/due", None, true),
+        ("sys/expire/id/db/due", Some(lease("valid", LATER)), false),
+        ("sys/expire/id/db/valid", None, false),
+        ("sys/expire/id/db/valid", Some(lease("valid", DUE)), false),
+        ("sys/expire/id/db/of-child", Some(lease("child", DUE)), true),
+        ("auth/u/secret_id/r/due", None, true),
+        ("auth/u/secret_id/r/valid", None, false),
+        ("auth/u/secret_id/r/forever", None, false),
+        ("logical/cubby/token/a", None, true),
+        ("logical/other/secret_id/r/due", None, false),
     ] {
-        let (outcome, passes) = read_fake(
-            &[("core/mounts", &table), (path, &old)],
-            &[],
-            move |records, pass, _| {
-                if pass == 2 {
-                    records.remove(path);
-                    records.extend(new.clone().map(|new| (path.to_owned(), new)));
-                }
-                None
-            },
-        );
-        assert_eq!((outcome.err(), passes), (None, expected_passes), "{path}");
+        let case = format!("{path} {new:?}");
+        let (outcome, passes) = read_fake(&records, &[], move |records, pass, _| {
+            if pass == 2 {
+                records.remove(path);
+                records.extend(new.as_ref().map(|new| (path.to_owned(), new.to_string())));
+            }
+            None
+        });
+        assert_eq!((outcome.err(), passes == 2), (None, is_expiry), "{case}");
     }
 }
 
 #[test]
-fn a_token_that_ends_after_its_child_was_read_stays_as_revoked() {
+fn a_token_that_expires_after_its_child_was_read_stays_as_revoked() {
     let records = [
-        ("sys/token/id/child", r#"{"parent":"p"}"#),
-        ("sys/token/id/parent", r#"{"id":"p"}"#),
+        ("sys/token/id/child", r#"{"id":"c","parent":"p","ttl":1}"#),
+        ("sys/token/id/parent", r#"{"id":"p","ttl":1}"#),
     ];
     let (outcome, passes) = read_fake(&records, &[], |records, pass, path| {
-        if pass == 2 {
-            records.retain(|other, _| path != "sys/token/id/parent" || !other.starts_with("sys/"));
+        if pass == 2 && path == "sys/token/id/parent" {
+            records.retain(|path, _| !path.starts_with("sys/"));
         }
         None
     });
     let source = outcome.unwrap();
     assert_eq!(passes, 2);
     assert!(value(&source, "sys/token/id/child").is_some());
-    let parent: Value =
-        serde_json::from_str(&value(&source, "sys/token/id/parent").unwrap()).unwrap();
+    let parent = value(&source, "sys/token/id/parent").unwrap();
+    let parent: Value = serde_json::from_str(&parent).unwrap();
     assert_eq!(
         (&parent["id"], &parent["num_uses"]),
         (&json!("p"), &json!(-1))
@@ -214,6 +246,7 @@ fn a_record_that_cannot_be_read_stops_the_import_unless_it_is_skipped() {
 
         let source = read_fake(&[("a/b", "1")], &[path], hook).0.unwrap();
         assert_eq!(value(&source, "a/b"), None);
+        assert!(source.needs_verification());
         assert_eq!(source.findings[0].effect, FindingEffect::NotImported);
     }
     for path in ["a//b", "a/../b"] {

@@ -108,8 +108,8 @@ pub struct SourceSnapshot {
     pub version: String,
     pub(crate) saved_ms: Option<u64>,
     pub(crate) origin: SourceOrigin,
-    /// Whether the running server's data changed while it was read.
-    pub(crate) has_changed: bool,
+    /// Whether the running server's data changed while it was read, or the operator left some out.
+    pub(crate) may_differ: bool,
     /// The findings from opening it.
     pub(crate) findings: Vec<ImportFinding>,
     /// The number of records that are not in `records`, such as those of namespaces with their own
@@ -136,7 +136,7 @@ impl SourceSnapshot {
             version,
             saved_ms: None,
             origin: SourceOrigin::Archive,
-            has_changed: false,
+            may_differ: false,
             findings: Vec::new(),
             unreadable_count: 0,
             records,
@@ -155,7 +155,7 @@ impl SourceSnapshot {
     /// Whether an import of it must be compared with its source before it is activated.
     #[must_use]
     pub fn needs_verification(&self) -> bool {
-        self.has_changed || self.is_enterprise()
+        self.may_differ || self.is_enterprise()
     }
 
     pub(crate) fn is_directory(&self) -> bool {

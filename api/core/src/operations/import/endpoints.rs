@@ -52,7 +52,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint<Sys>> {
         write("import/batch/{id}/{sequence}", load_batch,         "Stores a batch of records in the internal format of `strongroom operator import`; requires a root token").runs_on(Leader).accepts_raw_body(),
         read ("import/audit-test",            test_audit_devices, "Tests the audit devices of an unfinished import on the node that responds; requires a root token"),
         write("import/finish/{id}",           finish_import,      "Completes an import, so that the cluster serves it without changing other systems; requires a root token").runs_on(Leader),
-        write("import/verified/{id}",         record_verification, "Records that `strongroom operator import -verify-against` has found no difference from the source; requires a root token").runs_on(Leader),
+        write("import/comparison/{id}",       record_comparison,  "Records the result of `strongroom operator import -verify-against`, for an import that needs it; requires a root token").runs_on(Leader),
         write("import/activate",              activate_import,    "Starts lease revocation and credential rotation after an import or a paused restore; after an import, permanently disables importing; requires a root token").runs_on(Leader),
         write("import/discard",               discard_import,     "Deletes an import that is not activated, and everything written since, without revoking anything; requires a root token").runs_on(Leader),
     ];
@@ -91,6 +91,8 @@ struct ImportStatusResponse {
     outage: Option<u64>,
     /// Whether the import must be compared with its source before it can be activated.
     needs_verification: bool,
+    /// When such an import was last found equal to its source, in RFC 3339 format.
+    verification_time: Option<String>,
     /// The number of stored batches.
     batches: u64,
     /// The number of stored items: mounts, records, tokens, leases and audit settings.
@@ -128,7 +130,8 @@ impl ImportStatusResponse {
             activation_time: token::format_timestamp(import.activated_ms),
             extension_pending: import.outage_start_ms.is_some(),
             outage: import.outage_length_ms.map(|ms| ms / 1000),
-            needs_verification: import.needs_verification,
+            needs_verification: import.is_unverified(),
+            verification_time: import.verified_ms.and_then(token::format_timestamp),
             batches: import.batches,
             items: import.items,
             warnings: import.warnings.clone(),
@@ -399,14 +402,16 @@ async fn finish_import(
 }
 
 #[derive(Deserialize, JsonSchema)]
-struct VerifiedImportPath {
+struct ImportComparisonRequest {
     /// The ID of the import that was compared.
     id: String,
+    /// Whether everything was read, and nothing differed.
+    equal: bool,
 }
 
-async fn record_verification(
+async fn record_comparison(
     cx: SysContext<'_>,
-    VerifiedImportPath { id }: VerifiedImportPath,
+    ImportComparisonRequest { id, equal }: ImportComparisonRequest,
 ) -> Result<(), Failure> {
     let sys = cx.engine;
     require_root_and_modifiable(sys).await?;
@@ -417,7 +422,7 @@ async fn record_verification(
             "no import with this ID is loaded: it was discarded or replaced during the comparison",
         ));
     }
-    state.needs_verification = false;
+    state.verified_ms = (equal && state.needs_verification).then_some(cx.request.now_ms);
     let mut batch = Batch::default();
     state.store(&table, &mut batch)?;
     sys.commit_with_response(batch);
@@ -480,17 +485,18 @@ async fn activate_import(
         ));
     }
 
-    if std::mem::take(&mut state.needs_verification) {
+    if state.is_unverified() {
         if !skip_verification {
             return Err(Failure::bad_request(
-                "the import was read from Vault Enterprise or from a source that kept changing, \
-                 and no comparison has found it equal to its source; run `strongroom operator \
+                "an import of Vault Enterprise, or one made with -allow-changes or -skip-record, \
+                 must be found equal to its source first; run `strongroom operator \
                  import -verify-against=ADDRESS`, or accept the risk with `-activate \
                  -skip-verification`",
             ));
         }
         let warning = "the import was activated with -skip-verification";
         state.warnings.push(warning.to_owned());
+        state.needs_verification = false;
     }
 
     let requested_secs = outage.map(|outage| outage.0);

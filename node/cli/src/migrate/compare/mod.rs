@@ -4,7 +4,7 @@
 //! Invariants
 //! - The data of both servers is only read. Some `GET` requests issue credentials or generate keys,
 //!   so only known endpoints are called, and only in a mount that has the same type on both servers.
-//!   The one write tells the cluster that an import which needs a comparison has passed it.
+//!   The one write tells the cluster the result, if its import needs a comparison.
 //! - The report has paths, accessors, capabilities and the names of settings, but no value, and no
 //!   key of a secret.
 //! - What could not be read never counts as equal.
@@ -20,7 +20,7 @@ mod source_acl;
 mod tokens;
 
 use http::Method;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use self::{report::ComparisonReport, servers::ComparedServers};
 use super::{
@@ -55,7 +55,7 @@ pub fn run(
                 .to_owned(),
         ));
     }
-    let unverified_id = require_import(&mut target)?;
+    let import_id = require_import(&mut target)?;
     source.set_token(source_access::read_token(cx)?);
 
     let mut servers = ComparedServers {
@@ -68,12 +68,17 @@ pub fn run(
     servers.report.finished = outcome.is_ok();
     servers.report.print(cx)?;
     outcome.map_err(|error| CliError::Remote(format!("Stopped: {error}")))?;
-    servers.report.to_exit_code()?;
-    if let Some(id) = unverified_id {
-        let recorded = target.call(Method::POST, &format!("sys/import/verified/{id}"), None);
+    let result = servers.report.to_exit_code();
+    if let Some(id) = import_id {
+        let body = json!({ "equal": result.is_ok() });
+        let recorded = target.call(
+            Method::POST,
+            &format!("sys/import/comparison/{id}"),
+            Some(&body),
+        );
         recorded.map_err(|error| error.with_context("Error recording the comparison"))?;
     }
-    Ok(())
+    result
 }
 
 /// Reads a server's cluster ID, without a token.
@@ -92,7 +97,8 @@ fn require_import(target: &mut CliClient) -> Result<Option<String>, CliError> {
         status.map_err(|error| error.with_context("Error reading the state of the import"))?;
     let status = status.unwrap_or_default();
     let text = |pointer| status.pointer(pointer).and_then(Value::as_str);
-    let needs_verification = status.pointer("/data/needs_verification") == Some(&Value::Bool(true));
+    let needs_verification = status.pointer("/data/needs_verification") == Some(&Value::Bool(true))
+        || text("/data/verification_time").is_some();
     match text("/data/state") {
         Some("loaded") if needs_verification => Ok(text("/data/id").map(str::to_owned)),
         Some("loaded" | "active") => Ok(None),
