@@ -157,6 +157,13 @@ ensure_pytest() {
   "$STRONGROOM_VENV/bin/pip" install -q --disable-pip-version-check 'pytest==7.4.4' 'pytest-timeout==2.4.0' 'packaging==23.2' 'jwcrypto==1.5.6' >&2
 }
 
+# What the test plugins need besides ensure_venv.
+ensure_grpcio() {
+  "$STRONGROOM_VENV/bin/python" -c 'import grpc' 2>/dev/null && return
+  say "installing grpcio into $STRONGROOM_VENV"
+  "$STRONGROOM_VENV/bin/pip" install -q --disable-pip-version-check 'grpcio==1.86.1' >&2
+}
+
 # hvac's own tests, and what they need.
 ensure_hvac_tests() {
   ensure_pytest

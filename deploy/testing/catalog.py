@@ -69,6 +69,7 @@ STAGES = (
     # Longest first, so that the last two stages end at about the same time.
     Stage("peers", CLIENTS, "the server with slapd, moto and OpenBao", BUILD, tier="integration"),
     Stage("console", CLIENTS, "the console in Chromium, against three nodes behind HAProxy", BUILD, tier="integration"),
+    Stage("plugins", CLIENTS, "test plugins under this server and under Vault, their confinement and their faults", BUILD, tier="integration"),
     Stage("kmip", CLIENTS, "OpenBao's KMIP seal through HAProxy, with a killed leader", BUILD, tier="integration"),
     Stage("pykmip", CLIENTS, "the integration tests of PyKMIP's client", BUILD, tier="integration"),
     Stage("kmip-oasis", CLIENTS, "the KMIP test cases of OASIS; needs their directory in STRONGROOM_TEST_OASIS_CASES", BUILD, tier="integration"),
@@ -92,6 +93,7 @@ STAGES = (
     Stage("docs", CLIENTS, 'the commands in docs/; needs root; PAGES="secrets/ssh" selects pages', BUILD, tier="full"),
     Stage("console-full", CLIENTS, "the console's task pages and explorer, and the layout and accessibility of every page", BUILD, tier="full"),
     Stage("peers-full", CLIENTS, "the slowest tests with other servers, and migrations from a second source", BUILD, tier="full"),
+    Stage("plugins-full", CLIENTS, "plugins that hang, and other tests that wait for a long limit", BUILD, tier="full"),
     Stage("samba", CLIENTS, "the LDAP secrets engine with a Samba domain controller; must run as root", BUILD, tier="full"),
     Stage("engine-faults", CLIENTS, "a killed leader and an outage at each call that an engine makes", BUILD, tier="full"),
     Stage("oracle", RUST, "generated access-control cases against real Vault; needs conda-forge", BUILD, tier="full"),

@@ -159,6 +159,23 @@ peer_tests() {
 }
 run_peers() { use_memory_for_files; peer_tests 'not full_tier'; }
 
+prepare_plugins() {
+  ensure_packages "${RUN_PACKAGES[@]}"
+  need_pytest
+  ensure_grpcio
+  # Without Vault, the comparisons with it are skipped.
+  ensure_vault || true
+}
+# plugin_tests MARKERS: the tests that `pytest -m` selects. Their files are not in /dev/shm, which may forbid executing them.
+plugin_tests() {
+  ensure_vault || true
+  python_tests pytest -- -p no:warnings --timeout=300 -m "$1" node/tests/plugins
+}
+run_plugins() { plugin_tests 'not full_tier'; }
+
+prepare_plugins_full() { prepare_plugins; }
+run_plugins_full() { plugin_tests full_tier; }
+
 # Without it, the tests of the Kubernetes engine are skipped.
 find_kube_apiserver() {
   ensure_kubernetes || return 0

@@ -4,7 +4,7 @@ import hashlib
 import json
 import os
 import sys
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -42,6 +42,13 @@ def static_seal():
     return {"static": {"current_key_id": "tests", "current_key": os.urandom(32).hex()}}
 
 
+def is_running(pid):
+    """A zombie has ended."""
+    with suppress(OSError):
+        return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[0] != b"Z"
+    return False
+
+
 class Host(Server):
     """One node in `home`, of Strongroom or of Vault (`program`), whose plugin directory is `self.plugins`. It is configured, and not started."""
 
@@ -68,6 +75,25 @@ class Host(Server):
         """Installs `module`, by default the test plugin of this `kind`. `entry` adds to the catalog entry, such as `version` or `env`."""
         module = module or {"secret": "secrets_plugin", "auth": "auth_plugin", "database": "database_plugin"}[kind]
         self.write(f"sys/plugins/catalog/{kind}/{name}", **install(self.plugins, module, name) | entry)
+
+    def mount(self, name, **entry):
+        """Registers the secrets plugin under this name, so that it has a process of its own, and mounts it there."""
+        self.register("secret", name, **entry)
+        self.write(f"sys/mounts/{name}", type=name)
+
+    def plugin_pids(self):
+        """The children that run a test plugin."""
+        pids = []
+        for process in Path("/proc").glob("[0-9]*"):
+            with suppress(OSError):
+                parent = int((process / "stat").read_bytes().rpartition(b")")[2].split()[1])
+                if parent == self.pid and (process / "cmdline").read_bytes().startswith(os.fsencode(sys.executable)):
+                    pids.append(int(process.name))
+        return pids
+
+    def live_passwords(self, mount):
+        """Those that the secrets plugin has issued and not revoked."""
+        return self.write(f"{mount}/host", method="Storage/List", arguments={"prefix": "kv/live/"})["data"]["reply"].get("keys", [])
 
     def calls(self, mount):
         """What the mount's process has received since the last time."""

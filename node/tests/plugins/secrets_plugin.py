@@ -5,6 +5,7 @@
 | `kv/KEY` | Stores its data under the same key. It has an existence check |
 | `creds/NAME` | Issues a `password` with a lease of `ttl` (one hour) and `max_ttl` seconds. `kv/live/PASSWORD` exists until it is revoked |
 | `echo/…`, and those of `PATHS` | Returns the operation and the path |
+| `background` (write) | Starts to write its `pid` to `kv/background` again and again, outside any request |
 | `probe` (write) | Tries the `action` (`read`, `list`, `write`, `link` or `signal`) on the `target`, and returns the `result` or the `errno` |
 | `fault/NAME` | `crash`, `hang`, `flood`, or `oversized` with `bytes` |
 """
@@ -13,6 +14,8 @@ import errno
 import os
 import sys
 import threading
+import time
+from contextlib import suppress
 from pathlib import Path
 
 from backend import Backend, data, error, lease
@@ -54,12 +57,20 @@ class Secrets(Backend):
             return {"response": {"secret": secret, "data": {"username": name, "password": password}}}
         if area in ("echo", "sudo", "open"):
             return data(operation=operation, path=path)
+        if area == "background":
+            threading.Thread(target=self.write_forever, daemon=True).start()
+            return {}
         if area == "probe":
             try:
                 return data(result=PROBES[body["action"]](body["target"]))
             except OSError as failure:
                 return data(errno=errno.errorcode[failure.errno])
         return self.fault(name, body) if area == "fault" else error("path")
+
+    def write_forever(self):
+        while not time.sleep(0.01):
+            with suppress(Exception):
+                self.put("kv/background", {"pid": os.getpid()})
 
     def fault(self, name, body):
         if name == "crash":

@@ -1,0 +1,135 @@
+"""A plugin's fault gives a clear error in its own mounts, and changes nothing else."""
+
+import os
+import signal
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from hosts import host, install_text, is_running
+from servers import Refused
+from three_nodes import eventually
+
+
+@pytest.fixture(scope="module")
+def others_work(strongroom):
+    strongroom.mount("bystander")
+    strongroom.write("sys/mounts/bystander-kv", type="kv")
+    pid = strongroom.read("bystander/process")["pid"]
+
+    def check():
+        assert strongroom.http("GET", "/v1/sys/health").status_code == 200
+        strongroom.write("bystander-kv/a", value="1")
+        strongroom.write("bystander/kv/a", value="1")
+        assert strongroom.read("bystander/process")["pid"] == pid
+
+    return check
+
+
+def assert_fails(server, path):
+    """The error is the server's, and names the plugin."""
+    with pytest.raises(Refused, match=rf"^5\d\d .*{path.partition('/')[0]}"):
+        server.read(path)
+
+
+def wait_for_restart(server, mount, pid):
+    eventually(lambda: server.read(f"{mount}/process")["pid"] != pid)
+    assert not is_running(pid)
+
+
+@pytest.mark.parametrize("fault", ["crash", "flood"])
+def test_a_failed_plugin_is_restarted(strongroom, others_work, fault):
+    strongroom.mount(fault)
+    issued, pid = strongroom.ask("GET", f"{fault}/creds/a"), strongroom.read(f"{fault}/process")["pid"]
+    assert_fails(strongroom, f"{fault}/fault/{fault}")
+    others_work()
+    wait_for_restart(strongroom, fault, pid)
+    assert "flood flood" not in strongroom.log.read_text()
+    strongroom.write("sys/leases/revoke", lease_id=issued["lease_id"], sync=True)
+    assert not strongroom.live_passwords(fault)
+
+
+def test_an_oversized_message_fails_only_its_request(strongroom, others_work):
+    strongroom.mount("oversized")
+    assert len(strongroom.read(f"oversized/fault/oversized?bytes={5 << 20}")["padding"]) == 5 << 20
+    assert_fails(strongroom, f"oversized/fault/oversized?bytes={33 << 20}")
+    others_work()
+    eventually(lambda: strongroom.read("oversized/echo/x"))
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "exit 0",
+        "echo 'not a handshake'; exec sleep 300",
+        "echo '1|4|unix|/nowhere|grpc|'; exec sleep 300",
+        "echo '1|5|unix|/nowhere|netrpc|'; exec sleep 300",
+        'echo "1|5|unix|$TMPDIR/missing|grpc|"; exec sleep 300',
+        r"printf '\377\376\n'; exec sleep 300",
+        "exec cat /dev/zero",
+        pytest.param("exec sleep 300", marks=pytest.mark.full_tier),
+    ],
+)
+def test_a_program_that_is_no_plugin_is_not_mounted(strongroom, others_work, script):
+    entry = install_text(strongroom.plugins, "garbage", f"#!/bin/sh\n{script}\n")
+    # Registration may already run it, to ask for its version.
+    with pytest.raises(Refused, match="garbage"):
+        strongroom.write("sys/plugins/catalog/secret/garbage", **entry)
+        strongroom.write("sys/mounts/garbage", type="garbage")
+    assert "garbage/" not in strongroom.read("sys/mounts")
+    others_work()
+
+
+def test_leases_wait_for_a_missing_binary(strongroom, others_work):
+    strongroom.mount("missing")
+    program, pid = strongroom.plugins / "missing", strongroom.read("missing/process")["pid"]
+    kept = strongroom.ask("GET", "missing/creds/a")
+    expiring = strongroom.ask("GET", "missing/creds/a?ttl=2")
+    program.rename(program.with_suffix(".away"))
+    os.kill(pid, signal.SIGKILL)
+    assert_fails(strongroom, "missing/echo/x")
+    with pytest.raises(Refused, match="missing"):
+        strongroom.write("sys/leases/revoke", lease_id=kept["lease_id"], sync=True)
+    eventually(lambda: strongroom.write("sys/leases/lookup", lease_id=expiring["lease_id"])["data"]["ttl"] <= 0)
+    others_work()
+
+    program.with_suffix(".away").rename(program)
+    eventually(lambda: expiring["data"]["password"] not in strongroom.live_passwords("missing"))
+    strongroom.write("sys/leases/revoke", lease_id=kept["lease_id"], sync=True)
+    assert not strongroom.live_passwords("missing")
+
+
+@pytest.mark.parametrize("thaws", [True, pytest.param(False, marks=pytest.mark.full_tier)])
+def test_a_frozen_plugin_delays_no_other_mount(strongroom, others_work, thaws):
+    mount = "thawed" if thaws else "frozen"
+    strongroom.mount(mount)
+    pid = strongroom.read(f"{mount}/process")["pid"]
+    os.kill(pid, signal.SIGSTOP)
+    with ThreadPoolExecutor(20) as pool:
+        waiting = [pool.submit(strongroom.write, f"{mount}/kv/{number}", value="1") for number in range(20)]
+        for _ in range(5):
+            others_work()
+        if thaws:
+            assert not any(request.done() for request in waiting)
+            os.kill(pid, signal.SIGCONT)
+    errors = [request.exception() for request in waiting]
+    if thaws:
+        assert not any(errors)
+    else:
+        assert all(mount in str(error) for error in errors)
+        wait_for_restart(strongroom, mount, pid)
+
+
+@pytest.mark.full_tier
+def test_a_call_that_never_returns_ends_at_the_requests_deadline():
+    with host(listener={"max_request_duration": "5s"}) as server:
+        server.mount("hanging")
+        with pytest.raises(Refused, match=r"^5\d\d"):
+            server.read("hanging/fault/hang")
+        assert server.http("GET", "/v1/sys/health").status_code == 200
+        eventually(lambda: server.read("hanging/echo/x"))
+
+
+@pytest.mark.full_tier
+def test_a_plugin_gets_its_periodic_call(strongroom):
+    strongroom.mount("periodic")
+    eventually(lambda: strongroom.read("periodic/process")["rollbacks"])

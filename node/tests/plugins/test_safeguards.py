@@ -1,0 +1,117 @@
+"""Audit, control groups, quotas, seal wrap and snapshots apply to a plugin's mount as to any other."""
+
+import json
+
+import pytest
+from hosts import host
+from servers import Refused, Vault
+from three_nodes import eventually
+
+
+def test_requests_and_responses_are_audited_without_their_secrets(strongroom, tmp_path):
+    strongroom.mount("audited")
+    strongroom.write("sys/audit/plugins", type="file", options={"file_path": str(tmp_path / "audit")})
+    strongroom.write("audited/kv/a", value="a written secret")
+    issued = strongroom.ask("GET", "audited/creds/a")
+    hashed = strongroom.write("sys/audit-hash/plugins", input=issued["data"]["password"])["data"]["hash"]
+    strongroom.ask("DELETE", "sys/audit/plugins")
+
+    text = (tmp_path / "audit").read_text()
+    assert "a written secret" not in text and issued["data"]["password"] not in text
+    records = [record for record in map(json.loads, text.splitlines()) if record["request"].get("path", "").startswith("audited/")]
+    seen = [(record["type"], record["request"]["operation"], record["request"]["mount_type"]) for record in records]
+    assert seen == [(kind, operation, "audited") for operation in ("create", "read") for kind in ("request", "response")]
+    assert records[-1]["response"]["data"]["password"] == hashed and records[-1]["response"]["secret"]["lease_id"] == issued["lease_id"]
+
+
+def test_a_controlled_request_reaches_the_plugin_only_after_its_approval(strongroom):
+    strongroom.mount("controlled")
+    factor = 'factor "managers" {\nidentity {\ngroup_names = ["managers"]\napprovals = 1\n}\n}'
+    rules = f'path "controlled/*" {{\ncapabilities = ["create", "read"]\ncontrol_group = {{\n{factor}\n}}\n}}\n'
+    strongroom.write("sys/policies/acl/controlled", policy=rules + 'path "sys/control-group/*" { capabilities = ["update"] }')
+    strongroom.write("sys/auth/controlled", type="approle")
+    logins = []
+    for name in ("requester", "manager"):
+        strongroom.write(f"auth/controlled/role/{name}", role_id=name, token_policies="controlled", bind_secret_id=False, token_bound_cidrs="127.0.0.0/8")
+        logins.append(strongroom.log_in("auth/controlled/login", role_id=name))
+    strongroom.write("identity/group", name="managers", member_entity_ids=[logins[1]["entity_id"]])
+    requester, manager = (Vault(strongroom.address, login["client_token"]) for login in logins)
+
+    def handled():
+        return [call["operation"] for call in strongroom.calls("controlled") if call["call"] == "HandleRequest"]
+
+    read, written = requester.ask("GET", "controlled/creds/a")["wrap_info"], requester.write("controlled/kv/a", value="approved")["wrap_info"]
+    with pytest.raises(Refused):
+        requester.write("sys/wrapping/unwrap", token=read["token"])
+    assert handled() == []
+    for held in (read, written):
+        manager.write("sys/control-group/authorize", accessor=held["accessor"])
+    issued = requester.write("sys/wrapping/unwrap", token=read["token"])
+    requester.write("sys/wrapping/unwrap", token=written["token"])
+    assert handled() == ["read", "create"]
+    assert issued["lease_id"] and strongroom.live_passwords("controlled") == [issued["data"]["password"]]
+    assert strongroom.read("controlled/kv/a") == {"value": "approved"}
+
+
+def test_a_lease_that_a_quota_refuses_is_revoked_in_the_plugin(strongroom):
+    strongroom.mount("counted")
+    strongroom.write("sys/quotas/lease-count/counted", path="counted/", max_leases=2)
+    passwords = []
+
+    def is_refused():
+        response = strongroom.http("GET", "/v1/counted/creds/a", headers={"X-Vault-Token": strongroom.token})
+        if response.ok:
+            passwords.append(response.json()["data"]["password"])
+        return response.status_code == 429
+
+    eventually(is_refused)
+    assert len(passwords) >= 2
+    eventually(lambda: strongroom.live_passwords("counted") == sorted(passwords))
+
+
+def test_a_rate_limit_keeps_requests_from_the_plugin(strongroom):
+    strongroom.mount("limited")
+    strongroom.write("sys/quotas/rate-limit/limited", path="limited/", rate=1, interval="1h")
+    statuses = [strongroom.http("GET", "/v1/limited/open/exact").status_code for _ in range(3)]
+    strongroom.ask("DELETE", "sys/quotas/rate-limit/limited")
+    assert statuses == [200, 429, 429] and [call.get("path") for call in strongroom.calls("limited")].count("open/exact") == 1
+
+
+def test_data_and_leases_are_seal_wrapped_and_survive_a_restore():
+    with host() as server:
+        server.mount("kept")
+        server.write("kept/kv/a", value="before")
+        issued = server.ask("GET", "kept/creds/a")
+        report = server.read("sys/sealwrap/report?verify=true")
+        assert not report["findings"]
+        (mount,) = (mount for mount in report["mounts"] if mount["path"] == "kept/")
+        # The two values of the plugin, and the record of its lease.
+        assert (mount["type"], {group["layer"] for group in mount["groups"]}, sum(group["values"] for group in mount["groups"])) == ("kept", {"envelope"}, 3)
+        token = {"X-Vault-Token": server.token}
+        snapshot = server.http("GET", "/v1/sys/storage/raft/snapshot", headers=token).content
+
+        def restore(route):
+            server.write("kept/kv/a", value="after")
+            server.write("sys/leases/revoke", lease_id=issued["lease_id"], sync=True)
+            assert server.calls("kept")[-1]["data"] == issued["data"] and not server.live_passwords("kept")
+            (pid,) = server.plugin_pids()
+            server.http("POST", f"/v1/sys/storage/raft/{route}", headers=token, data=snapshot).raise_for_status()
+            # It may have cached what the restore has undone.
+            eventually(lambda: pid not in server.plugin_pids())
+
+        def assert_restored():
+            assert eventually(lambda: server.read("kept/kv/a")) == {"value": "before"}
+            assert server.live_passwords("kept") == [issued["data"]["password"]]
+
+        restore("snapshot")
+        assert_restored()
+        restore("snapshot-paused")
+        eventually(lambda: server.read("sys/mounts/kept"))
+        for method, path in [("GET", "kept/kv/a"), ("GET", "kept/creds/a"), ("GET", "kept/open/exact")]:
+            with pytest.raises(Refused, match="paused|activate"):
+                server.ask(method, path)
+        assert not server.plugin_pids()
+        server.write("sys/import/activate")
+        assert_restored()
+        server.write("sys/leases/revoke", lease_id=issued["lease_id"], sync=True)
+        assert not server.live_passwords("kept")
