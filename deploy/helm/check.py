@@ -149,8 +149,19 @@ def check_kmip() -> None:
     assert 'listener "kmip" { address = "[::]:5696" mount = "team/kmip" }' in config
 
 
+def check_plugins() -> None:
+    """Plugins are disabled by default. Otherwise their volume is the plugin directory, and is read-only."""
+    assert "plugin" not in yaml.safe_dump_all(render(SETS["hsm"]))
+    found = {(manifest["kind"], manifest["metadata"]["name"]): manifest for manifest in render(SETS["plugins"])}
+    pod = found["StatefulSet", "strongroom"]["spec"]["template"]["spec"]
+    assert {"name": "plugins", "emptyDir": {}} in pod["volumes"]
+    assert {"name": "plugins", "mountPath": "/opt/strongroom/plugins", "readOnly": True} in pod["containers"][0]["volumeMounts"]
+    assert 'plugin_directory = "/opt/strongroom/plugins"' in found["ConfigMap", "strongroom"]["data"]["strongroom.hcl"]
+
+
 def main(directory):
     check_kmip()
+    check_plugins()
     check_shutdown_delay()
     check_self_init()
     check_scaling()

@@ -79,6 +79,11 @@ kmip:
   # The port of the service.
   port: 5696
 
+plugins:
+  # A volume source with the programs of external plugins, such as `image:`, or `emptyDir: {}` that an init container fills: see examples/plugins.yaml.
+  # The volume is named `plugins`, and becomes plugin_directory. Plugins share the pod's memory limit, so add about 50 MiB for each.
+  volume: {}
+
 resources:
   requests:
     cpu: 250m

@@ -17,6 +17,9 @@ data:
     {{- if and .Values.shutdownDelaySeconds (not $isOld) (not $isSet) }}
     shutdown_delay = "{{ int .Values.shutdownDelaySeconds }}s"
     {{- end }}
+    {{- if (.Values.plugins).volume }}
+    plugin_directory = "/opt/strongroom/plugins"
+    {{- end }}
 
     listener "tcp" {
       address         = "[::]:8200"

@@ -141,6 +141,11 @@ spec:
               readOnly: true
             - name: tmp
               mountPath: /tmp
+            {{- if (.Values.plugins).volume }}
+            - name: plugins
+              mountPath: /opt/strongroom/plugins
+              readOnly: true
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -162,6 +167,10 @@ spec:
           emptyDir:
             medium: Memory
             sizeLimit: 64Mi
+        {{- with (.Values.plugins).volume }}
+        - name: plugins
+          {{- toYaml . | nindent 10 }}
+        {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
