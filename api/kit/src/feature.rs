@@ -124,6 +124,8 @@ pub enum Feature {
     VerbatimSettings,
     /// An import records that it must be compared with its source before it is activated.
     ImportVerification,
+    /// External plugins: their catalog, their mounts and their database connections.
+    Plugins,
 }
 
 impl Feature {
@@ -172,7 +174,7 @@ impl Feature {
             | Self::MlDsaCertificates
             | Self::LongStoredResponses
             | Self::SynchronousDr => 4,
-            Self::VerbatimSettings | Self::ImportVerification => 5,
+            Self::VerbatimSettings | Self::ImportVerification | Self::Plugins => 5,
         }
     }
 
@@ -187,6 +189,7 @@ impl Feature {
             Self::CloudSeals => "a cloud seal",
             Self::Import => "importing a snapshot",
             Self::ImportVerification => "an import that must be compared with its source",
+            Self::Plugins => "an external plugin",
             Self::SubgroupRows => "storing subgroups as rows",
             Self::ContinuousBackup => "continuous backup",
             Self::Replication => "DR replication",

@@ -107,6 +107,7 @@ pub mod outage;
 pub mod page;
 pub mod password;
 pub mod pem;
+pub mod plugin;
 #[doc(hidden)]
 pub mod printable;
 pub mod random;

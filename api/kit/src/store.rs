@@ -22,7 +22,8 @@ pub use super::handlers::{
     write_record,
 };
 use super::{
-    Failure, Lease, Page, Secret, ZeroizingVec, page::LabelFn, password, record, response,
+    Failure, Lease, Page, Secret, ZeroizingVec, page::LabelFn, password, plugin::DatabasePlugins,
+    record, response,
 };
 #[doc(hidden)]
 #[allow(deprecated)]
@@ -127,6 +128,11 @@ pub trait StorageView: Send + Sync {
     async fn password_policy(&self, name: &str) -> Result<Option<String>, Failure> {
         let _ = name;
         Ok(None)
+    }
+
+    /// The external database plugins, or `None` in a program that runs no plugins.
+    fn database_plugins(&self) -> Option<Arc<dyn DatabasePlugins>> {
+        None
     }
 
     /// The cluster's active [feature level](crate::feature).
@@ -389,6 +395,12 @@ impl<'a> Transaction<'a> {
     #[must_use]
     pub fn feature_level(&self) -> u32 {
         self.storage.feature_level()
+    }
+
+    /// See [`StorageView::database_plugins`].
+    #[must_use]
+    pub fn database_plugins(&self) -> Option<Arc<dyn DatabasePlugins>> {
+        self.storage.database_plugins()
     }
 
     /// See [`StorageView::timeline`].

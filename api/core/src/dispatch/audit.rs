@@ -180,7 +180,7 @@ async fn log_response(
     trail: Option<&AuditTrail<'_>>,
     outcome: Result<RequestOutcome, ApiError>,
 ) -> Result<FinalResponse, ApiError> {
-    let mount_type = routed.target.map(|target| target.mount.kind.as_str());
+    let mount_type = routed.target.map(|target| target.mount.type_name());
     let with_mount_type = |mut committed: FinalResponse| {
         committed
             .response

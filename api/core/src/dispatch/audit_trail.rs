@@ -211,10 +211,10 @@ impl<'a> AuditTrail<'a> {
 
         let mut mount = subject.mount.map(|mount| AuditMount {
             path: &mount.path,
-            kind: &mount.kind,
+            kind: mount.type_name(),
             is_versioned: mount.is_kv_v2(),
             accessor: &mount.accessor,
-            version: mounts::ENGINE_VERSION,
+            version: mount.running_version(),
             plain_request_keys: &self.plain_request_keys,
             plain_response_keys: &mount.config.audit_non_hmac_response_keys,
         });

@@ -17,7 +17,9 @@ use super::{
     authenticate::AuthenticatedRequest,
     context,
     control_group::{self, UnmetFactors},
-    import, loaded_snapshot, namespace_boundary, replay,
+    import, loaded_snapshot, namespace_boundary,
+    plugin::PluginRequest,
+    replay,
     route::{RouteTarget, RoutedRequest},
     secondary, self_init, token_use,
 };
@@ -319,6 +321,14 @@ async fn run_existence_check(
     };
 
     match target.table {
+        MountEndpoints::Engine(_) if target.mount.plugin().is_some() => {
+            let request = PluginRequest {
+                routed,
+                target,
+                request: &engine_request,
+            };
+            Box::pin(request.exists()).await.ok()
+        }
         MountEndpoints::Engine(table) => {
             table.exists(&(), &transaction, &engine_request)?.await.ok()
         }

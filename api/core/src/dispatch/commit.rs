@@ -161,7 +161,8 @@ impl Execution<'_> {
         // A wrapping token counts as a lease, except in the root namespace's `sys/`: its handlers
         // may already have committed a change, such as a rekey, and a quota must not refuse the
         // only response with the new key shares.
-        let wraps_response = request.wrap_ttl.is_some()
+        let wraps_response = self.wrap_ttl(effects).is_some()
+            && response.refusal.is_none()
             && (response.data.is_some() || response.auth.is_some())
             && (!path.starts_with("sys/") || path == "sys/wrapping/wrap");
         for _ in 0..u8::from(issues_service_token) + u8::from(wraps_response) {

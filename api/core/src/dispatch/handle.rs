@@ -13,6 +13,7 @@ use super::{
     conditional,
     context::{self, NamespaceIdentities},
     loaded_snapshot,
+    plugin::PluginRequest,
     route::{RouteTarget, RoutedRequest},
     token_use::TokenUse,
 };
@@ -130,6 +131,7 @@ impl<'a> Execution<'a> {
         let mut mount_storage = MountStorage::new(storage, mount)
             .with_synchronous_dr(request.deadline)
             .with_rotation_guard(core.rotation_guard())
+            .with_database_plugins(core.database_plugins())
             .with_unactivated_import(mounts.import_state().is_unactivated());
         if !is_follower {
             mount_storage = mount_storage.with_early_commit(&self.early_commit);
@@ -176,6 +178,14 @@ impl<'a> Execution<'a> {
                 ));
                 (response.await?, HandlerEffects::default())
             }
+            (None, MountEndpoints::Engine(_)) if mount.plugin().is_some() => {
+                let request = PluginRequest {
+                    routed: self.routed,
+                    target: self.target,
+                    request: &engine_request,
+                };
+                Box::pin(request.handle(&transaction)).await?
+            }
             (None, MountEndpoints::Engine(table)) => {
                 let mut response = table
                     .handle_request(&(), &transaction, &engine_request)
@@ -201,6 +211,7 @@ impl<'a> Execution<'a> {
         // has not loaded that snapshot.
         let wrote_without_reading = matches!(self.target.table, MountEndpoints::Engine(_))
             && changes.reads.is_empty()
+            && mount.plugin().is_none()
             && request.snapshot.is_none();
         let mut batch = mount_storage.prepare_batch(changes).await?;
         mounts::bump_version_if_settings_change(mounts, &mut batch)?;

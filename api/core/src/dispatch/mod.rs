@@ -32,6 +32,7 @@
 //!   budget; a refusal by a rate limit quota is recorded only if that is configured; and a failure
 //!   before the audit stage, such as overload or a failed read, has no record. A node without
 //!   devices uses those of another node, if any has one.
+//! - The writes of an external [`plugin`] are not part of that command: it commits each by itself.
 //! - A command prepared on a follower is also conditional on the token, the mount table, the
 //!   policies and every other value that was read.
 //! - A DR secondary executes and replays only what [`secondary`] lists, and a fenced primary only
@@ -63,6 +64,7 @@ mod namespace_boundary;
 mod node_local;
 mod origin;
 mod outcome;
+mod plugin;
 mod rate_limit;
 mod release;
 mod replay;
@@ -96,6 +98,7 @@ pub(crate) use self::{
     loaded_snapshot::unsupported_error as snapshot_unsupported_error,
     namespace_boundary::root_only_error,
     outcome::{FinalResponse, Replay},
+    plugin::was_executed_by_plugin,
     rate_limit::enforce_rate_limit,
     request::{ApiRequest, DispatchMode, READ_SNAPSHOT_ID, RECOVER_SNAPSHOT_ID, SnapshotAccess},
     route::{EndpointProperties, endpoint_properties, leaves_namespace},
@@ -123,6 +126,7 @@ pub(crate) async fn execute(
     let on_secondary = secondary::is_dr_secondary(core, request).await?;
     let resolved = route::resolve(core, request, on_secondary).await?;
     let routed = resolved.route(node, core, request, mode)?;
+    plugin::admit(&routed)?;
     request_metrics::record_routed(&routed);
 
     let timer_guard = request_metrics::CHECK_TOKEN.start();
@@ -248,9 +252,9 @@ async fn handle_and_commit(
         issue_started_at,
     );
 
-    if !outcome.as_ref().is_ok_and(RequestOutcome::has_lease)
-        && execution.early_commit.revoke_provisional_lease().await
-    {
+    if outcome.as_ref().is_ok_and(RequestOutcome::has_lease) {
+        plugin::confirm_lease(routed.request);
+    } else if execution.early_commit.revoke_provisional_lease().await {
         routed.core.request_sweep();
     }
 

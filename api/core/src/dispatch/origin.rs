@@ -58,7 +58,11 @@ impl Execution<'_> {
     pub(super) fn replay_layer(&self, origin: &ResponseOrigin, is_response_wrapped: bool) -> Layer {
         let is_metadata = match self.target.mount.kind.as_str() {
             "kv" | "generic" => self.routed.request.operation.is_write(),
-            "system" => self.target.relative_path.starts_with("leases/"),
+            // The renewal of a plugin's secret has that plugin's mount as its origin.
+            "system" => {
+                self.target.relative_path.starts_with("leases/")
+                    && origin.mount_uuid == self.target.mount.uuid
+            }
             _ => false,
         };
         if is_metadata && !is_response_wrapped {

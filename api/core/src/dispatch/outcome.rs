@@ -56,7 +56,10 @@ impl PipelineResponse {
     pub(super) fn render(&self, request_id: &str) -> Result<response::HttpResponse, ApiError> {
         match (&self.handler_response.refusal, &self.wrap_info) {
             // The handler's writes, such as a count of wrong passwords, are still committed.
-            (Some(failure), _) => Ok(ApiError::clone(failure).into_response(Recipient::Client)),
+            (Some(failure), _) => {
+                let rendered = ApiError::clone(failure).into_response(Recipient::Client);
+                Ok(rendered.with_parts_of_plugin(&self.handler_response))
+            }
             (None, Some(wrap_info)) => {
                 let Response {
                     data,

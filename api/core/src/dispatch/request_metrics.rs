@@ -163,7 +163,7 @@ fn count_issued(routed: &RoutedRequest<'_>, response: &PipelineResponse) {
         && let Some((mount, _)) = routed.mounts.route(&entry.path)
     {
         counter!(TOKEN_CREATION_METRIC,
-            "auth_method" => mount.kind.clone(),
+            "auth_method" => mount.type_name().to_owned(),
             "creation_ttl" => ttl_label(entry.creation_ttl),
             "mount_point" => mount.local_path().to_owned(),
             "namespace" => entry.namespace.metric_label(),
@@ -180,7 +180,7 @@ fn count_issued(routed: &RoutedRequest<'_>, response: &PipelineResponse) {
             "creation_ttl" => ttl_label(response.handler_response.lease_duration),
             "mount_point" => target.mount.local_path().to_owned(),
             "namespace" => target.mount.namespace.metric_label(),
-            "secret_engine" => target.mount.kind.clone(),
+            "secret_engine" => target.mount.type_name().to_owned(),
         )
         .increment(1);
     }

@@ -108,7 +108,7 @@ pub(crate) fn endpoint_properties(
     };
     let relative_path =
         trim_trailing_slash(mount, operation, relative_path).unwrap_or(relative_path);
-    let table = MountEndpoints::for_mount(mount);
+    let table = MountEndpoints::for_path(mount, relative_path);
     let row = table.and_then(|table| table.row(operation, relative_path).ok());
     EndpointProperties {
         is_engine: matches!(table, Some(MountEndpoints::Engine(_))),
@@ -306,7 +306,7 @@ impl ResolvedRequest {
         let mount = route.map(|(mount, _)| &**mount);
         let route = route.filter(|_| kmip::refusal(request, mount).is_none());
         let target = route.and_then(|(mount, relative_path)| {
-            let table = MountEndpoints::for_mount(mount)?;
+            let table = MountEndpoints::for_path(mount, relative_path)?;
             Some(RouteTarget {
                 mount,
                 table,

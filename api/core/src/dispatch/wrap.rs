@@ -12,14 +12,20 @@ use crate::{
     message::{error::ApiError, response},
     state::{
         response_wrapping::{self, ResponseOrigin},
-        token::{self, TokenEntry, TokenOrigin},
+        token::{self, TokenEntry},
     },
     storage::Batch,
-    sys::{self, HandlerEffects},
+    sys::HandlerEffects,
 };
 
 impl Execution<'_> {
-    /// Wraps the response, if the client has requested that and the response has data or a token.
+    /// The shorter of the wrapping TTLs that the client and a plugin have asked for.
+    pub(super) fn wrap_ttl(&self, effects: &HandlerEffects) -> Option<u64> {
+        let ttls = [self.routed.request.wrap_ttl, effects.forced_wrap_ttl];
+        ttls.into_iter().flatten().min()
+    }
+
+    /// Wraps the response, if that was asked for and the response has data or a token.
     pub(super) fn wrap_response(
         &self,
         handler_response: &Response,
@@ -42,10 +48,11 @@ impl Execution<'_> {
             return Ok(Some(wrapped));
         }
 
-        let Some(ttl) = self.routed.request.wrap_ttl else {
+        let Some(ttl) = self.wrap_ttl(effects) else {
             return Ok(None);
         };
-        if handler_response.data.is_none() && handler_response.auth.is_none() {
+        let has_content = handler_response.data.is_some() || handler_response.auth.is_some();
+        if !has_content || handler_response.refusal.is_some() {
             return Ok(None);
         }
         if matches!(handler_response.envelope, Envelope::Raw(_)) {
@@ -55,7 +62,7 @@ impl Execution<'_> {
         let rendered = response::HttpResponse::from_mount_response(
             handler_response,
             &self.routed.request.request_id.to_string(),
-            Some(&self.target.mount.kind),
+            Some(self.target.mount.type_name()),
         )?;
         let accessor = match (&effects.issued_token, &handler_response.data) {
             (Some(issued), _) => issued.entry.accessor.clone(),
@@ -90,7 +97,7 @@ impl Execution<'_> {
             ttl,
             UnixMillis(self.routed.now_ms),
         );
-        let value = sys::access::wrapping::encode_wrapped_response(response_body)?;
+        let value = response_wrapping::encode_wrapped_response(response_body)?;
         let mut wrap_info = self.store_in_cubbyhole(entry, value, origin, batch)?;
         accessor.clone_into(&mut wrap_info.wrapped_accessor);
         Ok(wrap_info)
@@ -100,33 +107,12 @@ impl Execution<'_> {
     pub(super) fn store_in_cubbyhole(
         &self,
         entry: TokenEntry,
-        mut value: ZeroizingVec,
+        value: ZeroizingVec,
         origin: &ResponseOrigin,
         batch: &mut Batch,
     ) -> Result<WrapInfo, ApiError> {
-        let issued =
-            token::generate_and_store(self.storage, entry, TokenOrigin::Request, None, batch)?;
-        let cubbyhole_mount = self
-            .routed
-            .mounts
-            .in_namespace(&issued.entry.namespace)
-            .get("cubbyhole/");
-        let cubbyhole = cubbyhole_mount.ok_or(ApiError::Internal(
-            "the cubbyhole mount is missing".to_owned(),
-        ))?;
-        let storage_path = response_wrapping::response_path(self.storage, cubbyhole, &issued.entry);
-        let layer = response_wrapping::response_layer(self.storage, origin.layer);
-        batch.put(storage_path, std::mem::take(&mut *value), layer);
-
-        // The conversion that follows a change of the mount's layer would miss this value. A
-        // follower's command is already conditional on the whole mount table.
-        if let Some(mount) = self.routed.mounts.find_by_uuid(&origin.mount_uuid)
-            && mount.may_change_seal_wrap()
-            && !self.storage.tracks_read_set()
-        {
-            batch.require_same_layer(mount.layer_source());
-        }
-
+        let tables = (self.storage, self.routed.mounts);
+        let issued = response_wrapping::store(tables, entry, value, origin, batch)?;
         let original_namespace = self.routed.request.moved_from.as_ref();
         Ok(WrapInfo {
             token: issued.token.into(),

@@ -252,6 +252,7 @@ impl Service {
             is_login: OnceLock::new(),
             has_used_token: false.into(),
             has_forwarding_record: false.into(),
+            plugin_call: OnceLock::new(),
         });
         let presents_wrapping_token = sys::access::wrapping::presents_wrapping_token(&request);
 

@@ -120,6 +120,13 @@ impl HttpServer {
                 }
             };
 
+            if dispatch::was_executed_by_plugin(&request) {
+                // No error may say that nothing was done, and no other node may execute it again.
+                return outcome.map_err(|error| match error.status() {
+                    StatusCode::SERVICE_UNAVAILABLE => ApiError::OutcomeUnknown,
+                    _ => error,
+                });
+            }
             maybe_applied |= matches!(outcome, Err(ApiError::OutcomeUnknown));
             if self.from_follower {
                 return match outcome {

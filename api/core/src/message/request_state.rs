@@ -1,6 +1,7 @@
 //! The state that all attempts of a request on this node share.
 
 use std::{
+    any::Any,
     net::IpAddr,
     sync::{OnceLock, atomic::AtomicBool},
     time::Instant,
@@ -31,6 +32,8 @@ pub(crate) struct SharedRequestState {
     pub(crate) has_used_token: AtomicBool,
     /// This node has written the request record that precedes forwarding.
     pub(crate) has_forwarding_record: AtomicBool,
+    /// What an external plugin has done for the request. Only `dispatch/plugin.rs` knows the type.
+    pub(crate) plugin_call: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 
 impl SharedRequestState {

@@ -21,6 +21,7 @@ use serde_json::{Map, Value};
 use strongroom_kit::{
     self as kit, Envelope, Failure as ApiError, ZeroizingVec, response::to_json_bytes,
 };
+use strongroom_plugins::backend::NAMED_HEADER;
 use strongroom_responses::envelope::{WrapInfo, field_names};
 use zeroize::Zeroizing;
 
@@ -182,6 +183,8 @@ impl HttpResponse {
             (Envelope::Raw(content_type), Some(data)) => {
                 http_response
                     .set_header(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+                // A plugin's content type is known only at run time.
+                http_response.set_named_headers(response);
                 zeroizing_bytes(data.to_vec())
             }
             _ => zeroizing_bytes(encode_envelope(response, request_id, None, mount_type)?.0),
@@ -232,6 +235,9 @@ impl HttpResponse {
         };
         let (mut warning_bytes, mut omitted) = (0, 0);
         for (name, value) in &response.headers {
+            if *name == NAMED_HEADER {
+                continue;
+            }
             if *name == kit::header_warning::NAME {
                 let size = name.len() + value.len() + ": \r\n".len();
                 if warning_bytes + size > MAX_WARNING_HEADER_BYTES {
@@ -246,7 +252,32 @@ impl HttpResponse {
             let note = format!("{omitted} more warning(s) do not fit in the response's headers");
             append(kit::header_warning::NAME, &note)?;
         }
+        head.set_named_headers(response);
         Ok(head)
+    }
+
+    /// Sets the [headers of a plugin](NAMED_HEADER), which its host has validated.
+    fn set_named_headers(&mut self, response: &kit::Response) {
+        let lines = response.headers.iter();
+        let lines = lines.filter(|(name, _)| *name == NAMED_HEADER);
+        let parse = |(_, line): &(_, String)| {
+            let (name, value) = line.split_once(':')?;
+            Some((name.parse::<HeaderName>().ok()?, value.parse().ok()?))
+        };
+        self.headers
+            .extend(lines.filter_map(parse).collect::<HeaderMap>());
+    }
+
+    /// Completes the rendered refusal of `response` with the status, headers and body that a plugin
+    /// has chosen for its error.
+    pub(crate) fn with_parts_of_plugin(mut self, response: &kit::Response) -> Self {
+        let status = response.status.and_then(|it| it.try_into().ok());
+        self.status = status.unwrap_or(self.status);
+        self.set_named_headers(response);
+        if let (Envelope::None, Some(body)) = (response.envelope, &response.data) {
+            self.body = zeroizing_bytes([body.as_slice(), b"\n"].concat());
+        }
+        self
     }
 
     /// Renders the response that is returned in place of a wrapped one.

@@ -1,11 +1,12 @@
 //! [`Core`]: the state that works on decrypted data. It exists only while the node is unsealed.
 
 use std::{
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, Weak},
     time::{Duration, Instant},
 };
 
-use strongroom_kit::weak_map::WeakMap;
+use strongroom_kit::{plugin::DatabasePlugins, weak_map::WeakMap};
+use strongroom_plugins::PluginHost;
 use tokio::sync::{Mutex, MutexGuard, Notify, OwnedMutexGuard};
 
 use super::{
@@ -34,6 +35,19 @@ pub struct ClusterIdentity {
     pub id: String,
 }
 
+/// What a core needs to run external plugins. `plugins/` has the functions that use it.
+pub(super) struct PluginRuntime {
+    pub(super) host: Arc<PluginHost>,
+    /// For the calls that plugins make, which outlive any request.
+    pub(super) core: Weak<Core>,
+    /// False while the cluster must not change external systems.
+    pub(super) may_act: Box<dyn Fn() -> bool + Send + Sync>,
+    pub(super) now_ms: fn() -> u64,
+    /// The leader's term to which the running plugins belong.
+    pub(super) term: parking_lot::Mutex<Option<u64>>,
+    pub(super) databases: Arc<dyn DatabasePlugins>,
+}
+
 /// Storage, mount table, tokens and cluster identity of an unsealed node.
 pub struct Core {
     storage: Storage,
@@ -58,6 +72,7 @@ pub struct Core {
     irrevocable_lease_removal: Option<Duration>,
     kms: Option<Arc<dyn Kms>>,
     rotation_guard: OnceLock<Box<dyn RotationGuard>>,
+    plugins: OnceLock<PluginRuntime>,
     cluster: ClusterIdentity,
 }
 
@@ -88,6 +103,7 @@ impl Core {
             irrevocable_lease_removal: None,
             kms: None,
             rotation_guard: OnceLock::new(),
+            plugins: OnceLock::new(),
             cluster,
         }
     }
@@ -136,6 +152,14 @@ impl Core {
 
     pub(crate) fn rotation_guard(&self) -> Option<&dyn RotationGuard> {
         Some(&**self.rotation_guard.get()?)
+    }
+
+    pub(super) fn plugin_runtime(&self) -> &OnceLock<PluginRuntime> {
+        &self.plugins
+    }
+
+    pub(crate) fn database_plugins(&self) -> Option<&Arc<dyn DatabasePlugins>> {
+        Some(&self.plugins.get()?.databases)
     }
 
     /// Enables managed keys.

@@ -60,6 +60,7 @@ pub(crate) async fn run(
     let early_commit = EarlyCommit::new(core.storage(), deadline, None);
     let mount_storage = MountStorage::new(core.storage(), mount)
         .with_rotation_guard(core.rotation_guard())
+        .with_database_plugins(core.database_plugins())
         .with_early_commit(&early_commit)
         .with_synchronous_dr(deadline);
     let store = Transaction::new(&mount_storage);

@@ -7,8 +7,8 @@
 //! 2. Records and caches, whose functions take a `Storage`: `mounts`, `effective_policies`,
 //!    `token`, `leases`, `loaded_snapshot`, and `mount_storage`, the engines' view of storage.
 //! 3. `core`, which owns the caches.
-//! 4. Functions that take a `Core`: `callers`, `managed_keys`, `engine_call`, `revocation`,
-//!    `bulk_revocation`.
+//! 4. Functions that take a `Core`: `callers`, `managed_keys`, `plugins`, `engine_call`,
+//!    `revocation`, `bulk_revocation`.
 
 mod acl_cache;
 pub(crate) mod attempts;
@@ -32,6 +32,7 @@ pub(crate) mod mount_storage;
 pub mod mounts;
 pub mod namespaces;
 pub(crate) mod password_policy;
+pub(crate) mod plugins;
 pub mod policy;
 mod policy_names;
 mod quota_checks;

@@ -8,7 +8,10 @@ mod synchronous;
 
 use std::{
     collections::HashSet,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use async_trait::async_trait;
@@ -17,6 +20,7 @@ use parking_lot::{Mutex, MutexGuard};
 use strongroom_kit::{
     Failure, Feature, Lease, Page, ReadWriteSet, StorageView, StoredValue,
     page::LabelFn,
+    plugin::DatabasePlugins,
     store::{ParseFn, ParsedValue},
 };
 
@@ -43,6 +47,7 @@ pub(crate) struct MountStorage<'a> {
     is_import_unactivated: bool,
     synchronous: Option<synchronous::SynchronousAccess>,
     rotation_guard: Option<&'a dyn RotationGuard>,
+    database_plugins: Option<&'a Arc<dyn DatabasePlugins>>,
 }
 
 impl<'a> MountStorage<'a> {
@@ -58,6 +63,7 @@ impl<'a> MountStorage<'a> {
             is_import_unactivated: false,
             synchronous: None,
             rotation_guard: None,
+            database_plugins: None,
         }
     }
 
@@ -71,6 +77,15 @@ impl<'a> MountStorage<'a> {
     /// Sets the source of [`StorageView::rotation_hold`].
     pub(crate) fn with_rotation_guard(mut self, guard: Option<&'a dyn RotationGuard>) -> Self {
         self.rotation_guard = guard;
+        self
+    }
+
+    /// Sets the result of [`StorageView::database_plugins`].
+    pub(crate) fn with_database_plugins(
+        mut self,
+        plugins: Option<&'a Arc<dyn DatabasePlugins>>,
+    ) -> Self {
+        self.database_plugins = plugins;
         self
     }
 
@@ -311,6 +326,10 @@ impl StorageView for MountStorage<'_> {
 
     fn feature_level(&self) -> u32 {
         self.storage.feature_level()
+    }
+
+    fn database_plugins(&self) -> Option<Arc<dyn DatabasePlugins>> {
+        self.database_plugins.cloned()
     }
 
     fn timeline(&self) -> String {

@@ -8,13 +8,14 @@
 //! - A wrapped response is read in whichever layer it has, and without the cache. Requiring a layer
 //!   would not stop a forger who has the barrier key, because only the barrier protects the token.
 
-use strongroom_kit::{Feature, record};
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{Failure, Feature, Secret, ZeroizingVec, record, response};
 
 use super::{
     mounts::{Mount, MountTable},
-    token::{self, TokenEntry},
+    token::{self, IssuedToken, TokenEntry, TokenOrigin},
 };
-use crate::storage::{Layer, Storage, StorageError};
+use crate::storage::{Batch, Layer, Storage, StorageError};
 
 /// The name of the response in the token's cubbyhole.
 const RESPONSE_NAME: &str = "response";
@@ -60,6 +61,54 @@ impl ResponseOrigin {
             layer,
         })
     }
+}
+
+/// The record in a wrapping token's cubbyhole.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct WrappedResponseRecord {
+    /// The complete response body, as JSON.
+    pub(crate) response: Secret,
+}
+
+/// Encodes a complete response body as a [`WrappedResponseRecord`].
+pub(crate) fn encode_wrapped_response(response_body: &[u8]) -> Result<ZeroizingVec, Failure> {
+    let text = String::from_utf8(response_body.trim_ascii_end().to_vec());
+    let text =
+        text.map_err(|_| Failure::Internal("the response to wrap is not valid UTF-8".to_owned()))?;
+    response::to_json_bytes(&WrappedResponseRecord {
+        response: text.into(),
+    })
+}
+
+/// Issues the wrapping token `entry`, and stores `value` in its cubbyhole.
+pub(crate) fn store(
+    (storage, mounts): (&Storage, &MountTable),
+    entry: TokenEntry,
+    mut value: ZeroizingVec,
+    origin: &ResponseOrigin,
+    batch: &mut Batch,
+) -> Result<IssuedToken, Failure> {
+    let issued = token::generate_and_store(storage, entry, TokenOrigin::Request, None, batch)?;
+    let cubbyhole_mount = mounts
+        .in_namespace(&issued.entry.namespace)
+        .get("cubbyhole/");
+    let cubbyhole = cubbyhole_mount.ok_or(Failure::Internal(
+        "the cubbyhole mount is missing".to_owned(),
+    ))?;
+    let storage_path = response_path(storage, cubbyhole, &issued.entry);
+    let layer = response_layer(storage, origin.layer);
+    batch.put(storage_path, std::mem::take(&mut *value), layer);
+
+    // The conversion that follows a change of the mount's layer would miss this value. A
+    // follower's command is already conditional on the whole mount table.
+    if let Some(mount) = mounts.find_by_uuid(&origin.mount_uuid)
+        && mount.may_change_seal_wrap()
+        && !storage.tracks_read_set()
+    {
+        batch.require_same_layer(mount.layer_source());
+    }
+
+    Ok(issued)
 }
 
 /// Whether wrapped responses may have seal wrap. Versions that do not support this feature level

@@ -26,6 +26,7 @@ use super::{
         pending::{PAGE_SIZE, read},
         to_json,
     },
+    plugins::leases::discard_secret,
     token::{self, EXPIRY_FOLDER},
 };
 use crate::{
@@ -144,6 +145,7 @@ pub(crate) async fn attempt_revocation(
                     && revocation.attempts >= MIN_ATTEMPTS_BEFORE_DISCARD =>
             {
                 Box::pin(announce_discard(core, &revocation, now_ms, deadline)).await?;
+                discard_secret(&mounts, &revocation, &mut batch);
                 delete_pending(queue_path, &mut batch);
             }
             RevocationOutcome::Rejected(_) | RevocationOutcome::Unreachable(_) => {
@@ -226,6 +228,10 @@ async fn revoke_in_engine(
         return Ok(Batch::default());
     };
     let _timing = REVOKE_TIMER.start();
+    if mount.plugin().is_some() {
+        let revoking = core.plugins()?.revoke_secret((&mounts, mount), revocation);
+        return Box::pin(revoking).await;
+    }
     let internal = revocation.internal.clone().into();
     let call = EngineCall::Revoke(&internal);
     let (_, batch) = engine_call::run(core, (&*mounts, &**mount), call, now_ms, deadline).await?;
@@ -468,8 +474,13 @@ pub(crate) async fn revoke_matching(
 
         if on_failure == OnRevocationFailure::Discard {
             let mut batch = Batch::default();
-            for queue_path in &remaining {
-                delete_pending(queue_path, &mut batch);
+            let mounts = core.mount_table().await?;
+            for revocation in &page {
+                let queue_path = revocation.queue_path();
+                if remaining.contains(&queue_path) {
+                    discard_secret(&mounts, revocation, &mut batch);
+                    delete_pending(&queue_path, &mut batch);
+                }
             }
             commit(core.storage(), batch, clock.deadline()).await?;
         } else if is_unreachable {

@@ -71,6 +71,8 @@ pub(crate) struct HandlerEffects {
     /// The ID and new entry of an updated token. It may be the caller's own token, whose use count
     /// has yet to be decremented.
     pub(crate) updated_token: Option<(String, Box<TokenEntry>)>,
+    /// The TTL with which a plugin wants its response wrapped, in seconds.
+    pub(crate) forced_wrap_ttl: Option<u64>,
     /// An earlier response to wrap instead of the handler's.
     pub(crate) rewrapped: Option<RewrappedResponse>,
     /// The mount that originally produced the response, if it was stored under a wrapping token.

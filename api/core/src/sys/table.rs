@@ -26,6 +26,16 @@ impl MountEndpoints {
         mount.is_supported().then(|| Self::System(system))
     }
 
+    /// Like [`MountEndpoints::for_mount`]. For an external plugin, the table depends on what the
+    /// plugin requires for `path`.
+    pub(crate) fn for_path(mount: &Mount, path: &str) -> Option<Self> {
+        let Some(plugin) = mount.plugin() else {
+            return Self::for_mount(mount);
+        };
+        let table = strongroom_plugins::backend::endpoints(plugin.auth_requirement(path));
+        Some(Self::Engine(table))
+    }
+
     /// The declaration of the endpoint for an operation on a path.
     pub(crate) fn row(self, operation: Operation, path: &str) -> Result<&'static Row, ApiError> {
         match self {

@@ -281,10 +281,15 @@ pub async fn store_pending_login(
 
     login.until = now + PENDING_LOGIN_TTL_SECS;
     let id = random::uuid()?;
-    store.put(
-        &format!("{}/{id}", login.until / PENDING_LOGIN_TTL_SECS),
-        &login,
-    )?;
+    let window = login.until / PENDING_LOGIN_TTL_SECS;
+    // Only the grant of an auth plugin may hold secrets. A read accepts either layer.
+    let seal_wrap = (login.grant.internal).contains_key(strongroom_kit::plugin::LOGIN_FIELD);
+    let path = format!("{}/{window}/{id}", PendingMfaLogin::FOLDER);
+    store.write(
+        path,
+        Some(strongroom_kit::Storable::encode(&login)?),
+        seal_wrap,
+    );
     Ok(id)
 }
 

@@ -299,6 +299,30 @@ pub(crate) fn queue_revocation(
         error: String::new(),
         internal: entry.internal.clone(),
     };
+    queue(revocation, batch)
+}
+
+/// Like [`queue_revocation`], for a secret that a request to `path` has created in the mount with
+/// the UUID `mount`, and that has not become `lease`.
+pub(crate) fn queue_unissued(
+    (path, mount): (&str, &str),
+    lease: &Lease,
+    now_ms: u64,
+    batch: &mut Batch,
+) -> Result<PendingRevocation, ApiError> {
+    let revocation = PendingRevocation {
+        id: new_id(path)?,
+        mount: mount.to_owned(),
+        system: lease.system.clone(),
+        pending_since: UnixMillis(now_ms),
+        attempts: 0,
+        error: String::new(),
+        internal: parse_internal_data(&lease.internal)?,
+    };
+    queue(revocation, batch)
+}
+
+fn queue(revocation: PendingRevocation, batch: &mut Batch) -> Result<PendingRevocation, ApiError> {
     let queue_path = revocation.queue_path();
     batch.put(
         format!("{PENDING_REVOCATIONS_FOLDER}/{queue_path}"),

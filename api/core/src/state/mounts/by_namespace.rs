@@ -154,7 +154,7 @@ impl strongroom_kit::MountLookup for NamespaceMounts<'_> {
         let mount = self
             .find_by_accessor(accessor)
             .filter(|candidate| !candidate.tainted)?;
-        Some((mount.local_path().to_owned(), mount.kind.clone()))
+        Some((mount.local_path().to_owned(), mount.type_name().to_owned()))
     }
 
     fn namespace_id(&self) -> &str {

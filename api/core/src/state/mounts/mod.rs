@@ -23,7 +23,8 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Endpoints, Failure, Feature, TtlCalculation};
+use strongroom_kit::{AuthRequirement, Endpoints, Failure, Feature, TtlCalculation};
+use strongroom_plugins::{MountPlugin, PluginType, backend};
 
 pub(crate) use self::table::bump_version_if_settings_change;
 use self::timers::RouteTimers;
@@ -102,8 +103,7 @@ pub struct MountConfig {
     /// The request headers that are passed to the secrets engine or auth method.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub passthrough_request_headers: Vec<String>,
-    /// The response headers that a plugin may set. Stored for compatibility with Vault; it has no
-    /// effect.
+    /// The response headers that an external plugin may set.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allowed_response_headers: Vec<String>,
     /// The names or IDs of the managed keys that the mount may use.
@@ -195,9 +195,12 @@ pub struct Mount {
     pub uuid: String,
     /// The mount accessor, `<type>_<8 hex digits>`.
     pub accessor: String,
-    /// The type of the secrets engine or auth method.
+    /// The type of the built-in secrets engine or auth method. It is `plugin` for every external
+    /// plugin, so that nothing that is specific to a built-in type applies to a plugin of that name.
     #[serde(rename = "type")]
     pub kind: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    plugin: Option<Box<MountPlugin>>,
     /// The human-readable description.
     pub description: String,
     /// Only reported, in mount lists and usage counts. DR replication copies local mounts too, as
@@ -257,6 +260,7 @@ impl Mount {
             accessor,
             uuid,
             kind: kind.to_owned(),
+            plugin: None,
             description: description.to_owned(),
             local: false,
             seal_wrap: false,
@@ -271,6 +275,41 @@ impl Mount {
             system: LeaseLimits::default(),
             timers: RouteTimers::default(),
         }
+    }
+
+    /// Lets an external plugin serve the mount.
+    #[must_use]
+    pub fn with_plugin(mut self, plugin: MountPlugin) -> Self {
+        "plugin".clone_into(&mut self.kind);
+        self.plugin = Some(Box::new(plugin));
+        self
+    }
+
+    /// The external plugin that serves the mount, if any.
+    #[must_use]
+    pub fn plugin(&self) -> Option<&MountPlugin> {
+        self.plugin.as_deref()
+    }
+
+    /// The type of plugin that can serve the mount.
+    pub(crate) fn plugin_type(&self) -> PluginType {
+        if self.is_auth() {
+            PluginType::Auth
+        } else {
+            PluginType::Secret
+        }
+    }
+
+    /// The type that clients see: the built-in type, or the name of the external plugin.
+    #[must_use]
+    pub fn type_name(&self) -> &str {
+        self.plugin().map_or(&self.kind, |plugin| &plugin.name)
+    }
+
+    /// The version that clients see.
+    pub(crate) fn running_version(&self) -> &str {
+        let running = self.plugin().map(|plugin| plugin.running.as_ref());
+        running.map_or(ENGINE_VERSION, |it| it.map_or("", |it| &it.version))
     }
 
     /// Moves a new mount from the root namespace into `namespace`.
@@ -305,7 +344,7 @@ impl Mount {
     /// identifiers.
     pub fn assign_identifiers(&mut self, digest: &[u8; 32]) {
         (self.uuid, self.accessor) =
-            Self::derive_identifiers(self.local_path(), &self.kind, digest);
+            Self::derive_identifiers(self.local_path(), self.type_name(), digest);
     }
 
     /// Derives a UUID and an accessor (`<type>_<8 hex digits>`, prefixed with `auth_` for auth
@@ -413,6 +452,8 @@ impl Mount {
     pub(crate) fn engine(&self) -> Option<&'static Endpoints> {
         if self.version != ENTRY_VERSION {
             None
+        } else if self.plugin.is_some() {
+            Some(backend::endpoints(AuthRequirement::Capability))
         } else if self.is_auth() {
             catalog().auth_method(&self.kind)
         } else {
@@ -437,6 +478,7 @@ impl Mount {
     /// Fails if a cluster at feature level `level` may have nodes that lack the mount's type.
     pub fn require_level(&self, level: u32) -> Result<(), Failure> {
         Feature::CredentialEngines.require_for(&self.kind, self.is_credential_engine(), level)?;
+        Feature::Plugins.require_for(self.type_name(), self.plugin.is_some(), level)?;
         Feature::KmipEngine.require_for(&self.kind, self.kind == "kmip", level)
     }
 

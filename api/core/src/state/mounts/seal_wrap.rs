@@ -114,11 +114,12 @@ impl Mount {
         !matches!(self.kind.as_str(), "system" | "token" | "cubbyhole")
     }
 
-    /// Whether the mount uses seal wrap when that is not suspended. Engines that store keys always
-    /// use it.
+    /// Whether the mount uses seal wrap when that is not suspended. Engines that store keys, and
+    /// external plugins, always use it.
     pub(crate) fn wants_seal_wrap(&self) -> bool {
         self.seal_wrap
             || self.is_credential_engine()
+            || self.plugin().is_some()
             || matches!(
                 self.kind.as_str(),
                 "database" | "identity" | "kmip" | "pki" | "rabbitmq" | "ssh" | "totp" | "transit"

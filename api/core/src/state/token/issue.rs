@@ -4,6 +4,7 @@ use strongroom_kit::{
     LoginGrant, TtlCalculation, ZeroizingVec, addresses::parse_cidr, case::Case as _, random,
     response, time::UnixMillis,
 };
+use strongroom_plugins::records::{LOGIN_FIELD, StoredLogin};
 use strongroom_responses::envelope::TokenAuthResponse;
 use zeroize::Zeroizing;
 
@@ -248,6 +249,7 @@ pub(crate) async fn issue_for_login(
         ..TokenEntry::default()
     };
 
+    move_plugin_login(mount, &mut entry, batch)?;
     entry.set_ttl(ttl, UnixMillis(login.now_ms));
     let mut issued = issue(storage, entry, TokenOrigin::Request, None, batch).await?;
     issued.warnings.extend(warning);
@@ -260,6 +262,27 @@ pub(crate) fn parse_cidrs(texts: &[String]) -> Result<Vec<ipnet::IpNet>, ApiErro
     networks.ok_or_else(|| {
         ApiError::bad_request("the token's bound CIDRs contain an invalid address or CIDR block")
     })
+}
+
+/// Moves an auth plugin's data, which may hold the client's password, from a new token to a
+/// seal-wrapped record of its mount. Only a renewal needs the data, so other tokens drop it.
+fn move_plugin_login(
+    mount: &Mount,
+    entry: &mut TokenEntry,
+    batch: &mut Batch,
+) -> Result<(), ApiError> {
+    let Some(json) = entry.internal.remove(LOGIN_FIELD) else {
+        return Ok(());
+    };
+    let login = serde_json::from_str::<StoredLogin>(&json);
+    entry.renewable &= login.is_ok_and(|login| login.renewable);
+    if entry.renewable {
+        let folder = <StoredLogin as strongroom_kit::StoredRecord>::FOLDER;
+        let path = format!("{}/{folder}/{}", mount.folder(), random::uuid()?);
+        batch.put(path.clone(), json.into_bytes(), mount.data_layer());
+        entry.internal.insert(LOGIN_FIELD.to_owned(), path);
+    }
+    Ok(())
 }
 
 /// The entry of a single-use token that can only read its wrapped response. `origin_mount_uuid`

@@ -306,6 +306,12 @@ pub(crate) async fn revoke(
     batch.delete(format!("{LEASES_FOLDER}/{}", lease_id(entry, id)));
     batch.deletes(expiry_index_path(entry, id));
     batch.deletes(entry.held_request_path());
+    batch.deletes(
+        entry
+            .internal
+            .get(strongroom_kit::plugin::LOGIN_FIELD)
+            .cloned(),
+    );
     if !entry.parent.is_empty() {
         batch.delete(format!("{CHILDREN_FOLDER}/{}/{id}", entry.parent));
     }

@@ -60,12 +60,18 @@ pub(crate) async fn collect_mfa_constraints(
     batch: &mut Batch,
 ) -> Result<MfaConstraints, Failure> {
     let mut constraints =
-        identity::required_mfa(store, resolved_identity, &mount.accessor, &mount.kind).await?;
+        identity::required_mfa(store, resolved_identity, &mount.accessor, mount.type_name())
+            .await?;
     for ancestor_mount in mounts.identity_stores_above(&mount.namespace) {
         let mount_storage = MountStorage::new(storage, ancestor_mount).for_write();
         let store = Transaction::new(&mount_storage);
-        for (mut name, methods) in
-            identity::required_mfa(&store, resolved_identity, &mount.accessor, &mount.kind).await?
+        for (mut name, methods) in identity::required_mfa(
+            &store,
+            resolved_identity,
+            &mount.accessor,
+            mount.type_name(),
+        )
+        .await?
         {
             // A namespace must not replace an enforcement of its parent by one of the same name.
             if constraints.contains_key(&name) {

@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     AuthRequirement, Capabilities, Data, Endpoint, Envelope, Failure, Operation, Response, Secret,
-    UntypedParams, ZeroizingVec, read, response, write,
+    UntypedParams, ZeroizingVec, read, write,
 };
 use zeroize::Zeroizing;
 
@@ -123,8 +123,10 @@ async fn take_wrapped_response(
     let key = storage.stored_key(&path)?;
     let stored = storage.read_uncached(&path, &key, None).await?;
     let stored = stored.ok_or_else(invalid_wrapping_token)?;
-    let wrapped: WrappedResponseRecord = strongroom_kit::record::decode(&stored.value)
-        .map_err(|_| Failure::Internal("the stored wrapped response is malformed".to_owned()))?;
+    let wrapped: response_wrapping::WrappedResponseRecord =
+        strongroom_kit::record::decode(&stored.value).map_err(|_| {
+            Failure::Internal("the stored wrapped response is malformed".to_owned())
+        })?;
 
     let mut batch = Batch::default();
     // Only one request can get the response, and none after the token was revoked.
@@ -142,13 +144,6 @@ async fn take_wrapped_response(
     Ok(Zeroizing::new(
         wrapped.response.reveal().as_bytes().to_vec(),
     ))
-}
-
-/// The record in a wrapping token's cubbyhole.
-#[derive(Deserialize, Serialize)]
-pub(crate) struct WrappedResponseRecord {
-    /// The complete response body, as JSON.
-    pub(crate) response: Secret,
 }
 
 async fn unwrap(cx: SysContext<'_>, params: WrappingTokenRequest) -> Result<Response, Failure> {
@@ -201,14 +196,4 @@ async fn lookup(
         creation_time: token::format_timestamp(entry.issued_ms),
         creation_ttl: entry.creation_ttl,
     }))
-}
-
-/// Encodes a complete response body as a [`WrappedResponseRecord`].
-pub(crate) fn encode_wrapped_response(response_body: &[u8]) -> Result<ZeroizingVec, Failure> {
-    let text = String::from_utf8(response_body.trim_ascii_end().to_vec());
-    let text =
-        text.map_err(|_| Failure::Internal("the response to wrap is not valid UTF-8".to_owned()))?;
-    response::to_json_bytes(&WrappedResponseRecord {
-        response: text.into(),
-    })
 }

@@ -21,7 +21,7 @@ use strongroom_responses::{
 };
 
 use super::{
-    leases,
+    external, leases,
     mount_fields::{
         self, TuneMountRequest, is_reserved, parse_secrets_engine, validate_mount_path,
     },
@@ -34,7 +34,7 @@ use crate::{
         core::Core,
         leases::{RevocationClock, has_pending_revocations, revoke_prefix},
         mounts::{
-            AUTH_PREFIX, ENGINE_VERSION, Mount, MountChange, MountConfig, MountError, MountTable,
+            AUTH_PREFIX, Mount, MountChange, MountConfig, MountError, MountTable,
             seal_wrap::{SealWrapConfig, SealWrapMode},
         },
     },
@@ -50,7 +50,7 @@ const REMOVE_BATCH_SIZE: usize = 500;
 /// A top-level `plugin_version` is ignored, as in Vault, which reads it only from `config`.
 const UNSUPPORTED_ENABLE_FIELDS: &[UnsupportedField] = &[UnsupportedField::ignored(
     "plugin_version",
-    "every secrets engine and auth method is built in",
+    "set it in `config`",
 )];
 
 #[rustfmt::skip]
@@ -125,24 +125,26 @@ impl From<&Mount> for MountResponse {
             mount.kind.as_str(),
             "system" | "cubbyhole" | "identity" | "token"
         );
+        let plugin = mount.plugin();
+        let running = plugin.and_then(|plugin| plugin.running.as_ref());
         Self {
             accessor: mount.accessor.clone(),
             config: mount.config.clone(),
-            deprecation_status: (!is_singleton).then_some("supported".into()),
+            deprecation_status: (!is_singleton && plugin.is_none()).then_some("supported".into()),
             description: mount.description.clone(),
             dr_synchronous: mount.dr_synchronous,
             external_entropy_access: mount.external_entropy_access,
             local: mount.local,
             options: mount.options.clone(),
-            plugin_version: "".into(),
-            running_plugin_version: ENGINE_VERSION.into(),
-            running_sha256: "".into(),
+            plugin_version: plugin.map_or("".into(), |it| it.version.clone().into()),
+            running_plugin_version: mount.running_version().to_owned().into(),
+            running_sha256: running.map_or("".into(), |it| it.sha256.clone().into()),
             seal_wrap: mount.seal_wrap,
             seal_wrap_mode: mount.reported_seal_wrap_mode(),
             seal_wrap_skipped: mount.seal_wrap_changed.and_then(|change| change.skipped),
             seal_wrap_state: mount.seal_wrap_state().map(Into::into),
             seal_wrap_warning: mount.seal_wrap_warning(),
-            r#type: mount.kind.clone(),
+            r#type: mount.type_name().to_owned(),
             uuid: mount.uuid.clone(),
         }
     }
@@ -312,7 +314,11 @@ async fn enable_secrets_engine(
     params: UntypedParams<MountPath, EnableMountRequest>,
 ) -> Result<Response, Failure> {
     let path = validate_mount_path(&params.path.path)?;
-    add_mount(cx, parse_secrets_engine(&path, cx.request.fields)?).await
+    let mount = match external::parse_mount(cx, &path).await? {
+        Some(mount) => mount,
+        None => parse_secrets_engine(&path, cx.request.fields)?,
+    };
+    add_mount(cx, mount).await
 }
 
 async fn enable_auth_method(
@@ -320,11 +326,11 @@ async fn enable_auth_method(
     params: UntypedParams<MountPath, EnableMountRequest>,
 ) -> Result<Response, Failure> {
     let path = mount_fields::validate_auth_path(&params.path.path)?;
-    add_mount(
-        cx,
-        mount_fields::parse_auth_method(&path, cx.request.fields)?,
-    )
-    .await
+    let mount = match external::parse_mount(cx, &path).await? {
+        Some(mount) => mount,
+        None => mount_fields::parse_auth_method(&path, cx.request.fields)?,
+    };
+    add_mount(cx, mount).await
 }
 
 /// Adds a mount. Its UUID and accessor are derived from the request ID, so that a retry finds its
@@ -656,6 +662,9 @@ async fn read_tuning(
     if mount.dr_synchronous {
         data.insert("dr_synchronous".to_owned(), true.into());
     }
+    if let Some(plugin) = mount.plugin().filter(|plugin| !plugin.version.is_empty()) {
+        data.insert("plugin_version".to_owned(), plugin.version.clone().into());
+    }
     data.insert("description".to_owned(), mount.description.clone().into());
     if let Some(options) = mount.options.as_ref().filter(|options| !options.is_empty()) {
         data.insert("options".to_owned(), serde_json::json!(options));
@@ -695,6 +704,8 @@ async fn apply_tuning(cx: SysContext<'_>, path: &str) -> Result<Response, Failur
     }
     let dropped_settings = OnceLock::new();
     let upgraded_path = OnceLock::new();
+    let before = find_tunable_mount(cx, &*sys.mounts().await?, path).cloned();
+    let plugin_version = external::tuned_version(cx, before.as_deref()).await?;
     let default_mode = SealWrapConfig::load(core.storage()).await?.default_mode;
 
     let plan_change = |table: &MountTable| {
@@ -704,7 +715,7 @@ async fn apply_tuning(cx: SysContext<'_>, path: &str) -> Result<Response, Failur
             )));
         };
 
-        let mut tuned = Mount::clone(mount);
+        let mut tuned = external::with_version(mount, plugin_version.as_deref());
         mount_fields::apply_tuning(&mut tuned, fields)
             .map_err(|error| MountError::Refused(error.to_string()))?;
         if let Some(mode) = tuned.seal_wrap_mode
@@ -754,6 +765,7 @@ async fn apply_tuning(cx: SysContext<'_>, path: &str) -> Result<Response, Failur
     core.mounts()
         .change(core.storage(), &sys.request_id, sys.deadline, plan_change)
         .await?;
+    external::apply_options(core, before.as_deref()).await;
 
     let mut response = warn_if_seal_wrap_inactive(
         sys,

@@ -34,6 +34,7 @@ use crate::{
         leases::{self, PendingRevocation, PendingRevocationScan, RevocationClock, StoredLease},
         mounts::Mount,
         namespaces::Namespace,
+        response_wrapping::ResponseOrigin,
         revocation::{self, OnRevocationFailure},
         token::{self, LEASES_FOLDER, StoredToken},
     },
@@ -304,13 +305,24 @@ async fn renew_secret_lease(
         increment: increment.min(token_ttl_left.unwrap_or(u64::MAX)),
         age,
     };
-    let engine_data = entry.internal.clone().into();
-    let call = EngineCall::Renew(&engine_data, renewal);
-    let execution = engine_call::run(core, (&*mounts, &**mount), call, now_ms, cx.engine.deadline);
-    let (lease, mut batch) = execution.await?;
-    let lease = match lease {
-        Some(lease) => lease,
-        None => entry.to_lease()?,
+    let (lease, mut response, mut batch) = if mount.plugin().is_some() {
+        let renewing = (core.plugins()?).renew_secret((&mounts, mount), &entry, renewal.increment);
+        let (mut response, batch) = Box::pin(renewing).await?;
+        let Some(lease) = response.lease.take() else {
+            return Ok(response);
+        };
+        // The response may repeat the credential.
+        let origin = ResponseOrigin::from_mount(mount);
+        cx.engine.effects.lock().response_origin = Some(origin);
+        entry.renewable = lease.renewable;
+        (*lease, response, batch)
+    } else {
+        let engine_data = entry.internal.clone().into();
+        let call = EngineCall::Renew(&engine_data, renewal);
+        let execution = engine_call::run(core, (&mounts, mount), call, now_ms, cx.engine.deadline);
+        let (lease, batch) = execution.await?;
+        let lease = lease.map_or_else(|| entry.to_lease(), Ok)?;
+        (lease, Response::default(), batch)
     };
 
     let lifetime = TtlCalculation {
@@ -333,12 +345,12 @@ async fn renew_secret_lease(
     leases::put(&id, Some(previous_expiry_ms), &entry, &mut batch)?;
     cx.engine.commit_with_response(batch);
 
+    response.warnings.extend(warning);
     Ok(Response {
         lease_id: cx.engine.namespace.lease_id(&id),
         lease_duration: ttl,
-        renewable: true,
-        warnings: warning.into_iter().collect(),
-        ..Response::default()
+        renewable: entry.renewable,
+        ..response
     })
 }
 

@@ -2,6 +2,7 @@
 
 pub(super) mod catalog;
 pub(crate) mod endpoints;
+mod external;
 pub(crate) mod leases;
 pub(super) mod managed_keys;
 pub(crate) mod mount_fields;

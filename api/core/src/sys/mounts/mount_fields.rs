@@ -11,6 +11,7 @@ use strongroom_kit::{
     fields::parse_bool,
     fields::{RawField, StringMap},
 };
+use strongroom_plugins::MountPlugin;
 use strongroom_responses::phrases::UNKNOWN_MOUNT_TYPE;
 
 use crate::state::catalog::catalog;
@@ -59,7 +60,8 @@ pub(super) struct TuneMountRequest {
     description: String,
     /// Options of the mount's type, such as `version` for `kv`. Omitted keys keep their values.
     options: BTreeMap<String, String>,
-    /// Must be empty or a built-in version, which contains `+builtin`.
+    /// The version of the mount's external plugin, which takes effect when the plugin is reloaded. For
+    /// a built-in type, it must be empty or contain `+builtin`.
     plugin_version: String,
     /// The other tunable settings.
     #[serde(flatten)]
@@ -117,7 +119,46 @@ pub(crate) fn parse_secrets_engine(path: &str, fields: &RawMountFields) -> Resul
     let mut options = parse_options(fields)?;
     let kind = parse_engine_type(fields, &mut options)?;
     check_options(kind, options.as_ref())?;
-    build_mount(path, kind, options, fields)
+    apply_enable_fields(Mount::new(path, kind, ""), options, fields)
+}
+
+/// The name and version of the plugin that an enable request names.
+pub(super) fn requested_plugin(fields: &RawMountFields) -> Result<(&str, &str), ApiError> {
+    let config = fields.get("config").and_then(Value::as_object);
+    let configured = |name| config.map_or(Ok(""), |config| text_field(config, name));
+    let name = match (
+        text_field(fields, "type")?,
+        text_field(fields, "plugin_name")?,
+    ) {
+        ("" | "plugin", "") => configured("plugin_name").unwrap_or_default(),
+        ("" | "plugin", name) | (name, _) => name,
+    };
+    let is_reserved = NOT_MOUNTABLE.contains(&name);
+    let name = if is_reserved { "" } else { name };
+    Ok((name, configured("plugin_version")?))
+}
+
+/// Builds the mount from a request to enable an external plugin.
+pub(super) fn parse_plugin_mount(
+    path: &str,
+    plugin: MountPlugin,
+    fields: &RawMountFields,
+) -> Result<Mount, ApiError> {
+    let mount = Mount::new(path, &plugin.name, "").with_plugin(plugin);
+    let mount = apply_enable_fields(mount, parse_options(fields)?, fields)?;
+    check_plugin_settings(&mount)?;
+    Ok(mount)
+}
+
+/// Refuses the restrictions that are not enforced for an external plugin.
+fn check_plugin_settings(mount: &Mount) -> Result<(), ApiError> {
+    let lockout = mount.config.user_lockout_config.as_ref();
+    if mount.plugin().is_some()
+        && lockout.is_some_and(|it| !it.lockout_disable && *it != UserLockout::default())
+    {
+        return bad_request("user lockout is not supported for external plugins");
+    }
+    Ok(())
 }
 
 /// Builds the mount from a request to enable an auth method.
@@ -134,20 +175,15 @@ pub(crate) fn parse_auth_method(path: &str, fields: &RawMountFields) -> Result<M
         }
         _ => {}
     }
-    let mut mount = build_mount(path, kind, parse_options(fields)?, fields)?;
-    if mount.config.token_type.is_empty() {
-        "default-service".clone_into(&mut mount.config.token_type);
-    }
-    Ok(mount)
+    apply_enable_fields(Mount::new(path, kind, ""), parse_options(fields)?, fields)
 }
 
-fn build_mount(
-    path: &str,
-    kind: &str,
+fn apply_enable_fields(
+    mut mount: Mount,
     options: Option<BTreeMap<String, String>>,
     fields: &RawMountFields,
 ) -> Result<Mount, ApiError> {
-    let mut mount = Mount::new(path, kind, text_field(fields, "description")?);
+    text_field(fields, "description")?.clone_into(&mut mount.description);
     mount.local = bool_field(fields, "local")?.unwrap_or(false);
     mount.seal_wrap = bool_field(fields, "seal_wrap")?.unwrap_or(false);
     apply_seal_wrap_mode(&mut mount, fields)?;
@@ -157,7 +193,7 @@ fn build_mount(
     match fields.get("config") {
         None | Some(Value::Null) => {}
         Some(Value::Object(config)) => {
-            check_plugin_version(kind, config)?;
+            check_plugin_version(&mount, config)?;
             // These two are also accepted in `config`, because an enable request has its
             // other tunable settings there.
             apply_seal_wrap_mode(&mut mount, config)?;
@@ -165,6 +201,9 @@ fn build_mount(
             apply_enable_config(&mut mount.config, config)?;
         }
         Some(_) => return wrong_type("config", "an object"),
+    }
+    if mount.is_auth() && mount.config.token_type.is_empty() {
+        "default-service".clone_into(&mut mount.config.token_type);
     }
     Ok(mount)
 }
@@ -355,7 +394,7 @@ pub(super) fn apply_tuning(mount: &mut Mount, fields: &RawMountFields) -> Result
             return bad_request("cannot downgrade mount from version 2");
         }
     }
-    Ok(())
+    check_plugin_settings(mount)
 }
 
 fn check_tunable(mount: &Mount, fields: &RawMountFields) -> Result<(), ApiError> {
@@ -393,13 +432,15 @@ fn check_tunable(mount: &Mount, fields: &RawMountFields) -> Result<(), ApiError>
     {
         return bad_request("cannot tune parameter trim_request_trailing_slashes of sys/");
     }
-    check_plugin_version(&mount.kind, fields)
+    check_plugin_version(mount, fields)
 }
 
 /// Accepts any built-in version, because a configuration that was written for Vault names Vault's
-/// version.
-fn check_plugin_version(kind: &str, fields: &RawMountFields) -> Result<(), ApiError> {
+/// version. The version of an external plugin is looked up in the catalog by the caller.
+fn check_plugin_version(mount: &Mount, fields: &RawMountFields) -> Result<(), ApiError> {
+    let kind = &mount.kind;
     match text_field(fields, "plugin_version")? {
+        _ if mount.plugin().is_some() => Ok(()),
         version if version.is_empty() || version.contains("+builtin") => Ok(()),
         version => bad_request(format!(
             "{UNKNOWN_MOUNT_TYPE} in the catalog: {kind}, version={version}"
@@ -531,7 +572,7 @@ fn ttl_field(fields: &RawMountFields, name: &str) -> Result<Option<u64>, String>
     }
 }
 
-fn text_field<'f>(fields: &'f RawMountFields, name: &str) -> Result<&'f str, ApiError> {
+pub(super) fn text_field<'f>(fields: &'f RawMountFields, name: &str) -> Result<&'f str, ApiError> {
     match fields.get(name) {
         None | Some(Value::Null) => Ok(""),
         Some(Value::String(text)) => Ok(text),

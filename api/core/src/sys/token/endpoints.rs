@@ -367,8 +367,10 @@ impl Sys {
             entry.period = role.token_period.0;
         }
 
+        let mut request = *cx.request;
+        request.renewal.increment = increment.0;
         if let Some((settings, mount_ttl_limits, writes)) =
-            core.renew_with_auth_method(&entry, cx.request).await?
+            core.renew_with_auth_method(&entry, &request).await?
         {
             if let Some(batch) = writes {
                 cx.engine.commit_with_response(batch);

@@ -75,7 +75,13 @@ impl Core {
             request: &request,
         };
 
-        let (settings, groups) = match table.renew_token_with_groups(cx, &internal).await? {
+        let decision = if mount.plugin().is_some() {
+            let renewing = (self.plugins()?).renew_token((&mounts, mount), &store, entry, &request);
+            Some(Box::pin(renewing).await?)
+        } else {
+            table.renew_token_with_groups(cx, &internal).await?
+        };
+        let (settings, groups) = match decision {
             Some(renewed) => (Some(renewed.settings), renewed.group_aliases),
             None => (None, None),
         };
