@@ -7,21 +7,35 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use strongroom_external::{
     login_guard,
-    rotation::{RootRotationUpdate, WithRootRotation, with_root_status},
+    rotation::{CombinedFields, RootRotationUpdate, WithRootRotation, with_root_status},
 };
-use strongroom_kit::{Cx, Data, Failure, Feature, NamePath, PartialUpdate, Response, lease_origin};
+use strongroom_kit::{
+    Cx, Data, Failure, Feature, NamePath, PartialUpdate, RequestFields, Response,
+    fields::{self, UntypedParams, parse_bool},
+    lease_origin,
+};
 use strongroom_responses::engines::DatabaseConnectionResponse;
 
 use crate::{
-    details,
+    details::{self, find_password_range, is_detail},
     driver_api::{DatabaseDriver, with_database_timeout},
-    drivers::{self, load_connection},
+    drivers::{self, load_connection, plugin::hold_leadership},
     login::{self, guarded_driver},
+    plugin_connections::{configure_plugin, fields_for_built_in, select_plugin},
     records::connection::DatabaseConnection,
     root_rotation::{PendingRootRotation, credential},
 };
+
+/// Details of Vault's SQL plugins that the built-in drivers lack.
+const CLOUD_LOGIN_FIELDS: [&str; 4] = [
+    "auth_type",
+    "service_account_json",
+    "use_private_ip",
+    "use_psc",
+];
 
 pub(crate) async fn read_connection(
     cx: Cx<'_>,
@@ -31,7 +45,7 @@ pub(crate) async fn read_connection(
     if let Some(url) = &mut connection.connection_url {
         *url = redact_url_password(url);
     }
-    let response = Response::from_data(&DatabaseConnectionResponse {
+    let mut data = fields::to_object(&DatabaseConnectionResponse {
         allowed_roles: connection.allowed_roles.clone(),
         connection_details: details::connection_details(&connection)?,
         password_policy: connection.password_policy.clone(),
@@ -42,23 +56,13 @@ pub(crate) async fn read_connection(
         disable_automated_rotation: connection.disable_automated_rotation,
         ..DatabaseConnectionResponse::default()
     })?;
-    with_root_status(cx, credential(&name), response).await
-}
-
-/// The start and end of a literal password in the `user:password@` of `url`. A placeholder does not
-/// count. A password with an unescaped `/` or `?`, or in a `password=` parameter, is not found.
-fn find_password_range(url: &str) -> Option<(usize, usize)> {
-    let start = url.find("://").map_or(0, |scheme_end| scheme_end + 3);
-    let authority = url.get(start..)?;
-    let end = authority.find(['/', '?']).unwrap_or(authority.len());
-    let authority = authority.get(..end)?;
-    let (user_info, _) = authority.rsplit_once('@')?;
-    let (name, password) = user_info.split_once(':')?;
-    let password_start = start + name.len() + 1;
-    if password.is_empty() || password.contains("{{") {
-        return None;
+    if connection.is_external() && !connection.plugin_version.is_empty() {
+        data.insert(
+            "running_plugin_version".to_owned(),
+            connection.plugin_version.into(),
+        );
     }
-    Some((password_start, password_start + password.len()))
+    with_root_status(cx, credential(&name), Response::from_data(&data)?).await
 }
 
 /// Whether `url` has a password of its own, which a rotation would leave behind.
@@ -86,39 +90,120 @@ fn redact_url_password(url: &str) -> String {
 
 pub(crate) async fn write_connection(
     cx: Cx<'_>,
-    WithRootRotation {
-        params: change,
-        rotation,
-    }: WithRootRotation<PartialUpdate<DatabaseConnection>>,
+    params: UntypedParams<NamePath, CombinedFields<DatabaseConnection, RootRotationUpdate>>,
 ) -> Result<Response, Failure> {
-    let root = credential(&change.name);
+    let name = &params.path.name;
+    let root = credential(name);
     // A rotation in flight would invalidate the password that this request verifies.
     let _lock = root.lock(cx).await?;
-    let old = cx.store.get::<DatabaseConnection>(&change.name).await?;
-    let next_password = old.as_ref().and_then(|old| old.next_password.clone());
-    let spellings = old.as_ref().map(|old| old.spellings.clone());
-    let old_address = old.as_ref().and_then(|old| address_of(cx, old));
-    let mut connection = change.apply_to(old.clone())?;
-    // These fields are internal: a request must not set them. For `spellings`, see `details.rs`.
-    connection.next_password = next_password;
-    connection.spellings = spellings.unwrap_or_default();
+    let old = cx.store.get::<DatabaseConnection>(name).await?;
+    let plugin_version = select_plugin(cx, old.as_ref()).await?;
+
+    // Only an external plugin knows the types of its details.
+    let mut unknown_fields = Vec::new();
+    let WithRootRotation::<PartialUpdate<DatabaseConnection>> {
+        params: change,
+        rotation,
+    } = if plugin_version.is_some() {
+        let is_setting = |field: &str| !is_detail(field);
+        details::decode(name, cx.request.fields, is_setting, &mut unknown_fields)?
+    } else {
+        let fields = fields_for_built_in(cx, old.as_ref())?;
+        let is_supported =
+            |field: &str| !CLOUD_LOGIN_FIELDS.contains(&field) && field != "self_managed";
+        details::decode(name, &fields, is_supported, &mut unknown_fields)?
+    };
+    unknown_fields.retain(|field| is_detail(field));
+
+    let stored = old.clone().unwrap_or_default();
+    let mut connection = DatabaseConnection {
+        // These fields are internal: a request must not set them.
+        next_password: stored.next_password,
+        spellings: stored.spellings,
+        plugin_details: stored.plugin_details.filter(|_| plugin_version.is_some()),
+        ..change.apply_to(old.clone())?
+    };
     if connection.plugin_name.is_empty() {
         return Err(Failure::bad_request("empty plugin name"));
     }
-
-    let invalid_config = |error: Failure| {
-        let reason = error.to_string();
-        Failure::BadRequest(format!("error creating database object: {reason}"))
-    };
-    if change.has_field("password") {
+    if has_new_password(cx) {
         // An explicit password replaces that of an unfinished rotation.
         connection.next_password = None;
-        cx.store.remove::<PendingRootRotation>(&change.name);
+        cx.store.remove::<PendingRootRotation>(name);
         root.abandon(cx).await?;
     }
     let is_repeated = old.as_ref() == Some(&connection) && !cx.request.fields.is_empty();
     connection.bump_revision()?;
 
+    let mut warnings = Vec::new();
+    if let Some(version) = plugin_version {
+        connection.plugin_version = version;
+        let verify = needs_verification(cx, name, &connection).await?;
+        configure_plugin(cx, name, &mut connection, verify).await?;
+        login::reset(cx, name, false)?;
+    } else {
+        warnings =
+            configure_built_in(cx, &change, old.as_ref(), &mut connection, is_repeated).await?;
+    }
+    cx.store.put(name, &connection)?;
+    if let Some(address) = old.and_then(|old| address_of(cx, &old))
+        && Some(&address) != address_of(cx, &connection).as_ref()
+    {
+        lease_origin::record_move(cx, name, address).await?;
+    }
+
+    store_schedule(cx, name, &connection, rotation).await?;
+    if has_password_in_url(&connection) {
+        warnings.push(
+            "connection_url contains a password. Write {{password}} in its place, so that \
+             rotate-root works and readers of the connection cannot see it."
+                .to_owned(),
+        );
+    }
+    let response = warnings
+        .into_iter()
+        .fold(Response::default(), Response::with_warning);
+    Ok(response.with_unknown_fields_warning(&unknown_fields))
+}
+
+fn has_new_password(cx: Cx<'_>) -> bool {
+    let password = cx.request.fields.get("password");
+    password.is_some_and(|password| !password.is_null())
+}
+
+/// Rejects `auth_type`, and returns a warning for each other of the [`CLOUD_LOGIN_FIELDS`] that is set.
+fn check_cloud_login_fields(fields: &RequestFields) -> Result<Vec<String>, Failure> {
+    const REASON: &str = "cloud IAM authentication is not available";
+    let mut warnings = Vec::new();
+    for name in CLOUD_LOGIN_FIELDS {
+        let text = fields.get(name).and_then(Value::as_str);
+        let is_false = text.is_some_and(|text| parse_bool(text.trim()) == Some(false));
+        if is_false || fields.reject_unsupported(|field| field == name).is_ok() {
+            continue;
+        }
+        if name == "auth_type" {
+            return Err(Failure::BadRequest(format!(
+                "{name} is not supported: {REASON}"
+            )));
+        }
+        warnings.push(format!("{name} is ignored: {REASON}"));
+    }
+    Ok(warnings)
+}
+
+/// Checks and verifies a connection of a built-in driver, and returns warnings.
+async fn configure_built_in(
+    cx: Cx<'_>,
+    change: &PartialUpdate<DatabaseConnection>,
+    old: Option<&DatabaseConnection>,
+    connection: &mut DatabaseConnection,
+    is_repeated: bool,
+) -> Result<Vec<String>, Failure> {
+    let invalid_config = |error: Failure| {
+        let reason = error.to_string();
+        Failure::BadRequest(format!("error creating database object: {reason}"))
+    };
+    let mut warnings = check_cloud_login_fields(&fields_for_built_in(cx, old)?)?;
     let kind = connection.kind()?;
     let template = connection
         .parse_username_template()
@@ -130,22 +215,24 @@ pub(crate) async fn write_connection(
     let feature_level = cx.store.feature_level();
     template.require_level("username_template", feature_level)?;
 
-    let driver = drivers::new_driver(cx, kind, &connection).map_err(invalid_config)?;
-    let mut warnings = driver
-        .validate_config(feature_level)
-        .map_err(invalid_config)?;
-    if needs_verification(cx, &change, &connection).await? {
+    let driver = drivers::new_driver(cx, kind, connection).map_err(invalid_config)?;
+    warnings.extend(
+        driver
+            .validate_config(feature_level)
+            .map_err(invalid_config)?,
+    );
+    if needs_verification(cx, &change.name, connection).await? {
         verify(&*driver).await?;
         let is_locking = with_database_timeout(driver.locks_account()).await?;
         login::reset(cx, &change.name, is_locking)?;
-    } else if old.is_some_and(|old| !has_same_credentials(&old, &connection)) {
+    } else if old.is_some_and(|old| !has_same_credentials(old, connection)) {
         login_guard::mark_unproven(cx, &change.name).await?;
     } else {
         login_guard::permit_attempt(cx, &change.name, is_repeated).await?;
     }
 
     if Feature::VaultSettings.require(feature_level).is_ok() {
-        details::record_spellings(&mut connection, &change, cx.request.fields)?;
+        details::record_spellings(connection, change, cx.request.fields)?;
     } else {
         // Version 0.1.0 accepts these two fields, and stores neither.
         connection.verify_connection = None;
@@ -154,26 +241,15 @@ pub(crate) async fn write_connection(
                 .push("disable_automated_rotation is not stored below feature level 2.".to_owned());
         }
     }
-    cx.store.put(&change.name, &connection)?;
-    if let Some(address) = old_address.filter(|address| *address != driver.address()) {
-        lease_origin::record_move(cx, &change.name, address).await?;
-    }
-
-    store_schedule(cx, &change.name, &connection, rotation).await?;
-    if has_password_in_url(&connection) {
-        warnings.push(
-            "connection_url contains a password. Write {{password}} in its place, so that \
-             rotate-root works and readers of the connection cannot see it."
-                .to_owned(),
-        );
-    }
-    Ok(warnings
-        .into_iter()
-        .fold(Response::default(), Response::with_warning))
+    drivers::evict_plugin_instance(cx, &change.name);
+    Ok(warnings)
 }
 
-/// `None` if the connection is invalid, as an imported one can be.
+/// `None` for an external plugin, or if the connection is invalid, as an imported one can be.
 fn address_of(cx: Cx<'_>, connection: &DatabaseConnection) -> Option<String> {
+    if connection.is_external() {
+        return None;
+    }
     let driver = drivers::new_driver(cx, connection.kind().ok()?, connection).ok()?;
     Some(driver.address())
 }
@@ -203,13 +279,13 @@ pub(crate) async fn store_schedule(
 
 async fn needs_verification(
     cx: Cx<'_>,
-    change: &PartialUpdate<DatabaseConnection>,
+    name: &str,
     connection: &DatabaseConnection,
 ) -> Result<bool, Failure> {
-    let timing = credential(&change.name).timing(cx).await?;
+    let timing = credential(name).timing(cx).await?;
     if timing.schedule.is_set() {
         // A script that repeats its first write would destroy the only copy of the password.
-        if change.has_field("password") && timing.rotated_ms > 0 {
+        if has_new_password(cx) && timing.rotated_ms > 0 {
             return Ok(true);
         }
         // A failing schedule can be suspended while the database is unavailable.
@@ -259,6 +335,7 @@ pub(crate) async fn reset_connection(
     NamePath { name }: NamePath,
 ) -> Result<(), Failure> {
     let connection = load_connection(cx, &name).await?;
+    let _leadership = hold_leadership(cx, &connection)?;
     drivers::evict_driver(cx, &name);
     with_database_timeout(guarded_driver(cx, &name, &connection).await?.ping()).await
 }
@@ -293,7 +370,8 @@ pub(crate) async fn reload_connections(
         }
     }
     for (name, connection) in &matching {
-        if connection.verify_connection != Some(false) {
+        if connection.is_external() || connection.verify_connection != Some(false) {
+            let _leadership = hold_leadership(cx, connection)?;
             let ping_result = with_database_timeout(async {
                 guarded_driver(cx, name, connection).await?.ping().await
             })

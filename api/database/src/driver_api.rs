@@ -4,6 +4,7 @@
 //! is unavailable.
 
 use async_trait::async_trait;
+use jiff::Timestamp;
 use strongroom_kit::{Failure, Secret, lease::EXTERNAL_CALL_TIMEOUT};
 
 /// Starts each statement of [`DatabaseDriver::exact_revocation_statements`]. Stored leases contain
@@ -113,12 +114,22 @@ pub(crate) trait DatabaseDriver: Send + Sync {
         password: &Secret,
     ) -> Result<(), Failure>;
 
+    /// Sets an existing user's public key to that of `private_key`.
+    async fn set_public_key(
+        &self,
+        _statements: &[String],
+        _name: &str,
+        _private_key: &Secret,
+    ) -> Result<(), Failure> {
+        Err(rejected("the plugin supports only passwords"))
+    }
+
     /// Extends a user's expiration when its lease is renewed.
     async fn set_expiration(
         &self,
         statements: &[String],
         name: &str,
-        expiration: &str,
+        expiration: Timestamp,
     ) -> Result<(), Failure>;
 
     /// Whether the server confirms that it has a user that is about to be removed.
@@ -140,6 +151,11 @@ pub(crate) async fn with_database_timeout<T>(
 ) -> Result<T, Failure> {
     let outcome = tokio::time::timeout(EXTERNAL_CALL_TIMEOUT, operation).await;
     outcome.map_err(|_| unavailable("the database did not respond in time"))?
+}
+
+/// The value of the `{{expiration}}` placeholder.
+pub(crate) fn sql_timestamp(time: Timestamp) -> String {
+    time.strftime("%Y-%m-%d %H:%M:%S+0000").to_string()
 }
 
 /// Turns the database's rejection of a query into `None`.

@@ -4,17 +4,17 @@
 //! `spellings` keeps the JSON form in which a client wrote each setting, so that reads return that
 //! form.
 
+use serde_json::{Map, Value};
 use strongroom_external::rotation::RootRotationUpdate;
-use strongroom_kit::{
-    Cx, Failure, Params, PartialUpdate, RequestFields, Secret,
-    fields::{self, RawField},
-};
+use strongroom_kit::{Cx, Failure, Feature, PartialUpdate, RequestFields, Secret, fields};
 
 #[doc(hidden)]
 #[allow(deprecated)]
 pub use crate::compat::import::*;
 use crate::{
-    connections, details, drivers,
+    connections,
+    credentials::normalize_credential_type,
+    details, drivers,
     records::{
         connection::DatabaseConnection,
         static_role::{StaticAccountState, StaticRole},
@@ -50,20 +50,15 @@ pub fn connection(
     fields: &RequestFields,
     pending_password: Option<Secret>,
 ) -> Result<StoredConnection, Failure> {
-    let raw_fields = fields
-        .iter()
-        .map(|(field, value)| RawField::from_json(field, value));
-    let raw_fields: Vec<_> = raw_fields.collect();
     let mut ignored = Vec::new();
-    let change = <PartialUpdate<DatabaseConnection> as Params>::take(&raw_fields, &mut ignored)?;
+    let change: PartialUpdate<DatabaseConnection> =
+        details::decode(name, fields, |_| true, &mut ignored)?;
     let mut connection = change.apply_to(None)?;
     let kind = connection.kind()?;
 
     connection.spellings.clear();
+    connection.plugin_details = None;
     details::record_spellings(&mut connection, &change, fields)?;
-    connection.next_password =
-        pending_password.filter(|next| connection.password.as_ref() != Some(next));
-    connection.bump_revision()?;
 
     let problem = match drivers::new_driver(cx, kind, &connection) {
         Err(error) => Some(ConnectionImportProblem::Invalid(error)),
@@ -79,14 +74,43 @@ pub fn connection(
         },
     };
 
-    if connection.next_password.is_some() {
-        cx.store.put(name, &PendingRootRotation { since_ms: 0 })?;
-    }
-    cx.store.put(name, &connection)?;
+    store_connection(cx, name, connection, pending_password)?;
     Ok(StoredConnection {
         ignored,
         obstacle: problem,
     })
+}
+
+/// Like [`connection`], for an external plugin: the catalog entry that has exactly the `plugin_name`
+/// and `plugin_version` of `fields`. `plugin_details` are stored unchecked.
+pub fn plugin_connection(
+    cx: Cx<'_>,
+    name: &str,
+    fields: &RequestFields,
+    plugin_details: Map<String, Value>,
+    pending_password: Option<Secret>,
+) -> Result<(), Failure> {
+    Feature::Plugins.require(cx.store.feature_level())?;
+    let change: PartialUpdate<DatabaseConnection> =
+        details::decode(name, fields, |_| true, &mut Vec::new())?;
+    let mut connection = change.apply_to(None)?;
+    details::set_for_plugin(&mut connection, plugin_details)?;
+    store_connection(cx, name, connection, pending_password)
+}
+
+fn store_connection(
+    cx: Cx<'_>,
+    name: &str,
+    mut connection: DatabaseConnection,
+    pending_password: Option<Secret>,
+) -> Result<(), Failure> {
+    connection.next_password =
+        pending_password.filter(|next| connection.password.as_ref() != Some(next));
+    connection.bump_revision()?;
+    if connection.next_password.is_some() {
+        cx.store.put(name, &PendingRootRotation { since_ms: 0 })?;
+    }
+    cx.store.put(name, &connection)
 }
 
 /// Stores the rotation fields of a [`connection`].
@@ -104,7 +128,7 @@ pub async fn root_schedule(cx: Cx<'_>, name: &str, fields: &RequestFields) -> Re
 /// The state of a static role's user. Times are milliseconds since the Unix epoch, and 0 if they
 /// are not known.
 pub struct StaticAccount {
-    /// The current password, which clients read.
+    /// The current password, which clients read, or the private key in PEM format.
     pub password: Secret,
     /// The new password of an unfinished rotation, which the database may have already. If there is
     /// one, the rotation is due at once.
@@ -143,7 +167,7 @@ pub fn static_role(
         ms => ms / 1000,
     };
 
-    "password".clone_into(&mut role.credential_type);
+    normalize_credential_type(&mut role.credential_type)?;
     role.account = StaticAccountState {
         password: account.password,
         changed_ms: account.rotated_ms,

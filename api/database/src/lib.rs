@@ -10,12 +10,15 @@
 //! | `static_roles.rs` | static roles, which manage the passwords of existing users |
 //! | `rotation.rs` | password rotation for static roles |
 //! | `roles.rs` | dynamic roles and their leased users |
+//! | `plugin_users.rs` | dynamic users of an external plugin |
 //! | `connections.rs` | database connections |
+//! | `plugin_connections.rs` | selects and configures a connection's external plugin |
 //! | `root_rotation.rs` | rotation of the root password: that of the connection's own user |
 //! | `login.rs` | keeps a wrong password from locking the connection's user |
-//! | `details.rs` | the `connection_details` of a response |
 //! | `locks.rs` | locks for the creation of users |
-//! | `drivers/` | the list of drivers and their open connections; a module for each driver; `pool.rs` and `tls.rs`, which they share |
+//! | `drivers/` | the list of drivers and their open connections; a module for each driver, and one for all external plugins; `pool.rs` and `tls.rs`, which they share |
+//! | `credentials.rs` | generates passwords and RSA keys |
+//! | `details.rs` | connection details, as clients and plugins see them |
 //! | `driver_api.rs` | the trait that a driver implements, and its errors |
 //! | `records/` | the stored records |
 //! | `statements.rs` | splits SQL statements and fills in their placeholders; `statements/scanner.rs` tracks their quotes and comments |
@@ -23,7 +26,7 @@
 //! Invariants
 //! - A provisional lease for a new user, or the pending password of a rotation, is stored before
 //!   the database is changed. After a crash the leader revokes the user, or finishes the rotation.
-//!   The exception is creation statements for a user that already exists.
+//!   The exceptions are creation statements for a user that already exists, and a plugin's users.
 //! - A driver's default revocation succeeds only once it has dropped the user or found none. A
 //!   role's own `revocation_statements` succeed if the database accepts them. A failed creation
 //!   never revokes a user that is known to have existed.
@@ -37,12 +40,15 @@
 
 mod compat;
 mod connections;
+mod credentials;
 mod details;
 mod driver_api;
 mod drivers;
 pub mod import;
 mod locks;
 mod login;
+mod plugin_connections;
+mod plugin_users;
 mod records;
 mod roles;
 mod root_rotation;

@@ -1,23 +1,29 @@
 //! Dynamic roles: their settings, and how their users are created, renewed and revoked.
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Cx, Data, Failure, Lease, NamePath, PartialUpdate, Response, Secret,
-    fields::StringMap,
+    Cx, Data, Failure, Lease, NamePath, PartialUpdate, Response,
     lease_origin::{self, LeasedUser},
 };
 use strongroom_responses::engines::DatabaseCredentialsResponse;
 
 use crate::{
+    credentials::{CredentialType, RSA_PRIVATE_KEY, normalize_credential_type},
     driver_api::{
         CreateUserError, DatabaseDriver, DatabaseUserRevocation, GENERATED_SQL_MARKER,
-        NewDatabaseUser, rejected, with_database_timeout,
+        NewDatabaseUser, rejected, sql_timestamp, with_database_timeout,
     },
-    drivers::load_connection,
+    drivers::{
+        load_connection,
+        plugin::{NewPluginUser, hold_leadership},
+    },
     locks,
     login::guarded_driver,
+    plugin_users,
     records::{connection::DatabaseConnection, role::DatabaseRole, static_role::StaticRole},
     statements::sanitize_name,
 };
@@ -25,29 +31,6 @@ use crate::{
 /// How long a user's expiration in the database exceeds its lease, so that the lease's revocation
 /// comes first.
 const EXPIRATION_GRACE_SECONDS: u64 = 5;
-
-/// Sets an empty `credential_type` to `password`, and rejects a type that Vault does not define.
-pub(crate) fn normalize_credential_type(credential_type: &mut String) -> Result<(), Failure> {
-    if credential_type.is_empty() {
-        "password".clone_into(credential_type);
-    }
-    match credential_type.as_str() {
-        "password" | "rsa_private_key" | "client_certificate" => Ok(()),
-        credential_type => Err(Failure::BadRequest(format!(
-            "invalid credential_type {credential_type:?}"
-        ))),
-    }
-}
-
-/// Rejects every credential type but `password`, because no driver supports the others.
-pub(crate) fn require_password_credential(credential_type: &str) -> Result<(), Failure> {
-    match credential_type {
-        "password" => Ok(()),
-        credential_type => Err(Failure::BadRequest(format!(
-            "unsupported credential_type: {credential_type:?}"
-        ))),
-    }
-}
 
 pub(crate) async fn read_role(
     cx: Cx<'_>,
@@ -98,8 +81,9 @@ impl LeasedDatabaseUser {
     }
 }
 
-/// Formats the `{{expiration}}` timestamp of a user whose lease has `ttl` seconds left.
-fn format_expiration(cx: Cx<'_>, ttl: u64) -> Result<String, Failure> {
+/// When a user of `role` expires in the database if its lease is issued or renewed now.
+fn user_expiration(cx: Cx<'_>, role: &DatabaseRole) -> Result<Timestamp, Failure> {
+    let ttl = cx.lease_ttl(role.default_ttl.0, role.max_ttl.0)?;
     let seconds = i64::try_from(
         cx.now()
             .saturating_add(ttl)
@@ -108,8 +92,7 @@ fn format_expiration(cx: Cx<'_>, ttl: u64) -> Result<String, Failure> {
     let timestamp = seconds
         .ok()
         .and_then(|unix_seconds| Timestamp::from_second(unix_seconds).ok());
-    let timestamp = timestamp.ok_or_else(|| Failure::bad_request("the TTL is too long"))?;
-    Ok(timestamp.strftime("%Y-%m-%d %H:%M:%S+0000").to_string())
+    timestamp.ok_or_else(|| Failure::bad_request("the TTL is too long"))
 }
 
 pub(crate) fn require_allowed_role(
@@ -130,16 +113,31 @@ pub(crate) async fn issue_credentials(
     let role = role.ok_or_else(|| Failure::BadRequest(format!("unknown role: {name}")))?;
     let connection = load_connection(cx, &role.db_name).await?;
     require_allowed_role(&connection, &name)?;
-    require_password_credential(&role.credential_type)?;
-    if !connection.kind()?.has_default_creation_statements() && is_blank(&role.creation_statements)
+    let credential_type = CredentialType::supported_by(&connection, &role.credential_type)?;
+    if !connection.is_external()
+        && !connection.kind()?.has_default_creation_statements()
+        && is_blank(&role.creation_statements)
     {
         return Err(rejected("empty creation statements"));
     }
 
-    let ttl = cx.lease_ttl(role.default_ttl.0, role.max_ttl.0)?;
-    let expiration = format_expiration(cx, ttl)?;
-    let password = generate_password(cx, &role.credential_config, &connection).await?;
+    let expiration = user_expiration(cx, &role)?;
+    let password = credential_type
+        .generate(cx, &role.credential_config, &connection)
+        .await?;
     let display_name = cx.request.caller.map_or("", |caller| caller.display_name);
+    if connection.is_external() {
+        let user = NewPluginUser {
+            display_name: sanitize_name(display_name),
+            role_name: name,
+            role,
+            credential_type,
+            secret: password,
+            expiration,
+        };
+        return issue_with_plugin(cx, &connection, user).await;
+    }
+
     let fields = [
         ("DisplayName", sanitize_name(display_name)),
         ("RoleName", sanitize_name(&name)),
@@ -178,7 +176,7 @@ pub(crate) async fn issue_credentials(
     let user = NewDatabaseUser {
         name: &leased_user.username,
         password: &password,
-        expiration: &expiration,
+        expiration: &sql_timestamp(expiration),
     };
     if user_existed == Some(true) {
         // The creation statements may be written to modify an existing user. If they fail, that
@@ -203,6 +201,36 @@ pub(crate) async fn issue_credentials(
         password,
     })?;
     Ok(response.with_lease(lease))
+}
+
+async fn issue_with_plugin(
+    cx: Cx<'_>,
+    connection: &DatabaseConnection,
+    user: NewPluginUser,
+) -> Result<Response, Failure> {
+    let (role, role_name, secret) = (
+        user.role.clone(),
+        user.role_name.clone(),
+        user.secret.clone(),
+    );
+    let secret_field = match user.credential_type {
+        CredentialType::Password => "password",
+        CredentialType::RsaPrivateKey => RSA_PRIVATE_KEY,
+    };
+    let lease_for = |username: &str| {
+        let leased_user = LeasedDatabaseUser {
+            username: username.to_owned(),
+            role: role_name,
+            db_name: role.db_name.clone(),
+            revocation_statements: role.revocation_statements.clone(),
+            origin: lease_origin::for_new_lease(cx, String::new()),
+        };
+        leased_user.to_lease(&role)
+    };
+    let (username, lease) =
+        plugin_users::create_leased_user(cx, connection, user, lease_for).await?;
+    let data = BTreeMap::from([("username", username.into()), (secret_field, secret)]);
+    Ok(Response::from_data(&data)?.with_lease(lease))
 }
 
 /// Creates a user under a provisional lease, committed in advance, which revokes
@@ -245,26 +273,6 @@ fn is_blank(statements: &[String]) -> bool {
     statements.iter().all(|text| text.trim().is_empty())
 }
 
-/// Generates a password with the role's password policy, or else the connection's.
-pub(crate) async fn generate_password(
-    cx: Cx<'_>,
-    credential_config: &StringMap,
-    connection: &DatabaseConnection,
-) -> Result<Secret, Failure> {
-    let policy = credential_config
-        .get("password_policy")
-        .filter(|policy| !policy.is_empty())
-        .unwrap_or(&connection.password_policy);
-    let password = cx.store.generate_password(policy).await;
-    password.map_err(|error| {
-        if let Failure::BadRequest(reason) = error {
-            rejected(format!("failed to generate password: {reason}"))
-        } else {
-            error
-        }
-    })
-}
-
 pub(crate) async fn renew(cx: Cx<'_>, leased_user: LeasedDatabaseUser) -> Result<Lease, Failure> {
     let role = cx.store.get::<DatabaseRole>(&leased_user.role).await?;
     let role = role.ok_or_else(|| {
@@ -274,11 +282,11 @@ pub(crate) async fn renew(cx: Cx<'_>, leased_user: LeasedDatabaseUser) -> Result
         ))
     })?;
     let connection = load_connection(cx, &leased_user.db_name).await?;
-    let ttl = cx.lease_ttl(role.default_ttl.0, role.max_ttl.0)?;
-    let expiration = format_expiration(cx, ttl)?;
+    let expiration = user_expiration(cx, &role)?;
+    let _leadership = hold_leadership(cx, &connection)?;
     let driver = guarded_driver(cx, &leased_user.db_name, &connection).await?;
     driver
-        .set_expiration(&role.renew_statements, &leased_user.username, &expiration)
+        .set_expiration(&role.renew_statements, &leased_user.username, expiration)
         .await?;
     leased_user.to_lease(&role)
 }
@@ -308,6 +316,11 @@ pub(crate) async fn revoke(cx: Cx<'_>, leased_user: LeasedDatabaseUser) -> Resul
         statements,
         creation_statements: role.as_ref().map_or(&[], |role| &role.creation_statements),
     };
+    if connection.is_external() {
+        // The protocol reveals neither the database's address nor whether a user exists.
+        let _leadership = hold_leadership(cx, &connection)?;
+        return driver.revoke_user(revocation).await;
+    }
     let user = LeasedUser {
         name: revocation.name,
         origin: leased_user.origin.as_deref(),

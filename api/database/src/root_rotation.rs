@@ -17,10 +17,16 @@ use strongroom_kit::{
 
 use crate::{
     driver_api::{DatabaseDriver, public_rotation_cause, rejected},
-    drivers,
+    drivers::{
+        self,
+        plugin::{PluginDriver, hold_leadership},
+    },
     login::{accepts_password, guarded_driver},
     records::connection::DatabaseConnection,
 };
+
+const NEW_PASSWORD_REFUSED: &str = "the database accepted the change, but not a login with the \
+                                    new password; both passwords are stored";
 
 /// Marks an unfinished rotation that the scheduler has no record of: one from below feature level
 /// 3, or from an import. Stored under the name of the connection.
@@ -85,6 +91,7 @@ impl Rotator for DatabaseRootRotator {
                 "unable to rotate root credentials: no {field} in configuration"
             )));
         }
+        let leadership = hold_leadership(cx, &connection)?;
         let driver = guarded_driver(cx, name, &connection).await?;
         driver.ping().await?;
 
@@ -111,6 +118,7 @@ impl Rotator for DatabaseRootRotator {
             driver,
             old_password,
             password,
+            _leadership: leadership,
         }))
     }
 }
@@ -120,11 +128,61 @@ struct RootPasswordChange {
     driver: Arc<dyn DatabaseDriver>,
     old_password: Secret,
     password: Secret,
+    _leadership: Option<Box<dyn Send + Sync>>,
 }
 
 impl RootPasswordChange {
     async fn can_log_in(&self, cx: Cx<'_>, password: &Secret) -> bool {
         accepts_password(cx, self.connection.clone(), password).await == Ok(true)
+    }
+
+    /// A driver for an external plugin that logs in with `password` alone.
+    fn plugin_with(&self, cx: Cx<'_>, password: &Secret) -> Result<PluginDriver, Failure> {
+        let connection = DatabaseConnection {
+            password: Some(password.clone()),
+            next_password: None,
+            ..self.connection.clone()
+        };
+        PluginDriver::separate(cx, connection)
+    }
+
+    /// A plugin may ignore `verify_connection` and accept any password. So a login counts only if the
+    /// other password is refused.
+    async fn apply_with_plugin(&self, cx: Cx<'_>) -> Result<(), ChangeError> {
+        let (old, new) = (
+            self.plugin_with(cx, &self.old_password)?,
+            self.plugin_with(cx, &self.password)?,
+        );
+        let failure = match self.set_password(&*self.driver).await {
+            Ok(()) if new.accepts_login().await? => return Ok(()),
+            // Verification fails with either password, so the plugin's word must do.
+            Ok(())
+                if self.connection.verify_connection == Some(false)
+                    && !old.accepts_login().await? =>
+            {
+                return Ok(());
+            }
+            Ok(()) => return Err(ChangeError::Uncertain(rejected(NEW_PASSWORD_REFUSED))),
+            Err(failure @ Failure::Refused(_)) => failure,
+            Err(failure) => return Err(ChangeError::Uncertain(failure)),
+        };
+        match (old.accepts_login().await?, new.accepts_login().await?) {
+            (true, false) => Err(ChangeError::Rejected(failure)),
+            (false, true) => Ok(()),
+            // This succeeds only if the database has the new password already.
+            _ => self
+                .set_password(&new)
+                .await
+                .map_err(|_| ChangeError::Uncertain(failure)),
+        }
+    }
+
+    async fn set_password(&self, driver: &dyn DatabaseDriver) -> Result<(), Failure> {
+        let statements = &self.connection.root_rotation_statements;
+        let username = self.connection.username.as_deref().unwrap_or_default();
+        driver
+            .set_password(statements, username, &self.password)
+            .await
     }
 
     /// Stores the one password that the database has, unless the connection has been replaced.
@@ -148,16 +206,11 @@ impl CredentialChange for RootPasswordChange {
     /// Logins decide the outcome: custom statements can fail after they have changed the password,
     /// or succeed without changing it.
     async fn apply(&mut self, cx: Cx<'_>) -> Result<(), ChangeError> {
-        let statements = &self.connection.root_rotation_statements;
-        let username = self.connection.username.as_deref().unwrap_or_default();
-        let failure = match self
-            .driver
-            .set_password(statements, username, &self.password)
-            .await
-        {
-            Ok(()) => rejected(
-                "the database accepted the change, but not a login with the new password; both passwords are stored",
-            ),
+        if self.connection.is_external() {
+            return self.apply_with_plugin(cx).await;
+        }
+        let failure = match self.set_password(&*self.driver).await {
+            Ok(()) => rejected(NEW_PASSWORD_REFUSED),
             Err(failure @ Failure::Away(_)) => return Err(ChangeError::Uncertain(failure)),
             Err(failure) if self.can_log_in(cx, &self.old_password).await => {
                 return Err(ChangeError::Rejected(failure));

@@ -12,11 +12,12 @@ use strongroom_external::rotation::{
 use strongroom_kit::{Cx, Failure, Secret};
 
 use crate::{
+    credentials::CredentialType,
     driver_api::{DatabaseDriver, none_if_rejected, public_rotation_cause, rejected},
-    drivers::load_connection,
+    drivers::{load_connection, plugin::hold_leadership},
     login::guarded_driver,
     records::static_role::StaticRole,
-    roles::{generate_password, require_allowed_role},
+    roles::require_allowed_role,
 };
 
 pub(crate) struct DatabaseStaticRotator;
@@ -43,13 +44,19 @@ impl Rotator for DatabaseStaticRotator {
             role.ok_or_else(|| Failure::bad_request("no static role found for role name"))?;
         let connection = load_connection(cx, &role.db_name).await?;
         require_allowed_role(&connection, name)?;
+        let credential_type = CredentialType::supported_by(&connection, &role.credential_type)?;
+        let leadership = hold_leadership(cx, &connection)?;
         let driver = guarded_driver(cx, &role.db_name, &connection).await?;
         // Tells an outage from a lost response.
         none_if_rejected(driver.ping().await)?;
 
         let password = match &role.account.pending_password {
             Some(password) => password.clone(),
-            None => generate_password(cx, &role.credential_config, &connection).await?,
+            None => {
+                credential_type
+                    .generate(cx, &role.credential_config, &connection)
+                    .await?
+            }
         };
         role.account.pending_password = Some(password.clone());
         cx.store.put(name, &role)?;
@@ -57,8 +64,10 @@ impl Rotator for DatabaseStaticRotator {
         Ok(Box::new(StaticPasswordChange {
             role,
             password,
+            credential_type,
             driver,
             is_new_role,
+            _leadership: leadership,
         }))
     }
 
@@ -89,18 +98,23 @@ impl Rotator for DatabaseStaticRotator {
 struct StaticPasswordChange {
     role: StaticRole,
     password: Secret,
+    credential_type: CredentialType,
     driver: Arc<dyn DatabaseDriver>,
     /// Whether this request creates the role.
     is_new_role: bool,
+    _leadership: Option<Box<dyn Send + Sync>>,
 }
 
 #[async_trait]
 impl CredentialChange for StaticPasswordChange {
     async fn apply(&mut self, _cx: Cx<'_>) -> Result<(), ChangeError> {
-        let role = &self.role;
-        let update =
-            self.driver
-                .set_password(&role.rotation_statements, &role.username, &self.password);
+        let (statements, name) = (&self.role.rotation_statements, &self.role.username);
+        let update = match self.credential_type {
+            CredentialType::Password => self.driver.set_password(statements, name, &self.password),
+            CredentialType::RsaPrivateKey => {
+                self.driver.set_public_key(statements, name, &self.password)
+            }
+        };
         match update.await {
             Ok(()) => Ok(()),
             Err(failure @ Failure::Away(_)) => Err(ChangeError::Uncertain(failure)),

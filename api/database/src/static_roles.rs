@@ -4,12 +4,14 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use strongroom_external::rotation::ScheduleUpdate;
 use strongroom_kit::{
-    Cx, Failure, Feature, NamePath, PartialUpdate, Response, Seconds, fields::StringMap,
+    Cx, Failure, Feature, NamePath, PartialUpdate, RequestFields, Response, Seconds,
+    fields::{self, StringMap},
     time::rfc3339,
 };
 use strongroom_responses::engines::StaticCredentialsResponse;
 
 use crate::{
+    credentials::{CredentialType, RSA_PRIVATE_KEY, normalize_credential_type},
     driver_api::map_rejection,
     drivers::{self, load_connection},
     records::{
@@ -17,7 +19,7 @@ use crate::{
         role::DatabaseRole,
         static_role::{StaticAccountState, StaticRole, is_zero},
     },
-    roles::{normalize_credential_type, require_allowed_role, require_password_credential},
+    roles::require_allowed_role,
     rotation,
 };
 
@@ -44,7 +46,7 @@ pub(crate) struct StaticRoleResponse {
     rotation_window: Seconds,
     /// SQL statements that set the user's password. Empty means the plugin's default.
     rotation_statements: Vec<String>,
-    /// Type of credential. Always `password`.
+    /// Type of credential: `password` or `rsa_private_key`.
     credential_type: String,
     /// Options for generated credentials. Its `password_policy` overrides that of the connection.
     #[serde(skip_serializing_if = "StringMap::is_empty")]
@@ -98,6 +100,13 @@ pub(crate) async fn read_static_credentials(
         rotation_window: role.rotation_window,
         last_vault_rotation: format_rfc3339(role.account.changed_ms),
     };
+    if role.credential_type == RSA_PRIVATE_KEY {
+        let mut data = fields::to_object(&response)?;
+        let key = data.remove("password").unwrap_or_default();
+        data.insert(RSA_PRIVATE_KEY.to_owned(), key);
+        let data = RequestFields::from(data);
+        return rotation::credential(&name).respond(cx, &*data).await;
+    }
     rotation::credential(&name).respond(cx, response).await
 }
 
@@ -153,7 +162,18 @@ pub(crate) async fn write_static_role(
         cx.store.feature_level(),
     )?;
     normalize_credential_type(&mut role.credential_type)?;
-    require_password_credential(&role.credential_type)?;
+    if role.credential_type != "password" {
+        let connection = cx.store.get(&role.db_name).await?.unwrap_or_default();
+        CredentialType::supported_by(&connection, &role.credential_type)?;
+    }
+    if old
+        .as_ref()
+        .is_some_and(|old| old.credential_type != role.credential_type)
+    {
+        return Err(Failure::bad_request(
+            "the credential_type of a static role cannot be changed",
+        ));
+    }
 
     if old.as_ref().is_none_or(|old| old.db_name != role.db_name) {
         reject_connection_user(cx, &role).await?;

@@ -21,17 +21,12 @@ use crate::{
 };
 
 const ROTATED_ON_CREATION: &str = "a static role's password is rotated when the role is created";
-const NO_CLOUD_LOGIN: &str = "cloud IAM authentication is not available";
 const NO_SNAPSHOTS: &str = "reading or recovering from a loaded snapshot is not supported";
 
 #[rustfmt::skip]
 const UNSUPPORTED_CONNECTION_FIELDS: &[UnsupportedField] = &[
     UnsupportedField::refused("skip_static_role_import_rotation", ROTATED_ON_CREATION),
     UnsupportedField::refused("self_managed", "a connection needs a username and password of its own"),
-    UnsupportedField::refused("auth_type", NO_CLOUD_LOGIN),
-    UnsupportedField::ignored("service_account_json", NO_CLOUD_LOGIN),
-    UnsupportedField::ignored("use_private_ip", NO_CLOUD_LOGIN),
-    UnsupportedField::ignored("use_psc", NO_CLOUD_LOGIN),
 ];
 const UNSUPPORTED_STATIC_ROLE_FIELDS: &[UnsupportedField] = &[
     UnsupportedField::refused("skip_import_rotation", ROTATED_ON_CREATION),
@@ -66,7 +61,7 @@ fn endpoints() -> Endpoints {
         list  ("config",               list_records::<DatabaseConnection>,    "Lists database connections"),
         read  ("config/{name}",        connections::read_connection,          "Reads the configuration of a database connection").response_schema::<WithRootStatus<DatabaseConnectionResponse>>(),
         write ("config/{name}",        connections::write_connection,         "Creates or updates a database connection, and verifies it").existence_check(exists::<DatabaseConnection>).runs_on(Leader).unsupported(UNSUPPORTED_CONNECTION_FIELDS).unsupported(UNSUPPORTED_ROOT_FIELDS).stores_pem(),
-        delete("config/{name}",        connections::delete_connection,        "Deletes a database connection; its users cannot be revoked until it is configured again"),
+        delete("config/{name}",        connections::delete_connection,        "Deletes a database connection; its users cannot be revoked until it is configured again").runs_on(Leader).atomic(),
         write ("reset/{name}",         connections::reset_connection,         "Closes the open connections to a database and reconnects").runs_on(Leader),
         write ("reload/{plugin_name}", connections::reload_connections,       "Resets every connection that uses the named plugin").runs_on(Leader),
         write ("rotate-root/{name}",   root_rotation::rotate_root,            "Rotates the password of the connection's own user; the new password cannot be read").runs_on(Leader).changes_external_system().irreversible(),

@@ -1,5 +1,6 @@
-//! Against real servers.
+//! Against real servers, and a fake plugin.
 
+mod plugin;
 mod revocation;
 mod root_rotation;
 mod settings;

@@ -4,6 +4,7 @@
 //! own ID, so a driver that was created from an older revision is never used.
 
 mod mysql;
+pub(crate) mod plugin;
 mod pool;
 mod postgresql;
 mod redis;
@@ -17,7 +18,9 @@ use std::{
 use parking_lot::Mutex;
 use strongroom_kit::{Cx, Failure};
 
-use self::{mysql::MySqlDriver, postgresql::PostgresqlDriver, redis::RedisDriver};
+use self::{
+    mysql::MySqlDriver, plugin::PluginDriver, postgresql::PostgresqlDriver, redis::RedisDriver,
+};
 use crate::{
     driver_api::{DatabaseDriver, rejected},
     records::{connection::DatabaseConnection, kind::DatabaseKind},
@@ -37,7 +40,7 @@ pub(crate) async fn load_connection(cx: Cx<'_>, name: &str) -> Result<DatabaseCo
     })
 }
 
-/// Creates a driver of this kind, without connecting.
+/// Creates a built-in driver of this kind, without connecting.
 pub(crate) fn new_driver(
     cx: Cx<'_>,
     kind: DatabaseKind,
@@ -65,8 +68,17 @@ struct CachedDriver {
 static DRIVER_CACHE: LazyLock<Mutex<HashMap<(String, String), CachedDriver>>> =
     LazyLock::new(Mutex::default);
 
-fn cache_key(cx: Cx<'_>, name: &str) -> (String, String) {
+pub(crate) fn cache_key(cx: Cx<'_>, name: &str) -> (String, String) {
     (cx.request.mount.accessor.to_owned(), name.to_owned())
+}
+
+/// Returns the driver of an external connection, which uses its cached plugin instance.
+pub(crate) fn plugin_driver(
+    cx: Cx<'_>,
+    name: &str,
+    connection: &DatabaseConnection,
+) -> Result<PluginDriver, Failure> {
+    PluginDriver::shared(cx, cache_key(cx, name), connection)
 }
 
 /// Returns the cached driver for this revision of `connection`, or creates and caches one.
@@ -75,6 +87,9 @@ pub(crate) fn cached_driver(
     name: &str,
     connection: &DatabaseConnection,
 ) -> Result<Arc<dyn DatabaseDriver>, Failure> {
+    if connection.is_external() {
+        return Ok(Arc::new(plugin_driver(cx, name, connection)?));
+    }
     let key = cache_key(cx, name);
     if let Some(cached) = DRIVER_CACHE.lock().get(&key)
         && cached.revision == connection.revision
@@ -98,4 +113,9 @@ pub(crate) fn cached_driver(
 /// Removes a driver from the cache. Its connections close once no call is in flight on them.
 pub(crate) fn evict_driver(cx: Cx<'_>, name: &str) {
     DRIVER_CACHE.lock().remove(&cache_key(cx, name));
+    evict_plugin_instance(cx, name);
+}
+
+pub(crate) fn evict_plugin_instance(cx: Cx<'_>, name: &str) {
+    plugin::instances::evict_instance(&cache_key(cx, name));
 }

@@ -19,7 +19,7 @@ use super::pool::{ConnectionPoolLimits, DatabasePool, PooledConnection};
 use crate::{
     driver_api::{
         CreateUserError, DatabaseDriver, DatabaseUserRevocation, GENERATED_SQL_MARKER,
-        NewDatabaseUser, none_if_rejected, redact_password, rejected, unavailable,
+        NewDatabaseUser, none_if_rejected, redact_password, rejected, sql_timestamp, unavailable,
     },
     records::connection::DatabaseConnection,
     statements::{PlaceholderValues, SqlDialect, fill_placeholders, split_statements},
@@ -335,8 +335,9 @@ impl DatabaseDriver for MySqlDriver {
         &self,
         statements: &[String],
         name: &str,
-        expiration: &str,
+        expiration: jiff::Timestamp,
     ) -> Result<(), Failure> {
+        let expiration = sql_timestamp(expiration);
         let statements = split_statements(statements, SqlDialect::MySql, is_single_statement);
         if statements.is_empty() {
             return Ok(());
@@ -344,7 +345,7 @@ impl DatabaseDriver for MySqlDriver {
         let values = [
             ("name", name),
             ("username", name),
-            ("expiration", expiration),
+            ("expiration", &expiration),
         ];
         self.execute(&statements, &values).await
     }

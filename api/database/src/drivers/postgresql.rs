@@ -20,7 +20,7 @@ use super::pool::{ConnectionPoolLimits, DatabasePool, PooledConnection};
 use crate::{
     driver_api::{
         CreateUserError, DatabaseDriver, DatabaseUserRevocation, NewDatabaseUser, none_if_rejected,
-        redact_password,
+        redact_password, sql_timestamp,
     },
     records::connection::DatabaseConnection,
     statements::{
@@ -258,12 +258,13 @@ impl DatabaseDriver for PostgresqlDriver {
         &self,
         statements: &[String],
         name: &str,
-        expiration: &str,
+        expiration: jiff::Timestamp,
     ) -> Result<(), Failure> {
+        let expiration = sql_timestamp(expiration);
         let values = [
             ("name", name),
             ("username", name),
-            ("expiration", expiration),
+            ("expiration", &expiration),
         ];
         self.execute_in_transaction(
             &statements_or_default(statements, SET_EXPIRATION_SQL),

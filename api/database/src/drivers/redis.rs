@@ -307,7 +307,12 @@ impl DatabaseDriver for RedisDriver {
     }
 
     /// Redis users do not expire.
-    async fn set_expiration(&self, _: &[String], _: &str, _: &str) -> Result<(), Failure> {
+    async fn set_expiration(
+        &self,
+        _: &[String],
+        _: &str,
+        _: jiff::Timestamp,
+    ) -> Result<(), Failure> {
         Ok(())
     }
 

@@ -16,14 +16,13 @@ pub(crate) const USERNAME_TEMPLATE_FIELDS: [&str; 2] = ["DisplayName", "RoleName
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct DatabaseConnection {
-    /// Name of the database plugin. The `aurora`, `legacy` and `rds` variants of MySQL generate
-    /// usernames of at most 16 characters by default.
-    #[schemars(extend(
-        "enum" = ["postgresql-database-plugin", "mysql-database-plugin", "mysql-aurora-database-plugin",
-            "mysql-legacy-database-plugin", "mysql-rds-database-plugin", "redis-database-plugin", "valkey-database-plugin"]
-    ))]
+    /// Name of an external plugin in the catalog, which receives all fields that are not listed
+    /// here too. Or a built-in one: `postgresql`, `mysql`, `mysql-aurora`, `mysql-legacy`,
+    /// `mysql-rds`, `redis` or `valkey`, followed by `-database-plugin`. The variants of MySQL
+    /// generate usernames of at most 16 characters by default.
     pub(crate) plugin_name: String,
-    /// Stored for compatibility with Vault. Has no effect: plugins are built in.
+    /// Version of an external plugin. Empty selects the unversioned plugin of that name, else the
+    /// built-in one, else the newest version.
     pub(crate) plugin_version: String,
     /// Tests the connection before storing the configuration.
     #[schemars(extend("default" = true))]
@@ -96,6 +95,11 @@ pub(crate) struct DatabaseConnection {
     #[serde(default, skip_serializing_if = "StringMap::is_empty")]
     #[schemars(skip)]
     pub(crate) spellings: StringMap,
+    /// Set if the connection uses an external plugin: its details as a JSON object, except for
+    /// `connection_url`, `username` and `password`. The other fields of built-in drivers are unset.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub(crate) plugin_details: Option<Secret>,
     /// The revision ID of this record: a random UUID that [`Self::bump_revision`] replaces on every
     /// change. It shows that a cached driver is stale.
     #[schemars(skip)]
@@ -114,6 +118,12 @@ impl StoredRecord for DatabaseConnection {
 }
 
 impl DatabaseConnection {
+    /// Whether it uses an external plugin, which may have the name of a built-in one.
+    pub(crate) fn is_external(&self) -> bool {
+        self.plugin_details.is_some()
+    }
+
+    /// The built-in driver of a connection that is not [external](Self::is_external).
     pub(crate) fn kind(&self) -> Result<DatabaseKind, Failure> {
         DatabaseKind::from_plugin_name(&self.plugin_name).ok_or_else(|| {
             Failure::BadRequest(format!(

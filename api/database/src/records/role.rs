@@ -23,18 +23,19 @@ pub(crate) struct DatabaseRole {
     /// default, which drops the user.
     #[serde(deserialize_with = "crate::statements::one_or_many")]
     pub(crate) revocation_statements: Vec<String>,
-    /// Stored for compatibility with Vault. Has no effect: a failed creation is cleaned up by
-    /// revoking the user.
+    /// Statements with which an external plugin undoes a failed creation. The built-in plugins
+    /// revoke the user instead.
     #[serde(deserialize_with = "crate::statements::one_or_many")]
     pub(crate) rollback_statements: Vec<String>,
     /// SQL statements that run when a lease is renewed, with `{{name}}` and `{{expiration}}`
     /// placeholders. If empty, PostgreSQL extends `VALID UNTIL`, and MySQL runs nothing.
     #[serde(deserialize_with = "crate::statements::one_or_many")]
     pub(crate) renew_statements: Vec<String>,
-    /// Type of credential. The built-in plugins support only `password`.
+    /// Type of credential: `password`, or `rsa_private_key` if an external plugin supports it.
     #[schemars(extend("default" = "password"))]
     pub(crate) credential_type: String,
     /// Options for generated credentials. Its `password_policy` overrides that of the connection.
+    /// `key_bits` is the size of an RSA key: 2048 (the default), 3072 or 4096.
     #[serde(skip_serializing_if = "StringMap::is_empty")]
     pub(crate) credential_config: StringMap,
 }

@@ -28,10 +28,12 @@ pub(crate) struct StaticRole {
     /// placeholders. Empty uses the plugin's default.
     #[serde(deserialize_with = "crate::statements::one_or_many")]
     pub(crate) rotation_statements: Vec<String>,
-    /// Type of credential. The built-in plugins support only `password`.
+    /// Type of credential: `password`, or `rsa_private_key` if an external plugin supports it.
+    /// Cannot be changed later.
     #[schemars(extend("default" = "password"))]
     pub(crate) credential_type: String,
     /// Options for generated credentials. Its `password_policy` overrides that of the connection.
+    /// `key_bits` is the size of an RSA key: 2048 (the default), 3072 or 4096.
     pub(crate) credential_config: StringMap,
     /// The current password and the state of its rotation.
     #[schemars(skip)]
@@ -41,6 +43,7 @@ pub(crate) struct StaticRole {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct StaticAccountState {
+    /// Like the pending one, a private key in PEM format if that is the role's type of credential.
     pub(crate) password: Secret,
     /// The time of the last rotation, in milliseconds since the Unix epoch.
     pub(crate) changed_ms: u64,
