@@ -230,9 +230,7 @@ impl PluginHost {
         let started = starting.await;
         // The end of a process has been logged, and has its own pause.
         if let (Err(cause), true) = (&started, process.is_usable()) {
-            let why = cause.to_log_text();
-            tracing::warn!(plugin = label, why, "a plugin failed to set up a mount");
-            slot.faults.record(cause.clone(), Instant::now());
+            slot.faults.report(&label, cause.clone());
         }
         started
     }

@@ -23,7 +23,14 @@ struct LastFault {
 }
 
 impl Faults {
-    pub(crate) fn record(&self, cause: PluginError, now: Instant) {
+    /// Logs a fault of the plugin with this label, starts a pause, and returns the cause.
+    pub(crate) fn report(&self, label: &str, cause: PluginError) -> PluginError {
+        tracing::warn!(plugin = label, why = cause.to_log_text(), "a plugin failed");
+        self.record(cause.clone(), Instant::now());
+        cause
+    }
+
+    fn record(&self, cause: PluginError, now: Instant) {
         let mut last = self.0.lock();
         let recent = last.as_ref();
         let recent = recent.filter(|last| now < last.paused_until + STABLE_AFTER);

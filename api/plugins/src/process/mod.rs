@@ -50,7 +50,7 @@ pub(crate) const VAULT_VERSION: &str = "2.0.1";
 /// The limit for the handshake, and for each call that sets an instance up.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of calls that a process may have in flight. Further ones are refused.
-pub(crate) const MAX_CALLS: usize = 256;
+pub(crate) const MAX_CALLS: usize = 1024;
 /// How long calls may make no progress before the process is asked whether it is alive.
 const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -101,9 +101,7 @@ impl Life {
     fn end(&self, cause: PluginError) -> PluginError {
         let cause = self.cause.get_or_init(|| {
             if !matches!(cause, PluginError::Stopped) {
-                let why = cause.to_log_text();
-                tracing::warn!(plugin = self.label, why, "a plugin failed");
-                self.faults.record(cause.clone(), Instant::now());
+                self.faults.report(&self.label, cause.clone());
             }
             cause
         });
@@ -205,12 +203,13 @@ impl Process {
         settings: &Arc<HostSettings>,
         faults: Arc<Faults>,
     ) -> Result<Self, PluginError> {
+        let failed = |cause| faults.report(&entry.label(), cause);
         let parent = settings.temporary_directory.clone();
         let directory = (parent.unwrap_or_else(std::env::temp_dir).canonicalize())
             .and_then(|parent| private_directory(&parent))
-            .map_err(|error| PluginError::TemporaryDirectory(Arc::new(error)))?;
+            .map_err(|error| failed(PluginError::TemporaryDirectory(Arc::new(error))))?;
         let path = directory.path().to_owned();
-        let spawn_failed = |error| PluginError::Spawn(Arc::new(error));
+        let spawn_failed = |error| failed(PluginError::Spawn(Arc::new(error)));
         let spawned = spawn::spawn(entry, binary, &path, settings).await;
         let mut child = spawned.map_err(spawn_failed)?;
         let pid = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));

@@ -7,8 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use strongroom_plugins::{CatalogEntry, PluginError, PluginHost};
+use tokio::task::{AbortHandle, JoinSet};
 
 use super::{
     catalog, databases::CoreDatabasePlugins, instances::server_request, leadership::Plugins,
@@ -27,7 +27,7 @@ const ROLLBACK_INTERVAL: Duration = Duration::from_secs(60);
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(600);
 /// The number of mounts of one plugin that start or do periodic work at a time. It is for each
 /// plugin, so that one that hangs delays no other.
-const MAX_TASKS_PER_PLUGIN: usize = 32;
+const MAX_TASKS_PER_PLUGIN: usize = 64;
 
 /// Kills all plugins when the core's life ends.
 struct KillOnDrop<'a>(&'a PluginHost);
@@ -66,20 +66,16 @@ impl Core {
         };
         let host = &*plugins.runtime.host;
         let _guard = KillOnDrop(host);
-        let mut tasks = FuturesUnordered::new();
+        let mut tasks = JoinSet::new();
         // By the mount's UUID: the plugin of each running task, and when periodic work is next due.
-        let mut busy = HashMap::<String, String>::new();
+        let mut busy = HashMap::<String, (String, AbortHandle)>::new();
         let mut due_at = HashMap::<String, Instant>::new();
         let mut checks = tokio::time::interval(CHECK_INTERVAL);
         checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            tokio::select! {
-                Some(uuid) = tasks.next() => {
-                    busy.remove(&uuid);
-                    continue;
-                }
-                _ = checks.tick() => {}
-            }
+            checks.tick().await;
+            while tasks.try_join_next().is_some() {}
+            busy.retain(|_, (_, task)| !task.is_finished());
             // Without the current table, the last one still shows a loss of leadership.
             let mounts = self.mount_table().await;
             let mounts = mounts.unwrap_or_else(|_| self.mounts().cached());
@@ -102,7 +98,7 @@ impl Core {
                 let due_at = due_at.entry(uuid.clone());
                 let due_at = due_at.or_insert(now + ROLLBACK_INTERVAL);
                 let is_due = *due_at <= now;
-                let siblings = busy.values().filter(|name| *name == mount.type_name());
+                let siblings = busy.values().filter(|(name, _)| name == mount.type_name());
                 if (!is_due && host.is_started(uuid, term))
                     || siblings.count() >= MAX_TASKS_PER_PLUGIN
                 {
@@ -111,13 +107,14 @@ impl Core {
                 if is_due {
                     *due_at = now + ROLLBACK_INTERVAL;
                 }
-                busy.insert(uuid.clone(), mount.type_name().to_owned());
+                let (core, name) = (plugins.runtime.core.clone(), mount.type_name().to_owned());
                 let (mounts, mount) = (Arc::clone(&mounts), Arc::clone(mount));
-                tasks.push(async move {
-                    // A failure to start is logged by the host, or is a condition of the node.
-                    let _ = plugins.maintain(&mounts, &mount, is_due).await;
-                    mount.uuid.clone()
+                // A failure to start is logged by the host, or is a condition of the node.
+                let task = tasks.spawn(async move {
+                    let core = core.upgrade().ok_or(ApiError::Sealed)?;
+                    core.plugins()?.maintain(&mounts, &mount, is_due).await
                 });
+                busy.insert(uuid.clone(), (name, task));
             }
         }
     }
