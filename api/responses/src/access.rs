@@ -80,7 +80,7 @@ pub struct MountResponse<Config = IgnoredAny, Mode = IgnoredAny> {
     pub accessor: String,
     /// The tunable settings of the mount.
     pub config: Config,
-    /// Always `supported`. Omitted for the mounts that always exist.
+    /// Always `supported`. Omitted for external plugins, and for the mounts that always exist.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deprecation_status: Option<Cow<'static, str>>,
     /// A human-readable description of the mount.
@@ -95,11 +95,11 @@ pub struct MountResponse<Config = IgnoredAny, Mode = IgnoredAny> {
     pub local: bool,
     /// Options of the mount's type, such as `version` for `kv`.
     pub options: Option<BTreeMap<String, String>>,
-    /// Always empty for a built-in plugin.
+    /// The selected version of an external plugin. Empty for an unversioned or built-in plugin.
     pub plugin_version: Cow<'static, str>,
-    /// The version of the built-in plugin.
+    /// The version of the plugin when it last started. That of a built-in plugin has `+builtin`.
     pub running_plugin_version: Cow<'static, str>,
-    /// Always empty for a built-in plugin.
+    /// The SHA-256 of an external plugin's file when it last started. Empty for a built-in plugin.
     pub running_sha256: Cow<'static, str>,
     /// Whether the mount's secrets are also encrypted by the HSM (seal wrap).
     pub seal_wrap: bool,
@@ -120,6 +120,19 @@ pub struct MountResponse<Config = IgnoredAny, Mode = IgnoredAny> {
     pub r#type: String,
     /// The UUID of the mount.
     pub uuid: String,
+}
+
+impl<Config, Mode> MountResponse<Config, Mode> {
+    /// Whether an external plugin serves the mount, whose type may be that of a built-in one.
+    pub fn is_external_plugin(&self) -> bool {
+        !is_builtin_version(&self.running_plugin_version)
+    }
+}
+
+/// Whether `version` is that of a built-in plugin, such as `v1.0.0+builtin.vault`.
+#[must_use]
+pub fn is_builtin_version(version: &str) -> bool {
+    version.contains("+builtin")
 }
 
 /// A mount with `listing_visibility` set to `unauth`, as shown to unauthenticated clients.
@@ -157,7 +170,7 @@ pub struct MountLeaseTtls {
     pub max_lease_ttl: u64,
 }
 
-/// The built-in plugins.
+/// The plugin catalog. Only `detailed` has the plugins that are registered only with versions.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(!default, description = "")]
@@ -172,20 +185,24 @@ pub struct PluginCatalogResponse {
     pub detailed: Vec<PluginCatalogEntry>,
 }
 
-/// A built-in plugin.
+/// A built-in or registered plugin.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(!default, description = "")]
 pub struct PluginCatalogEntry {
-    /// Always true: every plugin is built in.
+    /// Whether the plugin is part of the server.
     pub builtin: bool,
-    /// Always `supported`.
-    pub deprecation_status: Cow<'static, str>,
+    /// `supported` for a built-in plugin. Omitted for an external one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deprecation_status: Option<Cow<'static, str>>,
     /// The name of the plugin.
     pub name: Cow<'static, str>,
+    /// The hex-encoded SHA-256 of an external plugin's file. Omitted for a built-in plugin.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sha256: Option<String>,
     /// The plugin type: `auth`, `database` or `secret`.
     pub r#type: Cow<'static, str>,
-    /// The version of the plugin.
+    /// The version of the plugin. Empty if it is unversioned.
     pub version: Cow<'static, str>,
 }
 

@@ -164,7 +164,7 @@ pub struct DatabaseConnectionResponse {
     pub password_policy: String,
     /// Name of the database plugin.
     pub plugin_name: String,
-    /// Stored for compatibility with Vault. Has no effect: plugins are built in.
+    /// The version of an external database plugin. It has no effect on a built-in one.
     pub plugin_version: String,
     /// Statements that `rotate-root` runs. Empty means the plugin's default.
     pub root_credentials_rotate_statements: Vec<String>,

@@ -38,6 +38,8 @@ pub(crate) enum ImpactKind {
     KmipCaLost,
     KeysLost,
     PasswordsLost,
+    PluginDataLost,
+    PluginsLost,
     LeasesLost,
     LeasesExpired,
     RevocationsLost,
@@ -50,6 +52,8 @@ pub(crate) enum ImpactKind {
     KmipRolesChanged,
     KeysRevived,
     PasswordsRevived,
+    PluginDataRevived,
+    PluginsRevived,
     TokensRevived,
     /// Those of [`Self::TokensRevived`] that are root tokens, named by their accessors.
     RootTokensRevived,
@@ -87,10 +91,14 @@ impl ImpactKind {
         )
     }
 
-    /// Whether the report advises keeping the mount: it loses keys, or the restore makes revoked
-    /// certificates valid again.
+    /// Whether the report advises keeping the mount: it loses keys, or a plugin's data, which may
+    /// hold some, or the restore makes revoked certificates valid again.
     pub(crate) fn calls_for_keeping(self) -> bool {
-        self.loses_keys() || matches!(self, Self::RevocationsLost | Self::KmipClientsRevived)
+        self.loses_keys()
+            || matches!(
+                self,
+                Self::RevocationsLost | Self::KmipClientsRevived | Self::PluginDataLost
+            )
     }
 
     #[expect(clippy::too_many_lines, reason = "one message for each kind")]
@@ -157,6 +165,18 @@ impl ImpactKind {
             Self::KmipCaLost => {
                 "{n} KMIP mount(s) lose their current CA certificate: clients that trust only that \
                  one may be unable to connect"
+            }
+            Self::PluginDataLost => {
+                "{n} value(s) of external plugins are lost or revert to an earlier state: they may \
+                 hold keys or rotated passwords"
+            }
+            Self::PluginDataRevived => "{n} deleted value(s) of external plugins return",
+            Self::PluginsLost => {
+                "{n} plugin(s) are deregistered or get the snapshot's catalog entry: check that \
+                 the nodes have the files of the restored catalog"
+            }
+            Self::PluginsRevived => {
+                "{n} deregistered plugin(s) return: every node needs their files"
             }
             Self::KeysLost => "{n} CA, OIDC, TOTP, MFA or managed key(s) are lost",
             Self::PasswordsLost => {

@@ -49,6 +49,7 @@ fn namespace_endpoints() -> Vec<Endpoint<Sys>> {
         access::owner_revocation::endpoints(),
         tools::endpoints(),
         access::locked_users::endpoints(),
+        mounts::plugin_catalog::endpoints(),
         mounts::catalog::endpoints(),
         mounts::plugins::endpoints(),
         access::mfa::endpoints(),

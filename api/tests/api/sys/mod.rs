@@ -9,6 +9,7 @@ mod matched_errors;
 mod mfa;
 mod monitor;
 mod namespaces;
+mod plugins;
 mod production_check;
 mod quotas;
 mod reference;

@@ -37,7 +37,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint<Sys>> {
             .vault_equivalents("storage/raft/snapshot-", &[(Write, "storage/raft/snapshot")]),
         write(FORCE_PAUSED_RESTORE_PATH, restore_snapshot, "Restores a snapshot into the paused state, skipping the checks that `snapshot-force` skips").with_side_effects()
             .vault_equivalents("storage/raft/snapshot-force", &[(Write, "storage/raft/snapshot-force")]),
-        write(KEEP_RESTORE_PATH,         restore_snapshot, "Restores a snapshot, but keeps the present state of what `?keep=` lists: mount paths, `audit`, `backup`, `recovery-keys` or `managed-keys`; accepts `?paused=true`").with_side_effects()
+        write(KEEP_RESTORE_PATH,         restore_snapshot, "Restores a snapshot, but keeps the present state of what `?keep=` lists: mount paths, `audit`, `backup`, `recovery-keys`, `managed-keys` or `plugin-catalog`; accepts `?paused=true`").with_side_effects()
             .vault_equivalents("storage/raft/snapshot-", &[(Write, "storage/raft/snapshot")]),
         write(FORCE_KEEP_RESTORE_PATH,   restore_snapshot, "Like `snapshot-keep`, skipping the checks that `snapshot-force` skips").with_side_effects()
             .vault_equivalents("storage/raft/snapshot-force", &[(Write, "storage/raft/snapshot-force")]),

@@ -198,7 +198,7 @@ async fn count_aliases(
         let count = scanner.count(&folder).await?;
         if count > 0 {
             let namespace = mount.namespace.metric_label();
-            tally.add(&[&mount.kind, mount.local_path(), &namespace], count);
+            tally.add(&[mount.type_name(), mount.local_path(), &namespace], count);
         }
     }
     Ok(tally)

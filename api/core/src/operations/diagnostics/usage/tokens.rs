@@ -62,7 +62,7 @@ pub(super) async fn count(
 
             let namespace = entry.namespace.metric_label();
             let mount = table.route(&entry.path);
-            let method = mount.map_or("unknown", |(mount, _)| &mount.kind);
+            let method = mount.map_or("unknown", |(mount, _)| mount.type_name());
             by_auth.add(&[method, &namespace], 1);
             by_ttl.add(&[ttl_label(entry.creation_ttl), &namespace], 1);
             for policy in &entry.policies {

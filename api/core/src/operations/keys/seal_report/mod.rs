@@ -339,7 +339,7 @@ fn add_folder(
     page.mounts.push(MountReport {
         path: mount.path.clone(),
         namespace: mount.namespace.path().to_owned(),
-        kind: mount.kind.clone(),
+        kind: mount.type_name().to_owned(),
         required_layer: layer_name(required).to_owned(),
         seal_wrap_mode: mode_name(required).map(str::to_owned),
         state: state.map(str::to_owned),

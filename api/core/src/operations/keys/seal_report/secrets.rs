@@ -20,7 +20,7 @@ const SECRET_FOLDERS: &[(&[&str], &str, &[&str])] = &[
     (&["pki"],         "CA and ACME keys",                &["secret"]),
     (&["rabbitmq"],    "broker credentials",              &["config/connection"]),
     (&["ssh"],         "CA keys",                         &["issuer-key"]),
-    (&["system"],      "PINs of managed keys, migration journal", &["managed-key", "migration-journal"]),
+    (&["system"],      "PINs of managed keys, migration journal, plugin catalog", &["managed-key", "migration-journal", "plugins"]),
     (&["totp"],        "TOTP keys",                       &["key"]),
     (&["transit"],     "transit keys",                    &["archive", "wrapping-key"]),
     (&["userpass"],    "password hashes",                 &["user"]),
@@ -47,6 +47,8 @@ pub(super) enum MountSecretPaths {
     KeyValue,
     /// The material of the objects that are not destroyed.
     Kmip,
+    /// Everything, because an external plugin's values are opaque.
+    Plugin,
     /// The values in `folders`, which the report calls `name`.
     Folders {
         name: &'static str,
@@ -56,6 +58,9 @@ pub(super) enum MountSecretPaths {
 
 impl MountSecretPaths {
     pub(super) fn for_mount(mount: Option<&Mount>) -> Self {
+        if mount.is_some_and(|mount| mount.plugin().is_some()) {
+            return Self::Plugin;
+        }
         let kind = mount.map_or("", |mount| &mount.kind);
         if matches!(kind, "kv" | "generic" | "cubbyhole") {
             return Self::KeyValue;
@@ -81,6 +86,7 @@ impl MountSecretPaths {
         match self {
             Self::KeyValue => "secrets",
             Self::Kmip => "KMIP keys",
+            Self::Plugin => "plugin data",
             Self::Folders { name, .. } => name,
         }
     }
@@ -90,6 +96,7 @@ impl MountSecretPaths {
         match self {
             Self::KeyValue => !is_in_folder(path, ".") || is_in_folder(path, "./versions"),
             Self::Kmip => is_in_folder(path, "key"),
+            Self::Plugin => true,
             Self::Folders { folders, .. } => {
                 folders.iter().any(|folder| is_in_folder(path, folder))
             }
@@ -136,6 +143,8 @@ mod tests {
         let mut listed: Vec<_> = listed.copied().collect();
         // A KMIP object is not a JSON record, so the schema lacks it.
         listed.extend(KMIP_SUPPORT_FOLDERS.iter().filter(|it| **it != "object"));
+        // These are in the mounts of plugins, all of whose values count.
+        listed.extend(["lease", "login"]);
         listed.sort_unstable();
         // An engine and its auth method share the types of these records.
         let shared = ["pending-bindpass", "pending-root-key", "previous-bindpass"];

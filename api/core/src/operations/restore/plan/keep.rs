@@ -30,14 +30,16 @@ pub(super) enum Setting {
     Audit,
     Backup,
     ManagedKeys,
+    PluginCatalog,
     RecoveryKeys,
 }
 
 impl Setting {
-    const ALL: [Self; 4] = [
+    const ALL: [Self; 5] = [
         Self::Audit,
         Self::Backup,
         Self::ManagedKeys,
+        Self::PluginCatalog,
         Self::RecoveryKeys,
     ];
 
@@ -46,6 +48,7 @@ impl Setting {
             Self::Audit => "audit",
             Self::Backup => "backup",
             Self::ManagedKeys => "managed-keys",
+            Self::PluginCatalog => "plugin-catalog",
             Self::RecoveryKeys => "recovery-keys",
         }
     }
@@ -64,6 +67,7 @@ impl Setting {
             Self::Audit => &["sys/audit", "sys/auditing"],
             Self::Backup => &["core/backup", "core/snapshot-auto"],
             Self::ManagedKeys => &["sys/managed-key", "sys/managed-key-id"],
+            Self::PluginCatalog => &["sys/plugins"],
             // The key itself is outside the barrier, so the node copies it.
             Self::RecoveryKeys => &["sys/rekey-backup"],
         }
@@ -76,8 +80,8 @@ impl Setting {
 pub enum KeepError {
     /// The name is neither a mount's nor a setting's.
     #[error(
-        "cannot keep {0:?}: expected audit, backup, recovery-keys, managed-keys, or the current \
-         full path of a mount, such as transit/, auth/approle/ or NAMESPACE/pki/"
+        "cannot keep {0:?}: expected audit, backup, recovery-keys, managed-keys, plugin-catalog, \
+         or the current full path of a mount, such as transit/, auth/approle/ or NAMESPACE/pki/"
     )]
     Unknown(String),
     /// The name is both a mount's and a setting's.

@@ -48,6 +48,8 @@ enum Label {
     KmipRecord,
     /// Only the mount's path, because the record's name is confidential or is only a hash.
     Mount,
+    /// The type, name and version of a plugin.
+    CatalogEntry,
     /// The path that issued the lease.
     LeasePath,
     Nothing,
@@ -66,7 +68,7 @@ type ImpactRule = (
 const RULES: &[ImpactRule] = {
     use Condition::{Changed, Created, Deleted, DeletedUnexpired};
     use ImpactKind::*;
-    use Label::{KmipRecord, LeasePath, Mount, Nothing, Record};
+    use Label::{CatalogEntry, KmipRecord, LeasePath, Mount, Nothing, Record};
     const LDAP: &[&str] = &["ldap", "openldap"];
     const UNEXPIRED: Condition = DeletedUnexpired("/expires_ms", 1);
     &[
@@ -125,6 +127,9 @@ const RULES: &[ImpactRule] = {
         (&["cert"],     "crls",             Created,                         RevocationsLost,        Record),
         (&["cert"],     "crls",             Changed(&[]),                    RevocationsLost,        Record),
         (&["aws"],      "roletag-denylist", Created,                         RevocationsLost,        Mount),
+        (&["plugin"],   "data",             Created,                         PluginDataLost,         Mount),
+        (&["plugin"],   "data",             Changed(&[]),                    PluginDataLost,         Mount),
+        (&["plugin"],   "data",             Deleted,                         PluginDataRevived,      Mount),
         (&["identity"], "oidc-key",         Created,                         KeysLost,               Record),
         (&["identity"], "oidc-key",         Changed(&["/signing"]),          KeysLost,               Record),
         (&["identity"], "oidc-key",         Deleted,                         KeysRevived,            Record),
@@ -139,6 +144,9 @@ const RULES: &[ImpactRule] = {
         (&["system"],   "policy",           Deleted,                         AccessChanged,          Record),
         (&["system"],   "managed-key",      Created,                         KeysLost,               Record),
         (&["system"],   "managed-key",      Deleted,                         KeysRevived,            Record),
+        (&["system"],   "plugins",          Created,                         PluginsLost,            CatalogEntry),
+        (&["system"],   "plugins",          Changed(&[]),                    PluginsLost,            CatalogEntry),
+        (&["system"],   "plugins",          Deleted,                         PluginsRevived,         CatalogEntry),
         (&["system"],   "token/id",         Created,                         TokensLost,             Nothing),
         (&["system"],   "token/id",         Changed(&["/num_uses"]),         TokensRevived,          Nothing),
         (&["system"],   "token/id",         UNEXPIRED,                       TokensRevived,          Nothing),
@@ -177,6 +185,7 @@ pub(super) fn find_rule(
             let name = match label {
                 Label::Record => Some([&mount.path, record].concat()),
                 Label::KmipRecord => Some(kmip_record_name(mount, record)),
+                Label::CatalogEntry => Some(record.trim_end_matches("/-").to_owned()),
                 Label::Mount => Some(mount.path.clone()),
                 // The folder also indexes tokens, which have their own rules.
                 Label::LeasePath if !is_secret_lease_id(record) => return None,

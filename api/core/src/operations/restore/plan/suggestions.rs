@@ -25,6 +25,9 @@ impl SnapshotToRestore<'_> {
         {
             impact.suggest(Setting::Audit.unambiguous_name(current));
         }
+        if impact.has(ImpactKind::PluginsLost) {
+            impact.suggest(Setting::PluginCatalog.unambiguous_name(current));
+        }
         for path in key_holders {
             if path == "sys/" {
                 impact.suggest(Setting::ManagedKeys.unambiguous_name(current));
