@@ -86,6 +86,9 @@ condition_kinds! {
     KeysOutdated,       "keys-outdated",        Warning, "The node cannot decrypt the cluster's rotated keys.";
     KeyNeedsRotation,   "key-needs-rotation",   Warning, "The barrier key or a seal key is close to its limit of encryptions.";
     CaRotationStalled,  "ca-rotation-stalled",  Warning, "The rotation of the cluster CA waits for an absent node.";
+    PluginUnavailable,  "plugin-unavailable",   Warning, "The node cannot run a registered plugin.";
+    PluginsUnconfined,  "plugins-unconfined",   Warning, "The node has a `plugin_directory`, but cannot confine plugins.";
+    PluginsPartlyConfined, "plugins-partly-confined", Notice, "The node's kernel keeps plugins from reading its files, but lacks later restrictions.";
     Stopping,           "stopping",             Notice,  "The node is shutting down.";
     SealMigration,      "seal-migration",       Notice,  "A seal migration or a break-glass recovery is pending.";
     RestoreWaiting,     "restore-waiting",      Notice,  "A restore waits for the snapshot's unseal keys.";

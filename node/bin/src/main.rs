@@ -24,6 +24,7 @@ mod version;
 // Registers the engines, the auth methods and the console with the core.
 use strongroom_api as _;
 use strongroom_base::process::exit;
+use strongroom_plugins::launcher;
 
 #[global_allocator]
 static ALLOCATOR: strongroom_allocator::Allocator = strongroom_allocator::Allocator;
@@ -34,6 +35,13 @@ const _: () = assert!(
 );
 
 fn main() {
+    // The launcher confines only its own thread, so it must run before any other exists.
+    if std::env::args_os()
+        .nth(1)
+        .is_some_and(|it| it == launcher::COMMAND)
+    {
+        exit(launcher::main());
+    }
     let provider = rustls::crypto::aws_lc_rs::default_provider();
     if let Err(reason) = strongroom_kit::fips::check_mode(&provider) {
         eprintln!("{reason}");

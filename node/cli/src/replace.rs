@@ -7,6 +7,7 @@
 //!
 //! Invariants
 //! - No node is stopped with a token that is known to be unable to finish the replacement.
+//! - No node is stopped while a successor cannot run a plugin that its predecessor can.
 //! - A node is stopped only when its successor has just passed `sys/nodes/NODE/restart-check` (with
 //!   auto-unseal, that proves that it can unseal), the cluster will stay reachable ([`routing`]),
 //!   and it will lose no vote ([`members`]).
@@ -16,6 +17,7 @@
 mod capabilities;
 mod error;
 mod members;
+mod plugins;
 mod routing;
 
 use std::{
@@ -55,8 +57,9 @@ pub struct OperatorReplaceCommand {
     /// How long to wait for the cluster at each step.
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = crate::flag_values::parse_duration)]
     wait: Duration,
-    /// Omit a check: "address" (the new nodes respond through -address) or "capabilities" (the
-    /// token can finish the replacement); can be repeated.
+    /// Omit a check: "address" (the new nodes respond through -address), "capabilities" (the
+    /// token can finish the replacement) or "plugins" (the new nodes can run the old ones'
+    /// plugins); can be repeated.
     #[arg(long, value_name = "CHECK", hide_possible_values = true)]
     skip_check: Vec<OptionalCheck>,
     /// The node_id of a node to replace, and the node_id of its replacement.
@@ -68,6 +71,7 @@ pub struct OperatorReplaceCommand {
 enum OptionalCheck {
     Address,
     Capabilities,
+    Plugins,
 }
 
 impl RunCommand for OperatorReplaceCommand {
@@ -90,6 +94,11 @@ impl RunCommand for OperatorReplaceCommand {
             self.wait_until(cx, || check_successor(api, new))?;
         }
         self.check_capabilities(api, &remaining)?;
+        if !self.skip_check.contains(&OptionalCheck::Plugins) {
+            for (old, new) in &remaining {
+                self.wait_until(cx, || plugins::check(api, old, new))?;
+            }
+        }
 
         let started_at = Instant::now();
         let mut warnings = BTreeSet::new();

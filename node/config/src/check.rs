@@ -11,7 +11,7 @@ use strongroom_core::mounts::LeaseLimits;
 use super::{
     ListenerConfig, LogFormat, LogLevel, RaftStorageConfig, SealSettings, ServerConfig,
     addresses::{NodeUrl, default_route_ip, expand_and_parse, without_path},
-    audit, cluster_ciphers, entropy, ignored_settings, initialize, kms, listener, log,
+    audit, cluster_ciphers, entropy, ignored_settings, initialize, kms, listener, log, plugins,
     report::{ConfigReport, SettingOrigin},
     requests,
     seals::{self, SealStanzas},
@@ -138,6 +138,7 @@ pub(super) fn build_config(
         .take_string(PID_FILE, report)
         .map(|path| PathBuf::from(path.value));
     let remove_irrevocable_lease_after = take_lease_removal_delay(&mut top, report);
+    let plugins = plugins::take_settings(&mut top, report);
     let audit = audit::parse_stanzas(&mut top, report);
     let initialize = initialize::parse_stanzas(&mut top, report);
     let user_lockout = user_lockout::parse_stanzas(&mut top, report);
@@ -173,6 +174,7 @@ pub(super) fn build_config(
         service_registration,
         augments_entropy,
         kms_libraries,
+        plugins,
         disable_mlock,
         ui,
         pid_file,

@@ -69,6 +69,7 @@ pub struct ServerConfig {
     pub augments_entropy: bool,
     /// PKCS#11 modules for managed keys.
     pub kms_libraries: Vec<strongroom_seal::hsm::managed::Library>,
+    pub plugins: crate::PluginConfig,
     /// Do not lock memory.
     pub disable_mlock: bool,
     /// Whether the web console is served.

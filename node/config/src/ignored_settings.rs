@@ -5,7 +5,11 @@
 //!
 //! Source: the configuration pages and structures of Vault 1.21/2.0 and OpenBao 2.7.
 
-const NO_PLUGINS: &str = "all engines, auth methods and seals are built in; no plugin is run";
+const NO_DECLARED_PLUGINS: &str =
+    "plugins are registered in sys/plugins/catalog, and all seals are built in";
+const NO_PLUGIN_DOWNLOADS: &str = "plugins are never downloaded; install them in plugin_directory";
+const NO_PLUGIN_FILE_CHECK: &str =
+    "a plugin's SHA-256 is checked at every start, but not its owner or mode";
 const FIXED_LIMITS: &str = "fixed limits on requests in flight always apply";
 const NO_HCP: &str = "a node never connects to the HashiCorp Cloud Platform";
 const GO_ONLY: &str = "it is a debugging aid for a server written in Go";
@@ -69,15 +73,13 @@ pub(super) const TOP_LEVEL: &[(&str, &str)] = &[
         "observations",
         "there is no observation ledger; audit devices record requests",
     ),
-    ("plugin", NO_PLUGINS),
-    ("plugin_auto_download", NO_PLUGINS),
-    ("plugin_auto_register", NO_PLUGINS),
-    ("plugin_directory", NO_PLUGINS),
-    ("plugin_download_behavior", NO_PLUGINS),
-    ("plugin_download_max_size", NO_PLUGINS),
-    ("plugin_file_permissions", NO_PLUGINS),
-    ("plugin_file_uid", NO_PLUGINS),
-    ("plugin_tmpdir", NO_PLUGINS),
+    ("plugin", NO_DECLARED_PLUGINS),
+    ("plugin_auto_download", NO_PLUGIN_DOWNLOADS),
+    ("plugin_auto_register", NO_DECLARED_PLUGINS),
+    ("plugin_download_behavior", NO_PLUGIN_DOWNLOADS),
+    ("plugin_download_max_size", NO_PLUGIN_DOWNLOADS),
+    ("plugin_file_permissions", NO_PLUGIN_FILE_CHECK),
+    ("plugin_file_uid", NO_PLUGIN_FILE_CHECK),
     ("post_unseal_trace_directory", GO_ONLY),
     ("raw_storage_endpoint", NO_RAW),
     (

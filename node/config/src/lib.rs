@@ -42,6 +42,8 @@ pub mod pem;
 mod pkcs11_seal;
 mod pkcs11_settings;
 mod pkcs11_uri;
+mod plugins;
+mod protected_paths;
 mod report;
 mod requests;
 mod sanitized;
@@ -81,6 +83,7 @@ pub use self::{
         load_without_seals,
     },
     model::*,
+    plugins::PluginConfig,
     report::{ConfigDiagnostic, SecretFile, ServerConfigError},
     requests::RequestHandlingConfig,
     seal_health::SealHealthCheck,

@@ -13,6 +13,7 @@ use super::{
     ServerConfig, ServerConfigError,
     check::build_config,
     limited_file::{FileError, read_limited_file},
+    protected_paths,
     report::{ConfigDiagnostic, ConfigReport, ConfigWarning, SecretFile, SettingOrigin},
     seals,
     section::ConfigSection,
@@ -197,9 +198,12 @@ fn merge_and_validate(
     if !report.errors.is_empty() && merged.is_empty() {
         return Err(into_error(report));
     }
+    let mut files = protected_paths::in_free_form_stanzas(&merged);
+    files.extend(list_config_files(paths, &mut ConfigReport::default()));
     let config = build_config(merged, environment, &mut report);
     match config {
-        Some(config) if report.errors.is_empty() => {
+        Some(mut config) if report.errors.is_empty() => {
+            protected_paths::assign(&mut config, paths, files, environment, &mut report);
             report.sort();
             Ok(LoadedConfig {
                 config,

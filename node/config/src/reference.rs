@@ -35,6 +35,7 @@ fn stanzas() -> Vec<StanzaDoc> {
         stanza("`audit`", "audit \"file\" \"a\" {@}", audit::table()),
         stanza("`user_lockout`", "user_lockout \"ldap\" {@}", user_lockout::table()),
         stanza("Seal health checks", "seal \"shamir\" {@}", seal_health::table()),
+        stanza("Plugins", "@", super::plugins::table()),
         stanza("Log file", "@", log::table()),
         stanza("`listener \"tcp\"`", "listener \"tcp\" {@}", listener::table()),
         stanza("TLS of a listener", "listener \"tcp\" {@}", super::listener_tls::table()),

@@ -93,6 +93,8 @@ pub(super) struct ConfigReport {
     pub(super) warnings: Vec<ConfigDiagnostic>,
     /// If set, the seals' secret files are listed here instead of being read.
     pub(super) secret_files: Option<Vec<SecretFile>>,
+    /// The seals' secret files, whether or not they are read.
+    pub(super) secret_paths: Vec<PathBuf>,
     /// The keys that each stanza supports, by its title, which is empty for the top level.
     pub(super) supported_keys: BTreeMap<String, Vec<&'static str>>,
     /// The errors about unknown keys that resemble no supported one, each with its key.

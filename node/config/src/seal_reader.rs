@@ -37,9 +37,10 @@ impl SealStanzaReader<'_> {
         (!configured.value.is_empty()).then_some(configured)
     }
 
-    /// If the caller only lists the secret files, adds `path` and returns true. The file must then
-    /// not be read.
+    /// Records a secret file. Returns true if the caller only lists these files: it must then not be
+    /// read.
     pub(super) fn list_secret_file(&mut self, path: &str, origin: &SettingOrigin) -> bool {
+        self.report.secret_paths.push(path.into());
         let Some(files) = &mut self.report.secret_files else {
             return false;
         };

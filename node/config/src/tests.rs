@@ -17,6 +17,7 @@ use super::*;
 mod cloud_seals;
 mod kmip_listeners;
 mod kmip_seal;
+mod plugins;
 mod top_level;
 mod vault_files;
 
@@ -568,13 +569,13 @@ uii = true
 #[test]
 fn vaults_other_settings_are_warnings() {
     let text = format!(
-        "{GOOD}disable_indexing = true\nplugin_directory = \"/p\"\nlicense_path = \"x\"\nplugin \"kms\" \"pkcs11\" {{\n}}\n"
+        "{GOOD}disable_indexing = true\nplugin_file_uid = 1\nlicense_path = \"x\"\nplugin \"kms\" \"pkcs11\" {{\n}}\n"
     );
     let loaded = load_text(&text, &[]).unwrap();
     let said = short(&loaded.warnings).join("\n");
     for name in [
         "disable_indexing",
-        "plugin_directory",
+        "plugin_file_uid",
         "license_path",
         "plugin",
     ] {

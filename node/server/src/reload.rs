@@ -65,6 +65,12 @@ async fn reload_seals(shared: &SharedNodeState) -> Result<(), ReloadError> {
         tokio::task::spawn_blocking(move || config::load(&paths, &Environment::from_process()));
     let LoadedConfig { config, warnings } = loaded.await??;
     declared_audit::reload(&shared.audit, &config.audit).await;
+    if config.plugins != shared.config.plugins {
+        tracing::warn!(
+            "the settings for plugins, or the files that are withheld from them, have changed; \
+             that takes effect at the next restart"
+        );
+    }
 
     let before = shared.seals.borrow().clone();
     let after = config.seals();

@@ -9,7 +9,10 @@ use strongroom_base::errors::format_chain;
 use strongroom_raft::{NextLeader, Raft};
 
 use crate::{
-    final_flush, process::systemd, shared::SharedNodeState, tasks::seal_key_usage,
+    final_flush,
+    process::systemd,
+    shared::SharedNodeState,
+    tasks::{plugins, seal_key_usage},
     unsealed_node::UnsealedNode,
 };
 
@@ -78,7 +81,13 @@ pub(crate) async fn stop_when_requested(shared: &SharedNodeState) -> Infallible 
     transfer_duties(shared, VOTE_TRANSFER_TIMEOUT).await;
     delay.await;
     // Meanwhile other nodes may have begun to stop, or this one may have been elected.
-    if transfer_duties(shared, FINAL_VOTE_TRANSFER_TIMEOUT).await == Vote::MayCount
+    let vote = transfer_duties(shared, FINAL_VOTE_TRANSFER_TIMEOUT).await;
+    // If this node still leads, its plugins are killed with its tasks, before the listeners drain.
+    let _drained = match shared.unsealed() {
+        Some(unsealed) => plugins::drain(&unsealed.serving).await,
+        None => None,
+    };
+    if vote == Vote::MayCount
         && let Some(unsealed) = shared.unsealed()
     {
         final_flush::run(&unsealed).await;

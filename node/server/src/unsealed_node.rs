@@ -36,8 +36,8 @@ use crate::{
         state::SealKeyRotation,
     },
     tasks::{
-        health_comparison::HealthComparison, readiness::Readiness,
-        seal_failover::SealFailoverState, unseal_trial::LastUnsealTrial,
+        health_comparison::HealthComparison, plugin_failover::PluginAvailability,
+        readiness::Readiness, seal_failover::SealFailoverState, unseal_trial::LastUnsealTrial,
         usage_metrics::LeaderUsageCounts,
     },
 };
@@ -58,6 +58,7 @@ pub(crate) struct UnsealedNode {
     pub(crate) replication: Arc<Replication>,
     pub(crate) seal_failover: Arc<SealFailoverState>,
     pub(crate) health_comparison: Arc<HealthComparison>,
+    pub(crate) plugins: Arc<PluginAvailability>,
     pub(crate) unseal_trial: Arc<LastUnsealTrial>,
     pub(crate) usage_counts: Arc<LeaderUsageCounts>,
     pub(crate) readiness: Arc<Readiness>,
@@ -174,6 +175,10 @@ impl UnsealedNode {
 
         Self {
             raft: cluster.raft.clone(),
+            plugins: Arc::new(PluginAvailability::new(
+                Arc::clone(&cluster),
+                Arc::clone(&serving),
+            )),
             cluster,
             key_store,
             serving,

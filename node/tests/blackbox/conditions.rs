@@ -18,7 +18,7 @@ pub(crate) fn observe(config: &mut NodeConfig) {
     config.environment.push(variable);
 }
 
-fn prepare(nodes: usize) -> Cluster {
+pub(crate) fn prepare(nodes: usize) -> Cluster {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),
         nodes,
@@ -69,7 +69,7 @@ impl Operator {
     }
 
     /// The findings of the check, or `None` if it fails.
-    fn findings(&self, cluster: &Cluster) -> Option<Vec<Value>> {
+    pub(crate) fn findings(&self, cluster: &Cluster) -> Option<Vec<Value>> {
         let client = cluster.anonymous(self.via).with_token(&self.token);
         let report = client.request("GET", "/v1/sys/check", None).ok()?.json();
         report["data"]["findings"].as_array().cloned()
@@ -127,7 +127,7 @@ impl Operator {
     }
 
     /// Waits until the status, the metrics and the check no longer report the condition.
-    fn assert_cleared(&self, cluster: &Cluster, node: usize, kind: ConditionKind) {
+    pub(crate) fn assert_cleared(&self, cluster: &Cluster, node: usize, kind: ConditionKind) {
         wait_for(&format!("the end of {}", kind.name()), TIMEOUT, || {
             let findings = self.findings(cluster)?;
             let is_reported = findings.iter().any(|it| it["id"] == expectation(kind).0)
@@ -159,6 +159,9 @@ fn expectation(kind: ConditionKind) -> (&'static str, Option<&'static str>) {
         (StaticSeal, "seal-static", None),
         (SoftwareToken, "seal-static", None),
         (NoRecoveryKeys, "recovery-keys-missing", None),
+        (PluginUnavailable, "plugin-unavailable", None),
+        (PluginsUnconfined, "plugins-unconfined", None),
+        (PluginsPartlyConfined, "plugins-partly-confined", None),
     ];
     let found = special.into_iter().find(|row| row.0 == kind);
     found.map_or(("node-warning", None), |(_, rule, text)| (rule, text))
@@ -350,6 +353,7 @@ fn every_condition_is_raised_and_documented() {
     let tests = [
         include_str!("conditions.rs"),
         include_str!("disk.rs"),
+        include_str!("plugins.rs"),
         include_str!("replication/fence.rs"),
         include_str!("seal_proof.rs"),
         include_str!("seals.rs"),

@@ -54,6 +54,7 @@ mod members;
 mod misconfigured;
 mod multiseal;
 mod namespaces;
+mod plugins;
 mod point_in_time;
 mod qualify;
 mod recovery;

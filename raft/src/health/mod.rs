@@ -5,6 +5,7 @@
 //! its `node.json`.
 
 pub(crate) mod compaction;
+pub(crate) mod drain;
 pub(crate) mod vitals;
 pub(crate) mod watchdog;
 
@@ -40,6 +41,7 @@ impl From<ReportedHealth> for HealthReply {
             recorded_level: health.recorded_level,
             damaged: health.damaged,
             stopping_while_damaged: health.stopping && health.damaged,
+            leader_penalty: health.leader_penalty,
         }
     }
 }
@@ -55,6 +57,7 @@ impl From<HealthReply> for ReportedHealth {
             max_level: reply.max_level,
             recorded_level: reply.recorded_level,
             damaged: reply.damaged,
+            leader_penalty: reply.leader_penalty,
         }
     }
 }

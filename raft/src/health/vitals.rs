@@ -124,6 +124,7 @@ pub(crate) struct RaftVitals {
     damaged: AtomicBool,
     /// The feature level on record in `node.json`.
     recorded_level: AtomicU32,
+    leader_penalty: AtomicU32,
 }
 
 impl RaftVitals {
@@ -178,6 +179,10 @@ impl RaftVitals {
         self.recorded_level.store(level, Ordering::Relaxed);
     }
 
+    pub(crate) fn set_leader_penalty(&self, penalty: u32) {
+        self.leader_penalty.store(penalty, Ordering::Relaxed);
+    }
+
     pub(crate) fn health(&self) -> ReportedHealth {
         ReportedHealth {
             free_space: self.free_space(),
@@ -189,6 +194,7 @@ impl RaftVitals {
             min_level: *FEATURE_LEVELS.start(),
             max_level: *FEATURE_LEVELS.end(),
             recorded_level: self.recorded_level.load(Ordering::Relaxed),
+            leader_penalty: self.leader_penalty.load(Ordering::Relaxed),
         }
     }
 }
@@ -210,6 +216,8 @@ pub(crate) struct ReportedHealth {
     pub(crate) min_level: u32,
     pub(crate) max_level: u32,
     pub(crate) recorded_level: u32,
+    /// Of two nodes that can lead, the one with the lower penalty is preferred.
+    pub(crate) leader_penalty: u32,
 }
 
 impl ReportedHealth {
@@ -316,6 +324,7 @@ pub(crate) fn choose_successor(
         (
             !has_health,
             candidate.lag > MAX_SUCCESSOR_LAG_ENTRIES,
+            candidate.health.map(|health| health.leader_penalty),
             sync.unwrap_or(0),
             candidate.lag,
             candidate.id,

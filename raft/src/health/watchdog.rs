@@ -14,6 +14,7 @@ use crate::{
         state::RaftState,
     },
     health::{
+        drain::{Drained, TransferDrain},
         fetch_health,
         vitals::{
             DiskHeadroom, FreeSpace, RaftVitals, SuccessorCandidate, UnfitToLead, choose_successor,
@@ -52,6 +53,7 @@ struct DiskSpace {
 pub(crate) struct Watchdog {
     pub(crate) cluster: ClusterHandle,
     pub(crate) vitals: Arc<RaftVitals>,
+    pub(crate) drain: TransferDrain,
     pub(crate) state: Arc<RaftState>,
     pub(crate) log: LogStore,
     /// The data directory.
@@ -69,9 +71,12 @@ impl Watchdog {
         let mut polls = 0u32;
         let mut disk_poll = None;
         let mut last_attempt: Option<(UnfitToLead, Instant)> = None;
+        let mut drained: Option<(Drained, Instant)> = None;
 
         loop {
             ticks.tick().await;
+            let timeout = self.cluster.timing.election_max;
+            drained.take_if(|(_, since)| !self.cluster.is_leading() || since.elapsed() >= timeout);
             self.update_backlog();
             self.update_free_space(&mut disk_poll).await;
 
@@ -93,7 +98,8 @@ impl Watchdog {
                 })
                 && self.cluster.is_leading()
             {
-                self.transfer_leadership(reason).await;
+                let guard = self.transfer_leadership(reason).await;
+                drained = guard.map(|guard| (guard, Instant::now()));
                 last_attempt = Some((reason, Instant::now()));
             }
         }
@@ -183,7 +189,8 @@ impl Watchdog {
         }
     }
 
-    async fn transfer_leadership(&self, why: UnfitToLead) {
+    /// Begins a transfer, and returns what must be held until it has ended.
+    async fn transfer_leadership(&self, why: UnfitToLead) -> Option<Drained> {
         let own = self.vitals.health();
         let candidates = self.candidates().await;
         let Some(to) = choose_successor(why, own, &candidates) else {
@@ -193,7 +200,7 @@ impl Watchdog {
                 running_us = own.in_flight_sync_us,
                 "this node is unfit to lead, but no other voter is known to be healthier"
             );
-            return;
+            return None;
         };
         tracing::warn!(
             ?why,
@@ -202,6 +209,7 @@ impl Watchdog {
             to,
             "this node is unfit to lead; another voter takes over"
         );
+        let drained = self.drain.run().await;
         if let Err(error) = self
             .cluster
             .openraft_handle
@@ -211,6 +219,7 @@ impl Watchdog {
         {
             tracing::debug!(%error, "leadership transfer failed");
         }
+        drained
     }
 
     /// The other eligible voters that have responded recently, with the health that they report.

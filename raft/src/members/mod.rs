@@ -14,13 +14,17 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 
 use self::{autopilot::AutopilotTracker, plan::AutopilotView};
-use crate::{health::vitals::RaftVitals, net::cluster::ClusterHandle};
+use crate::{
+    health::{drain::TransferDrain, vitals::RaftVitals},
+    net::cluster::ClusterHandle,
+};
 
 /// The shared state on which membership decisions are based. Clones share it.
 #[derive(Clone)]
 pub(crate) struct MembershipManager {
     pub(crate) cluster: ClusterHandle,
     pub(crate) vitals: Arc<RaftVitals>,
+    pub(crate) drain: TransferDrain,
     /// Autopilot's state between polls.
     pub(crate) tracker: Arc<AutopilotTracker>,
     /// Makes the leader poll the members' health now.

@@ -9,6 +9,7 @@
 //!   named. In the worst case the voters elect a leader after an election timeout.
 //! - Each target is first queried for its health, and is skipped if it reports that it is stopping
 //!   or damaged. One that does not respond to the query is still tried.
+//! - The application is drained first, and the deadline is extended by the time that this takes.
 //!
 //! The *view* is what the leader knows of the membership and of each member's progress and health.
 
@@ -35,9 +36,16 @@ pub(crate) async fn transfer_leadership(
     requested: &TransferTarget,
     deadline: Instant,
 ) -> Result<(), TransferError> {
+    // A transfer that is impossible must not interrupt the application.
+    let view = members.view().ok_or(TransferError::NotLeader)?;
+    choose_transfer_target(&view, requested, &[])?;
+    let drain_started = Instant::now();
+    let _drained = members.drain.run().await;
+    let deadline = deadline + drain_started.elapsed();
+
     // The members' responses to heartbeats stop with the first attempt, after which they would
     // appear unresponsive. So all attempts choose from the view taken before it.
-    let view = members.view().ok_or(TransferError::NotLeader)?;
+    let mut view = members.view().ok_or(TransferError::NotLeader)?;
     let own_id = members.cluster.raft_id;
     let mut tried = Vec::new();
     let mut unavailable = Vec::new();
@@ -66,6 +74,12 @@ pub(crate) async fn transfer_leadership(
                 });
             }
             unavailable.push(target);
+            continue;
+        }
+
+        // A new leader has not polled the members yet.
+        if health.is_some_and(|health| health.leader_penalty > view.leader_penalty(target)) {
+            view.progress.entry(target).or_default().health = health;
             continue;
         }
 

@@ -399,6 +399,9 @@ pub(crate) struct HealthReply {
     /// The node is both damaged and about to shut down.
     #[prost(bool, tag = "9")]
     pub(crate) stopping_while_damaged: bool,
+    /// The node's rank as a leader: one with a lower penalty is preferred.
+    #[prost(uint32, tag = "10")]
+    pub(crate) leader_penalty: u32,
 }
 
 /// Starts an integrity check: the node computes the digest of its state as of a command that is yet

@@ -16,6 +16,7 @@
 mod call_handler;
 mod changes;
 mod integrity;
+mod leadership;
 mod restore;
 mod role_tracker;
 pub(crate) mod start;

@@ -21,7 +21,7 @@ use crate::{
         DirLock, Stores,
         state::{OpenraftHandle, StateMachine},
     },
-    health::{compaction, watchdog::Watchdog},
+    health::{compaction, drain::TransferDrain, watchdog::Watchdog},
     integrity::IntegrityMonitor,
     members::{MembershipManager, candidacy, failure_detector::LeaderFailureDetector, reconcile},
     net::{
@@ -240,6 +240,7 @@ impl RaftInner {
         let members = MembershipManager {
             cluster: cluster.clone(),
             vitals: Arc::default(),
+            drain: TransferDrain::default(),
             tracker: Arc::default(),
             poll_wakeup: Arc::default(),
             autopilot_wakeup: Arc::default(),
@@ -316,6 +317,7 @@ fn spawn_storage_tasks(node: &RaftInner) {
     let RaftInner { cluster, tasks, .. } = node;
     let watchdog = Watchdog {
         vitals: Arc::clone(&node.members.vitals),
+        drain: node.members.drain.clone(),
         cluster: cluster.clone(),
         state: Arc::clone(&node.state),
         log: cluster.log.clone(),

@@ -19,13 +19,20 @@ pub(super) enum StepError {
         capability: &'static str,
         path: String,
     },
+    #[error(
+        "{node} cannot run these plugins: {plugins}. \"operator check\" gives the cause; if they \
+         are not in use, deregister them or pass -skip-check=plugins"
+    )]
+    LacksPlugins { node: String, plugins: String },
 }
 
 impl StepError {
     /// Whether waiting cannot help.
     pub(super) fn is_final(&self) -> bool {
         match self {
-            Self::MissingCapability { .. } | Self::Request(CliRequestError::Held(_)) => true,
+            Self::MissingCapability { .. }
+            | Self::LacksPlugins { .. }
+            | Self::Request(CliRequestError::Held(_)) => true,
             Self::Request(error) => error.status() == Some(StatusCode::FORBIDDEN),
             Self::Response(_) | Self::NotReady(_) => false,
         }

@@ -36,7 +36,7 @@ pub struct KubernetesDiscovery {
     label_selector: String,
     field_selector: String,
     host_network: bool,
-    service_account_dir: PathBuf,
+    pub(crate) service_account_dir: PathBuf,
 }
 
 impl KubernetesDiscovery {

@@ -51,7 +51,7 @@ use crate::{
     rotation::{self, cluster_ca, seal_key},
     shared::SharedNodeState,
     tasks::{
-        audit_failover, autopilot, duplicate_labels, feature_level, health_comparison,
+        audit_failover, autopilot, duplicate_labels, feature_level, health_comparison, plugins,
         readiness::{self, Readiness},
         seal_failover, seal_key_usage,
         serving::{self, CoreSupervisor},
@@ -184,10 +184,12 @@ fn spawn_tasks(
         key_store: Arc::clone(&unsealed.key_store),
         serving: serving(),
         restore_coordinator: Arc::clone(&shared.restore_coordinator),
+        plugins: (!shared.is_private).then(|| Arc::clone(&unsealed.plugins)),
         core_changed: Arc::clone(&shared.core_changed),
         seal_key_wakeup: Arc::clone(&unsealed.seal_key_rotation.wakeup),
     };
 
+    plugins::drain_before_transfers(&unsealed.serving);
     tasks.spawn("serving", serving::supervise_core(supervisor, keyring));
     tasks.spawn(
         "restore cleanup",

@@ -19,7 +19,10 @@ impl NodeHealth for NodePort {
 
     async fn refresh_conditions(&self) {
         if let Some(unsealed) = self.0.unsealed() {
-            unsealed.backup_directories.examine().await;
+            tokio::join!(
+                unsealed.backup_directories.examine(),
+                unsealed.plugins.refresh()
+            );
         }
     }
 

@@ -22,7 +22,7 @@ use crate::{
     restore::{audit_check, key_proof},
     rotation::{key_report, unreadable_value},
     shared::SharedNodeState,
-    tasks::{audit_relay, sweep},
+    tasks::{audit_relay, plugin_failover, sweep},
 };
 
 /// The handler for the cluster port.
@@ -60,6 +60,7 @@ async fn route(
     call.try_on(&status::CALL,           |()| status::local(dr)).await;
     call.on    (&fence::CALL,            |theirs| ready(fence::exchange(dr, theirs))).await;
     call.try_on(&takeover::CALL,         |epoch| takeover::supersede(dr, epoch)).await;
+    call.on    (&plugin_failover::CALL,  |()| node.plugins.respond(shared.conditions(), &node.seal_failover)).await;
     call.on    (&sweep::TIME_CALL,       |()| ready(clock::system_ms())).await;
     call.outcome
 }

@@ -3,13 +3,14 @@
 //! Invariant: nothing here waits for the seal, another node or a backup's directory, because every
 //! health check computes the list. What needs such a call is the last result of a task.
 
-use std::sync::atomic::Ordering;
+use std::sync::{LazyLock, atomic::Ordering};
 
 use strongroom_config::SealSettings;
 use strongroom_core::{
     core::Core,
     ports::{ConditionKind::*, Conditions},
 };
+use strongroom_plugins::{Confinement, confinement};
 use strongroom_seal::{config::SealConfig, hsm::SealHealth, report::is_software_token};
 
 use super::{NodePhase, PendingMigration, SharedNodeState};
@@ -39,6 +40,8 @@ const MIGRATION_PENDING_WARNING: &str = "the seal migration starts when every no
 const BREAK_GLASS_WARNING: &str = "break_glass is set: if the cluster has a break-glass key, \
     unseal this node with its shares (`operator unseal -migrate`); remove the setting and restart \
     when sys/sealwrap/rewrap reports fully_wrapped";
+
+static CONFINEMENT: LazyLock<Confinement> = LazyLock::new(confinement);
 
 impl SharedNodeState {
     /// The present conditions of this node.
@@ -91,6 +94,7 @@ impl SharedNodeState {
                 self.add_cluster_conditions(&mut list, node);
                 add_storage_conditions(&mut list, node);
                 self.add_key_conditions(&mut list, node);
+                self.add_plugin_conditions(&mut list, node);
             }
         }
         let health = self.seal_health(phase);
@@ -161,6 +165,29 @@ impl SharedNodeState {
             .filter(is_software_token);
         let names = tokens.map(|token| format!("{}, {}", token.manufacturer, token.model));
         list.add_with_details(SoftwareToken, SOFTWARE_TOKEN_WARNING, names);
+    }
+
+    fn add_plugin_conditions(&self, list: &mut Conditions, node: &UnsealedNode) {
+        let message = "this node cannot run a registered plugin, so its mounts fail while this \
+                       node is the leader";
+        list.add_with_details(PluginUnavailable, message, node.plugins.problems());
+        if self.config.plugins.directory.is_none() || strongroom_kit::fips::ENABLED {
+            return;
+        }
+        match &*CONFINEMENT {
+            Confinement::Full => {}
+            Confinement::Partial { unrestricted } => {
+                let message = "plugins cannot read this node's files, but its kernel lacks some \
+                               newer restrictions";
+                let detail = format!("it does not restrict {}", unrestricted.join(", "));
+                list.add_with_details(PluginsPartlyConfined, message, [detail]);
+            }
+            Confinement::None => {
+                let message =
+                    "plugins are not confined on this node, because Landlock is unavailable";
+                list.add(PluginsUnconfined, [message]);
+            }
+        }
     }
 
     /// `accepts_keys`: whether `operator unseal -migrate` can succeed now.

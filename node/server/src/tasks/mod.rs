@@ -8,6 +8,8 @@ pub(crate) mod duplicate_labels;
 pub(crate) mod feature_level;
 pub(crate) mod health_comparison;
 mod keyring;
+pub(crate) mod plugin_failover;
+pub(crate) mod plugins;
 pub(crate) mod readiness;
 pub(crate) mod seal_failover;
 pub(crate) mod seal_key_usage;

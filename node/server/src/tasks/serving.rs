@@ -30,6 +30,8 @@ use super::{
     audit_relay::{self, ClusterAuditPeers},
     declared_audit,
     keyring::{self, LoadKeysError},
+    plugin_failover::PluginAvailability,
+    plugins,
 };
 use crate::{
     backup::continuous,
@@ -72,6 +74,8 @@ pub(crate) struct CoreSupervisor {
     pub(crate) key_store: Arc<KeyStore>,
     pub(crate) serving: Arc<ServingHandle>,
     pub(crate) restore_coordinator: Arc<RestoreCoordinator>,
+    /// `None` during self-initialization, which runs no plugins.
+    pub(crate) plugins: Option<Arc<PluginAvailability>>,
     /// Notified when there is a new core.
     pub(crate) core_changed: Arc<Notify>,
     /// Notified when this node has switched to new keys.
@@ -127,6 +131,9 @@ pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring)
             let peers = ClusterAuditPeers(Arc::clone(&supervisor.cluster));
             core.audit().set_peers(Box::new(peers));
             core.set_rotation_guard(Box::new(LeaderRotationGuard::new(&supervisor.replication)));
+            if supervisor.plugins.is_some() {
+                plugins::enable(&core, &supervisor.host.config, &supervisor.replication);
+            }
             let keys = Arc::clone(&active_core.keys);
 
             // This must precede the first write: backups and DR replication rely on the timestamps
@@ -151,6 +158,7 @@ pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring)
                 never = declared_audit::apply_reloads(&core, audit_settings) => match never {},
                 never = Box::pin(audit_relay::maintain(&core)) => match never {},
                 never = Box::pin(core.preload_root_tokens()) => match never {},
+                never = Box::pin(run_plugins(&supervisor, &core)) => match never {},
                 never = prune_caches(&core) => match never {},
                 () = keyring::reload_on_change(
                     &supervisor.host,
@@ -178,6 +186,18 @@ pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring)
         supervisor.serving.rebuilding.store(true, Ordering::Release);
         supervisor.serving.current.store(None);
         tracing::info!("a restore has replaced the data; decrypting its keys");
+    }
+}
+
+/// Dropping this future kills the core's plugins.
+async fn run_plugins(supervisor: &CoreSupervisor, core: &Core) -> Infallible {
+    let Some(availability) = &supervisor.plugins else {
+        return std::future::pending().await;
+    };
+    let has_directory = supervisor.host.config.plugins.directory.is_some();
+    tokio::select! {
+        never = core.supervise_plugins() => never,
+        never = availability.run(has_directory) => never,
     }
 }
 

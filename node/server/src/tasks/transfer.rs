@@ -1,6 +1,9 @@
 //! Transfers leadership from a node that cannot serve to a member that can.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
@@ -37,8 +40,8 @@ pub(super) fn candidates(cluster: &NodeClusterHandle) -> Vec<TransferCandidate> 
 }
 
 /// Transfers leadership to the first candidate that passes `check` and accepts it, and returns its
-/// name. Checks `concurrency` candidates at a time, and gives up when this node no longer leads.
-/// Calls `on_failure` for each transfer that fails.
+/// name. Checks `concurrency` candidates at a time, those that lack fewer plugins first, and gives
+/// up when this node no longer leads. Calls `on_failure` for each transfer that fails.
 pub(super) async fn to_first_eligible<F: Future<Output = bool>>(
     raft: &Raft,
     candidates: Vec<TransferCandidate>,
@@ -46,11 +49,17 @@ pub(super) async fn to_first_eligible<F: Future<Output = bool>>(
     check: impl Fn(RaftId) -> F,
     mut on_failure: impl FnMut(String, TransferError),
 ) -> Option<String> {
-    let checks = stream::iter(candidates).map(|TransferCandidate { raft_id, name }| {
+    let mut by_penalty = BTreeMap::<_, Vec<_>>::new();
+    for candidate in candidates {
+        let penalty = raft.leader_penalty(candidate.raft_id.0);
+        by_penalty.entry(penalty).or_default().push(candidate);
+    }
+    let check = |TransferCandidate { raft_id, name }| {
         let passes = check(raft_id);
         async move { passes.await.then_some(name) }
-    });
-    let mut checks = checks.buffer_unordered(concurrency);
+    };
+    let mut checks = stream::iter(by_penalty.into_values())
+        .flat_map(|group| stream::iter(group).map(check).buffer_unordered(concurrency));
     while let Some(checked) = checks.next().await {
         let Some(name) = checked else { continue };
         let next = NextLeader::Named(name.clone());

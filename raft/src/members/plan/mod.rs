@@ -239,6 +239,12 @@ impl AutopilotView {
         self.progress.get(&id).copied().unwrap_or_default()
     }
 
+    /// The member's penalty as a leader, or 0 if it has not reported its health.
+    pub(crate) fn leader_penalty(&self, id: u64) -> u32 {
+        let health = self.progress(id).health;
+        health.map_or(0, |health| health.leader_penalty)
+    }
+
     /// Whether `id` has responded recently. The leader always counts as responsive.
     pub(crate) fn is_responsive(&self, id: u64) -> bool {
         let age = self.progress(id).ack_age;

@@ -3,9 +3,12 @@
 //! Invariants
 //! - A node that is marked `leader_ineligible` is chosen only for [`TransferTarget::AnyVoter`],
 //!   which a stopping leader requests, and only if there is no eligible candidate.
-//! - Unless an operator names the node, the candidate with the newest version is chosen.
+//! - Unless an operator names the node, the candidate with the lowest penalty is chosen, and of
+//!   those the one with the newest version. A newer version never justifies a higher penalty.
 //!
 //! A node's *effective version* is its configured `upgrade_version`, or else its software version.
+
+use std::cmp::Reverse;
 
 use super::{AutopilotView, has_newer_version, upgrade::effective_version};
 use crate::types::{PeerInfo, error::TransferError};
@@ -108,7 +111,7 @@ fn validate_named_target(view: &AutopilotView, name: &str) -> Result<u64, Transf
     Ok(id)
 }
 
-/// Prefers the newest version, then the longest log, then the highest Raft ID.
+/// Prefers the lowest penalty, then the newest version, then the longest log, then the highest Raft ID.
 fn best_candidate(
     view: &AutopilotView,
     tried: &[u64],
@@ -119,7 +122,8 @@ fn best_candidate(
         .filter(|(_, info)| ineligible == IneligibleVoters::Include || !info.leader_ineligible)
         .max_by_key(|(id, info)| {
             let matched_index = view.progress(*id).matched_index;
-            (effective_version(info), matched_index, *id)
+            let rank = Reverse(view.leader_penalty(*id));
+            (rank, effective_version(info), matched_index, *id)
         })
         .map(|(id, _)| id)
 }
@@ -150,6 +154,7 @@ pub(super) fn preferred_leader(view: &AutopilotView) -> Option<u64> {
     let stabilization_time = view.settings().server_stabilization_time;
     let should_transfer = view.operator_settings.is_some()
         && has_newer_version(candidate_info, own_info)
+        && view.leader_penalty(candidate) <= view.leader_penalty(view.leader)
         && !view.is_chosen_by_operator
         && view.has_been_healthy_for(candidate, stabilization_time);
     should_transfer.then_some(candidate)

@@ -183,6 +183,9 @@ pub(crate) struct UnsealTrialResponse {
     /// Whether auditing is required, and no other node has an audit device. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_last_audit_device: bool,
+    /// The registered plugins that the node cannot run. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    unavailable_plugins: Vec<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -222,6 +225,13 @@ async fn run_unseal_trial(
         Some(core) => core.audit().is_only_recipient().await,
         None => false,
     };
+    let mut unavailable_plugins = Vec::new();
+    // If the catalog cannot be read, the seal has failed, which `obstacle` reports.
+    if let Some(core) = node.core()
+        && let Ok(unavailable) = core.unavailable_plugins().await
+    {
+        unavailable_plugins.extend(unavailable.iter().map(|(entry, _)| entry.label()));
+    }
     let obstacle = if node.seal_status().recovery_seal {
         node.health().try_unseal().await
     } else {
@@ -230,6 +240,7 @@ async fn run_unseal_trial(
     Ok(UnsealTrialResponse {
         obstacle,
         has_last_audit_device,
+        unavailable_plugins,
     })
 }
 

@@ -642,6 +642,26 @@ fn of_a_zone_one_votes() {
 }
 
 #[test]
+fn a_lower_penalty_outranks_a_newer_version() {
+    let nodes = [node(1, "a"), node(2, "b"), node(3, "c").version("2.0.0")];
+    for (penalties, requested, by_autopilot) in [
+        ([0, 0, 0], 3, Some(3)),
+        ([0, 0, 1], 2, None),
+        ([0, 2, 1], 3, None),
+        ([1, 1, 1], 3, Some(3)),
+    ] {
+        let mut view = view(&[&[1, 2, 3]], &nodes);
+        for (progress, penalty) in view.progress.values_mut().zip(penalties) {
+            progress.health.as_mut().unwrap().leader_penalty = penalty;
+        }
+        let chosen = choose_transfer_target(&view, &TransferTarget::AnyVoter, &[]);
+        assert_eq!(chosen.unwrap(), requested, "{penalties:?}");
+        let preferred = transfer_target::preferred_leader(&view);
+        assert_eq!(preferred, by_autopilot, "{penalties:?}");
+    }
+}
+
+#[test]
 fn leadership_goes_where_it_should_be() {
     let three: &[&[u64]] = &[&[1, 2, 3]];
     let ineligible = [

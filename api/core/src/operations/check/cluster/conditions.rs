@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// `node-warning` leaves these to other rules, so that an operator can ignore them separately.
-const HAVE_OWN_RULE: [ConditionKind; 8] = [
+const HAVE_OWN_RULE: [ConditionKind; 11] = [
     DiskFull,
     DiskLow,
     StorageDamaged,
@@ -30,6 +30,9 @@ const HAVE_OWN_RULE: [ConditionKind; 8] = [
     SoftwareToken,
     NoRecoveryKeys,
     CannotUnseal,
+    PluginUnavailable,
+    PluginsUnconfined,
+    PluginsPartlyConfined,
 ];
 
 /// The conditions of the selected kinds, each with its node.
@@ -135,5 +138,39 @@ pub(super) fn seal_without_hardware(nodes: &[ReportingNode<'_>], findings: &mut 
             format!("The seal key is in {place}, so a copy of one host reveals all data."),
             "strongroom operator unseal -migrate  # after you configure a migration to an HSM",
         );
+    }
+}
+
+pub(super) fn plugin_unavailable(nodes: &[ReportingNode<'_>], findings: &mut Findings) {
+    for (&ReportingNode { name, .. }, condition) in select(nodes, |kind| kind == PluginUnavailable)
+    {
+        let cause = condition.detail.unwrap_or_default();
+        findings.add(
+            name,
+            format!("A plugin's mounts fail while this node is the leader: {cause}."),
+            format!(
+                "install -m 0755 PROGRAM PLUGIN_DIRECTORY  # on {name}, or deregister the plugin"
+            ),
+        );
+    }
+}
+
+pub(super) fn plugins_unconfined(nodes: &[ReportingNode<'_>], findings: &mut Findings) {
+    for (node, _) in select(nodes, |kind| kind == PluginsUnconfined) {
+        let risk = "Landlock is unavailable, so a plugin can read the node's configuration, PIN, keys and data.";
+        let remedy =
+            "enable Landlock in the kernel and allow its system calls, or remove plugin_directory";
+        findings.add(node.name, risk, fixes::restart(node.name, remedy));
+    }
+}
+
+pub(super) fn plugins_partly_confined(nodes: &[ReportingNode<'_>], findings: &mut Findings) {
+    for (node, condition) in select(nodes, |kind| kind == PluginsPartlyConfined) {
+        let risk = format!("The node notes: {condition}.");
+        let fix = format!(
+            "reboot  # on {}, into a newer kernel; or ignore this rule",
+            node.name
+        );
+        findings.add(node.name, risk, fix);
     }
 }
