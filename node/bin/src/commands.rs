@@ -14,6 +14,7 @@ use strongroom_cli::{
     monitor::MonitorCommand,
     namespaces::NamespaceCommand,
     options::{RunCommand, WithField, WithFormat, WithServer},
+    plugins::PluginCommand,
     policy::PolicyCommand,
     secrets::SecretsCommand,
     server_info,
@@ -176,6 +177,9 @@ enum TopLevelCommand {
     /// Print the API help for a path.
     #[command(after_help = "Example:\n  $ strongroom path-help sys/mounts")]
     PathHelp(WithServer<WithFormat<server_info::PathHelpCommand>>),
+    /// Interact with the plugin catalog.
+    #[command(subcommand)]
+    Plugin(PluginCommand),
     /// Interact with policies.
     #[command(subcommand)]
     Policy(PolicyCommand),
@@ -229,6 +233,7 @@ impl RunCommand for Cli {
             TopLevelCommand::Operator(command) => command.run(cx),
             TopLevelCommand::Patch(command) => command.run(cx),
             TopLevelCommand::PathHelp(command) => command.run(cx),
+            TopLevelCommand::Plugin(command) => command.run(cx),
             TopLevelCommand::Policy(command) => command.run(cx),
             TopLevelCommand::Print(command) => command.run(cx),
             TopLevelCommand::Proxy(_) => Err(ExternalCommand::not_included_error("proxy")),

@@ -20,6 +20,7 @@ pub(crate) struct UnsupportedFlag {
 const NO_RECOVERY_MODE: &str = "Strongroom has no recovery mode; restore a snapshot, or use \
     \"operator storage\" on a stopped node";
 const NO_CONSUL: &str = "nodes are not discovered through Consul; select one with -address";
+const NO_CONTAINERS: &str = "plugins do not run in containers";
 const ENCRYPTED_NAMES: &str = "the names in a snapshot are encrypted";
 
 const UNSUPPORTED_FLAGS: &[UnsupportedFlag] = &[
@@ -46,9 +47,16 @@ const UNSUPPORTED_FLAGS: &[UnsupportedFlag] = &[
         ENCRYPTED_NAMES,
     ),
     refused(
+        &["plugin register"],
+        "download",
+        "put the binary into plugin_directory",
+    ),
+    refused(&["plugin register"], "oci_image=", NO_CONTAINERS),
+    refused(&["plugin register"], "runtime=", NO_CONTAINERS),
+    refused(
         &["server"],
         "dev-plugin-dir=",
-        "Strongroom has no external plugins",
+        "set plugin_directory in a file for -config, and run \"strongroom plugin register\"",
     ),
     refused(
         &["server"],

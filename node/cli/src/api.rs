@@ -337,9 +337,18 @@ impl CliClient {
     /// Sends a `GET` request that prepares the command's main request. It is sent even in preview
     /// mode, and its response is never wrapped.
     pub fn get_preflight(&mut self, path: &str) -> Result<Option<Value>, CliRequestError> {
+        self.get_preflight_with_query(path, &[])
+    }
+
+    /// Like [`CliClient::get_preflight`], with query parameters.
+    pub(crate) fn get_preflight_with_query(
+        &mut self,
+        path: &str,
+        query: &[(String, String)],
+    ) -> Result<Option<Value>, CliRequestError> {
         let preview_only = std::mem::take(&mut self.preview_only);
         let wrap_ttl = self.headers.remove(WRAP_TTL_HEADER);
-        let response = self.get(path);
+        let response = self.call_with_query(Method::GET, path, query);
         self.preview_only = preview_only;
         self.headers
             .extend(wrap_ttl.map(|ttl| (WRAP_TTL_HEADER, ttl)));

@@ -37,6 +37,7 @@ pub mod options;
 pub mod output;
 mod owner_revocation;
 mod pgp;
+pub mod plugins;
 mod point_in_time;
 pub mod policy;
 pub mod progress;

@@ -88,7 +88,7 @@ pub(crate) struct MountConfigArgs {
     /// Managed key that the engine may use; can be repeated.
     #[arg(long, value_name = "NAME")]
     allowed_managed_keys: Vec<String>,
-    /// Plugin version. Accepted for compatibility: Strongroom has no external plugins.
+    /// Version of the plugin in the catalog. A tuned mount runs it after "strongroom plugin reload".
     #[arg(long, value_name = "VERSION")]
     plugin_version: Option<String>,
     /// Whether a trailing slash is removed from the path of a write.
@@ -134,7 +134,7 @@ impl MountOptionsArgs {
 /// The arguments of `secrets enable` and `auth enable`.
 #[derive(Args)]
 pub(crate) struct EnableMountArgs {
-    /// Type of the secrets engine or auth method, such as kv-v2 or approle.
+    /// Type of the secrets engine or auth method, such as kv-v2, approle or the name of a plugin.
     #[arg(value_name = "TYPE")]
     kind: String,
     /// Mount path [default: the type].
@@ -172,12 +172,11 @@ pub(crate) fn enable(
     extra_config: Value,
 ) -> Result<(), CliError> {
     let type_argument = args.kind.trim().to_owned();
-    let path = args.path.as_deref().unwrap_or(&type_argument);
-    let path = sanitize_path(path);
     let mount_type = match args.plugin_name {
         Some(plugin) if type_argument == "plugin" => plugin,
         Some(_) | None => type_argument,
     };
+    let path = sanitize_path(args.path.as_deref().unwrap_or(&mount_type));
     let body = json!({
         "type": mount_type,
         "description": args.description.unwrap_or_default(),
@@ -206,8 +205,12 @@ pub(crate) fn enable(
     } else {
         ""
     };
+    let version = match args.tuning.plugin_version {
+        Some(version) if !version.is_empty() => format!(" version {version}"),
+        Some(_) | None => String::new(),
+    };
     cx.print(&format!(
-        "Success! Enabled {article}{mount_type} {name} at: {path}/\n"
+        "Success! Enabled {article}{mount_type} {name}{version} at: {path}/\n"
     ))
 }
 

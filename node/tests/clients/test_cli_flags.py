@@ -8,7 +8,8 @@ from pathlib import Path
 RECORDING = Path(__file__).parents[2] / "bin/src/tests/vault_help.txt"
 HEADER = '# Names from `vault COMMAND -help`, recorded by node/tests/clients/test_cli_flags.py. "=": takes a value. "HTTP": the names on that line.'
 # "Missing commands" in docs/reference/cli.md.
-MISSING = {"agent", "events", "hcp", "operator migrate", "operator usage", "operator utilization", "pki", "plugin", "proxy", "ssh", "transform", "transit"}
+MISSING = {"agent", "events", "hcp", "pki", "proxy", "ssh", "transform", "transit"}
+MISSING |= {"operator migrate", "operator usage", "operator utilization", "plugin reload-status", "plugin runtime"}
 
 
 def names_in(text):

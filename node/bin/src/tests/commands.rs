@@ -6,9 +6,9 @@ use super::{data::V2, *};
 const OK: &str = "";
 
 /// `METHOD PATH`, the body that is wanted (empty: any), the answer (empty: 204).
-type Asked = (&'static str, &'static str, &'static str);
+pub(super) type Asked = (&'static str, &'static str, &'static str);
 
-fn check(table: Vec<(&str, Vec<Asked>, u8, &str)>) {
+pub(super) fn check(table: Vec<(&str, Vec<Asked>, u8, &str)>) {
     for (line, asked, code, out) in table {
         let script = asked.into_iter().map(|(request, body, answer)| {
             let status = match answer {

@@ -279,7 +279,7 @@ fn a_flag_without_its_effect_is_refused_or_reported() {
     for (line, want_code, want) in [
         ("token capabilities -accessor p", 1, "two arguments"),
         ("server -recovery", 1, "no recovery mode"),
-        ("server -dev-plugin-dir /x", 1, "no external plugins"),
+        ("server -dev-plugin-dir /x", 1, "plugin_directory"),
         (
             "operator generate-root -recovery-token -init",
             1,

@@ -25,6 +25,7 @@ mod data;
 mod diagnose;
 mod flags;
 mod local;
+mod plugins;
 mod readable;
 mod rekey;
 mod seal_report;

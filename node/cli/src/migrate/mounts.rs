@@ -3,6 +3,7 @@
 
 use serde::Deserialize;
 use serde_json::{Value, json};
+use strongroom_responses::access::PluginCatalogEntry;
 
 use super::{
     MigrateError, ServerMigration,
@@ -54,6 +55,7 @@ pub(super) struct MigratedMount {
     local: bool,
     seal_wrap: bool,
     config: Value,
+    plugin_version: Option<String>,
 }
 
 impl MigratedMount {
@@ -227,6 +229,20 @@ impl ServerMigration {
         Ok(())
     }
 
+    /// The version of the plugin that `mount` runs, if the target's catalog has it. Otherwise the
+    /// target selects a plugin by name, which may be a built-in one.
+    fn registered_version<'m>(&mut self, mount: &'m MigratedMount) -> Option<&'m str> {
+        let version = mount.plugin_version.as_deref();
+        let version = version.filter(|version| !version.is_empty())?;
+        let catalog = self.target.read("sys/plugins/catalog").ok()??;
+        let plugins: Vec<PluginCatalogEntry> = parse_field(&catalog, "detailed").ok()?;
+        let plugin_type = if mount.is_auth() { "auth" } else { "secret" };
+        plugins
+            .iter()
+            .any(|it| it.r#type == plugin_type && it.name == mount.kind && it.version == version)
+            .then_some(version)
+    }
+
     fn copy_mount(
         &mut self,
         mount: &MigratedMount,
@@ -254,13 +270,16 @@ impl ServerMigration {
                     seal_wrap,
                     ..
                 } = mount;
-                let body = json!({
-                    "type": kind,
-                    "options": options,
-                    "local": local,
-                    "seal_wrap": seal_wrap,
-                });
-                self.block_logins_and_write(&mount.sys_path(), body)?;
+                let mut body = MigratedFields::from_iter([
+                    ("type".to_owned(), json!(kind)),
+                    ("options".to_owned(), json!(options)),
+                    ("local".to_owned(), json!(local)),
+                    ("seal_wrap".to_owned(), json!(seal_wrap)),
+                ]);
+                if let Some(version) = self.registered_version(mount) {
+                    body.insert("config".to_owned(), json!({ "plugin_version": version }));
+                }
+                self.block_logins_and_write(&mount.sys_path(), Value::Object(body))?;
             }
         }
 
@@ -288,6 +307,13 @@ impl ServerMigration {
         }
         for name in TUNE_LIST_FIELDS {
             tuning.entry(name).or_insert(Value::Null);
+        }
+
+        if !tuning.get("plugin_version").is_none_or(is_unset)
+            && self.target.read_required(&path)?.get("plugin_version")
+                == tuning.get("plugin_version")
+        {
+            tuning.remove("plugin_version");
         }
 
         for (name, value) in &tuning {

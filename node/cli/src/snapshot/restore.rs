@@ -47,8 +47,8 @@ pub struct SnapshotRestoreCommand {
     #[arg(long)]
     paused: bool,
     /// Keep the present state of these: mounts by their full paths (transit/, auth/approle/,
-    /// NAMESPACE/pki/), audit, backup, recovery-keys or managed-keys. Separate names with commas,
-    /// or repeat the flag.
+    /// NAMESPACE/pki/), audit, backup, recovery-keys, managed-keys or plugin-catalog. Separate names
+    /// with commas, or repeat the flag.
     #[arg(long, value_name = "NAMES")]
     keep: Vec<String>,
     /// Do not ask for confirmation on a terminal.
