@@ -76,9 +76,12 @@ const BUTTON_PATHS: [&str; 4] = [
     "sys/audit/",
     "sys/wrapping/wrap",
 ];
+/// The [`VisibleMount::mount_type`] of every external plugin, so that none gets the pages of a
+/// built-in engine with the same name.
+pub(crate) const PLUGIN_TYPE: &str = "plugin";
 /// Mount types that use seal wrap without the mount's `seal_wrap` setting. It should match
 /// `Mount::wants_seal_wrap` in the core.
-const TYPES_SEAL_WRAPPED_BY_DEFAULT: [&str; 12] = [
+const TYPES_SEAL_WRAPPED_BY_DEFAULT: [&str; 13] = [
     "aws",
     "database",
     "identity",
@@ -87,6 +90,7 @@ const TYPES_SEAL_WRAPPED_BY_DEFAULT: [&str; 12] = [
     "ldap",
     "openldap",
     "pki",
+    PLUGIN_TYPE,
     "rabbitmq",
     "ssh",
     "totp",
@@ -101,8 +105,10 @@ type Query<'a> = &'a [(&'a str, &'a str)];
 pub(crate) struct VisibleMount {
     /// Ends with a slash. An auth method's does not begin with `auth/`.
     pub(crate) path: String,
-    /// `kv`, `transit`, `userpass` and so on.
+    /// `kv`, `transit`, `userpass` and so on, or [`PLUGIN_TYPE`]. It selects the pages.
     pub(crate) mount_type: String,
+    /// The type as the API reports it, which for a plugin is its name.
+    pub(crate) type_name: String,
     pub(crate) description: String,
     pub(crate) accessor: String,
     /// Whether it is a KV version 2 mount.
@@ -320,6 +326,15 @@ impl ConsoleUser {
     }
 }
 
+/// The [`VisibleMount::mount_type`] of `mount`.
+pub(crate) fn page_type(mount: &MountResponse) -> &str {
+    if mount.is_external_plugin() {
+        PLUGIN_TYPE
+    } else {
+        &mount.r#type
+    }
+}
+
 fn visible_mounts(mounts: BTreeMap<String, MountResponse>) -> Vec<VisibleMount> {
     let mounts = mounts.into_iter().map(|(path, mount)| VisibleMount {
         path,
@@ -329,10 +344,11 @@ fn visible_mounts(mounts: BTreeMap<String, MountResponse>) -> Vec<VisibleMount> 
             .and_then(|options| options.get("version"))
             .is_some_and(|version| version == "2"),
         is_seal_wrapped: (mount.seal_wrap
-            || TYPES_SEAL_WRAPPED_BY_DEFAULT.contains(&mount.r#type.as_str()))
+            || TYPES_SEAL_WRAPPED_BY_DEFAULT.contains(&page_type(&mount)))
             && mount.seal_wrap_state.as_deref() != Some("disabled"),
         is_converting_seal_wrap: mount.seal_wrap_state.as_deref() == Some("converting"),
-        mount_type: mount.r#type,
+        mount_type: page_type(&mount).to_owned(),
+        type_name: mount.r#type,
         description: mount.description,
         accessor: mount.accessor,
     });

@@ -1,6 +1,6 @@
 //! The list of auth methods, and the form that enables an auth method or a secrets engine.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::{
     extract::Path,
@@ -14,7 +14,11 @@ use crate::{
     layout::page::{self, NavigationArea},
     pages::{endpoints, tasks},
     request::{
-        form::FormBody, page_frame, page_result::PageResult, params::FormParams, user::ConsoleUser,
+        form::FormBody,
+        page_frame,
+        page_result::PageResult,
+        params::FormParams,
+        user::{ConsoleUser, page_type},
     },
 };
 
@@ -47,7 +51,7 @@ pub(crate) async fn list_auth_methods(user: ConsoleUser) -> PageResult {
                         td.mono {
                             a href=(tasks::mount_landing_url(
                                 &format!("auth/{path}"),
-                                &method.r#type,
+                                page_type(method),
                             )) {
                                 (path)
                             }
@@ -86,12 +90,13 @@ async fn render_enable_form(
 ) -> PageResult {
     let is_auth = mount_class == "auth";
     let catalog = user.get("sys/plugins/catalog").await;
-    let PluginCatalogResponse { auth, secret, .. } = catalog.parse_data()?;
-    let mount_types = if is_auth { auth } else { secret };
-    let mount_types = mount_types
+    let PluginCatalogResponse { detailed, .. } = catalog.parse_data()?;
+    let plugin_type = if is_auth { "auth" } else { "secret" };
+    let mount_types: BTreeSet<&str> = detailed
         .iter()
-        .map(|mount_type| &**mount_type)
-        .filter(|mount_type| *mount_type != "token");
+        .filter(|plugin| plugin.r#type == plugin_type && plugin.name != "token")
+        .map(|plugin| &*plugin.name)
+        .collect();
     let title = if is_auth {
         "Enable an auth method"
     } else {
@@ -190,10 +195,9 @@ pub(crate) async fn enable_mount(
     let path = if path.is_empty() { mount_type } else { path };
     let description = form.get("description").trim();
 
-    let (api_prefix, redirect_url, body) = if mount_class == "auth" {
-        let redirect_url = tasks::mount_landing_url(&format!("auth/{path}/"), mount_type);
+    let (api_prefix, body) = if mount_class == "auth" {
         let body = json!({ "type": mount_type, "description": description });
-        ("sys/auth", redirect_url, body)
+        ("sys/auth", body)
     } else {
         let options = (mount_type == "kv").then(|| json!({ "version": "2" }));
         let seal_wrap = form.has("seal_wrap");
@@ -207,7 +211,7 @@ pub(crate) async fn enable_mount(
             "options": options,
             "config": config,
         });
-        ("sys/mounts", "/ui/secrets/".to_owned(), body)
+        ("sys/mounts", body)
     };
 
     let response = user.post(&format!("{api_prefix}/{path}"), &body).await;
@@ -215,5 +219,20 @@ pub(crate) async fn enable_mount(
         return render_enable_form(&user, &mount_class, &form, Some(&response.error_message()))
             .await;
     }
-    Ok(Redirect::to(&redirect_url).into_response())
+    if mount_class != "auth" {
+        return Ok(Redirect::to("/ui/secrets/").into_response());
+    }
+
+    // The name may have selected a plugin that overrides a built-in auth method.
+    let mount_path = format!("auth/{path}/");
+    let response = user
+        .get(&format!("sys/internal/ui/mounts/{mount_path}"))
+        .await;
+    let mount: MountResponse = response.parse_data()?;
+    let page_type = if response.is_ok() {
+        page_type(&mount)
+    } else {
+        mount_type
+    };
+    Ok(Redirect::to(&tasks::mount_landing_url(&mount_path, page_type)).into_response())
 }

@@ -445,6 +445,7 @@ fn target_path(
             let rest = PathSpec {
                 pattern: rest.to_owned(),
                 operations: Vec::new(),
+                is_of_plugin: path.is_of_plugin,
             };
             format!("{}{}", location.path(), rest.fill_parameters(value))
         }

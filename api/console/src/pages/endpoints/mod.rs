@@ -247,7 +247,7 @@ pub(crate) async fn list_mounts(user: ConsoleUser) -> PageResult {
                 @for (path, mount) in engines.chain(methods) {
                     tr {
                         td.mono { a href=(explorer_url(&path)) { (path) } }
-                        td { (mount.mount_type) }
+                        td { (mount.type_name) }
                         td.desktop-only.message { (mount.description) }
                     }
                 }

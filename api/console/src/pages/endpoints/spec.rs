@@ -12,7 +12,10 @@ use serde_json::{Map, Value};
 use crate::{
     client::api::{ApiMethod, json_field, json_str},
     layout::text,
-    request::{page_result::EarlyResponse, user::ConsoleUser},
+    request::{
+        page_result::EarlyResponse,
+        user::{ConsoleUser, PLUGIN_TYPE},
+    },
 };
 
 /// The maximum number of cached mount types. There are a few dozen.
@@ -34,6 +37,8 @@ pub(super) struct EngineSpec {
 pub(super) struct PathSpec {
     pub(super) pattern: String,
     pub(super) operations: Vec<OperationSpec>,
+    /// Whether an external plugin serves it, so that the console does not know its effects.
+    pub(super) is_of_plugin: bool,
 }
 
 #[derive(Debug)]
@@ -87,7 +92,7 @@ pub(super) enum ExplorerFieldKind {
 
 impl EngineSpec {
     /// Loads the endpoints of `mount`. They are cached by mount type: all mounts of a type have the
-    /// same ones, and any token may see them.
+    /// same ones, and any token may see them. Those of external plugins are not cached.
     pub(super) async fn load(
         user: &ConsoleUser,
         mount_type: &str,
@@ -110,9 +115,14 @@ impl EngineSpec {
         }
 
         let response = user.require_success(user.get_with_query(mount, &[("help", "1")]).await)?;
-        let spec = Arc::new(Self::parse(&response.body));
+        let is_plugin = mount_type == PLUGIN_TYPE;
+        let mut spec = Self::parse(&response.body);
+        for path in &mut spec.paths {
+            path.is_of_plugin = is_plugin;
+        }
+        let spec = Arc::new(spec);
         let mut cache = SPEC_CACHE.lock();
-        if cache.len() < MAX_CACHED_SPECS && !spec.paths.is_empty() {
+        if !is_plugin && cache.len() < MAX_CACHED_SPECS && !spec.paths.is_empty() {
             cache.insert(mount_type.to_owned(), Arc::clone(&spec));
         }
         Ok(spec)
@@ -121,16 +131,18 @@ impl EngineSpec {
     fn parse(help: &Value) -> Self {
         let text = json_field(help, "help").as_str().unwrap_or_default();
         let description = text.split("\n\n").nth(1).unwrap_or_default();
-        let paths = json_field(json_field(help, "openapi"), "paths").as_object();
+        let document = json_field(help, "openapi");
+        let paths = json_field(document, "paths").as_object();
         let paths = paths.into_iter().flatten().map(|(pattern, operations)| {
             let operations = operations.as_object().into_iter().flatten();
             PathSpec {
                 pattern: pattern.trim_start_matches('/').to_owned(),
                 operations: operations
                     .filter_map(|(method, operation)| {
-                        OperationSpec::parse(pattern, method, operation)
+                        OperationSpec::parse(document, pattern, method, operation)
                     })
                     .collect(),
+                is_of_plugin: false,
             }
         });
         Self {
@@ -256,6 +268,7 @@ impl PathSpec {
             .find(|segment| !segment.starts_with('{'));
         // Unlike `config/sts/` of the AWS auth method, the AWS engine's `sts/` issues credentials.
         is_setting
+            && !self.may_issue_credentials()
             && !self.pattern.starts_with("sts/")
             && !matches!(
                 last_literal,
@@ -272,6 +285,14 @@ impl PathSpec {
                         | "rotate-delta"
                 )
             )
+    }
+
+    /// A plugin may issue credentials for both a read and a write, so only its configuration and the
+    /// entries that can be deleted count as settings.
+    fn may_issue_credentials(&self) -> bool {
+        self.is_of_plugin
+            && self.operation(ApiMethod::Delete).is_none()
+            && self.pattern.split('/').next() != Some("config")
     }
 
     /// Whether a write creates an entry whose name the user chooses.
@@ -308,6 +329,7 @@ impl PathSpec {
             .find(|segment| !segment.starts_with('{'));
         let write = self.operation(ApiMethod::Post);
         write.is_some_and(|write| !write.fields.is_empty())
+            && !self.may_issue_credentials()
             && (self.operation(ApiMethod::Get).is_some() || self.edits_parent_entry())
             && !last_literal.is_some_and(|last_literal| ACTIONS.contains(&last_literal))
     }
@@ -336,7 +358,7 @@ impl PathSpec {
 }
 
 impl OperationSpec {
-    fn parse(pattern: &str, method: &str, operation: &Value) -> Option<Self> {
+    fn parse(document: &Value, pattern: &str, method: &str, operation: &Value) -> Option<Self> {
         let method = match method {
             "get" if pattern.ends_with('/') => ApiMethod::List,
             "get" => ApiMethod::Get,
@@ -348,6 +370,11 @@ impl OperationSpec {
 
         let body = json_field(json_field(operation, "requestBody"), "content");
         let schema = json_field(json_field(body, "application/json"), "schema");
+        // Plugins declare their request bodies among the document's components.
+        let pointer = json_str(schema, "$ref").strip_prefix('#');
+        let schema = pointer
+            .and_then(|it| document.pointer(it))
+            .unwrap_or(schema);
         let required = json_field(schema, "required").as_array();
         let is_required = |name: &String| {
             required
@@ -590,11 +617,35 @@ mod tests {
         let path = |pattern: &&str| PathSpec {
             pattern: (*pattern).to_owned(),
             operations: Vec::new(),
+            is_of_plugin: false,
         };
         EngineSpec {
             description: String::new(),
             paths: patterns.iter().map(path).collect(),
         }
+    }
+
+    #[test]
+    fn a_plugins_fields_are_resolved_and_only_its_settings_are_read() {
+        let schema = json!({ "$ref": "#/components/schemas/Request" });
+        let post =
+            json!({ "requestBody": { "content": { "application/json": { "schema": schema } } } });
+        let mut spec = EngineSpec::parse(&json!({ "openapi": {
+            "components": { "schemas": { "Request": { "properties": { "ttl": {} } } } },
+            "paths": {
+                "/config/access": { "get": {}, "post": post },
+                "/roleset/{name}": { "get": {}, "post": post, "delete": {} },
+                "/roleset/{name}/key": { "get": {}, "post": post },
+            },
+        } }));
+        for path in &mut spec.paths {
+            path.is_of_plugin = true;
+            let is_setting = !path.pattern.ends_with("/key");
+            assert_eq!(path.operation(ApiMethod::Post).unwrap().fields.len(), 1);
+            assert_eq!(path.is_safe_to_read(), is_setting, "{}", path.pattern);
+            assert_eq!(path.is_editable(), is_setting, "{}", path.pattern);
+        }
+        assert_eq!(spec.paths.len(), 3);
     }
 
     #[test]

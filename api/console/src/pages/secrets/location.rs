@@ -128,6 +128,7 @@ mod tests {
             accessor: String::new(),
             path: path.to_owned(),
             mount_type: "kv".to_owned(),
+            type_name: "kv".to_owned(),
             description: String::new(),
             is_versioned: has_versions,
             is_seal_wrapped: false,

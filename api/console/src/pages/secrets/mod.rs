@@ -85,7 +85,7 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
                                                 (mount.path)
                                             }
                                         }
-                                        td { (mount.mount_type) }
+                                        td { (mount.type_name) }
                                         td.desktop-only.message { (mount.description) }
                                     }
                                 }
