@@ -41,8 +41,8 @@ def no_egress(mock):
 
 
 @contextmanager
-def vault_dev_server(binary, mock):
-    with dev_server(binary, no_egress(mock)) as vault:
+def vault_dev_server(binary, mock, flags=()):
+    with dev_server(binary, no_egress(mock), flags) as vault:
         yield Api(vault.address, vault.token)
 
 
@@ -80,11 +80,16 @@ def real_vault(vault_binary, mock):
 
 @pytest.fixture(scope="session")
 def server(request, tmp_path_factory, mock):
+    plugins = tmp_path_factory.mktemp("plugins")
+    (plugins / "stub").write_text("#!/bin/sh\nexit 1\n")
+    (plugins / "stub").chmod(0o755)
     if CONTROL:
-        with vault_dev_server(request.getfixturevalue("vault_binary"), mock) as vault:
+        (plugins / "config.hcl").write_text(f'plugin_directory = "{plugins}"')
+        with vault_dev_server(request.getfixturevalue("vault_binary"), mock, [f"-config={plugins}/config.hcl"]) as vault:
             yield vault
         return
-    cluster = Cluster(tmp_path_factory.mktemp("cluster"), env=no_egress(mock), kms_library={"pkcs11": {"name": "hsm", "library": MODULE}})
+    settings = {"plugin_directory": str(plugins), "kms_library": {"pkcs11": {"name": "hsm", "library": MODULE}}}
+    cluster = Cluster(tmp_path_factory.mktemp("cluster"), env=no_egress(mock), **settings)
     try:
         cluster.start()
         # The key pair `signing` is for managed keys.

@@ -73,6 +73,11 @@ SCENARIOS = {
         ("vault plugin info secret pki", r"builtin +true"),
         ("vault plugin runtime list", r"\A(?!.*Error)"),
         ("vault secrets enable -path=cli-reload pki && vault plugin reload -type=secret -plugin=pki", r"Success"),
+        (f"vault plugin register -sha256={'0' * 64} -command=stub -args=a,b -env=KEY=value -version=1.0 secret cli-stub", r"Success"),
+        ("vault plugin list -detailed secret", r"^cli-stub +secret +v1.0.0 +false +n/a$"),
+        ("vault plugin info -version=1.0 secret cli-stub", r"^args +\[a,b\]$"),
+        ("vault plugin deregister -version=1.0 secret cli-stub", r"Success"),
+        ("vault plugin deregister -version=1.0 secret cli-stub", r"does not exist"),
     ],
     "raft": [
         ("vault operator raft list-peers", r"node-3 .* true"),
