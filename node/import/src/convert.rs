@@ -6,6 +6,7 @@ use crate::{
     differences, engines, identity,
     job::{ConversionContext, MountJob, SourceNamespace},
     methods, missing_files,
+    plugins::{self, PluginOptions, PluginSelector},
     source::{ConversionStatus, SourceOrigin},
     system, tokens,
 };
@@ -26,10 +27,21 @@ pub fn convert(
     options: ConversionOptions,
     sink: &mut dyn ImportSink,
 ) -> Result<ConversionReport, ImportError> {
+    convert_with_plugins(source, options, PluginOptions::default(), sink)
+}
+
+/// Like [`convert`], with the operator's choice of plugins.
+pub fn convert_with_plugins(
+    source: &SourceSnapshot,
+    options: ConversionOptions,
+    plugins: PluginOptions,
+    sink: &mut dyn ImportSink,
+) -> Result<ConversionReport, ImportError> {
     if !matches!(source.origin, SourceOrigin::Archive) {
         missing_files::require_essential_records(source)?;
     }
-    let context = ConversionContext::new(source, sink, options.now_ms)?;
+    let mut context = ConversionContext::new(source, sink, options.now_ms)?;
+    context.plugins = PluginSelector::new(source, plugins, context.feature_level);
     let namespaces = system::convert_mounts(&context, options.seal_wrap)?;
 
     for namespace in &namespaces {
@@ -40,6 +52,7 @@ pub fn convert(
                 "identity" => identity::convert(&job, &namespaces)?,
                 // Converted below, for all namespaces together.
                 "token" | "cubbyhole" => {}
+                _ if mount.target.plugin().is_some() => plugins::copy_records(&job)?,
                 _ if namespace.local_path(mount).starts_with("auth/") => methods::convert(&job)?,
                 _ => engines::convert(&job)?,
             }
@@ -60,7 +73,8 @@ pub fn convert(
     }
 
     let mut report = count_records(&context, &namespaces);
-    report.findings = context.into_findings();
+    report.findings = context.plugins.findings();
+    report.findings.extend(context.into_findings());
     report.findings.extend_from_slice(&source.findings);
     report.findings.sort_unstable();
     Ok(report)

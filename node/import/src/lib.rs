@@ -30,6 +30,7 @@ mod methods;
 mod missing_files;
 #[cfg(test)]
 mod old_version_tests;
+mod plugins;
 mod report;
 mod root_rotation;
 #[cfg(test)]
@@ -45,10 +46,11 @@ mod tokens;
 pub use strongroom_api::import::ImportItem;
 
 pub use self::{
-    convert::{ConversionOptions, convert},
+    convert::{ConversionOptions, convert, convert_with_plugins},
     error::ImportError,
     expiries::{ExpiringCredentials, SourceExpiries},
     job::ImportSink,
+    plugins::{PluginMapping, PluginOptions},
     report::{ConversionReport, FindingEffect, ImportFinding, ImportRecordCounts},
     source::{SourceProduct, SourceSnapshot},
 };

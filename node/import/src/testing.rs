@@ -64,6 +64,7 @@ pub(crate) fn convert_mount(
     let mounts = std::iter::once(target)
         .chain(others)
         .map(|target| SourceMount {
+            source_type: target.kind.clone(),
             target,
             folder: String::new(),
             backend_aware_uuid: "uuid".to_owned(),

@@ -19,6 +19,8 @@ use strongroom_cli::{
 };
 use strongroom_client::HttpClientError;
 use strongroom_core::VERSION;
+use strongroom_import::PluginOptions;
+use strongroom_kit::Feature;
 use url::{Host, Url};
 
 const IMPORT_PATH: &str = "sys/import";
@@ -167,6 +169,27 @@ impl ImportClient {
             )
         };
         Err(CliError::Remote(format!("Cannot import: {reason}")))
+    }
+
+    /// Tells `plugins` which ones the cluster has, if its feature level allows any.
+    pub(super) fn read_plugin_catalog(
+        &mut self,
+        plugins: &mut PluginOptions,
+    ) -> Result<(), CliError> {
+        if self.status()?.feature_level < Some(Feature::Plugins.level()) {
+            return Ok(());
+        }
+        let catalog = self.api.get("sys/plugins/catalog");
+        let catalog = catalog.map_err(|error| error.with_context("Error listing the plugins"))?;
+        let catalog = catalog.unwrap_or_default();
+        let entries = catalog.pointer("/data/detailed").and_then(Value::as_array);
+        let external = entries.into_iter().flatten();
+        let external = external.filter(|entry| entry.get("builtin") != Some(&Value::Bool(true)));
+        plugins.set_registered(external.map(|entry| {
+            ["type", "name", "version"]
+                .map(|field| entry.get(field).and_then(Value::as_str).unwrap_or_default())
+        }));
+        Ok(())
     }
 
     /// Makes Ctrl-C fail the next request instead of terminating the process. A second Ctrl-C

@@ -9,7 +9,7 @@ use strongroom_cli::{
 use strongroom_core::import::ImportedCredential;
 use strongroom_import::{
     ConversionOptions, ConversionReport, FindingEffect, ImportError, ImportFinding, ImportItem,
-    ImportSink, SourceSnapshot,
+    ImportSink, PluginOptions, SourceSnapshot,
 };
 
 use super::conversion_error;
@@ -82,6 +82,7 @@ impl ImportSink for DryRunSink<'_, '_> {
 pub(super) fn convert(
     source: &SourceSnapshot,
     options: ConversionOptions,
+    plugins: PluginOptions,
     feature_level: u32,
     progress: &mut ProgressPrinter<'_>,
 ) -> Result<ConversionReport, CliError> {
@@ -92,7 +93,7 @@ pub(super) fn convert(
         total: source.record_count() as u64,
         feature_level,
     };
-    let converted = strongroom_import::convert(source, options, &mut sink);
+    let converted = strongroom_import::convert_with_plugins(source, options, plugins, &mut sink);
     let mut report = converted.map_err(|error| conversion_error(&error))?;
     sink.progress(source.record_count());
     report.findings.append(&mut sink.findings);

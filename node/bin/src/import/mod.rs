@@ -26,7 +26,7 @@ use strongroom_cli::{
     options::RunCommand,
     progress::ProgressPrinter,
 };
-use strongroom_import::ConversionOptions;
+use strongroom_import::{ConversionOptions, ImportError, PluginMapping, PluginOptions};
 use strongroom_kit::{Feature, feature::MAX_LEVEL};
 use strongroom_server::{MemoryLocking, harden};
 
@@ -55,6 +55,15 @@ pub(crate) struct ImportCommand {
     /// Enable seal wrap on all imported mounts.
     #[arg(long, requires = "snapshot")]
     seal_wrap: bool,
+    /// Import the mounts of a type onto a plugin that is registered in the cluster or the source.
+    /// Write auth/TYPE for an auth method, and database/PLUGIN for database connections. May be
+    /// repeated.
+    #[arg(
+        long = "plugin",
+        value_name = "TYPE=NAME[@VERSION]",
+        requires = "snapshot"
+    )]
+    plugins: Vec<PluginMapping>,
     /// Start lease revocation and credential rotation, and permanently disable importing. Stop the
     /// source first. With a snapshot, activation is skipped if any item is not imported or is
     /// imported as disabled. Also activates a cluster after `snapshot restore -paused`.
@@ -143,9 +152,13 @@ impl ImportCommand {
     }
 
     fn import(&self, cx: &mut CommandContext<'_>, snapshot: &Path) -> Result<(), CliError> {
+        let cannot_import = |error: ImportError| CliError::Local(format!("Cannot import: {error}"));
+        let mut plugins = PluginOptions::new(self.plugins.clone()).map_err(cannot_import)?;
         let mut cluster = None;
         if !self.dry_run {
-            cluster.insert(ImportClient::new(cx)?).ensure_can_import()?;
+            let cluster = cluster.insert(ImportClient::new(cx)?);
+            cluster.ensure_can_import()?;
+            cluster.read_plugin_catalog(&mut plugins)?;
         }
 
         protect_memory()?;
@@ -164,6 +177,7 @@ impl ImportCommand {
                 &mut ProgressPrinter::new(&mut *cx.err),
             )?,
         };
+        plugins.check(&opened.source).map_err(cannot_import)?;
         let mut progress = ProgressPrinter::new(&mut *cx.err);
 
         let outage_start_ms = self.outage.start_ms(&opened.source)?;
@@ -180,10 +194,18 @@ impl ImportCommand {
         match &mut cluster {
             None => {
                 let level = self.feature_level.unwrap_or(MAX_LEVEL);
-                outcome.report = dry_run::convert(&opened.source, options, level, &mut progress)?;
+                outcome.report =
+                    dry_run::convert(&opened.source, options, plugins, level, &mut progress)?;
             }
             Some(cluster) => {
-                upload::run(cluster, opened.source, options, &mut outcome, &mut progress)?;
+                upload::run(
+                    cluster,
+                    opened.source,
+                    options,
+                    plugins,
+                    &mut outcome,
+                    &mut progress,
+                )?;
             }
         }
         drop(progress);
@@ -222,6 +244,6 @@ fn protect_memory() -> Result<(), CliError> {
     hardened.map_err(|error| CliError::Local(format_chain(&error)))
 }
 
-fn conversion_error(error: &strongroom_import::ImportError) -> CliError {
+fn conversion_error(error: &ImportError) -> CliError {
     CliError::Local(format!("Error converting the snapshot: {error}"))
 }

@@ -17,7 +17,7 @@ use strongroom_cli::{
 };
 use strongroom_import::{
     ConversionOptions, ConversionReport, FindingEffect, ImportError, ImportFinding, ImportItem,
-    ImportSink, SourceSnapshot,
+    ImportSink, PluginOptions, SourceSnapshot,
 };
 use strongroom_kit::{Feature, ZeroizingVec, response};
 
@@ -104,12 +104,13 @@ pub(super) fn run(
     cluster: &mut ImportClient,
     source: SourceSnapshot,
     options: ConversionOptions,
+    plugins: PluginOptions,
     outcome: &mut ImportOutcome,
     progress: &mut ProgressPrinter<'_>,
 ) -> Result<(), CliError> {
     cluster.catch_interrupt()?;
-    convert_and_upload(cluster, source, options, outcome, progress).map_err(|failure| match failure
-    {
+    let uploaded = convert_and_upload(cluster, source, options, plugins, outcome, progress);
+    uploaded.map_err(|failure| match failure {
         CliError::Local(reason) => CliError::Local(format!("{reason}\n\n{FAILURE_HINT}")),
         CliError::Remote(reason) => CliError::Remote(format!("{reason}\n\n{FAILURE_HINT}")),
         CliError::Preview(_) | CliError::ExitCode(_) => failure,
@@ -120,6 +121,7 @@ fn convert_and_upload(
     cluster: &mut ImportClient,
     source: SourceSnapshot,
     options: ConversionOptions,
+    plugins: PluginOptions,
     outcome: &mut ImportOutcome,
     progress: &mut ProgressPrinter<'_>,
 ) -> Result<(), CliError> {
@@ -144,7 +146,8 @@ fn convert_and_upload(
             records_done,
             feature_level,
         };
-        let report = strongroom_import::convert(&source, options, &mut batcher)?;
+        let report =
+            strongroom_import::convert_with_plugins(&source, options, plugins, &mut batcher)?;
         batcher.flush()?;
         Ok(report)
     };

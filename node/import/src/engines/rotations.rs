@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use strongroom_kit::Secret;
+use strongroom_kit::{Secret, encoding};
 
 use crate::{
     FindingEffect, ImportError, error::ConversionError, job::MountJob,
@@ -76,7 +76,8 @@ impl InFlightRotations {
                     created,
                 };
                 let name = data.take("role_name")?;
-                let password = data.take("new_password")?;
+                let private_key = take_private_key(&mut data, "new_private_key")?;
+                let password = private_key.unwrap_or(data.take("new_password")?);
                 keep_newest(&mut self.static_role_passwords, name, order, password);
             }
             _ => {
@@ -110,6 +111,17 @@ impl InFlightRotations {
         }
         Some(pending.password.clone())
     }
+}
+
+/// Takes the PEM text that a static role of the type `rsa_private_key` has in place of a password.
+pub(super) fn take_private_key(
+    record: &mut JsonRecord,
+    field: &str,
+) -> Result<Option<Secret>, ConversionError> {
+    let stored: Secret = record.take(field)?;
+    let pem = encoding::base64(stored.reveal())
+        .map_err(|_| ConversionError::skipped("its private key is not base64"))?;
+    Ok((!pem.is_empty()).then(|| String::from_utf8_lossy(&pem).into_owned().into()))
 }
 
 /// Records `password` for `name`, unless it is empty or an entry at least as new is recorded.

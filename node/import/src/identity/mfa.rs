@@ -33,6 +33,7 @@ const DEFAULT_MAX_VALIDATION_ATTEMPTS: u32 = 5;
 /// The MFA state that the conversion of entities and groups needs.
 pub(super) struct MfaConverter<'j, 'a> {
     job: &'j MountJob<'j, 'a>,
+    namespaces: &'j [SourceNamespace],
     /// The folder of the namespace, then that of the root namespace.
     folders: Vec<SourceFolder<'a>>,
     /// The TOTP methods of the ancestor namespaces, by ID.
@@ -46,7 +47,7 @@ pub(super) struct MfaConverter<'j, 'a> {
 /// Converts the methods and enforcements of the job's namespace.
 pub(super) fn convert<'j, 'a>(
     job: &'j MountJob<'j, 'a>,
-    namespaces: &[SourceNamespace],
+    namespaces: &'j [SourceNamespace],
 ) -> Result<MfaConverter<'j, 'a>, ImportError> {
     let source = job.context.source;
     let mut folders = vec![source.folder(&job.namespace.folder)];
@@ -55,6 +56,7 @@ pub(super) fn convert<'j, 'a>(
     }
     let mut mfa = MfaConverter {
         job,
+        namespaces,
         folders: folders.clone(),
         inherited_methods: HashMap::new(),
         stored_method_ids: HashSet::new(),
@@ -212,6 +214,25 @@ impl MfaConverter<'_, '_> {
             let reason = "aws was added to auth_method_types, because mounts of the type aws-ec2 \
                           have the type aws here";
             job.report_difference(&subject, reason);
+        }
+
+        // A mount that moves to or from a plugin changes its type.
+        let namespaces = self.namespaces.iter();
+        let below = namespaces.filter(|other| other.path.starts_with(&job.namespace.path));
+        for mount in below.flat_map(|namespace| &namespace.mounts) {
+            let (types, target) = (&enforcement.types, &mount.target);
+            if target.is_auth()
+                && types.contains(&mount.source_type)
+                && !types.iter().any(|name| name == target.type_name())
+                && !enforcement.accessors.contains(&target.accessor)
+            {
+                enforcement.accessors.push(target.accessor.clone());
+                let reason = format!(
+                    "{} was added to auth_method_accessors, because its type has changed",
+                    target.path
+                );
+                job.report_difference(&subject, reason);
+            }
         }
 
         self.enforced_group_ids

@@ -28,6 +28,8 @@ pub(crate) struct SourceMount {
     pub(crate) folder: String,
     /// The name of the subfolder in which KV version 2 stores its records.
     pub(crate) backend_aware_uuid: String,
+    /// Its type in the source, or the name of its plugin there.
+    pub(crate) source_type: String,
 }
 
 impl SourceMount {
@@ -58,7 +60,10 @@ impl strongroom_kit::MountLookup for SourceNamespace {
     fn by_accessor(&self, accessor: &str) -> Option<(String, String)> {
         let mut mounts = self.mounts.iter();
         let mount = mounts.find(|mount| mount.target.accessor == accessor)?;
-        Some((self.local_path(mount).to_owned(), mount.target.kind.clone()))
+        Some((
+            self.local_path(mount).to_owned(),
+            mount.target.type_name().to_owned(),
+        ))
     }
 
     fn namespace_id(&self) -> &str {

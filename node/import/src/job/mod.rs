@@ -23,6 +23,7 @@ use self::storage::ConversionStorage;
 use crate::{
     FindingEffect, ImportError, ImportFinding,
     error::ConversionError,
+    plugins::{PluginOptions, PluginSelector},
     source::{ConversionStatus, SourceFolder, SourceSnapshot},
 };
 
@@ -50,6 +51,7 @@ pub(crate) struct ConversionContext<'a> {
     pub(crate) now_ms: u64,
     /// See [`ImportSink::feature_level`].
     pub(crate) feature_level: u32,
+    pub(crate) plugins: PluginSelector<'a>,
     sink: RefCell<&'a mut dyn ImportSink>,
     findings: RefCell<Vec<ImportFinding>>,
     /// It has no I/O driver, so no handler can reach another system.
@@ -67,6 +69,7 @@ impl<'a> ConversionContext<'a> {
             source,
             now_ms,
             feature_level: sink.feature_level(),
+            plugins: PluginSelector::new(source, PluginOptions::default(), sink.feature_level()),
             sink: RefCell::new(sink),
             findings: RefCell::default(),
             runtime: runtime.map_err(|error| ImportError::Io(error.to_string()))?,

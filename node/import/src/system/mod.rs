@@ -7,7 +7,6 @@ mod lockout;
 mod mount_entry;
 mod mount_tables;
 mod namespaces;
-mod plugins;
 mod policies;
 mod quotas;
 #[cfg(test)]
@@ -18,6 +17,7 @@ use crate::{
     FindingEffect, ImportError, ImportItem, SourceProduct, SourceSnapshot,
     error::ConversionError,
     job::{ConversionContext, MountJob, SourceNamespace},
+    plugins,
     snapshot::USE_RUNNING_SERVER,
     source::ConversionStatus,
 };
@@ -46,7 +46,7 @@ pub(crate) fn convert_settings(
     policies::convert(job)?;
     lockout::convert(job)?;
     unconverted::mark_and_report(job);
-    plugins::report_catalogs(job)?;
+    plugins::convert_catalog(job)?;
     if !job.namespace.path.is_empty() {
         return Ok(());
     }

@@ -2,16 +2,20 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::Value;
 use strongroom_api::{
     import::layout,
     mounts::{Mount, MountConfig, UserLockout},
     namespaces::Namespace,
 };
+use strongroom_plugins::{MountPlugin, PluginType};
 use strongroom_responses::phrases::UNKNOWN_MOUNT_TYPE;
 
-use super::plugins;
 use crate::{
-    FindingEffect, SourceSnapshot, error::ConversionError, job::ConversionContext,
+    FindingEffect,
+    error::ConversionError,
+    job::ConversionContext,
+    plugins::{PluginId, SourcePluginUse, TargetBackend},
     source::json_record::JsonRecord,
 };
 
@@ -108,17 +112,17 @@ impl SourceMountEntry {
                  snapshot",
             ));
         }
-        let mut replaced_plugin = None;
-        if self.is_external_plugin(context.source) {
-            let built_in =
-                plugins::built_in_type(context.source, self.plugin_type(), &self.mount_type)?;
-            let built_in = built_in.ok_or_else(|| {
-                ConversionError::Skipped(format!(
-                    "it runs the external plugin {}, and Strongroom has only built-in ones",
-                    self.mount_type
-                ))
-            })?;
-            replaced_plugin = Some(std::mem::replace(&mut self.mount_type, built_in));
+        let source_type = self.mount_type.clone();
+        let mut is_replaced = false;
+        match context.plugins.select(&self.plugin_use())? {
+            TargetBackend::Plugin(plugin) => {
+                return self.convert_to_plugin(context, namespace, plugin);
+            }
+            TargetBackend::Replacement(built_in) => {
+                self.mount_type = built_in;
+                is_replaced = true;
+            }
+            TargetBackend::SameBuiltIn => {}
         }
         // An empty mount would look like a working one, and tell clients that their keys are gone.
         if self.mount_type == "kmip" {
@@ -132,23 +136,21 @@ impl SourceMountEntry {
         } else {
             layout::secrets_engine(namespace, &self.path, &self.mount_type)
         };
-        // The endpoints answer as Vault does, which suggests that a plugin could be installed.
         if let Err(failure) = &new_mount
             && failure.to_string().contains(UNKNOWN_MOUNT_TYPE)
         {
             return Err(ConversionError::Skipped(format!(
-                "Strongroom does not have the type {}, and runs no plugins; keep its clients on \
-                 the source",
-                self.mount_type
+                "Strongroom does not have the type {source_type}; {}",
+                context.plugins.advice(self.plugin_use().kind, &source_type)
             )));
         }
         let new_mount = new_mount?;
         new_mount.require_level(context.feature_level)?;
         let mount = self.apply_to(new_mount)?;
-        if let Some(plugin) = replaced_plugin {
+        if is_replaced {
             let reason = format!(
-                "it ran the external plugin {plugin}, and now runs Strongroom's built-in type {}; \
-                 test it, unless that plugin was OpenBao's own",
+                "it ran the external plugin {source_type}, and now runs Strongroom's built-in type \
+                 {}; test it, unless that plugin was OpenBao's own",
                 mount.kind
             );
             context.add_finding(FindingEffect::Changed, &mount.path, &mount.path, reason);
@@ -156,30 +158,59 @@ impl SourceMountEntry {
         Ok(mount)
     }
 
-    fn plugin_type(&self) -> &'static str {
-        if self.is_auth { "auth" } else { "secret" }
+    fn convert_to_plugin(
+        self,
+        context: &ConversionContext<'_>,
+        namespace: &Namespace,
+        plugin: PluginId,
+    ) -> Result<Mount, ConversionError> {
+        let mut reason =
+            format!("it runs the plugin {plugin}, which starts only at the activation");
+        if plugin.name != self.mount_type {
+            reason += &format!(
+                "; that plugin must be registered before the import, and must read what {} has \
+                 stored",
+                self.mount_type
+            );
+        }
+        let had_lockout =
+            self.is_auth && matches!(self.mount_type.as_str(), "approle" | "ldap" | "userpass");
+        let plugin = MountPlugin {
+            name: plugin.name,
+            version: plugin.version,
+            backend_uuid: self.backend_aware_uuid.clone(),
+            running: None,
+        };
+        let new_mount = layout::plugin_mount(namespace, &self.path, self.is_auth, plugin)?;
+        let mut mount = self.apply_to(new_mount)?;
+        let lockout = mount.config.user_lockout_config.take();
+        context.add_finding(FindingEffect::Changed, &mount.path, &mount.path, reason);
+        if lockout.map_or(had_lockout, |lockout| !lockout.lockout_disable) {
+            let reason = "users of a plugin are not locked out after failed logins; limit their \
+                          attempts with a rate limit quota on the mount";
+            context.add_finding(FindingEffect::Changed, &mount.path, "user lockout", reason);
+        }
+        Ok(mount)
     }
 
-    /// Whether the mount runs an external plugin. A plugin in the catalog replaces a built-in one
-    /// of the same name, and may store anything.
-    fn is_external_plugin(&self, source: &SourceSnapshot) -> bool {
-        let string_field = |name: &str| {
-            self.remaining_fields
-                .peek(name)
-                .and_then(|value| value.as_str())
-                .unwrap_or_default()
+    fn plugin_use(&self) -> SourcePluginUse<'_> {
+        let text = |name: &str| {
+            let value = self.remaining_fields.peek(name);
+            value.and_then(Value::as_str).unwrap_or_default()
         };
-        let is_external_version =
-            |version: &str| !version.is_empty() && !version.contains("+builtin");
-        let catalog = source.folder(plugins::CATALOG_PREFIX);
-        let mount_type = &self.mount_type;
-        let plugin_type = self.plugin_type();
-        let is_replaced = catalog.contains(&format!("{plugin_type}/{mount_type}"))
-            || catalog.contains(&format!("pinned/{plugin_type}/{mount_type}"));
-        !string_field("running_sha256").is_empty()
-            || is_external_version(string_field("plugin_version"))
-            || is_external_version(string_field("running_plugin_version"))
-            || (is_replaced && string_field("plugin_version").is_empty())
+        let running_version = text("running_plugin_version");
+        SourcePluginUse {
+            kind: if self.is_auth {
+                PluginType::Auth
+            } else {
+                PluginType::Secret
+            },
+            name: &self.mount_type,
+            version: text("plugin_version"),
+            overrides_pin: self.config.peek("override_pinned_version") == Some(&Value::Bool(true)),
+            ran_externally: !text("running_sha256").is_empty()
+                || !(running_version.is_empty() || running_version.contains("+builtin")),
+        }
     }
 
     /// Copies the entry's identifiers and settings to `mount`, a new mount of the same type and

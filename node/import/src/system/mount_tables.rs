@@ -164,10 +164,12 @@ fn add_mount(
 
     let record = entry.record_path.clone();
     let backend_aware_uuid = entry.backend_aware_uuid.clone();
+    let source_type = entry.mount_type.clone();
     let to_source_mount = |target: Mount| SourceMount {
         folder: mount_folder(&namespace.folder, &target),
         target,
         backend_aware_uuid,
+        source_type,
     };
 
     // A namespace's first four mounts are the built-in ones.

@@ -189,6 +189,7 @@ fn new_source_namespace(
 ) -> SourceNamespace {
     let mounts = layout::built_in(&target).map(|target| SourceMount {
         folder: super::mount_tables::mount_folder(&folder, &target),
+        source_type: target.kind.clone(),
         target,
         backend_aware_uuid: String::new(),
     });

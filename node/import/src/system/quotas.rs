@@ -1,6 +1,6 @@
 //! Converts quotas. A quota that cannot be enforced stops the import, since it may limit a whole
-//! namespace. A quota whose mount or namespace is not imported, or whose mount was moved, is only
-//! reported.
+//! namespace. A quota whose mount or namespace is not imported, whose mount was moved, or that is
+//! for a role of a plugin, is only reported.
 
 use std::collections::HashSet;
 
@@ -34,7 +34,12 @@ pub(super) fn convert(
         .iter()
         .flat_map(|namespace| &namespace.skipped_mount_paths);
     let skipped = skipped.map(String::as_str).collect();
-    let scopes = SourceQuotaScopes { imported, skipped };
+    let plugins = mounts.clone().filter(|mount| mount.plugin().is_some());
+    let scopes = SourceQuotaScopes {
+        imported,
+        skipped,
+        plugins: plugins.map(|mount| mount.path.as_str()).collect(),
+    };
 
     let mut quotas = QuotaSet::new(mounts);
     job.convert_record("quotas/config", |value| {
@@ -70,6 +75,8 @@ pub(super) fn convert(
 struct SourceQuotaScopes<'n> {
     imported: HashSet<&'n str>,
     skipped: HashSet<&'n str>,
+    /// The imported mounts that run a plugin.
+    plugins: HashSet<&'n str>,
 }
 
 /// Runs `add` with each quota in `folder` whose mount or namespace is imported.
@@ -124,11 +131,20 @@ fn parse_common_quota_fields(
     }
     // When a mount is moved, the source moves its quotas only in memory. It enforces them until it
     // restarts.
-    if !scopes.imported.contains(quota_path.as_str()) {
-        let reason = format!(
-            "its mount {quota_path} was moved, and the snapshot does not say where; write the \
-             quota again with the mount's present path"
-        );
+    let is_moved = !scopes.imported.contains(quota_path.as_str());
+    let has_role = quota.peek("role").is_some_and(|role| role != "");
+    if is_moved || (has_role && scopes.plugins.contains(quota_path.as_str())) {
+        let reason = if is_moved {
+            format!(
+                "its mount {quota_path} was moved, and the snapshot does not say where; write the \
+                 quota again with the mount's present path"
+            )
+        } else {
+            format!(
+                "a quota cannot name a role of the plugin at {quota_path}; write one for the \
+                 whole mount"
+            )
+        };
         job.source.mark(path, ConversionStatus::Reported);
         job.add_finding(FindingEffect::NotImported, path, reason);
         return Ok(None);

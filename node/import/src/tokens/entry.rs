@@ -10,7 +10,10 @@ use super::{
     LEASES_PREFIX, TOKENS_PREFIX, TokenConverter, cubbyhole_folder::apply_wrap_info,
     is_storable_path, renewal,
 };
-use crate::{error::ConversionError, job::SourceNamespace, source::json_record::JsonRecord};
+use crate::{
+    ImportItem, error::ConversionError, job::SourceNamespace, plugins,
+    source::json_record::JsonRecord,
+};
 
 const WRAPPING_POLICY: &str = "response-wrapping";
 const CONTROL_GROUP_POLICY: &str = "control-group";
@@ -53,6 +56,8 @@ pub(super) struct ValidSourceToken {
     pub(super) entry: TokenEntry,
     /// How its renewal differs from the source's, as the reason of a finding.
     pub(super) renewal_difference: Option<&'static str>,
+    /// For the token of an auth plugin, the item that stores what its renewal needs.
+    pub(super) plugin_login: Option<ImportItem>,
 }
 
 /// Reads the token stored under `name`, the salted hash of its ID. Fails if its
@@ -170,6 +175,7 @@ fn validate_and_complete(
     }
 
     let mut renewal_difference = None;
+    let mut plugin_login = None;
     if links.is_wrapping {
         apply_wrap_info(converter, namespace, name, &links.cubbyhole_id, &mut entry)?;
     } else {
@@ -177,8 +183,13 @@ fn validate_and_complete(
         let mount =
             mount.ok_or_else(|| ConversionError::skipped("its auth method is not imported"))?;
         if entry.renewable && mount.target.kind != "token" {
-            renewal_difference =
-                renewal::prepare_for_renewal(&mount.target.kind, auth, &mut entry)?;
+            let mount = &mount.target;
+            entry.group_aliases = renewal::take_group_aliases(&mut auth)?;
+            if mount.plugin().is_some() {
+                plugin_login = Some(plugins::convert_login(mount, name, auth, &mut entry)?);
+            } else {
+                renewal_difference = renewal::prepare_for_renewal(&mount.kind, auth, &mut entry)?;
+            }
         }
     }
 
@@ -190,6 +201,7 @@ fn validate_and_complete(
     Ok(Some(ValidSourceToken {
         entry,
         renewal_difference,
+        plugin_login,
     }))
 }
 

@@ -1,4 +1,5 @@
-//! Converts the leases of secrets. The credentials in a lease's `data` field are not copied.
+//! Converts the leases of secrets. The credentials in a lease's `data` field are copied only for a
+//! plugin, which may need them to revoke it.
 //!
 //! The *tree* holds the source's tokens with their parents and import status. A token's `links` are
 //! its identifiers; its `salted_id` is the hash that names its record.
@@ -22,6 +23,7 @@ use crate::{
     },
     error::ConversionError,
     job::{SourceMount, SourceNamespace},
+    plugins,
     source::{ConversionStatus, json_record::JsonRecord},
 };
 
@@ -123,8 +125,12 @@ impl LeaseConverter<'_, '_, '_> {
         }
 
         let mut secret = stored.take_object("secret")?;
-        let (external_system, internal) =
-            self.convert_internal_data(mount, &id, secret.take_object("internal_data")?)?;
+        let is_plugin = mount.target.plugin().is_some();
+        let (external_system, internal) = if is_plugin {
+            (SINGLE_SYSTEM_NAME.to_owned(), Map::new())
+        } else {
+            self.convert_internal_data(mount, &id, secret.take_object("internal_data")?)?
+        };
         let mut lease = ImportedLease {
             id,
             mount: mount.target.uuid.clone(),
@@ -145,6 +151,14 @@ impl LeaseConverter<'_, '_, '_> {
             ));
         }
 
+        let mut plugin_secret = None;
+        if is_plugin {
+            let internal_data = secret.take("internal_data")?;
+            let item =
+                plugins::convert_lease(&mount.target, &mut stored, internal_data, &mut lease);
+            plugin_secret = Some(item?);
+        }
+
         let token = stored.peek("client_token").and_then(Value::as_str);
         let token = token.and_then(|token| self.tree.tokens.get(self.tree.find(token)?));
         let accessor = token.map_or("", |token| token.links.accessor.as_str());
@@ -163,6 +177,9 @@ impl LeaseConverter<'_, '_, '_> {
             self.findings.add(&mount.target.path, "leases", reason);
         }
 
+        if let Some(item) = plugin_secret {
+            self.token_converter.context.send(item)?;
+        }
         self.token_converter
             .send(ImportedCredential::Lease(Box::new(lease)))?;
         Ok(ConversionStatus::Converted)

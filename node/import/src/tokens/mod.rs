@@ -138,7 +138,7 @@ pub(crate) fn convert(
 
 /// Whether the server can store a record under `path`, after adding its own prefix and name. A path
 /// that it cannot store would make it reject the whole import.
-fn is_storable_path(path: &str) -> bool {
+pub(crate) fn is_storable_path(path: &str) -> bool {
     let is_name = |segment: &str| !matches!(segment, "" | "..");
     path.len() <= MAX_PATH_LEN
         && path.split('/').all(is_name)
@@ -295,6 +295,9 @@ impl<'j, 'a> TokenConverter<'j, 'a> {
                     findings.add(&token_mount_path(namespace), "tokens", reason);
                 }
 
+                if let Some(login) = valid_token.plugin_login {
+                    self.context.send(login)?;
+                }
                 self.send(ImportedCredential::Token(Box::new(ImportedToken {
                     token: links.id.clone(),
                     parent,

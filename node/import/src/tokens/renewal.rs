@@ -36,6 +36,16 @@ struct SourceLogin<'e> {
     entry: &'e TokenEntry,
 }
 
+/// Takes the names of a login's groups from the `auth` field of its token's lease.
+pub(super) fn take_group_aliases(auth: &mut JsonRecord) -> Result<Vec<String>, ConversionError> {
+    let aliases: Vec<Option<SourceGroupAlias>> = auth.take("group_aliases")?;
+    Ok(aliases
+        .into_iter()
+        .flatten()
+        .map(|alias| alias.name)
+        .collect())
+}
+
 /// Completes `entry`, a renewable token that an auth method has issued, from the `auth` field of
 /// the token's lease. Returns how its renewal differs from the source's, if it does.
 pub(super) fn prepare_for_renewal(
@@ -43,13 +53,6 @@ pub(super) fn prepare_for_renewal(
     mut auth: JsonRecord,
     entry: &mut TokenEntry,
 ) -> Result<Option<&'static str>, ConversionError> {
-    let aliases: Vec<Option<SourceGroupAlias>> = auth.take("group_aliases")?;
-    entry.group_aliases = aliases
-        .into_iter()
-        .flatten()
-        .map(|group_alias| group_alias.name)
-        .collect();
-
     let login = SourceLogin {
         internal_data: auth.take_object("internal_data")?,
         alias_name: auth.take_object("alias")?.take("name")?,

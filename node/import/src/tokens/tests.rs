@@ -34,6 +34,7 @@ fn convert(records: Records) -> Converted {
         ("mq/", "rabbitmq", "logical/mq/"),
     ];
     let mounts = mounts.map(|(path, kind, folder)| SourceMount {
+        source_type: kind.to_owned(),
         target: Mount::new(path, kind, ""),
         folder: folder.to_owned(),
         backend_aware_uuid: String::new(),

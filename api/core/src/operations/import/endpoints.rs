@@ -143,6 +143,20 @@ impl ImportStatusResponse {
     }
 }
 
+/// The status, with a warning for each plugin of a complete import that this node cannot run.
+async fn status_with_plugin_warnings(
+    sys: &Sys,
+    import: &ImportState,
+    table: &MountTable,
+) -> Result<ImportStatusResponse, Failure> {
+    let mut status = ImportStatusResponse::new(sys, import, table);
+    if matches!(import.phase, ImportPhase::Loaded | ImportPhase::Active) {
+        let warnings = Box::pin(import::plugins::warnings(sys.core()?)).await?;
+        status.warnings.extend(warnings);
+    }
+    Ok(status)
+}
+
 /// Whether the source had audit devices that could not be enabled, and this node has none.
 fn is_unaudited(sys: &Sys, import: &ImportState, table: &MountTable) -> bool {
     let has_declared = sys
@@ -182,7 +196,7 @@ async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<ImportStatusResp
     require_root_token(sys)?;
     let storage = sys.core()?.storage();
     let table = sys.mounts().await?;
-    let mut status = ImportStatusResponse::new(sys, table.import_state(), &table);
+    let mut status = status_with_plugin_warnings(sys, table.import_state(), &table).await?;
     if table.import_state().paused_restore.is_some() {
         status.contents = vec!["a paused restore".to_owned()];
     } else if table.import_state().phase == ImportPhase::None {
@@ -379,7 +393,9 @@ async fn finish_import(
     let table = sys.mounts().await?;
     let mut state = ImportState::clone(table.import_state());
     if state.phase == ImportPhase::Loaded && state.id == id && state.items == items {
-        return Ok(Data(ImportStatusResponse::new(sys, &state, &table)));
+        return Ok(Data(
+            status_with_plugin_warnings(sys, &state, &table).await?,
+        ));
     }
 
     state.loaded_ms = cx.request.now_ms;
@@ -398,7 +414,9 @@ async fn finish_import(
     commit_now(sys, batch).await?;
     tracing::info!(id = id.as_str(), items, "an import was loaded");
     let table = sys.mounts().await?;
-    Ok(Data(ImportStatusResponse::new(sys, &state, &table)))
+    Ok(Data(
+        status_with_plugin_warnings(sys, &state, &table).await?,
+    ))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -508,11 +526,13 @@ async fn activate_import(
     state.activated_ms = cx.request.now_ms;
     state.root_tokens.clear();
     state.enabled_devices.clear();
+    let status = status_with_plugin_warnings(sys, &state, &table).await?;
     let mut batch = Batch::default();
     state.store(&table, &mut batch)?;
+    import::plugins::KeptPlugins::delete(&mut batch);
     // Commit with the response, so that a retry gets that response instead of an error.
     sys.commit_with_response(batch);
-    Ok(Data(ImportStatusResponse::new(sys, &state, &table)))
+    Ok(Data(status))
 }
 
 /// Stores `state`, from which the pause has been removed. An import that was not activated when the

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
+use strongroom_responses::access::is_builtin_version;
 
 use super::{
     catalog::{self, ComparedEndpoint},
@@ -21,9 +22,16 @@ const PLUGIN_FIELDS: [&str; 4] = [
     "running_sha256",
 ];
 const BUILT_IN_REASON: &str = "built into the source";
+const PLUGIN_REASON: &str = "the data of external plugins, which do not run in a rehearsal";
 
 fn is_set(fields: &MigratedFields, name: &str) -> bool {
     fields.get(name) == Some(&Value::Bool(true))
+}
+
+/// Whether an external plugin serves a mount of the target. None runs before the activation.
+fn is_plugin(mount: &MigratedFields) -> bool {
+    let version = mount.get("running_plugin_version").and_then(Value::as_str);
+    version.is_some_and(|version| !is_builtin_version(version))
 }
 
 /// What determines a mount's endpoints: its type, and whether it has version 2.
@@ -78,10 +86,19 @@ impl ComparedServers {
         let names: BTreeSet<&String> = tables.iter().flat_map(MigratedFields::keys).collect();
         for name in names {
             let mount = format!("{namespace}{prefix}{name}");
-            let pair = tables
+            let mut pair = tables
                 .each_ref()
                 .map(|table| table.get(name)?.as_object().cloned());
             let mut ignored = PLUGIN_FIELDS.to_vec();
+            if let [Some(old), Some(new)] = &mut pair
+                && is_plugin(new)
+            {
+                // The import may have moved it to a plugin, and has reported a lost lockout.
+                ignored.push("type");
+                if let Some(config) = old.get_mut("config").and_then(Value::as_object_mut) {
+                    config.remove("user_lockout_config");
+                }
+            }
             match &pair {
                 [Some(old), None] if engine_of(old).0 == "agent_registry" => {
                     self.report.skip(BUILT_IN_REASON, &mount);
@@ -96,6 +113,13 @@ impl ComparedServers {
             else {
                 continue;
             };
+            if is_plugin(&new) {
+                self.report.skip(PLUGIN_REASON, &mount);
+                if prefix.is_empty() {
+                    self.compare_leases(namespace, name)?;
+                }
+                continue;
+            }
             if engine_of(&old) != engine_of(&new) {
                 self.report
                     .add_unreadable(&mount, "the mounts have different types");

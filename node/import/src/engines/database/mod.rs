@@ -10,12 +10,14 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value};
 use strongroom_database::import::{self, ConnectionImportProblem, StaticAccount};
 use strongroom_kit::{Failure, fields::StringMap};
+use strongroom_plugins::PluginType;
 
-use super::rotations::InFlightRotations;
+use super::rotations::{InFlightRotations, take_private_key};
 use crate::{
     FindingEffect, ImportError,
     error::ConversionError,
     job::MountJob,
+    plugins::{SourcePluginUse, TargetBackend},
     root_rotation::SourceRootRotation,
     source::json_record::{JsonRecord, is_zero},
 };
@@ -47,32 +49,40 @@ const STATEMENTS: [StatementNames; 4] = [
     },
 ];
 
+/// The stored number of the credential type `rsa_private_key`.
+const PRIVATE_KEY_TYPE: u64 = 1;
+
+/// The connections whose roles need special treatment, by name.
+#[derive(Default)]
+struct SourceConnections<'a> {
+    skipped: BTreeSet<&'a str>,
+    on_plugins: BTreeSet<&'a str>,
+}
+
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let mut rotations = InFlightRotations::read(job)?;
 
-    let mut skipped_connections = BTreeSet::new();
+    let mut connections = SourceConnections::default();
     for name in job.source.relative_paths("config/") {
         let path = format!("config/{name}");
         let imported = job.convert_record(&path, |json| {
             convert_connection(job, name, json, &mut rotations)
         })?;
-        if imported.is_none() {
-            skipped_connections.insert(name);
-        }
+        match imported {
+            None => connections.skipped.insert(name),
+            Some(TargetBackend::Plugin(_)) => connections.on_plugins.insert(name),
+            Some(TargetBackend::SameBuiltIn | TargetBackend::Replacement(_)) => continue,
+        };
     }
 
     job.convert_each("role/", |name, json| {
-        convert_dynamic_role(
-            job,
-            name,
-            parse_common_role_fields(json, &skipped_connections)?,
-        )
+        convert_dynamic_role(job, name, parse_common_role_fields(json, &connections)?)
     })?;
     job.convert_each("static-role/", |name, json| {
         convert_static_role(
             job,
             name,
-            parse_common_role_fields(json, &skipped_connections)?,
+            parse_common_role_fields(json, &connections)?,
             &rotations,
         )
     })?;
@@ -84,19 +94,19 @@ fn convert_connection(
     name: &str,
     json: &[u8],
     rotations: &mut InFlightRotations,
-) -> Result<(), ConversionError> {
+) -> Result<TargetBackend, ConversionError> {
     let subject = format!("config/{name}");
     let mut config = JsonRecord::parse(json)?;
-    let plugin: String = config.take("plugin_name")?;
-    if !strongroom_database::plugins().contains(&plugin.as_str()) {
-        return Err(ConversionError::Skipped(format!(
-            "the plugin {plugin} is not supported"
-        )));
-    }
+    let backend = select_backend(job, &mut config)?;
+    let is_plugin = matches!(backend, TargetBackend::Plugin(_));
 
+    let mut plugin_details = Map::new();
     for (field, value) in config.take::<Map<String, Value>>("connection_details")? {
         let is_set = !is_zero(&value) && value != "false";
         match field.as_str() {
+            _ if is_plugin && field != "self_managed" => {
+                plugin_details.insert(field, value);
+            }
             "auth_type" | "self_managed" if is_set => {
                 return Err(ConversionError::Skipped(format!(
                     "{field} is not supported"
@@ -107,7 +117,6 @@ fn convert_connection(
         }
     }
 
-    config.set("plugin_name", plugin);
     let allowed_roles: Vec<String> = config.take("allowed_roles")?;
     config.set("allowed_roles", allowed_roles);
     if config.peek("disable_automated_rotation") == Some(&Value::Bool(true)) {
@@ -117,7 +126,6 @@ fn convert_connection(
     config.copy(&["verify_connection"]);
     config.copy_nonzero(&[
         "password_policy",
-        "plugin_version",
         "root_credentials_rotate_statements=root_rotation_statements",
     ]);
 
@@ -129,6 +137,15 @@ fn convert_connection(
 
     let fields = config.into_request()?;
     let pending_password = rotations.take_root_password(name);
+    if is_plugin {
+        job.run_in_engine(async |cx| {
+            import::plugin_connection(cx, name, &fields, plugin_details, pending_password)
+        })?;
+        rotation.store_with(job, &subject, |fields| {
+            job.run_in_engine(async |cx| import::root_schedule(cx, name, fields).await)
+        })?;
+        return Ok(backend);
+    }
     let imported =
         job.run_in_engine(async |cx| import::connection(cx, name, &fields, pending_password))?;
 
@@ -150,7 +167,38 @@ fn convert_connection(
     if let Some(problem) = imported.obstacle {
         job.add_finding(FindingEffect::Disabled, &subject, describe_problem(problem));
     }
-    Ok(())
+    Ok(backend)
+}
+
+/// Decides what runs a connection, and sets its `plugin_name` and `plugin_version`.
+fn select_backend(
+    job: &MountJob<'_, '_>,
+    config: &mut JsonRecord,
+) -> Result<TargetBackend, ConversionError> {
+    let plugins = &job.context.plugins;
+    let mut name: String = config.take("plugin_name")?;
+    let mut version: String = config.take("plugin_version")?;
+    let backend = plugins.select(&SourcePluginUse {
+        kind: PluginType::Database,
+        name: &name,
+        version: &version,
+        overrides_pin: config.take("override_pinned_version")?,
+        ran_externally: false,
+    })?;
+    if let TargetBackend::Plugin(plugin) = &backend {
+        name.clone_from(&plugin.name);
+        version.clone_from(&plugin.version);
+    } else if !strongroom_database::plugins().contains(&name.as_str()) {
+        return Err(ConversionError::Skipped(format!(
+            "the plugin {name} is not supported; {}",
+            plugins.advice(PluginType::Database, &name)
+        )));
+    }
+    config.set("plugin_name", name);
+    if !version.is_empty() {
+        config.set("plugin_version", version);
+    }
+    Ok(backend)
 }
 
 fn describe_problem(problem: ConnectionImportProblem) -> String {
@@ -170,25 +218,41 @@ fn describe_problem(problem: ConnectionImportProblem) -> String {
 }
 
 /// Parses a role and handles the fields that dynamic and static roles share. Fails if its
-/// connection is one of `skipped_connections`.
+/// connection is not imported.
 fn parse_common_role_fields(
     json: &[u8],
-    skipped_connections: &BTreeSet<&str>,
+    connections: &SourceConnections<'_>,
 ) -> Result<JsonRecord, ConversionError> {
     let mut role = JsonRecord::parse(json)?;
     let connection: String = role.take("db_name")?;
-    if skipped_connections.contains(connection.as_str()) {
+    if connections.skipped.contains(connection.as_str()) {
         return Err(ConversionError::Skipped(format!(
             "its connection {connection} is not imported"
         )));
     }
-    role.set("db_name", connection);
-    if role.take::<u64>("credential_type")? != 0 {
-        return Err(ConversionError::skipped(
-            "its credential_type is not supported: only password is",
-        ));
+    match role.take::<u64>("credential_type")? {
+        0 => {}
+        PRIVATE_KEY_TYPE if connections.on_plugins.contains(connection.as_str()) => {
+            role.set("credential_type", "rsa_private_key");
+        }
+        _ => {
+            return Err(ConversionError::skipped(
+                "its credential_type is not supported: only password is, and rsa_private_key with \
+                 an external plugin",
+            ));
+        }
     }
-    let options: StringMap = role.take("credential_config")?;
+    role.set("db_name", connection);
+    let options: Map<String, Value> = role.take("credential_config")?;
+    let as_text = |value: Value| {
+        value
+            .as_str()
+            .map_or_else(|| value.to_string(), str::to_owned)
+    };
+    let options = options
+        .into_iter()
+        .map(|(name, value)| (name, as_text(value)));
+    let options: StringMap = options.collect();
     if !options.is_empty() {
         role.set("credential_config", serde_json::to_value(options)?);
     }
@@ -238,8 +302,9 @@ fn convert_static_role(
     }
 
     let rotated_ms = stored_account.take_unix_ms("last_vault_rotation")?;
+    let password = stored_account.take("password")?;
     let account = StaticAccount {
-        password: stored_account.take("password")?,
+        password: take_private_key(&mut stored_account, "private_key")?.unwrap_or(password),
         pending: rotations.static_role_password(name, rotated_ms),
         rotated_ms,
         due_ms: stored_account.take_unix_ms("next_vault_rotation")?,

@@ -3,6 +3,7 @@
 
 use serde_json::{Map, Value};
 use strongroom_kit::{Failure, fields::StringMap};
+use strongroom_plugins::MountPlugin;
 
 use crate::{
     state::{
@@ -53,6 +54,22 @@ pub fn secrets_engine(namespace: &Namespace, path: &str, kind: &str) -> Result<M
 pub fn auth_method(namespace: &Namespace, path: &str, kind: &str) -> Result<Mount, Failure> {
     let path = mount_fields::validate_auth_path(path)?;
     Ok(mount_fields::parse_auth_method(&path, &fields_with_type(kind))?.into_namespace(namespace))
+}
+
+/// A new mount of an external plugin. The `path` of an auth method is without `auth/`.
+pub fn plugin_mount(
+    namespace: &Namespace,
+    path: &str,
+    is_auth: bool,
+    plugin: MountPlugin,
+) -> Result<Mount, Failure> {
+    let path = if is_auth {
+        mount_fields::validate_auth_path(path)?
+    } else {
+        mount_fields::validate_mount_path(path)?
+    };
+    let mount = Mount::new(&path, &plugin.name, "");
+    Ok(mount.with_plugin(plugin).into_namespace(namespace))
 }
 
 fn fields_with_type(kind: &str) -> Map<String, Value> {

@@ -2,7 +2,7 @@
 
 use strongroom_kit::Failure;
 
-use super::{mounts::is_built_in, progress::ImportProgress};
+use super::{mounts::is_built_in, plugins::KeptPlugins, progress::ImportProgress};
 use crate::{
     state::{import_state::ImportState, mounts::MountTable, policy::StoredPolicy, token},
     storage::{Batch, Storage},
@@ -31,7 +31,8 @@ const IDENTITY_FOLDERS_WITH_DEFAULT: [(&str, &str); 2] = [
 ];
 
 /// Describes the cluster's data that an import would overwrite or mix with. The result is empty if
-/// there is none. Quotas and web settings do not count: operators may set them before an import.
+/// there is none. Quotas, web settings and registered plugins do not count: operators may set them
+/// before an import.
 pub(crate) async fn describe_existing_data(
     storage: &Storage,
     table: &MountTable,
@@ -141,6 +142,7 @@ pub(crate) async fn begin(
         .await?;
     import.root_tokens = root_tokens.into_iter().collect();
     let mut batch = Batch::default();
+    KeptPlugins::put(storage, &mut batch).await?;
     import.store(table, &mut batch)?;
     let progress = ImportProgress {
         id: import.id,

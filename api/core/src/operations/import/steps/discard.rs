@@ -20,6 +20,7 @@ use strongroom_kit::Failure;
 use super::{
     load::DATA_FOLDERS,
     mounts::is_built_in,
+    plugins::{self, KeptPlugins},
     progress::{ImportProgress, ImportWriteGuard},
     put_setting, setting_path,
 };
@@ -109,7 +110,9 @@ pub(crate) async fn discard(
         deadline,
         progress_index,
     };
-    if !delete_data(&write_guard, &import.root_tokens, round_deadline).await? {
+    if !delete_data(&write_guard, &import.root_tokens, round_deadline).await?
+        || !plugins::discard(&write_guard, round_deadline).await?
+    {
         return Ok(false);
     }
 
@@ -247,6 +250,7 @@ async fn final_batch(
     batch.deletes([
         setting_path::<Quotas>(),
         setting_path::<WebSettings>(),
+        setting_path::<KeptPlugins>(),
         setting_path::<ImportState>(),
     ]);
     effective_policies::bump_version(&mut batch);

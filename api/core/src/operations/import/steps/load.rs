@@ -15,6 +15,7 @@ use super::{
     SYSTEM_FOLDERS,
     item::{AuditDevice, ImportItem, ImportedRow},
     levels, mounts,
+    plugins::{self, KeptPlugins},
     progress::{ImportProgress, ImportWriteGuard, PendingDevice},
 };
 use crate::{
@@ -43,6 +44,7 @@ type ImportedChange = Option<(ZeroizingVec, Layer)>;
 struct ImportLoader<'a> {
     core: &'a Core,
     table: Arc<MountTable>,
+    kept_plugins: KeptPlugins,
     write_guard: ImportWriteGuard<'a>,
     /// The progress as it will be after the next command.
     progress: ImportProgress,
@@ -93,6 +95,7 @@ pub(crate) async fn load(
     let mut loader = ImportLoader {
         core,
         table: core.mounts().current(storage).await?,
+        kept_plugins: KeptPlugins::read(storage).await?,
         write_guard,
         progress,
         changes: BTreeMap::new(),
@@ -124,7 +127,7 @@ impl ImportLoader<'_> {
             }
             ImportItem::Row(entry) => {
                 let (description, change) = self.entry_to_change(entry)?;
-                self.queue(description, vec![change]).await?;
+                self.queue(description, Vec::from_iter(change)).await?;
             }
             ImportItem::Credential(credential) => {
                 let mut batch = Batch::default();
@@ -162,26 +165,35 @@ impl ImportLoader<'_> {
         self.progress.items += 1;
     }
 
-    /// Returns a description of the entry for error messages, and its storage path and change.
+    /// Returns a description of the entry for error messages, and its storage path and change
+    /// unless it would replace a kept plugin.
     fn entry_to_change(
         &self,
         entry: ImportedRow,
-    ) -> Result<(String, (String, ImportedChange)), Failure> {
+    ) -> Result<(String, Option<(String, ImportedChange)>), Failure> {
         let mount = self.table.find_by_uuid(&entry.mount);
         let mount =
             mount.ok_or_else(|| Failure::bad_request("a row names a mount that does not exist"))?;
         let description = format!("a record of the mount {:?}", mount.path);
         let is_system = matches!(mount.kind.as_str(), "system" | "token");
-        if is_system && !is_allowed_system_entry(&entry) {
+        let level = self.core.storage().feature_level();
+        if let Some(name) = plugins::validate_entry(mount, &entry, level)? {
+            if self.kept_plugins.names.contains(name) {
+                return Ok((description, None));
+            }
+        } else if is_system && !is_allowed_system_entry(&entry) {
             return Err(Failure::BadRequest(format!(
                 "{description} is malformed, or is of a kind that cannot be imported"
             )));
         }
-        levels::require_level(mount, &entry, self.core.storage().feature_level())?;
+        levels::require_level(mount, &entry, level)?;
         let mount_storage = MountStorage::new(self.core.storage(), mount);
         let layer = mount_storage.layer(entry.wrapped && !is_system);
         let change = entry.value.map(|value| (value, layer));
-        Ok((description, (mount_storage.full_path(&entry.path), change)))
+        Ok((
+            description,
+            Some((mount_storage.full_path(&entry.path), change)),
+        ))
     }
 
     /// Adds an item's changes to the next command. A large item gets a command of its own.

@@ -15,6 +15,7 @@ mod levels;
 pub(crate) mod load;
 mod mounts;
 pub(crate) mod outage;
+pub(crate) mod plugins;
 pub(crate) mod progress;
 
 use crate::state::settings::{put_setting, setting_path};

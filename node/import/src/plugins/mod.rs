@@ -1,0 +1,23 @@
+//! Converts what belongs to external plugins: the catalog, and the data of their mounts.
+//!
+//! Invariants
+//! - A mount or database connection is imported onto a plugin only if the cluster's catalog has
+//!   that entry after the import.
+//! - An entry that the cluster had before the import is never replaced.
+//! - Below the level of [`Feature::Plugins`](strongroom_kit::Feature::Plugins), nothing runs on a
+//!   plugin, and the operator's mappings have no effect.
+
+mod catalog;
+mod data;
+mod options;
+mod selection;
+#[cfg(test)]
+mod tests;
+
+pub use self::options::{PluginMapping, PluginOptions};
+pub(crate) use self::{
+    catalog::convert as convert_catalog,
+    data::{convert_lease, convert_login, copy_records},
+    options::PluginId,
+    selection::{PluginSelector, SourcePluginUse, TargetBackend},
+};
