@@ -106,12 +106,12 @@ pub(crate) async fn write_connection(
         rotation,
     } = if plugin_version.is_some() {
         let is_setting = |field: &str| !is_detail(field);
-        details::decode(name, cx.request.fields, is_setting, &mut unknown_fields)?
+        details::to_params(name, cx.request.fields, is_setting, &mut unknown_fields)?
     } else {
         let fields = fields_for_built_in(cx, old.as_ref())?;
         let is_supported =
             |field: &str| !CLOUD_LOGIN_FIELDS.contains(&field) && field != "self_managed";
-        details::decode(name, &fields, is_supported, &mut unknown_fields)?
+        details::to_params(name, &fields, is_supported, &mut unknown_fields)?
     };
     unknown_fields.retain(|field| is_detail(field));
 

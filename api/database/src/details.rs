@@ -44,7 +44,7 @@ pub(crate) fn is_detail(field: &str) -> bool {
 }
 
 /// Decodes the `fields` that are `is_wanted` as those of a request for the connection `name`.
-pub(crate) fn decode<P: Params>(
+pub(crate) fn to_params<P: Params>(
     name: &str,
     fields: &RequestFields,
     is_wanted: impl Fn(&str) -> bool,

@@ -52,7 +52,7 @@ pub fn connection(
 ) -> Result<StoredConnection, Failure> {
     let mut ignored = Vec::new();
     let change: PartialUpdate<DatabaseConnection> =
-        details::decode(name, fields, |_| true, &mut ignored)?;
+        details::to_params(name, fields, |_| true, &mut ignored)?;
     let mut connection = change.apply_to(None)?;
     let kind = connection.kind()?;
 
@@ -92,7 +92,7 @@ pub fn plugin_connection(
 ) -> Result<(), Failure> {
     Feature::Plugins.require(cx.store.feature_level())?;
     let change: PartialUpdate<DatabaseConnection> =
-        details::decode(name, fields, |_| true, &mut Vec::new())?;
+        details::to_params(name, fields, |_| true, &mut Vec::new())?;
     let mut connection = change.apply_to(None)?;
     details::set_for_plugin(&mut connection, plugin_details)?;
     store_connection(cx, name, connection, pending_password)

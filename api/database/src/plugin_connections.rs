@@ -26,7 +26,8 @@ pub(crate) async fn select_plugin(
     cx: Cx<'_>,
     old: Option<&DatabaseConnection>,
 ) -> Result<Option<String>, Failure> {
-    let sent: PluginSelector = details::decode("", cx.request.fields, |_| true, &mut Vec::new())?;
+    let sent: PluginSelector =
+        details::to_params("", cx.request.fields, |_| true, &mut Vec::new())?;
     let stored = old.map_or(("", ""), |old| (&old.plugin_name, &old.plugin_version));
     let name = sent.plugin_name.as_deref().unwrap_or(stored.0);
     let version = sent.plugin_version.as_deref().unwrap_or(stored.1);
