@@ -1,11 +1,11 @@
 """`operator import` of a real Vault that runs the test plugins. node/import/src/plugins/tests.rs has the cases that need no server."""
 
 import json
-import os
 from types import SimpleNamespace
 
 import pytest
 from hosts import host, install
+from importing import Source, run_import
 
 MOVED = "-plugin=auth/old=new"
 ENFORCEMENT = "identity/mfa/login-enforcement/passwords"
@@ -89,11 +89,10 @@ def test_data_leases_and_tokens_keep_working(source):
 
 
 def test_a_rehearsal_names_what_is_missing_and_is_discarded(source, tmp_path):
-    snapshot = tmp_path / "source.snap"
-    assert source.server.cli("operator", "raft", "snapshot", "save", os.fspath(snapshot)).returncode == 0
+    snapshot = Source(source.server.address, source.server.token).save_snapshot(tmp_path / "source.snap")
 
     def import_snapshot(*flags):
-        return target.cli("operator", "import", "-format=json", *flags, os.fspath(snapshot), stdin=f"{source.server.share}\n")
+        return run_import(target, snapshot, [source.server.share], "-format=json", *flags)
 
     with host() as target:
         done = import_snapshot(MOVED)

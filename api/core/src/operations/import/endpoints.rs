@@ -151,7 +151,7 @@ async fn status_with_plugin_warnings(
 ) -> Result<ImportStatusResponse, Failure> {
     let mut status = ImportStatusResponse::new(sys, import, table);
     if matches!(import.phase, ImportPhase::Loaded | ImportPhase::Active) {
-        let warnings = Box::pin(import::plugins::warnings(sys.core()?)).await?;
+        let warnings = Box::pin(import::plugins::warnings(sys.core()?)).await;
         status.warnings.extend(warnings);
     }
     Ok(status)

@@ -177,18 +177,19 @@ impl ImportLoader<'_> {
         let description = format!("a record of the mount {:?}", mount.path);
         let is_system = matches!(mount.kind.as_str(), "system" | "token");
         let level = self.core.storage().feature_level();
-        if let Some(name) = plugins::validate_entry(mount, &entry, level)? {
-            if self.kept_plugins.names.contains(name) {
-                return Ok((description, None));
-            }
-        } else if is_system && !is_allowed_system_entry(&entry) {
+        let plugin_name = plugins::validate_entry(mount, &entry, level)?;
+        if plugin_name.is_some_and(|name| self.kept_plugins.names.contains(name)) {
+            return Ok((description, None));
+        }
+        let is_plugin = plugin_name.is_some();
+        if is_system && !is_plugin && !is_allowed_system_entry(&entry) {
             return Err(Failure::BadRequest(format!(
                 "{description} is malformed, or is of a kind that cannot be imported"
             )));
         }
         levels::require_level(mount, &entry, level)?;
         let mount_storage = MountStorage::new(self.core.storage(), mount);
-        let layer = mount_storage.layer(entry.wrapped && !is_system);
+        let layer = mount_storage.layer(is_plugin || (entry.wrapped && !is_system));
         let change = entry.value.map(|value| (value, layer));
         Ok((
             description,

@@ -87,9 +87,12 @@ pub(super) async fn discard(
         .await
 }
 
-/// A warning for each registered plugin that this node cannot run.
-pub(crate) async fn warnings(core: &Core) -> Result<Vec<String>, Failure> {
-    let unavailable = core.unavailable_plugins().await?;
+/// A warning for each registered plugin that this node cannot run. It does not fail, so that an
+/// import can be discarded even while the seal cannot unwrap the catalog.
+pub(crate) async fn warnings(core: &Core) -> Vec<String> {
+    let Ok(unavailable) = core.unavailable_plugins().await else {
+        return vec!["the plugin catalog cannot be read, so no plugin was checked".to_owned()];
+    };
     let warnings = unavailable.into_iter().map(|(entry, error)| {
         let warning = format!("this node cannot run the plugin {}: {error}", entry.label());
         if entry.command.is_empty() {
@@ -101,5 +104,5 @@ pub(crate) async fn warnings(core: &Core) -> Result<Vec<String>, Failure> {
             entry.command, entry.sha256
         )
     });
-    Ok(warnings.collect())
+    warnings.collect()
 }
