@@ -33,6 +33,7 @@ impl MockConsoleApi {
                 "secret": {
                     "secret/": {
                         "type": "kv",
+                        "running_plugin_version": "v1+builtin",
                         "options": { "version": "2" },
                         "description": "",
                         "seal_wrap": true,

@@ -17,7 +17,11 @@ type Canned<'a> = (ApiMethod, &'a str, Value);
 fn api_with(responses: &[Canned<'_>]) -> MockConsoleApi {
     let mounts = |types: &[&str]| -> Value {
         let mount = |kind: &&str| {
-            let settings = json!({ "type": kind, "options": { "version": "2" } });
+            let settings = json!({
+                "type": kind,
+                "options": { "version": "2" },
+                "running_plugin_version": "v1+builtin",
+            });
             (format!("{kind}/"), settings)
         };
         types.iter().map(mount).collect()

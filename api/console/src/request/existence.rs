@@ -61,7 +61,8 @@ mod tests {
 
     #[tokio::test]
     async fn nothing_is_created_if_the_check_fails() {
-        let mounts = json!({ "data": { "secret": { "old/": { "type": "kv" } } } });
+        let mount = json!({ "type": "kv", "running_plugin_version": "v1+builtin" });
+        let mounts = json!({ "data": { "secret": { "old/": mount } } });
         for (status, is_written) in [(404, true), (403, false), (429, false), (503, false)] {
             let api = MockConsoleApi::default()
                 .with_response(ApiMethod::Get, "sys/internal/ui/mounts", mounts.clone())

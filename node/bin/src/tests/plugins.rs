@@ -3,13 +3,13 @@
 use super::{Exchange, against, commands::check, execute};
 
 const ENTRY: &str = r#"{"data":{"args":["-a"],"builtin":false,"command":"c-1","name":"c","sha256":"ab","version":"v1.0.0"}}"#;
-const READ: &str = "GET /v1/sys/plugins/catalog/secret/c?version=1.0";
+const READ: &str = "GET /v1/sys/plugins/catalog/secret/c?version=1%2E0";
 
 #[test]
 fn register_and_deregister() {
     let builtin = r#"{"data":{"builtin":true}}"#;
     let delete = (
-        "DELETE /v1/sys/plugins/catalog/secret/c?version=1.0",
+        "DELETE /v1/sys/plugins/catalog/secret/c?version=1%2E0",
         "",
         "",
     );

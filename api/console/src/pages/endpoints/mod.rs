@@ -581,10 +581,12 @@ async fn show_entry(
     } else {
         None
     };
-    // A 404 is no error: settings that were never written can be created here.
-    if let Some(response) = response
-        .as_ref()
-        .filter(|response| !response.is_ok() && !response.is_missing())
+    // A 404 is no error: settings that were never written can be created here. Some plugins
+    // report those with a 400.
+    if let Some(response) = &response
+        && !(response.is_ok()
+            || response.is_missing()
+            || path.is_of_plugin && response.status == 400)
     {
         return Err(user.error_page(response));
     }
@@ -713,8 +715,10 @@ fn render_current_values(user: &ConsoleUser, response: &ApiResponse) -> Markup {
             h2 { "Current values" }
             @if response.is_ok() {
                 (render_response(user, response))
-            } @else {
+            } @else if response.is_missing() {
                 p { "Nothing is stored at this path." }
+            } @else {
+                p { (response.error_message()) }
             }
         }
     }
