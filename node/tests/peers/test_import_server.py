@@ -192,7 +192,9 @@ def test_openbaos_namespaces_and_plugins(target):
         source.write("sys/namespaces/closed", seal='seal "shamir" {\nshares = 1\nthreshold = 1\n}')
         # These are the records of a plugin's mount. The server would load them at its next start.
         for name, command in [("aws", "openbao-plugin-secrets-aws"), ("prod", "openbao-plugin-secrets-aws_linux_amd64"), ("nomad", "nomad")]:
-            source.write(f"sys/raw/core/plugin-catalog/secret/{name}", value=json.dumps({"name": name, "type": 3, "command": command, "sha256": "A" * 43 + "="}))
+            source.write(
+                f"sys/raw/core/plugin-catalog/secret/{name}", value=json.dumps({"name": name, "type": 3, "command": command, "sha256": "A" * 43 + "="})
+            )
             source.write(f"sys/raw/core/mounts/{name}", value=json.dumps({"table": "mounts", "path": f"{name}/", "type": name, "uuid": name}))
             source.write(f"sys/raw/logical/{name}/config/root", value=json.dumps({"access_key": name, "secret_key": "s"}))
         imported = load(target, source, code=3)
