@@ -141,13 +141,15 @@ def measure_kv(args: argparse.Namespace, targets: list[Target]) -> Samples:
     target.fill("kv/data")
     for round_number, seconds in rounds(args):
         for column in (WITHOUT, WITH) if round_number % 2 else (WITH, WITHOUT):
-            mounts = [f"sys/mounts/idle-{index}" for index in range(args.mounts if column == WITH else 0)]
+            mounts = [f"idle-{index}" for index in range(args.mounts if column == WITH else 0)]
             for mount in mounts:
-                call("POST", mount, {"type": "test"})
+                call("POST", f"sys/mounts/{mount}", {"type": "test"})
+                # Waits until the plugin has started.
+                call("GET", f"{mount}/process")
             for row, (path, operation) in KV_ROWS.items():
                 samples[row][column].append(target.microseconds_per_request(path, operation, seconds))
             for mount in mounts:
-                call("DELETE", mount)
+                call("DELETE", f"sys/mounts/{mount}")
     title = f"A KV mount beside {args.mounts} idle plugin mounts: CPU time of three nodes"
     return report(title, ["With plugins, µs", "Without, µs", "With / without"], samples)
 

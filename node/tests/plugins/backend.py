@@ -128,7 +128,9 @@ class Backend:
     def serve(cls):
         def handle(name, instance_id, arguments):
             request = arguments.get("request", {})
-            if request.get("path") not in CONTROLS and request.get("operation") != "rollback" and len(Backend.calls) < 1000:
+            # Vault calls `Cleanup` twice.
+            is_routine = request.get("operation") == "rollback" or (name == "Cleanup" and instance_id not in cls.instances)
+            if request.get("path") not in CONTROLS and not is_routine and len(Backend.calls) < 1000:
                 Backend.calls.append({"call": name, **(request or arguments)})
             if name == "Setup":
                 cls.instances[instance_id] = cls(plugin.dial(arguments.get("broker_id", 0)))

@@ -77,9 +77,10 @@ class Host(Server):
         self.write(f"sys/plugins/catalog/{kind}/{name}", **install(self.plugins, module, name) | entry)
 
     def mount(self, name, **entry):
-        """Registers the secrets plugin under this name, so that it has a process of its own, and mounts it there."""
+        """Registers the secrets plugin under this name, so that it has a process of its own, and mounts it there. Returns its pid."""
         self.register("secret", name, **entry)
         self.write(f"sys/mounts/{name}", type=name)
+        return self.read(f"{name}/process")["pid"]
 
     def plugin_pids(self):
         """The children that run a test plugin."""

@@ -32,6 +32,14 @@ def replied(t, mount, label, reply, method="GET", path="echo/x", **more):
     return t.step(label, method, f"{mount}/{path}", **more)
 
 
+def unmount(t, path):
+    """Strongroom calls `Cleanup` after its response."""
+    instances = t.server.read(f"{t.recorder}/process")["instances"]
+    t.server.ask("DELETE", path)
+    eventually(lambda: t.server.read(f"{t.recorder}/process")["instances"] < instances)
+    t.note("unmount")
+
+
 def host_call(t, mount, label, method, **arguments):
     """An error's wording is the server's own."""
     result = t.server.write(f"{mount}/host", method=method, arguments=arguments)["data"]
@@ -190,17 +198,18 @@ def wrapping(t, mount):
 
 @secrets_scenario
 def storage(t, mount):
-    keys = ["a", "a/b", "a/b/c", "ab", "a-b", "a.b", "A", "per%cent", "per%2Fcent", "sp ace", "é/日本", "x/" + "long" * 200, "deep/" * 40 + "end", "t\tab"]
-    odd = ["trailing/", "double//slash", "/leading", "dot/./dot", "up/../up", "two..dots", "../outside", "nul\0", ""]
-    for key in keys + odd:
+    keys = ["a", "a/b", "a/b/c", "ab", "a-b", "a.b", "A", "per%cent", "per%2Fcent", "sp ace", "é/日本", "x/" + "long" * 200, "deep/" * 40 + "end"]
+    for key in [*keys, "trailing/", "double//slash", "/leading", "dot/./dot", ""]:
         host_call(t, mount, f"put {key[:20]!r}", "Storage/Put", entry={"key": key, "value": f"value of {key}", "seal_wrap": key == "ab"})
         host_call(t, mount, f"get {key[:20]!r}", "Storage/Get", key=key)
-    for prefix in ["", "a", "a/", "a/b", "a/b/", "per", "per%", "é/", "x/", "trailing/", "double/", "double//", "/", "missing/", "../"]:
+    for prefix in ["", "a", "a/", "a/b", "a/b/", "per", "per%", "é/", "x/", "trailing/", "double/", "double//", "/", "missing/"]:
         host_call(t, mount, f"list {prefix!r}", "Storage/List", prefix=prefix)
     for key in ["a", "a/b/c", "missing", "a/"]:
         host_call(t, mount, f"delete {key}", "Storage/Delete", key=key)
         host_call(t, mount, f"get deleted {key}", "Storage/Get", key=key)
     host_call(t, mount, "list after deletion", "Storage/List", prefix="a/")
+    for key in ["up/../up", "two..dots", "../outside", "t\tab", "nul\0"]:
+        host_call(t, mount, f"put {key!r}, refused by Vault", "Storage/Put", entry={"key": key, "value": "value"})
     for label, value in [("empty", ""), ("large", "v" * 400_000)]:
         host_call(t, mount, f"put {label}", "Storage/Put", entry={"key": label, "value": value})
         entry = t.server.write(f"{mount}/host", method="Storage/Get", arguments={"key": label})["data"]["reply"].get("entry")
@@ -274,7 +283,7 @@ def leases(t, mount):
     server.write("auth/token/revoke", token=token)
     all_revoked("token revoked")
     t.step("issue before unmounting", "GET", f"{mount}/creds/a")
-    t.step("unmount", "DELETE", f"sys/mounts/{mount}")
+    unmount(t, f"sys/mounts/{mount}")
 
 
 @secrets_scenario
@@ -370,5 +379,5 @@ def token_renewals(t, mount):
     periodic = logged_in(t, mount, "periodic", auth={"period": 700 * SECOND})
     t.step("renew periodic", "POST", "auth/token/renew-self", {"increment": 2000}, periodic)
     t.step("revoke", "POST", "auth/token/revoke-self", {}, periodic)
-    t.step("disable", "DELETE", f"sys/{mount}")
+    unmount(t, f"sys/{mount}")
     t.step("token of a disabled method", "GET", "auth/token/lookup-self", None, token)

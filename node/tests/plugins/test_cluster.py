@@ -33,7 +33,7 @@ class Site(Vault):
         first.write("sys/storage/raft/autopilot/configuration", server_stabilization_time="1s")
         self.balancer.start()
         self.heal()
-        first.mount("plugin")
+        first.mount("moving")
 
     def heal(self):
         """Starts what is not running, and waits until a node may fail."""
@@ -61,14 +61,14 @@ def site(tmp_path_factory):
 def test_followers_forward_to_the_leaders_plugin(site):
     site.assert_only_the_leader_runs_it()
     for writer, reader in zip(site.nodes, [*site.nodes[1:], site.nodes[0]], strict=True):
-        writer.write("plugin/kv/a", by=writer.name)
-        assert reader.read("plugin/kv/a") == {"by": writer.name}
-        assert writer.http("GET", "/v1/plugin/open/exact").ok and writer.http("GET", "/v1/plugin/echo/x").status_code == 403
-        lease_id = writer.ask("GET", "plugin/creds/a")["lease_id"]
+        writer.write("moving/kv/a", by=writer.name)
+        assert reader.read("moving/kv/a") == {"by": writer.name}
+        assert writer.http("GET", "/v1/moving/open/exact").ok and writer.http("GET", "/v1/moving/echo/x").status_code == 403
+        lease_id = writer.ask("GET", "moving/creds/a")["lease_id"]
         reader.write("sys/leases/renew", lease_id=lease_id)
         reader.write("sys/leases/revoke", lease_id=lease_id, sync=True)
-        assert not writer.live_passwords("plugin")
-    assert [node.read("plugin/process")["pid"] for node in site.nodes] == site.leader().plugin_pids() * 3
+        assert not writer.live_passwords("moving")
+    assert [node.read("moving/process")["pid"] for node in site.nodes] == site.leader().plugin_pids() * 3
     site.assert_only_the_leader_runs_it()
 
 
@@ -76,31 +76,31 @@ def test_a_former_leaders_plugin_cannot_write(site):
     """The plugin keeps running while its node is suspended, so its writes are waiting when the node resumes."""
     old = site.leader()
     (pid,) = old.plugin_pids()
-    old.write("plugin/background")
-    eventually(lambda: old.read("plugin/kv/background") == {"pid": pid})
+    old.write("moving/background")
+    eventually(lambda: old.read("moving/kv/background") == {"pid": pid})
     os.kill(old.pid, signal.SIGSTOP)
     try:
         new = site.leader(but=old)
-        eventually(lambda: new.write("plugin/kv/background", by="the new leader") or True)
+        eventually(lambda: new.write("moving/kv/background", by="the new leader") or True)
         assert is_running(pid)
     finally:
         os.kill(old.pid, signal.SIGCONT)
     eventually(lambda: not is_running(pid))
     site.heal()
-    assert [node.read("plugin/kv/background") for node in site.nodes] == [{"by": "the new leader"}] * 3
+    assert [node.read("moving/kv/background") for node in site.nodes] == [{"by": "the new leader"}] * 3
     site.assert_only_the_leader_runs_it()
 
 
 def test_a_killed_leader_leaves_no_plugin_and_its_leases_are_revoked(site):
     old = site.leader()
-    issued = old.ask("GET", "plugin/creds/a")
+    issued = old.ask("GET", "moving/creds/a")
     (pid,) = old.plugin_pids()
     old.kill()
     eventually(lambda: not is_running(pid))
     new = site.leader(but=old)
-    assert eventually(lambda: new.live_passwords("plugin")) == [issued["data"]["password"]]
+    assert eventually(lambda: new.live_passwords("moving")) == [issued["data"]["password"]]
     new.write("sys/leases/revoke", lease_id=issued["lease_id"], sync=True)
-    assert not new.live_passwords("plugin")
+    assert not new.live_passwords("moving")
     site.heal()
     site.assert_only_the_leader_runs_it()
 
@@ -108,15 +108,15 @@ def test_a_killed_leader_leaves_no_plugin_and_its_leases_are_revoked(site):
 def test_replacing_all_nodes_fails_no_request(site):
     api = launcher.Api(site.ca)
     api.token = site.token
-    traffic, old, new, issued = Traffic(api, site.balancer.port, "plugin/kv"), site.nodes, site.all[3:], []
+    traffic, old, new, issued = Traffic(api, site.balancer.port, "moving/kv"), site.nodes, site.all[3:], []
 
     def wait_for_requests():
         count = len(traffic.durations) + 50
         eventually(lambda: len(traffic.durations) >= count)
 
-    eventually(lambda: site.read("plugin/echo/x"))
+    eventually(lambda: site.read("moving/echo/x"))
     (pid,) = site.leader().plugin_pids()
-    with traffic.running(lambda: issued.append(site.read("plugin/creds/a")["password"])):
+    with traffic.running(lambda: issued.append(site.read("moving/creds/a")["password"])):
         wait_for_requests()
         launcher.Cluster(new).start()
         eventually(lambda: {node.name for node in new} <= traffic.responders)
@@ -126,5 +126,5 @@ def test_replacing_all_nodes_fails_no_request(site):
         wait_for_requests()
     assert not traffic.failures and not is_running(pid)
     # A request that had been sent twice would have left a password that no client knows.
-    assert site.leader().live_passwords("plugin") == sorted(issued)
+    assert site.leader().live_passwords("moving") == sorted(issued)
     site.assert_only_the_leader_runs_it()

@@ -3,6 +3,7 @@
 import ctypes
 import json
 import os
+import signal
 from pathlib import Path
 
 import pytest
@@ -150,15 +151,17 @@ def test_each_mount_sees_only_its_own_storage(strongroom, multiplexed):
 
 
 def test_a_changed_binary_is_not_run(strongroom):
-    strongroom.mount("changed")
+    pid = strongroom.mount("changed")
     original = (strongroom.plugins / "changed").read_text()
     install_text(strongroom.plugins, "changed", f"{original}# It would still work.\n")
     # The running process is the one that was checked.
     strongroom.read("changed/echo/x")
-    with pytest.raises(Refused):
+    with pytest.raises(Refused, match="SHA-256"):
         strongroom.write("sys/plugins/reload/backend", plugin="changed")
-    for attempt in (lambda: strongroom.read("changed/echo/x"), lambda: strongroom.write("sys/mounts/changed-again", type="changed")):
-        with pytest.raises(Refused, match="SHA-256"):
-            attempt()
+    assert strongroom.read("changed/process")["pid"] == pid
+    os.kill(pid, signal.SIGKILL)
+    eventually(lambda: "SHA-256" in strongroom.http("GET", "/v1/changed/open/exact").text)
+    with pytest.raises(Refused, match="SHA-256"):
+        strongroom.write("sys/mounts/changed-again", type="changed")
     install_text(strongroom.plugins, "changed", original)
     eventually(lambda: strongroom.read("changed/echo/x"))

@@ -12,9 +12,8 @@ from three_nodes import eventually
 
 @pytest.fixture(scope="module")
 def others_work(strongroom):
-    strongroom.mount("bystander")
+    pid = strongroom.mount("bystander")
     strongroom.write("sys/mounts/bystander-kv", type="kv")
-    pid = strongroom.read("bystander/process")["pid"]
 
     def check():
         assert strongroom.http("GET", "/v1/sys/health").status_code == 200
@@ -38,8 +37,8 @@ def wait_for_restart(server, mount, pid):
 
 @pytest.mark.parametrize("fault", ["crash", "flood"])
 def test_a_failed_plugin_is_restarted(strongroom, others_work, fault):
-    strongroom.mount(fault)
-    issued, pid = strongroom.ask("GET", f"{fault}/creds/a"), strongroom.read(f"{fault}/process")["pid"]
+    pid = strongroom.mount(fault)
+    issued = strongroom.ask("GET", f"{fault}/creds/a")
     assert_fails(strongroom, f"{fault}/fault/{fault}")
     others_work()
     wait_for_restart(strongroom, fault, pid)
@@ -80,8 +79,7 @@ def test_a_program_that_is_no_plugin_is_not_mounted(strongroom, others_work, scr
 
 
 def test_leases_wait_for_a_missing_binary(strongroom, others_work):
-    strongroom.mount("missing")
-    program, pid = strongroom.plugins / "missing", strongroom.read("missing/process")["pid"]
+    pid, program = strongroom.mount("missing"), strongroom.plugins / "missing"
     kept = strongroom.ask("GET", "missing/creds/a")
     expiring = strongroom.ask("GET", "missing/creds/a?ttl=2")
     program.rename(program.with_suffix(".away"))
@@ -101,8 +99,7 @@ def test_leases_wait_for_a_missing_binary(strongroom, others_work):
 @pytest.mark.parametrize("thaws", [True, pytest.param(False, marks=pytest.mark.full_tier)])
 def test_a_frozen_plugin_delays_no_other_mount(strongroom, others_work, thaws):
     mount = "thawed" if thaws else "frozen"
-    strongroom.mount(mount)
-    pid = strongroom.read(f"{mount}/process")["pid"]
+    pid = strongroom.mount(mount)
     os.kill(pid, signal.SIGSTOP)
     with ThreadPoolExecutor(20) as pool:
         waiting = [pool.submit(strongroom.write, f"{mount}/kv/{number}", value="1") for number in range(20)]

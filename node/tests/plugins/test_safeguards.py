@@ -95,7 +95,8 @@ def test_data_and_leases_are_seal_wrapped_and_survive_a_restore():
             server.write("sys/leases/revoke", lease_id=issued["lease_id"], sync=True)
             assert server.calls("kept")[-1]["data"] == issued["data"] and not server.live_passwords("kept")
             (pid,) = server.plugin_pids()
-            server.http("POST", f"/v1/sys/storage/raft/{route}", headers=token, data=snapshot).raise_for_status()
+            response = server.http("POST", f"/v1/sys/storage/raft/{route}", headers=token, data=snapshot)
+            assert response.ok, response.text
             # It may have cached what the restore has undone.
             eventually(lambda: pid not in server.plugin_pids())
 
@@ -105,7 +106,7 @@ def test_data_and_leases_are_seal_wrapped_and_survive_a_restore():
 
         restore("snapshot")
         assert_restored()
-        restore("snapshot-paused")
+        restore("snapshot-force-paused")
         eventually(lambda: server.read("sys/mounts/kept"))
         for method, path in [("GET", "kept/kv/a"), ("GET", "kept/creds/a"), ("GET", "kept/open/exact")]:
             with pytest.raises(Refused, match="paused|activate"):

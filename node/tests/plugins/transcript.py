@@ -9,6 +9,8 @@ GENERATED = {
     "accessor", "backend_uuid", "client_token", "client_token_accessor", "creation_time", "entity_id", "expire_time", "id", "issue_time",
     "last_renewal", "last_renewal_time", "mount_accessor", "request_id", "token", "wrapped_accessor", "wrapped_entity_id", "cluster_id", "cluster_name",
 }  # fmt: skip
+# A password of the test plugin, and the remaining time in a warning.
+VARYING_TEXT = re.compile(r'\b[0-9a-f]{32}\b|(?<=max_ttl of ")[^"]+')
 # Strongroom words its own errors. Clients match on these fragments, and a plugin's own message must arrive.
 ERROR_FRAGMENTS = re.compile("permission denied|unsupported operation|unsupported path|invalid request|from the plugin|wrong name or password")
 RESPONSE_HEADERS = ("content-type", "location", "x-allowed", "x-other", "www-authenticate")
@@ -30,7 +32,7 @@ def normalized(value, key=""):
         return round(value / SECOND if value >= SECOND else value, -2)
     if key == "lease_id":
         return value.rpartition("/")[0]
-    return re.sub(r"\b[0-9a-f]{32}\b", "PASSWORD", value) if isinstance(value, str) else value
+    return VARYING_TEXT.sub("…", value) if isinstance(value, str) else value
 
 
 def flattened(value, path):
