@@ -5,13 +5,14 @@
 
 use std::{
     collections::HashMap,
+    path::Path,
     sync::{Arc, Weak},
     time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
 use strongroom_kit::{Failure, fips, lease::EXTERNAL_CALL_TIMEOUT, plugin::PluginChannel};
-use tokio::sync::Semaphore;
+use tokio::{sync::Semaphore, task::spawn_blocking};
 
 use crate::{
     backend::{Backend, BackendSetup},
@@ -76,17 +77,17 @@ impl PluginHost {
         !fips::ENABLED && self.settings.directory.is_some()
     }
 
-    fn open(&self, entry: &CatalogEntry) -> Result<Binary, PluginError> {
+    fn directory(&self) -> Result<&Path, PluginError> {
         if fips::ENABLED {
             return Err(PluginError::Fips);
         }
-        let directory = self.settings.directory.as_ref();
-        Binary::open(directory.ok_or(PluginError::Disabled)?, &entry.command)
+        let directory = self.settings.directory.as_deref();
+        directory.ok_or(PluginError::Disabled)
     }
 
     /// Checks that plugins are enabled, and that the entry's file is in their directory.
     pub fn check_command(&self, entry: &CatalogEntry) -> Result<(), PluginError> {
-        self.open(entry).map(drop)
+        Binary::open(self.directory()?, &entry.command).map(drop)
     }
 
     /// Like [`PluginHost::check_command`], and also compares the checksum. An unchanged file is not
@@ -100,7 +101,10 @@ impl PluginHost {
         entry: &CatalogEntry,
         trusts_known_checksum: bool,
     ) -> Result<Arc<Binary>, PluginError> {
-        let binary = Arc::new(self.open(entry)?);
+        // The directory may be on a network file system.
+        let (directory, command) = (self.directory()?.to_owned(), entry.command.clone());
+        let opening = spawn_blocking(move || Binary::open(&directory, &command));
+        let binary = Arc::new(opening.await.map_err(|_| PluginError::Stopped)??);
         let known = self.checksums.lock().get(&entry.command).cloned();
         let known = known.filter(|(version, sha256)| {
             *version == binary.version && (trusts_known_checksum || *sha256 != entry.sha256)
@@ -109,7 +113,7 @@ impl PluginHost {
             Some((_, sha256)) => sha256,
             None => {
                 let file = Arc::clone(&binary);
-                let hashing = tokio::task::spawn_blocking(move || file.sha256());
+                let hashing = spawn_blocking(move || file.sha256());
                 let sha256 = hashing.await.map_err(|_| PluginError::Stopped)??;
                 let known = (binary.version, sha256.clone());
                 self.checksums.lock().insert(entry.command.clone(), known);

@@ -93,7 +93,8 @@ pub struct StoredSecret {
     pub data: String,
     /// The plugin's private data, as JSON.
     pub internal_data: String,
-    /// The TTL that the plugin asked for, in seconds.
+    /// The TTL in seconds: in a reply the one that the plugin asks for, and once stored the one that
+    /// was granted.
     pub ttl: u64,
     /// The maximum TTL that the plugin asked for, in seconds.
     pub max_ttl: u64,

@@ -13,7 +13,7 @@ use std::{
 };
 
 use strongroom_kit::{
-    AuthRequirement, Capabilities, Operation, Request, Response, Transaction, random,
+    AuthRequirement, Capabilities, Operation, RenewalParams, Request, Response, Transaction, random,
 };
 use strongroom_plugins::{
     RequestTicket,
@@ -163,10 +163,12 @@ impl PluginRequest<'_> {
     /// `update` unless it knew which one applies, so this checks the capability again.
     async fn authorized_operation(&self) -> Result<&'static str, ApiError> {
         let operation = self.request.operation;
+        let is_head = self.routed.request.shared.method == http::Method::HEAD;
         let (name, required) = match operation {
             _ if self.request.wants_help => return Ok("help"),
             Operation::Write if !self.exists().await? => ("create", Capabilities::CREATE),
             Operation::Write => ("update", Capabilities::UPDATE),
+            Operation::Read if is_head => ("header", Capabilities::READ),
             Operation::Read => ("read", Capabilities::READ),
             Operation::List => ("list", Capabilities::LIST),
             Operation::Patch => ("patch", Capabilities::PATCH),
@@ -188,7 +190,10 @@ impl PluginRequest<'_> {
         if self.request.operation == Operation::List {
             fields.remove("list");
         }
-        if !fields.is_empty() && !self.request.wants_help {
+        // Plugins tell an empty object from no body.
+        let length = api_request.headers.get(http::header::CONTENT_LENGTH);
+        let has_body = self.request.operation.has_body() && length.is_some_and(|it| it != "0");
+        if (has_body || !fields.is_empty()) && !self.request.wants_help {
             message.data = serde_json::Value::Object(fields).to_string();
         }
         message.connection = Some(Connection {
@@ -288,7 +293,12 @@ impl PluginRequest<'_> {
 
         if response.refusal.is_none() && !self.is_unauthenticated() {
             if let Some(UnissuedSecret { id, secret, .. }) = call.secret.get() {
-                response = response.with_lease(store_secret(store, id, secret)?);
+                response = response.with_lease(store_secret(
+                    (store, mount),
+                    id,
+                    secret,
+                    RenewalParams::default(),
+                )?);
             } else if let Some(hint) = reply.secret("", 0) {
                 response.lease_duration = hint.ttl;
             }

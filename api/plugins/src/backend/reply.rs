@@ -158,6 +158,7 @@ impl Reply {
         let data = self.response.as_ref().map_or("", |it| &it.data);
         let data = parse_object(data).map_err(|error| Failure::Refused(error.to_string()))?;
         match self.error(&data, true) {
+            Some((405, _)) => Err(Failure::UnsupportedOperation),
             Some((status, message)) => Err(failure(status, message)),
             None => Ok(self.response),
         }

@@ -20,7 +20,7 @@ async fn refuse_check(cx: Cx<'_>, (): ()) -> Result<bool, Failure> {
 fn table(auth: AuthRequirement) -> Endpoints {
     const HELP: &str = "Passes the request to the plugin";
     let endpoints = [
-        read("{*path}", refuse, HELP),
+        read("{*path}", refuse, HELP).accepts_head(),
         list("{*path}", refuse, HELP),
         write("{*path}", refuse, HELP).existence_check(refuse_check),
         patch("{*path}", refuse, HELP),

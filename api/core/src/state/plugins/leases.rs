@@ -10,8 +10,8 @@ use std::{
 
 use serde_json::{Map, Value, json};
 use strongroom_kit::{
-    Failure, Lease, Request, Response, StoredRecord, TokenRenewalDecision, Transaction,
-    lease::EXTERNAL_CALL_TIMEOUT,
+    Failure, Lease, RenewalParams, Request, Response, StoredRecord, TokenRenewalDecision,
+    Transaction, TtlCalculation, lease::EXTERNAL_CALL_TIMEOUT,
 };
 use strongroom_plugins::{
     backend::{
@@ -40,11 +40,23 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Stores `secret` under `id`, and returns the lease that refers to it.
 pub(crate) fn store_secret(
-    store: &Transaction<'_>,
+    (store, mount): (&Transaction<'_>, &Mount),
     id: &str,
     secret: &StoredSecret,
+    renewal: RenewalParams,
 ) -> Result<Lease, Failure> {
-    store.put(id, secret)?;
+    let lifetime = TtlCalculation {
+        ttl: secret.ttl,
+        max_ttl: secret.max_ttl,
+        increment: renewal.increment,
+        age: renewal.age,
+        ..mount.ttl_limits()
+    };
+    let granted = StoredSecret {
+        ttl: lifetime.ttl()?.0,
+        ..secret.clone()
+    };
+    store.put(id, &granted)?;
     let mut lease = Lease::new(&json!({ SECRET_FIELD: id }))?;
     lease.renewable = secret.renewable;
     Ok(lease.with_ttl(secret.ttl, secret.max_ttl))
@@ -138,18 +150,14 @@ impl Plugins<'_> {
         self,
         (mounts, mount): (&MountTable, &Mount),
         entry: &LeaseEntry,
-        increment: u64,
+        renewal: RenewalParams,
     ) -> Result<(Response, Batch), Failure> {
         let storage = MountStorage::new(self.core.storage(), mount);
         let store = Transaction::new(&storage);
         let id = secret_id(&entry.internal).unwrap_or_default();
         let stored: Option<StoredSecret> = store.get(id).await?;
-        let mut stored = stored.ok_or_else(|| Failure::bad_request("lease not found"))?;
-        stored.ttl = entry
-            .expires_ms
-            .saturating_sub(entry.issued_ms.max(entry.renewed_ms))
-            / 1000;
-        let request = secret_request(mount, "renew", &stored, (String::new(), increment));
+        let stored = stored.ok_or_else(|| Failure::bad_request("lease not found"))?;
+        let request = secret_request(mount, "renew", &stored, (String::new(), renewal.increment));
         let reply = self.call((mounts, mount), request).await?;
         let reply = reply.map_err(|error| Failure::BadRequest(error.to_string()))?;
 
@@ -164,7 +172,7 @@ impl Plugins<'_> {
             } else {
                 response.data = Some(renewed.data.clone().into_bytes().into());
             }
-            response = response.with_lease(store_secret(&store, id, &renewed)?);
+            response = response.with_lease(store_secret((&store, mount), id, &renewed, renewal)?);
         }
         Ok((response, to_batch(&storage, store.finish())))
     }
@@ -278,7 +286,12 @@ impl UnissuedSecret {
         let mount = mount.filter(|it| !it.tainted).ok_or(Failure::NotFound)?;
         let mount_storage = MountStorage::new(storage, mount);
         let store = Transaction::new(&mount_storage);
-        let lease = store_secret(&store, &self.id, &self.secret)?;
+        let lease = store_secret(
+            (&store, mount),
+            &self.id,
+            &self.secret,
+            RenewalParams::default(),
+        )?;
         let mut batch = to_batch(&mount_storage, store.finish());
         (mount.require_same_namespace_state(storage, &mut batch)).await?;
         let path = [mount.path.as_str(), &self.secret.path].concat();

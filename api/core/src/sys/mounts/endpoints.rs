@@ -401,6 +401,7 @@ async fn add_mount(cx: SysContext<'_>, mount: Mount) -> Result<Response, Failure
         .change(core.storage(), &sys.request_id, sys.deadline, plan_change)
         .await?;
     tracing::info!(kind = %mount.kind, seal_wrap = mount.seal_wrap, "enabled a mount");
+    external::start(core, &mount).await;
     let mut response = warn_if_seal_wrap_inactive(sys, mount.seal_wrap);
     if mount.dr_synchronous {
         response = synchronous::after_change(sys, response).await?;

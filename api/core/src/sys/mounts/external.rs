@@ -46,6 +46,16 @@ pub(super) async fn parse_mount(cx: SysContext<'_>, path: &str) -> Result<Option
     Ok(Some(mount.with_plugin(plugin)))
 }
 
+/// Lets the plugin of a new mount initialize it before the response, as in Vault. After a failure,
+/// the leader tries again.
+pub(super) async fn start(core: &Core, mount: &Mount) {
+    if mount.plugin().is_some()
+        && let (Ok(mounts), Ok(plugins)) = (core.mount_table().await, core.plugins())
+    {
+        let _ = Box::pin(plugins.backend(&mounts, mount)).await;
+    }
+}
+
 /// The version that a tune request sets for the external plugin of `mount`.
 pub(super) async fn tuned_version(
     cx: SysContext<'_>,

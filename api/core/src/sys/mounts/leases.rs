@@ -306,7 +306,7 @@ async fn renew_secret_lease(
         age,
     };
     let (lease, mut response, mut batch) = if mount.plugin().is_some() {
-        let renewing = (core.plugins()?).renew_secret((&mounts, mount), &entry, renewal.increment);
+        let renewing = (core.plugins()?).renew_secret((&mounts, mount), &entry, renewal);
         let (mut response, batch) = Box::pin(renewing).await?;
         let Some(lease) = response.lease.take() else {
             return Ok(response);
