@@ -28,7 +28,7 @@ pub enum PluginError {
     #[error("its process cannot be started: {0}")]
     Spawn(Arc<io::Error>),
     #[error("its handshake is not valid: {0}")]
-    Handshake(crate::process::HandshakeError),
+    Handshake(HandshakeError),
     #[error("its socket cannot be used: {0}")]
     Connect(Arc<io::Error>),
     #[error("its process exited before the handshake ({status})")]
@@ -62,6 +62,19 @@ pub enum PluginError {
     Returned(String),
     #[error("{cause}; it restarts in {seconds} s")]
     Paused { cause: Box<Self>, seconds: u64 },
+}
+
+/// What is wrong with a handshake. The line is not quoted, because a program that is not a plugin
+/// may print anything.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum HandshakeError {
+    #[error("the first line of its output is not that of a plugin")]
+    NotPlugin,
+    #[error("it speaks version {0} of the plugin protocol; rebuild it with a current SDK")]
+    Version(u32),
+    #[error("it must serve gRPC on a Unix socket, and use TLS only if the server asks for that")]
+    Transport,
 }
 
 impl PluginError {

@@ -30,7 +30,7 @@ mod sandbox;
 pub use self::{
     catalog::{CatalogEntry, PluginType, canonical_version},
     drain::{DrainGuard, RequestTicket},
-    error::PluginError,
+    error::{HandshakeError, PluginError},
     host::PluginHost,
     records::MountPlugin,
     sandbox::{Confinement, HostSettings, confinement},

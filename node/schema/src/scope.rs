@@ -88,6 +88,14 @@ pub(crate) const EXCLUDED_PATHS: &[&str] = &[
     "node/import/",
     // The protocol between a server and its own HSM helper process.
     "seal/src/pkcs11/helper/",
+    // Vault's protocols for plugins, and what a server passes to its own launcher.
+    "api/database/src/drivers/plugin/messages.rs",
+    "api/plugins/src/backend/",
+    "api/plugins/src/grpc.rs",
+    "api/plugins/src/instance.rs",
+    "api/plugins/src/launcher.rs",
+    "api/plugins/src/process/",
+    "api/plugins/src/sandbox.rs",
     // The output of `operator hsm qualify`.
     "seal/src/pkcs11/qualify/",
 ];
@@ -147,6 +155,7 @@ pub(crate) const EXTRA_CONSTANTS: &[&str] = &[
     "engines SUBGROUP_FOLDER",
     "engines SEAL_WRAPPED",
     "kit FOLDER_VERSION_FOLDER",
+    "kit LOGIN_FIELD",
     "api/kmip/src/layout.rs",
     "methods EXPIRY_INDEX_FOLDER",
     "methods USED_STATE_FOLDER",
@@ -158,6 +167,8 @@ pub(crate) const EXTRA_CONSTANTS: &[&str] = &[
     "node SUMS",
     "pki FOLDER",
     "pki USED_NONCES_FOLDER",
+    "plugins DATA_FOLDER",
+    "plugins SECRET_FIELD",
     "raft FAMILIES",
     "raft FILE",
     "raft MAX_LONG_RESPONSE_BYTES",
@@ -175,6 +186,7 @@ pub(crate) const EXCLUDED_CONSTANTS: &[&str] = &[
     "api QUOTAS_API_PREFIX",
     "api SNAPSHOT_PATH",
     "api VERIFY_PATH",
+    "api WRAP_PATH",
     "api/console/",
     "api/core/src/dispatch/fence.rs",
     "api/core/src/dispatch/secondary.rs",
@@ -213,6 +225,8 @@ pub(crate) const EXTRA_ENCODINGS: &[&str] = &[
     "engines name_index_path",
     "engines code_record_name",
     "engines secret_record_name",
+    "plugins CatalogEntry::name_for",
+    "plugins storage_path",
     "engines otp_path",
     "engines version_data_path",
     "engines version_path",

@@ -2,21 +2,9 @@
 
 use std::{ops::RangeInclusive, path::PathBuf};
 
-use crate::catalog::PluginType;
+use crate::{catalog::PluginType, error::HandshakeError};
 
 pub(super) const MAX_LINE_BYTES: u64 = 8 << 10;
-
-/// What is wrong with a handshake. The line is not quoted, because a program that is not a plugin
-/// may print anything.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum HandshakeError {
-    #[error("the first line of its output is not that of a plugin")]
-    NotPlugin,
-    #[error("it speaks version {0} of the plugin protocol; rebuild it with a current SDK")]
-    Version(u32),
-    #[error("it must serve gRPC on a Unix socket, and use TLS only if the server asks for that")]
-    Transport,
-}
 
 /// The versions of the protocol that are spoken with a type of plugin.
 fn versions(kind: PluginType) -> RangeInclusive<u32> {

@@ -35,7 +35,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, metadata::AsciiMetadataValue};
 
 pub(crate) use self::faults::Faults;
-pub(crate) use self::handshake::HandshakeError;
 use self::output::Output;
 use crate::{
     binary::Binary,
