@@ -6,7 +6,10 @@ use std::time::{Duration, Instant};
 use strongroom_raft::{
     MembershipError, NextLeader, PeerInfo, Raft, RaftAutopilotSettings, TransferError,
 };
-use tokio::net::TcpListener;
+use tokio::{
+    net::TcpListener,
+    sync::{mpsc, oneshot},
+};
 
 use crate::harness::{Cluster, Relay, info, put, read, soon};
 
@@ -62,6 +65,34 @@ where
             result => return result,
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_application_is_drained_from_before_a_transfer_until_its_end() {
+    let cluster = Cluster::of_three_with_slow_timers().await;
+    let raft = &cluster.nodes[cluster.leader().await].raft;
+    let (drains, mut begun) = mpsc::unbounded_channel();
+    raft.drain_before_transfers(move || {
+        let (finish, finished) = oneshot::channel::<()>();
+        let (guard, released) = oneshot::channel::<()>();
+        drains.send((finish, released)).unwrap();
+        async move { finished.await.map(|()| guard) }
+    });
+
+    let impossible = raft.transfer_leader(NextLeader::Named("nobody".to_owned()), soon());
+    assert!(matches!(impossible.await, Err(TransferError::Unknown(_))));
+    assert!(begun.is_empty());
+
+    let application = async {
+        let (finish, released) = begun.recv().await.unwrap();
+        cluster.write(put("in flight", "1")).await;
+        assert!(raft.role().is_ready_leader);
+        finish.send(()).unwrap();
+        released.await.unwrap_err();
+        assert!(!raft.role().is_ready_leader);
+    };
+    let (transfer, ()) = tokio::join!(raft.transfer_leader(NextLeader::Best, soon()), application);
+    transfer.unwrap();
 }
 
 /// openraft never takes an offer of leadership back: whoever is offered it and dies must not stop

@@ -104,7 +104,7 @@ fn the_servers_files_are_protected_and_overlapping_grants_are_reported() {
     assert_eq!(names.join(" "), expected);
     assert!(!format!("{protected:?}").contains("private_key"));
 
-    let warnings = short(&loaded.warnings).join("\n");
+    let warnings = Vec::from_iter(loaded.warnings.iter().map(ToString::to_string)).join("\n");
     assert!(
         warnings.contains(&format!("plugin_read_paths: \"{dir}\" contains")),
         "{warnings}"
