@@ -42,6 +42,7 @@ KNOWN_DIFFERENCES = {
     "responses/redirect: headers.content-type": "Go adds an HTML page to a redirect",
     # The same as for built-in engines and auth methods.
     **dict.fromkeys([f"{steps}: body.mount_type" for steps in UNAUTHENTICATED], "Vault leaves it empty on unauthenticated paths"),
+    "wrapping/*: body.mount_type": "Vault leaves it empty beside a wrapping token",
     "leases/look up: body.data.path": "Strongroom also returns a lease's path",
     "*/renew*: body.auth.orphan": "Vault reports false in every renewal",
     "*: body.data.external_namespace_policies": "Strongroom omits it when it is empty",

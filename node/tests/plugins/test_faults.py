@@ -26,7 +26,8 @@ def others_work(strongroom):
 
 def assert_fails(server, path):
     """The error is the server's, and names the plugin."""
-    with pytest.raises(Refused, match=rf"^5\d\d .*{path.partition('/')[0]}"):
+    mount = path.partition("/")[0]
+    with pytest.raises(Refused, match=rf'^5\d\d .*plugin "{mount}"'):
         server.read(path)
 
 
@@ -71,7 +72,7 @@ def test_an_oversized_message_fails_only_its_request(strongroom, others_work):
 def test_a_program_that_is_no_plugin_is_not_mounted(strongroom, others_work, script):
     entry = install_text(strongroom.plugins, "garbage", f"#!/bin/sh\n{script}\n")
     # Registration may already run it, to ask for its version.
-    with pytest.raises(Refused, match="garbage"):
+    with pytest.raises(Refused, match='plugin "garbage"'):
         strongroom.write("sys/plugins/catalog/secret/garbage", **entry)
         strongroom.write("sys/mounts/garbage", type="garbage")
     assert "garbage/" not in strongroom.read("sys/mounts")
@@ -85,9 +86,10 @@ def test_leases_wait_for_a_missing_binary(strongroom, others_work):
     program.rename(program.with_suffix(".away"))
     os.kill(pid, signal.SIGKILL)
     assert_fails(strongroom, "missing/echo/x")
-    with pytest.raises(Refused, match="missing"):
+    with pytest.raises(Refused, match='plugin "missing"'):
         strongroom.write("sys/leases/revoke", lease_id=kept["lease_id"], sync=True)
     eventually(lambda: strongroom.write("sys/leases/lookup", lease_id=expiring["lease_id"])["data"]["ttl"] <= 0)
+    eventually(lambda: f"{program} cannot be read" in strongroom.http("GET", "/v1/missing/open/exact").text)
     others_work()
 
     program.with_suffix(".away").rename(program)
@@ -112,7 +114,7 @@ def test_a_frozen_plugin_delays_no_other_mount(strongroom, others_work, thaws):
     if thaws:
         assert not any(errors)
     else:
-        assert all(mount in str(error) for error in errors)
+        assert all(f'plugin "{mount}"' in str(error) for error in errors)
         wait_for_restart(strongroom, mount, pid)
 
 
