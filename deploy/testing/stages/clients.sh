@@ -66,6 +66,7 @@ prepare_docs() {
     rabbitmq-server redis-server slapd systemd xxd
   need_pytest
   ensure_certbot
+  ensure_grpcio
   ensure_moto
   ensure_pykmip
   ensure_sshd

@@ -172,11 +172,11 @@ pub(crate) fn enable(
     extra_config: Value,
 ) -> Result<(), CliError> {
     let type_argument = args.kind.trim().to_owned();
+    let path = sanitize_path(args.path.as_deref().unwrap_or(&type_argument));
     let mount_type = match args.plugin_name {
         Some(plugin) if type_argument == "plugin" => plugin,
         Some(_) | None => type_argument,
     };
-    let path = sanitize_path(args.path.as_deref().unwrap_or(&mount_type));
     let body = json!({
         "type": mount_type,
         "description": args.description.unwrap_or_default(),
@@ -206,7 +206,9 @@ pub(crate) fn enable(
         ""
     };
     let version = match args.tuning.plugin_version {
-        Some(version) if !version.is_empty() => format!(" version {version}"),
+        Some(version) if !version.is_empty() && !version.contains("+builtin") => {
+            format!(" version {version}")
+        }
         Some(_) | None => String::new(),
     };
     cx.print(&format!(

@@ -92,7 +92,7 @@ fn reload_and_mount() {
         ("plugin reload -plugin=c", vec![("PUT /v1/sys/plugins/reload/unknown/c", "{}", id)], 0, "Success! Reloaded plugin: c\n"),
         ("plugin reload -type=auth -plugin=c -scope=global", vec![("PUT /v1/sys/plugins/reload/auth/c", r#"{"scope":"global"}"#, id)], 0, "Success! Reloading plugin: c, reload_id: r\n"),
         ("plugin reload -mounts=a,b -mounts=auth/c", vec![("PUT /v1/sys/plugins/reload/backend", r#"{"mounts":["a","b","auth/c"]}"#, id)], 0, "Success! Reloaded mounts: [a b auth/c]\n"),
-        ("secrets enable -plugin-name=c -plugin-version=1.0 plugin", vec![("POST /v1/sys/mounts/c", "", "")], 0, "Success! Enabled the c secrets engine version 1.0 at: c/\n"),
+        ("secrets enable -path=c -plugin-name=c -plugin-version=1.0 plugin", vec![("POST /v1/sys/mounts/c", "", "")], 0, "Success! Enabled the c secrets engine version 1.0 at: c/\n"),
         ("auth tune -plugin-version=1.1 c", vec![("POST /v1/sys/mounts/auth/c/tune", r#"{"plugin_version":"1.1"}"#, "")], 0, "Success! Tuned the auth method at: c/\n"),
     ]);
     for flags in [
