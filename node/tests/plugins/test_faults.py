@@ -56,18 +56,18 @@ def test_an_oversized_message_fails_only_its_request(strongroom, others_work):
     eventually(lambda: strongroom.read("oversized/echo/x"))
 
 
+MORE_GARBAGE = [
+    "echo '1|4|unix|/nowhere|grpc|'; exec sleep 300",
+    "echo '1|5|unix|/nowhere|netrpc|'; exec sleep 300",
+    'echo "1|5|unix|$TMPDIR/missing|grpc|"; exec sleep 300',
+    r"printf '\377\376\n'; exec sleep 300",
+    "exec sleep 300",
+]
+
+
 @pytest.mark.parametrize(
     "script",
-    [
-        "exit 0",
-        "echo 'not a handshake'; exec sleep 300",
-        "echo '1|4|unix|/nowhere|grpc|'; exec sleep 300",
-        "echo '1|5|unix|/nowhere|netrpc|'; exec sleep 300",
-        'echo "1|5|unix|$TMPDIR/missing|grpc|"; exec sleep 300',
-        r"printf '\377\376\n'; exec sleep 300",
-        "exec cat /dev/zero",
-        pytest.param("exec sleep 300", marks=pytest.mark.full_tier),
-    ],
+    ["exit 0", "echo garbage; exec sleep 300", "exec cat /dev/zero", *(pytest.param(script, marks=pytest.mark.full_tier) for script in MORE_GARBAGE)],
 )
 def test_a_program_that_is_no_plugin_is_not_mounted(strongroom, others_work, script):
     entry = install_text(strongroom.plugins, "garbage", f"#!/bin/sh\n{script}\n")
