@@ -69,6 +69,9 @@ pub(super) struct ClusterImportStatus {
     pub(super) unaudited: bool,
     /// In the state `none`, what must be deleted from the cluster before an import can start.
     pub(super) contents: Vec<String>,
+    /// The plugins that were registered before the import, as `TYPE/NAME/VERSION`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    kept_plugins: Vec<String>,
     /// The server's version, which must be this program's.
     pub(super) version: String,
     /// Version 0.2.0 does not report it.
@@ -76,6 +79,18 @@ pub(super) struct ClusterImportStatus {
 }
 
 impl ClusterImportStatus {
+    /// Tells `plugins` which ones the cluster has, if its feature level allows any.
+    pub(super) fn set_registered_plugins(&self, plugins: &mut PluginOptions) {
+        if self.feature_level < Some(Feature::Plugins.level()) {
+            return;
+        }
+        plugins.set_registered(self.kept_plugins.iter().filter_map(|entry| {
+            let (kind, rest) = entry.split_once('/')?;
+            let (name, version) = rest.split_once('/')?;
+            Some([kind, name, if version == "-" { "" } else { version }])
+        }));
+    }
+
     fn is_extending(&self) -> bool {
         self.state == "active" && self.extension_pending
     }
@@ -136,7 +151,7 @@ impl ImportClient {
 
     /// Fails if an import could not start. Also makes this client refuse to send any request to
     /// another machine without TLS.
-    pub(super) fn ensure_can_import(&mut self) -> Result<(), CliError> {
+    pub(super) fn ensure_can_import(&mut self) -> Result<ClusterImportStatus, CliError> {
         if is_cleartext_remote(self.api.address()) {
             return Err(CliError::Local(
                 "An import sends every secret to the server: use an https:// address, or a \
@@ -161,7 +176,7 @@ impl ImportClient {
              operator import -discard` first"
                 .to_owned()
         } else if status.contents.is_empty() {
-            return Ok(());
+            return Ok(status);
         } else {
             format!(
                 "an import needs an empty cluster, and this one has: {}",
@@ -169,27 +184,6 @@ impl ImportClient {
             )
         };
         Err(CliError::Remote(format!("Cannot import: {reason}")))
-    }
-
-    /// Tells `plugins` which ones the cluster has, if its feature level allows any.
-    pub(super) fn read_plugin_catalog(
-        &mut self,
-        plugins: &mut PluginOptions,
-    ) -> Result<(), CliError> {
-        if self.status()?.feature_level < Some(Feature::Plugins.level()) {
-            return Ok(());
-        }
-        let catalog = self.api.get("sys/plugins/catalog");
-        let catalog = catalog.map_err(|error| error.with_context("Error listing the plugins"))?;
-        let catalog = catalog.unwrap_or_default();
-        let entries = catalog.pointer("/data/detailed").and_then(Value::as_array);
-        let external = entries.into_iter().flatten();
-        let external = external.filter(|entry| entry.get("builtin") != Some(&Value::Bool(true)));
-        plugins.set_registered(external.map(|entry| {
-            ["type", "name", "version"]
-                .map(|field| entry.get(field).and_then(Value::as_str).unwrap_or_default())
-        }));
-        Ok(())
     }
 
     /// Makes Ctrl-C fail the next request instead of terminating the process. A second Ctrl-C

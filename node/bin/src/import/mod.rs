@@ -156,9 +156,8 @@ impl ImportCommand {
         let mut plugins = PluginOptions::new(self.plugins.clone()).map_err(cannot_import)?;
         let mut cluster = None;
         if !self.dry_run {
-            let cluster = cluster.insert(ImportClient::new(cx)?);
-            cluster.ensure_can_import()?;
-            cluster.read_plugin_catalog(&mut plugins)?;
+            let status = cluster.insert(ImportClient::new(cx)?).ensure_can_import()?;
+            status.set_registered_plugins(&mut plugins);
         }
 
         protect_memory()?;

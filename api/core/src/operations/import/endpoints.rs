@@ -24,7 +24,7 @@ use crate::{
     message::VERSION,
     operations::{
         import::steps::{
-            self as import, finish::PeerDeviceTestResults, item::ImportItem,
+            self as import, finish::PeerDeviceTestResults, item::ImportItem, plugins::KeptPlugins,
             progress::ImportProgress,
         },
         members::nodes::read_from_node,
@@ -104,6 +104,9 @@ struct ImportStatusResponse {
     unaudited: bool,
     /// In the state `none`, the existing data that must be deleted before an import can start.
     contents: Vec<String>,
+    /// In the states `none` and `loading`, the plugins that were registered before the import, as
+    /// `TYPE/NAME/VERSION` with `-` for no version. The import keeps them.
+    kept_plugins: Vec<String>,
     /// The server's version, which the importing command must have too.
     version: &'static str,
     /// The cluster's feature level. Items that need a higher one are refused.
@@ -137,6 +140,7 @@ impl ImportStatusResponse {
             warnings: import.warnings.clone(),
             unaudited: is_unaudited(sys, import, table),
             contents: Vec::new(),
+            kept_plugins: Vec::new(),
             version: VERSION,
             feature_level: sys.core().ok().map(|core| core.storage().feature_level()),
         }
@@ -201,8 +205,12 @@ async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<ImportStatusResp
         status.contents = vec!["a paused restore".to_owned()];
     } else if table.import_state().phase == ImportPhase::None {
         status.contents = import::begin::describe_existing_data(storage, &table).await?;
+        let kept = KeptPlugins::from_catalog(storage).await?;
+        status.kept_plugins.extend(kept.names);
     } else if let Some((progress, _)) = ImportProgress::read(storage).await? {
         (status.batches, status.items) = (progress.batches, progress.items);
+        let kept = KeptPlugins::read(storage).await?;
+        status.kept_plugins.extend(kept.names);
     }
     Ok(Data(status))
 }
@@ -529,7 +537,7 @@ async fn activate_import(
     let status = status_with_plugin_warnings(sys, &state, &table).await?;
     let mut batch = Batch::default();
     state.store(&table, &mut batch)?;
-    import::plugins::KeptPlugins::delete(&mut batch);
+    KeptPlugins::delete(&mut batch);
     // Commit with the response, so that a retry gets that response instead of an error.
     sys.commit_with_response(batch);
     Ok(Data(status))

@@ -142,7 +142,7 @@ pub(crate) async fn begin(
         .await?;
     import.root_tokens = root_tokens.into_iter().collect();
     let mut batch = Batch::default();
-    KeptPlugins::put(storage, &mut batch).await?;
+    KeptPlugins::from_catalog(storage).await?.put(&mut batch)?;
     import.store(table, &mut batch)?;
     let progress = ImportProgress {
         id: import.id,

@@ -18,7 +18,7 @@ use crate::{
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct KeptPlugins {
     /// The names of their records.
-    pub(super) names: BTreeSet<String>,
+    pub(crate) names: BTreeSet<String>,
 }
 
 impl StoredRecord for KeptPlugins {
@@ -26,17 +26,21 @@ impl StoredRecord for KeptPlugins {
 }
 
 impl KeptPlugins {
-    /// Records the catalog's present entries.
-    pub(super) async fn put(storage: &Storage, batch: &mut Batch) -> Result<(), Failure> {
+    /// The entries that an import would keep if it began now.
+    pub(crate) async fn from_catalog(storage: &Storage) -> Result<Self, Failure> {
         let entries = catalog::list(storage).await?;
         let names = entries.iter().map(CatalogEntry::record_name).collect();
-        if entries.is_empty() {
-            return Ok(());
-        }
-        put_setting(&Self { names }, batch)
+        Ok(Self { names })
     }
 
-    pub(super) async fn read(storage: &Storage) -> Result<Self, Failure> {
+    pub(super) fn put(&self, batch: &mut Batch) -> Result<(), Failure> {
+        if self.names.is_empty() {
+            return Ok(());
+        }
+        put_setting(self, batch)
+    }
+
+    pub(crate) async fn read(storage: &Storage) -> Result<Self, Failure> {
         match storage.get(&setting_path::<Self>(), Layer::Barrier).await? {
             Some(stored) => Ok(stored.to_record(Self::FOLDER)?),
             None => Ok(Self::default()),
