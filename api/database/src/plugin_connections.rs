@@ -76,11 +76,11 @@ pub(crate) async fn configure_plugin(
     let _leadership = hold_leadership(cx, connection)?;
     let driver = PluginDriver::separate(cx, connection.clone())?;
     let returned = with_database_timeout(driver.configure(drivers::cache_key(cx, name), verify));
-    let returned = returned.await.map_err(|error| match error {
-        Failure::Refused(reason) | Failure::Away(reason) => {
-            Failure::BadRequest(format!("error creating database object: {reason}"))
+    let returned = returned.await.map_err(|error| {
+        if let Failure::Refused(reason) | Failure::Away(reason) = &error {
+            return Failure::BadRequest(format!("error creating database object: {reason}"));
         }
-        error => error,
+        error
     })?;
 
     let password = connection.password.clone();

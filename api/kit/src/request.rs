@@ -173,6 +173,11 @@ pub trait MountLookup: Send + Sync {
     /// Returns the path (such as `auth/approle/`) and the type of the mount with this accessor.
     fn by_accessor(&self, accessor: &str) -> Option<(String, String)>;
 
+    /// Whether an auth method is served by an external plugin of this name.
+    fn has_auth_plugin(&self, _name: &str) -> bool {
+        false
+    }
+
     /// The namespace's ID.
     fn namespace_id(&self) -> &str {
         "root"

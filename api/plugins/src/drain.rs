@@ -42,12 +42,17 @@ impl RequestGate {
     pub(crate) async fn drain(&self) -> DrainGuard {
         self.0.send_modify(|counts| counts.drains += 1);
         let guard = DrainGuard(self.clone());
-        let mut counts = self.0.subscribe();
-        let idle = counts.wait_for(|counts| counts.requests == 0);
-        if tokio::time::timeout(DRAIN_TIMEOUT, idle).await.is_err() {
+        if !self.wait_until_idle(DRAIN_TIMEOUT).await {
             tracing::warn!("requests to plugins are still in flight, and may fail");
         }
         guard
+    }
+
+    /// Returns whether all requests have finished within `limit`.
+    pub(crate) async fn wait_until_idle(&self, limit: Duration) -> bool {
+        let mut counts = self.0.subscribe();
+        let idle = counts.wait_for(|counts| counts.requests == 0);
+        tokio::time::timeout(limit, idle).await.is_ok()
     }
 }
 
@@ -55,7 +60,7 @@ impl Drop for RequestTicket {
     fn drop(&mut self) {
         self.0.0.send_if_modified(|counts| {
             counts.requests -= 1;
-            counts.drains > 0
+            counts.requests == 0
         });
     }
 }

@@ -53,6 +53,7 @@ struct MountSlot {
     backend: tokio::sync::Mutex<Option<Arc<Backend>>>,
     /// Bounds the requests that wait for that.
     waiters: Semaphore,
+    requests: RequestGate,
     /// Failures to set the instance up.
     faults: Faults,
 }
@@ -189,6 +190,7 @@ impl PluginHost {
         let slot = Arc::new(MountSlot {
             backend: tokio::sync::Mutex::default(),
             waiters: Semaphore::new(MAX_CALLS),
+            requests: RequestGate::default(),
             faults: Faults::default(),
         });
         mounts.insert(uuid.to_owned(), Arc::clone(&slot));
@@ -297,6 +299,16 @@ impl PluginHost {
     /// [drain](PluginHost::drain).
     pub fn begin_request(&self) -> Result<RequestTicket, Failure> {
         self.gate.admit()
+    }
+
+    /// Counts a request as in flight for the mount with this UUID.
+    pub fn begin_mount_request(&self, uuid: &str) -> Result<RequestTicket, Failure> {
+        self.mount_slot(uuid).requests.admit()
+    }
+
+    /// Waits for the requests to a mount, and returns whether they have finished within `limit`.
+    pub async fn finish_mount_requests(&self, uuid: &str, limit: Duration) -> bool {
+        self.mount_slot(uuid).requests.wait_until_idle(limit).await
     }
 
     /// Prepares a leadership transfer: admits no request until the result is dropped, and waits a

@@ -63,10 +63,11 @@ fn collect_files(node: &ConfigNode, paths: &mut Vec<PathBuf>) {
         return;
     };
     let text = |key: &str| {
-        entries.iter().find_map(|entry| match &entry.node.value {
-            ConfigValue::Text(text) if entry.name == key => Some(text.as_str()),
-            _ => None,
-        })
+        let entry = entries.iter().find(|entry| entry.name == key)?;
+        let ConfigValue::Text(text) = &entry.node.value else {
+            return None;
+        };
+        Some(text.as_str())
     };
     let files = [
         text("file_path").filter(|path| !matches!(*path, "stdout" | "stderr" | "discard")),

@@ -6,11 +6,14 @@
 | `process` (read) | Its `pid`, `arguments`, `environment`, number of `instances`, and count of `rollbacks` |
 | `next` (write) | The next request gets this reply, a `response` and an `error` as in wire.py. With `operation`, the next request of that operation |
 | `host` (write) | Calls `method` of `wire.HOST` with `arguments`, and returns the `reply`, or the gRPC `status` |
+
+A read or an update with the field `wait_for` is executed once that file exists.
 """
 
 import json
 import os
 import sys
+import time
 
 import grpc
 from go_plugin import Plugin
@@ -119,6 +122,8 @@ class Backend:
             return {"response": reply.get("response"), "error": reply.get("error")}
         if operation == "help":
             return data(help=f"Help for '{path}'.", see_also=None, openapi={"openapi": "3.0.2", "paths": {}})
+        while operation in ("read", "update") and "wait_for" in body and not os.path.exists(body["wait_for"]):
+            time.sleep(0.01)
         try:
             return self.respond(operation, path, body, request)
         except (RuntimeError, grpc.RpcError) as failure:

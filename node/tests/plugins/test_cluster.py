@@ -64,6 +64,7 @@ def test_followers_forward_to_the_leaders_plugin(site):
         writer.write("moving/kv/a", by=writer.name)
         assert reader.read("moving/kv/a") == {"by": writer.name}
         assert writer.http("GET", "/v1/moving/open/exact").ok and writer.http("GET", "/v1/moving/echo/x").status_code == 403
+        assert writer.http("HEAD", "/v1/moving/open/exact").status_code == 200
         lease_id = writer.ask("GET", "moving/creds/a")["lease_id"]
         reader.write("sys/leases/renew", lease_id=lease_id)
         reader.write("sys/leases/revoke", lease_id=lease_id, sync=True)

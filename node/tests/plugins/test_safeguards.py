@@ -53,6 +53,40 @@ def test_a_controlled_request_reaches_the_plugin_only_after_its_approval(strongr
     assert strongroom.read("controlled/kv/a") == {"value": "approved"}
 
 
+def test_a_released_request_gets_no_headers_of_the_unwrapping(strongroom):
+    strongroom.mount("released")
+    strongroom.write("sys/mounts/released/tune", passthrough_request_headers=["Authorization", "X-Passed"])
+    factor = 'factor "self" {\nidentity {\ngroup_names = ["releasers"]\napprovals = 1\n}\n}'
+    rules = f'path "released/*" {{\ncapabilities = ["read"]\ncontrol_group = {{\n{factor}\n}}\n}}\n'
+    strongroom.write("sys/policies/acl/released", policy=rules + 'path "sys/control-group/*" { capabilities = ["update"] }')
+    strongroom.write("sys/auth/released", type="userpass")
+    logins = []
+    for name in ("requester", "manager"):
+        strongroom.write(f"auth/released/users/{name}", password="p", token_policies="released")
+        logins.append(strongroom.log_in(f"auth/released/login/{name}", password="p"))
+    strongroom.write("identity/group", name="releasers", member_entity_ids=[logins[1]["entity_id"]])
+    requester, manager = (Vault(strongroom.address, login["client_token"]) for login in logins)
+    held = requester.ask("GET", "released/echo/x")["wrap_info"]
+    manager.write("sys/control-group/authorize", accessor=held["accessor"])
+    assert strongroom.http("POST", "/v1/sys/wrapping/unwrap", headers={"Authorization": f"Bearer {held['token']}", "X-Passed": "unapproved"}).ok
+    call = strongroom.calls("released")[-1]
+    assert call["path"] == "echo/x" and not call.get("headers")
+
+
+def test_mfa_applies_to_a_plugins_type_and_to_a_login_without_an_alias(strongroom):
+    strongroom.register("auth", "guarded")
+    strongroom.write("sys/auth/guarded", type="guarded")
+    strongroom.write("auth/guarded/users/named", password="p")
+    strongroom.write("auth/guarded/users/nameless", password="p", auth={"alias": None})
+    assert strongroom.log_in("auth/guarded/login/nameless", password="p")["client_token"]
+    method = strongroom.write("identity/mfa/method/totp", issuer="tests")["data"]["method_id"]
+    strongroom.write("identity/mfa/login-enforcement/guarded", mfa_method_ids=[method], auth_method_types=["guarded"])
+    pending = strongroom.log_in("auth/guarded/login/named", password="p")
+    assert pending["mfa_requirement"] and not pending["client_token"]
+    with pytest.raises(Refused, match="403.*no entity alias"):
+        strongroom.log_in("auth/guarded/login/nameless", password="p")
+
+
 def test_a_lease_that_a_quota_refuses_is_revoked_in_the_plugin(strongroom):
     strongroom.mount("counted")
     strongroom.write("sys/quotas/lease-count/counted", path="counted/", max_leases=2)

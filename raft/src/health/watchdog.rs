@@ -209,7 +209,11 @@ impl Watchdog {
             to,
             "this node is unfit to lead; another voter takes over"
         );
-        let drained = self.drain.run().await;
+        // Work that cannot be stored would only prolong the outage.
+        let drained = match why {
+            UnfitToLead::DiskFull | UnfitToLead::SlowSyncs => self.drain.run().await,
+            UnfitToLead::Damaged | UnfitToLead::SyncHung => None,
+        };
         if let Err(error) = self
             .cluster
             .openraft_handle

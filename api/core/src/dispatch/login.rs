@@ -93,6 +93,8 @@ impl Execution<'_> {
                 core.login_batch(&mount_storage, transaction.finish())
                     .await?,
             );
+        } else if self.target.mount.plugin().is_some() {
+            Box::pin(self.refuse_if_mfa_required(batch)).await?;
         }
 
         // Disabling the auth method concurrently revokes its tokens, and would miss this one.
@@ -109,6 +111,24 @@ impl Execution<'_> {
             outcome: LoginOutcome::Issued { issued, policies },
             changed_policies,
         })
+    }
+
+    /// Refuses a plugin's login without an alias if its mount requires MFA: there is no entity whose
+    /// second factor could be checked.
+    async fn refuse_if_mfa_required(&self, batch: &mut Batch) -> Result<(), ApiError> {
+        let (mounts, mount) = (self.routed.mounts, self.target.mount);
+        let identity_mount = mounts.in_namespace(&mount.namespace).get("identity/");
+        let storage = MountStorage::new(self.storage, identity_mount.ok_or(ApiError::Denied)?);
+        let (store, nobody) = (Transaction::new(&storage), Default::default());
+        let requirements =
+            mfa::collect_mfa_constraints((self.storage, mounts), mount, &store, &nobody, batch);
+        if requirements.await?.is_empty() {
+            return Ok(());
+        }
+        Err(ApiError::DeniedBecause(
+            "permission denied: MFA is required, but the auth method has returned no entity alias"
+                .to_owned(),
+        ))
     }
 
     /// Returns the outcome of a login whose required MFA credentials are missing or wrong, and

@@ -41,8 +41,12 @@ const WITHHELD_HEADER_PREFIXES: [&str; 2] = ["x-strongroom-", "x-vault-token"];
 
 /// What a plugin has done for a request, in any of its attempts on this node.
 struct PluginCall {
-    /// Dropped last, so that a leadership transfer also waits for the revocation of a secret.
+    /// The mount that the request was first routed to. Another may have its path in a later attempt.
+    mount_uuid: String,
+    /// A leadership transfer waits for this one, and the mount's removal for the next. Both last
+    /// until a secret without a lease is queued for revocation.
     ticket: Option<RequestTicket>,
+    mount_ticket: OnceLock<RequestTicket>,
     exists: OnceLock<Result<bool, ApiError>>,
     reply: OnceLock<Reply>,
     /// The secret in the reply. It is revoked when the request ends, unless it `has_lease`.
@@ -56,10 +60,10 @@ impl Drop for PluginCall {
             && !*self.has_lease.get_mut()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            let ticket = self.ticket.take();
+            let tickets = (self.ticket.take(), self.mount_ticket.take());
             runtime.spawn(async move {
                 Box::pin(secret.revoke()).await;
-                drop(ticket);
+                drop(tickets);
             });
         }
     }
@@ -86,14 +90,27 @@ pub(super) fn confirm_lease(request: &ApiRequest) {
 /// # Errors
 /// `NotLeader` on a follower, and during a leadership transfer.
 pub(super) fn admit(routed: &RoutedRequest<'_>) -> Result<(), ApiError> {
-    if routed.target.is_some_and(|it| it.mount.plugin().is_some())
+    let mount = routed.target.map(|target| target.mount);
+    if let Some(call) = call_of(routed.request) {
+        // What the plugin has said applies to no other mount.
+        return match mount {
+            Some(mount) if mount.uuid == call.mount_uuid => Ok(()),
+            _ if call.reply.get().is_some() => Err(ApiError::Refused(
+                "the mount was disabled or moved while its plugin executed the request".to_owned(),
+            )),
+            Some(_) => Err(ApiError::Overloaded("the mount was replaced; try again")),
+            None => Ok(()),
+        };
+    }
+    if let Some(mount) = mount.filter(|mount| mount.plugin().is_some())
         && matches!(routed.mode, DispatchMode::Execute)
         && !routed.is_dr_secondary
-        && call_of(routed.request).is_none()
         && let Ok(plugins) = routed.core.plugins()
     {
         let call = Arc::new(PluginCall {
+            mount_uuid: mount.uuid.clone(),
             ticket: Some(plugins.begin_request()?),
+            mount_ticket: OnceLock::new(),
             exists: OnceLock::new(),
             reply: OnceLock::new(),
             secret: OnceLock::new(),
@@ -215,7 +232,9 @@ impl PluginRequest<'_> {
             message.display_name = caller.display_name.to_owned();
             message.entity_id = caller.entity_id.to_owned();
         }
-        for name in &mount.config.passthrough_request_headers {
+        // The headers of a request that a control group has released are those of the unwrapping.
+        let passed = mount.config.passthrough_request_headers.iter();
+        for name in passed.filter(|_| api_request.approval.is_none()) {
             let name = name.to_ascii_lowercase();
             let values = api_request.headers.get_all(&name).iter();
             let values = values.filter_map(|value| value.to_str().ok());
@@ -238,6 +257,8 @@ impl PluginRequest<'_> {
     async fn execute(&self, call: &Arc<PluginCall>) -> Result<(), ApiError> {
         let message = self.message(self.authorized_operation().await?);
         let backend = self.backend().await?;
+        let plugins = self.routed.core.plugins()?;
+        let _ = (call.mount_ticket).set(plugins.begin_mount_request(self.target.mount).await?);
         let RoutedRequest { mounts, now_ms, .. } = *self.routed;
         let mount = mounts.find_by_uuid(&self.target.mount.uuid);
         let mount = Arc::clone(mount.ok_or(ApiError::Overtaken)?);

@@ -121,6 +121,7 @@ pub(crate) fn endpoint_properties(
 fn repairs_connection(mount: &Mount, operation: Operation, relative_path: &str) -> bool {
     let is_connection = match mount.kind.as_str() {
         "database" => relative_path.starts_with("config/"),
+        "plugin" => !mount.is_auth() && relative_path.split('/').next() == Some("config"),
         "rabbitmq" => relative_path == "config/connection",
         _ => mount.is_credential_engine() && matches!(relative_path, "config" | "config/root"),
     };

@@ -294,6 +294,10 @@ impl Service {
         if !server.from_follower {
             response.headers.remove(&NOT_LEADER);
         }
+        if server.from_follower && shared.method == http::Method::HEAD {
+            // Over HTTP/2 the body would be sent, and the follower would reject the response.
+            (response.body, response.stream) = (bytes::Bytes::new(), None);
+        }
         if let Some(decision) = shared.rate_limit.get() {
             decision.set_headers(&mut response);
         }

@@ -243,7 +243,7 @@ async fn validate_enforcement(
     if enforcement
         .auth_method_types
         .iter()
-        .any(|kind| !AUTH_METHOD_TYPES.contains(&kind.as_str()))
+        .any(|kind| !AUTH_METHOD_TYPES.contains(&kind.as_str()) && !mounts.has_auth_plugin(kind))
     {
         return invalid("one of the auth method types provided is invalid");
     }

@@ -55,6 +55,8 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// A shorter call says nothing about the process when it times out.
 const MIN_HANG: Duration = Duration::from_secs(20);
+/// How long the other calls of a process get once one has hung.
+const HANG_GRACE: Duration = Duration::from_secs(90);
 /// How long the exit status may arrive after the end of a pipe or connection.
 const EXIT_DELAY: Duration = Duration::from_secs(1);
 
@@ -278,7 +280,10 @@ impl Process {
         let Ok(reply) = timeout(limit, self.client.call(method, multiplex_id, message)).await
         else {
             if limit >= MIN_HANG && life.completed_calls.load(Relaxed) == completed {
-                return Err(life.end(PluginError::Hung));
+                // It may be deadlocked, or only wait for a slow system, so other calls may finish.
+                let plugin = &life.label;
+                tracing::warn!(plugin, "a plugin finishes no call, and is replaced");
+                self.retire(HANG_GRACE);
             }
             return Err(PluginError::Timeout(limit.as_secs()));
         };

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use strongroom_core::ports::replication::{
     DrConnection, DrMode, DrSealProtection, DrState, DrStatus,
 };
+use strongroom_responses::conditions::{Condition, ConditionKind};
 use url::Url;
 
 use super::{
@@ -295,6 +296,9 @@ impl SiteChecks {
             } else {
                 has_working_node = true;
             }
+            if mode != DrMode::Primary {
+                self.warnings.extend(unavailable_plugins(id, node));
+            }
         }
         // A lost node is a reason to leave a site, as long as the site can store its demotion.
         if mode == DrMode::Primary && (has_working_node || !has_seal_fault) {
@@ -490,6 +494,18 @@ fn members<'v>(data: Option<&'v Value>, name: &str) -> Vec<(&'v String, &'v Valu
 }
 
 /// The seal type of each seal key in `state`.
+/// A warning for each plugin that the secondary's node `id` cannot run, according to its `report`.
+fn unavailable_plugins(id: &str, report: &Value) -> Vec<String> {
+    let conditions = report.get("conditions").cloned().unwrap_or_default();
+    let conditions: Vec<Condition> = serde_json::from_value(conditions).unwrap_or_default();
+    let conditions = conditions.into_iter();
+    conditions
+        .filter(|condition| condition.kind == ConditionKind::PluginUnavailable)
+        .filter_map(|condition| condition.detail)
+        .map(|cause| format!("the secondary's node {id:?} cannot run the plugin {cause}"))
+        .collect()
+}
+
 fn seal_types<'v>(rewrap: &'v Value, state: &str) -> Vec<&'v str> {
     let keys = rewrap.get("seal_keys").and_then(Value::as_array);
     let keys = keys.into_iter().flatten();
@@ -514,4 +530,20 @@ pub(super) fn has_hsm(
     let mut types = seal_types(rewrap.get("data").unwrap_or(&Value::Null), "active");
     types.push(site::text(&status, "/type")?);
     Ok(types.iter().all(|kind| *kind == "pkcs11"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_plugin_that_a_node_cannot_run_becomes_a_warning() {
+        let condition = |kind: &str| json!({"kind": kind, "severity": "warning", "message": "", "detail": "secret/a: why"});
+        let conditions = ["plugin-unavailable", "plugins-unconfined"].map(condition);
+        assert_eq!(
+            unavailable_plugins("n", &json!({ "conditions": conditions })),
+            [r#"the secondary's node "n" cannot run the plugin secret/a: why"#]
+        );
+        assert!(unavailable_plugins("n", &json!({})).is_empty());
+    }
 }

@@ -157,6 +157,11 @@ impl strongroom_kit::MountLookup for NamespaceMounts<'_> {
         Some((mount.local_path().to_owned(), mount.type_name().to_owned()))
     }
 
+    fn has_auth_plugin(&self, name: &str) -> bool {
+        let is_named = |mount: &Mount| mount.plugin().is_some_and(|plugin| plugin.name == name);
+        self.iter().any(|mount| mount.is_auth() && is_named(mount))
+    }
+
     fn namespace_id(&self) -> &str {
         self.namespace.id()
     }

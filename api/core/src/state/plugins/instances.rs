@@ -15,11 +15,15 @@ use super::{catalog, leadership::Plugins, services::Services};
 use crate::{
     message::error::ApiError,
     ports::RequestId,
-    state::mounts::{Mount, MountTable},
+    state::{
+        core::Core,
+        mounts::{Mount, MountTable},
+    },
     storage::Batch,
 };
 
 const STORAGE_TIMEOUT: Duration = Duration::from_secs(15);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn plugin_of(mount: &Mount) -> Result<&MountPlugin, ApiError> {
     let plugin = mount.plugin();
@@ -39,6 +43,24 @@ pub(crate) fn server_request(mount: &Mount, operation: &str, path: &str) -> Requ
     }
 }
 
+impl Core {
+    /// Waits for the requests that the plugin of a tainted mount is still executing. The secrets
+    /// that they create get no lease, and can be revoked only while the mount has its data.
+    pub(crate) async fn finish_plugin_requests(&self, mount: &Mount) -> Result<(), ApiError> {
+        if let (Some(host), Some(_)) = (self.plugin_host(), mount.plugin())
+            && !host
+                .finish_mount_requests(&mount.uuid, FINISH_TIMEOUT)
+                .await
+        {
+            return Err(ApiError::bad_request(
+                "the mount is disabled, but its plugin is still executing requests; it is removed \
+                 when they have finished",
+            ));
+        }
+        Ok(())
+    }
+}
+
 impl Plugins<'_> {
     /// Counts a request to a plugin as in flight. Fails on a follower, and while leadership is being
     /// transferred.
@@ -46,6 +68,20 @@ impl Plugins<'_> {
         let leading_term = self.core.storage().leading_term();
         leading_term.ok_or(ApiError::NotLeader)?;
         self.runtime.host.begin_request()
+    }
+
+    /// Counts a request as in flight for `mount`, whose removal then waits for it. A conflict if the
+    /// removal has begun since the request was routed.
+    pub(crate) async fn begin_mount_request(
+        self,
+        mount: &Mount,
+    ) -> Result<RequestTicket, ApiError> {
+        let ticket = self.runtime.host.begin_mount_request(&mount.uuid)?;
+        let mounts = self.core.mount_table().await?;
+        match mounts.find_by_uuid(&mount.uuid) {
+            Some(current) if current.tainted == mount.tainted => Ok(ticket),
+            Some(_) | None => Err(ApiError::Overtaken),
+        }
     }
 
     fn setup(self, entry: CatalogEntry, mount: &Mount, term: Option<u64>) -> BackendSetup {

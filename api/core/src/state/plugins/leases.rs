@@ -282,8 +282,7 @@ impl UnissuedSecret {
         let storage = self.core.storage();
         let mounts = self.core.mount_table().await?;
         let mount = mounts.find_by_uuid(&self.mount.uuid);
-        // A mount that is being disabled may have executed its revocations already.
-        let mount = mount.filter(|it| !it.tainted).ok_or(Failure::NotFound)?;
+        let mount = mount.ok_or(Failure::NotFound)?;
         let mount_storage = MountStorage::new(storage, mount);
         let store = Transaction::new(&mount_storage);
         let lease = store_secret(

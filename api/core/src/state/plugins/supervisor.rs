@@ -121,8 +121,9 @@ impl Core {
 
     /// The plugins that are registered or mounted, and that this node cannot run.
     pub async fn unavailable_plugins(&self) -> Result<Vec<(CatalogEntry, PluginError)>, ApiError> {
-        let entries = catalog::list(self.storage()).await?;
+        // In this order, a node that is catching up sees the entry of each mount that it sees.
         let mounts = self.mount_table().await?;
+        let entries = catalog::list(self.storage()).await?;
         let mounted = mounts.mounts.values().filter_map(|mount| {
             let plugin = mount.plugin()?;
             Some((mount.plugin_type(), &plugin.name, &plugin.version))

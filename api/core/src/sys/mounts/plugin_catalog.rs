@@ -185,7 +185,7 @@ async fn read_plugin(
             return Ok(Data(PluginResponse {
                 args: is_root.then(|| entry.args.clone()),
                 builtin: false,
-                command: is_root.then(|| entry.command.clone()).unwrap_or_default(),
+                command: if is_root { entry.command.as_str() } else { "" }.to_owned(),
                 deprecation_status: None,
                 name,
                 sha256: entry.sha256.clone(),
@@ -268,8 +268,10 @@ fn verbatim_list(field: &str, value: Value) -> Result<Vec<String>, Failure> {
         Value::Null => Ok(Vec::new()),
         Value::String(item) if item.is_empty() => Ok(Vec::new()),
         Value::String(item) => Ok(vec![item]),
-        list => serde_json::from_value(list)
-            .map_err(|_| Failure::BadRequest(format!("{field} must be a list of strings"))),
+        list @ (Value::Array(_) | Value::Bool(_) | Value::Number(_) | Value::Object(_)) => {
+            serde_json::from_value(list)
+                .map_err(|_| Failure::BadRequest(format!("{field} must be a list of strings")))
+        }
     }
 }
 

@@ -18,6 +18,7 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(150);
 
 /// A mount's accessor and a connection's name.
 type ConnectionKey = (String, String);
+type Initialized = Result<Arc<dyn PluginChannel>, Failure>;
 
 static SLOTS: Mutex<BTreeMap<ConnectionKey, Arc<InstanceSlot>>> = Mutex::new(BTreeMap::new());
 
@@ -27,7 +28,7 @@ pub(super) struct InstanceSlot {
     revision: String,
     was_used: AtomicBool,
     /// The outcome of the last initialization, and when it ended.
-    outcome: tokio::sync::Mutex<Option<(Result<Arc<dyn PluginChannel>, Failure>, Instant)>>,
+    outcome: tokio::sync::Mutex<Option<(Initialized, Instant)>>,
 }
 
 impl InstanceSlot {

@@ -149,7 +149,8 @@ pub(super) fn plugin_unavailable(nodes: &[ReportingNode<'_>], findings: &mut Fin
             name,
             format!("A plugin's mounts fail while this node is the leader: {cause}."),
             format!(
-                "install -m 0755 PROGRAM PLUGIN_DIRECTORY  # on {name}, or deregister the plugin"
+                "install -m 0755 PROGRAM PLUGIN_DIRECTORY  # on {name}; or correct the catalog with \
+                 `strongroom plugin register` or `deregister`"
             ),
         );
     }

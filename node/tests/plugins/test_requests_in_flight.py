@@ -1,0 +1,68 @@
+"""A mount is disabled or replaced while its plugin executes a request."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from servers import Refused, Vault
+from three_nodes import eventually
+
+
+def wait_until_executing(server, mount, path):
+    eventually(lambda: any(call["call"] == "HandleRequest" and call.get("path") == path for call in server.calls(mount)))
+
+
+@pytest.mark.parametrize("namespace", ["", "doomed/"])
+def test_a_credential_that_is_issued_while_its_mount_is_removed_is_revoked(strongroom, tmp_path, namespace):
+    # The witness shares the process, and so its record of calls.
+    witness = f"witness{len(namespace)}"
+    strongroom.mount(witness)
+    if namespace:
+        strongroom.write(f"sys/namespaces/{namespace[:-1]}")
+    strongroom.write(f"{namespace}sys/mounts/removed", type=witness)
+    client, remover = (Vault(strongroom.address, strongroom.token) for _ in range(2))
+    with ThreadPoolExecutor() as pool:
+        try:
+            issuing = pool.submit(client.ask, "GET", f"{namespace}removed/creds/a?wait_for={tmp_path}/go")
+            wait_until_executing(strongroom, witness, "creds/a")
+            removing = pool.submit(remover.ask, "DELETE", f"sys/namespaces/{namespace[:-1]}" if namespace else "sys/mounts/removed")
+            eventually(lambda: strongroom.http("GET", f"/v1/{namespace}removed/open/exact").status_code != 200)
+        finally:
+            (tmp_path / "go").touch()
+        removing.result()
+        with pytest.raises(Refused):
+            issuing.result()
+
+    calls = []
+    eventually(lambda: calls.extend(strongroom.calls(witness)) or any(call["call"] == "Cleanup" for call in calls))
+    # It is revoked while the mount still has its data, which is before the instance is closed.
+    assert [call.get("operation", call["call"]) for call in calls if call.get("operation") != "read"] == ["revoke", "Cleanup"]
+
+
+def test_a_login_gets_no_token_of_the_mount_that_has_taken_its_path(strongroom, tmp_path):
+    strongroom.register("auth", "replaced")
+    strongroom.write("sys/auth/replaced", type="replaced")
+    strongroom.write("auth/replaced/users/u", password="p")
+    with ThreadPoolExecutor() as pool:
+        try:
+            login = pool.submit(strongroom.log_in, "auth/replaced/login/u", password="p", wait_for=str(tmp_path / "go"))
+            wait_until_executing(strongroom, "auth/replaced", "login/u")
+            strongroom.write("sys/remount", **{"from": "auth/replaced", "to": "auth/moved"})
+            strongroom.write("sys/auth/replaced", type="replaced")
+        finally:
+            (tmp_path / "go").touch()
+        with pytest.raises(Refused, match="disabled or moved"):
+            login.result()
+
+
+def test_a_mount_whose_leases_cannot_be_revoked_still_accepts_its_configuration(strongroom):
+    strongroom.mount("repaired")
+    strongroom.ask("GET", "repaired/creds/a")
+    strongroom.write("repaired/next", operation="revoke", error={"message": "the other system refuses"})
+    with pytest.raises(Refused, match="repair its config"):
+        strongroom.ask("DELETE", "sys/mounts/repaired")
+    # This plugin has no configuration, so its own error shows that the request has reached it.
+    with pytest.raises(Refused, match="unsupported path"):
+        strongroom.write("repaired/config/access", token="new")
+    with pytest.raises(Refused, match="no handler"):
+        strongroom.read("repaired/creds/a")
+    strongroom.ask("DELETE", "sys/mounts/repaired")
