@@ -5,8 +5,8 @@ use crate::{
     ConversionReport, FindingEffect, ImportError, ImportRecordCounts, ImportSink, SourceSnapshot,
     differences, engines, identity,
     job::{ConversionContext, MountJob, SourceNamespace},
-    methods, missing_files,
-    plugins::{self, PluginOptions, PluginSelector},
+    methods, missing_files, plugin_records,
+    plugins::{PluginOptions, PluginSelector},
     source::{ConversionStatus, SourceOrigin},
     system, tokens,
 };
@@ -52,7 +52,7 @@ pub fn convert_with_plugins(
                 "identity" => identity::convert(&job, &namespaces)?,
                 // Converted below, for all namespaces together.
                 "token" | "cubbyhole" => {}
-                _ if mount.target.plugin().is_some() => plugins::copy_records(&job)?,
+                _ if mount.target.plugin().is_some() => plugin_records::copy_records(&job)?,
                 _ if namespace.local_path(mount).starts_with("auth/") => methods::convert(&job)?,
                 _ => engines::convert(&job)?,
             }

@@ -30,6 +30,7 @@ mod methods;
 mod missing_files;
 #[cfg(test)]
 mod old_version_tests;
+mod plugin_records;
 mod plugins;
 mod report;
 mod root_rotation;
@@ -38,6 +39,7 @@ mod root_rotation_tests;
 pub mod server;
 pub mod snapshot;
 mod source;
+mod storable_path;
 mod system;
 #[cfg(test)]
 mod testing;

@@ -90,7 +90,8 @@ pub(crate) const EXCLUDED_PATHS: &[&str] = &[
     "seal/src/pkcs11/helper/",
     // Vault's protocols for plugins, and what a server passes to its own launcher.
     "api/database/src/drivers/plugin/messages.rs",
-    "api/plugins/src/backend/",
+    "api/plugins/src/backend/messages.rs",
+    "api/plugins/src/backend/services.rs",
     "api/plugins/src/grpc.rs",
     "api/plugins/src/instance.rs",
     "api/plugins/src/launcher.rs",

@@ -1,25 +1,34 @@
-//! Reads and converts the source's plugin catalog.
+//! Reads the source's plugin catalog.
 //!
 //! An entry is stored at `TYPE/NAME` or `TYPE/NAME/VERSION`, and Vault's pinned version of a plugin
 //! at `pinned/TYPE/NAME`.
 
 use strongroom_api::{import::layout, namespaces::Namespace};
-use strongroom_kit::{Cx, encoding};
+use strongroom_kit::encoding;
 use strongroom_plugins::{CatalogEntry, PluginType, canonical_version};
 
-use super::{PluginId, SourcePluginUse, selection::default_entry};
+use super::options::{PluginId, default_entry};
 use crate::{
     ImportError, SourceProduct, SourceSnapshot,
     error::ConversionError,
-    job::MountJob,
-    source::{ConversionStatus, SourceFolder, json_record::JsonRecord},
+    source::{SourceFolder, json_record::JsonRecord},
 };
 
-const CATALOG_PREFIX: &str = "core/plugin-catalog/";
-const RUNTIME_CATALOG_PREFIX: &str = "core/plugin-runtime-catalog/";
+pub(crate) const CATALOG_PREFIX: &str = "core/plugin-catalog/";
+
+/// How a mount or database connection of the source names what runs it.
+pub(crate) struct SourcePluginUse<'a> {
+    pub(crate) kind: PluginType,
+    pub(crate) name: &'a str,
+    /// Its `plugin_version`, which may be empty or that of a built-in plugin.
+    pub(crate) version: &'a str,
+    pub(crate) overrides_pin: bool,
+    /// Whether the source has recorded that an external plugin ran it.
+    pub(crate) ran_externally: bool,
+}
 
 /// The catalog of the source's root namespace.
-pub(super) struct SourceCatalog<'a>(SourceFolder<'a>);
+pub(crate) struct SourceCatalog<'a>(SourceFolder<'a>);
 
 impl<'a> SourceCatalog<'a> {
     pub(super) fn new(source: &'a SourceSnapshot) -> Self {
@@ -40,7 +49,7 @@ impl<'a> SourceCatalog<'a> {
     }
 
     /// Fails if there is no such entry, or if Strongroom cannot run it.
-    pub(super) fn entry(&self, id: &PluginId) -> Result<CatalogEntry, ConversionError> {
+    pub(crate) fn entry(&self, id: &PluginId) -> Result<CatalogEntry, ConversionError> {
         let mut record = self.record(id)?;
         let is_container = !record.take::<String>("oci_image")?.is_empty();
         if is_container || record.take("oci")? || record.take("download")? {
@@ -96,7 +105,7 @@ impl<'a> SourceCatalog<'a> {
 
     /// The built-in type that replaces a plugin of OpenBao, which publishes several engines and
     /// auth methods only as plugins. They store what the built-in ones of Vault do.
-    pub(super) fn replacement(
+    pub(crate) fn replacement(
         &self,
         kind: PluginType,
         name: &str,
@@ -132,7 +141,7 @@ impl<'a> SourceCatalog<'a> {
 }
 
 /// The entry that is stored at `path`. Its name may contain slashes.
-fn parse_path(path: &str) -> Option<PluginId> {
+pub(crate) fn parse_path(path: &str) -> Option<PluginId> {
     let (kind, rest) = path.split_once('/')?;
     let is_version = |text: &str| canonical_version(text).is_ok_and(|canonical| canonical == text);
     let versioned = rest.rsplit_once('/').filter(|(_, last)| is_version(last));
@@ -142,70 +151,4 @@ fn parse_path(path: &str) -> Option<PluginId> {
         name: name.to_owned(),
         version: version.to_owned(),
     })
-}
-
-/// Converts the catalogs of the namespace whose `sys/` is the job's mount.
-pub(crate) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
-    let records = job.context.source.folder(&job.namespace.folder);
-    for catalog in [CATALOG_PREFIX, RUNTIME_CATALOG_PREFIX] {
-        for name in records.relative_paths(catalog) {
-            let path = [catalog, name].concat();
-            let status = job.convert_atomically(&path, || match catalog {
-                CATALOG_PREFIX => convert_record(job, name),
-                _ => Err(ConversionError::skipped(
-                    "container runtimes are not supported",
-                )),
-            })?;
-            records.mark(&path, status.unwrap_or(ConversionStatus::Reported));
-        }
-    }
-    Ok(())
-}
-
-/// In an atomic conversion: converts the record at `path` of the catalog.
-fn convert_record(job: &MountJob<'_, '_>, path: &str) -> Result<ConversionStatus, ConversionError> {
-    let plugins = &job.context.plugins;
-    // The plugin of a seal.
-    if path.starts_with("kms/") && job.source.product() == SourceProduct::OpenBao {
-        return Ok(ConversionStatus::Unneeded);
-    }
-    let id = parse_path(path);
-    if let Some(id) = &id {
-        let mut mapped = plugins.options.mappings.iter().map(|one| &one.plugin);
-        let is_kept = plugins.is_supported
-            && mapped.any(|plugin| (plugin.kind, &plugin.name) == (id.kind, &id.name));
-        if !is_kept && plugins.catalog.replacement(id.kind, &id.name)?.is_some() {
-            return Ok(ConversionStatus::Unneeded);
-        }
-    }
-    if !plugins.is_supported {
-        return Err(ConversionError::Skipped(plugins.level_advice()));
-    }
-    if !job.namespace.path.is_empty() {
-        return Err(ConversionError::skipped(
-            "only the root namespace has a plugin catalog",
-        ));
-    }
-    if let Some(plugin) = path.strip_prefix("pinned/") {
-        let reason = "pins are not supported, so the pinned version is set on each mount and \
-                      connection of the plugin";
-        job.report_difference(plugin, reason);
-        return Ok(ConversionStatus::Converted);
-    }
-
-    let id = id.ok_or_else(|| ConversionError::skipped("the plugin's type is not known"))?;
-    if plugins.options.is_registered(&id) {
-        let reason = "the cluster's own catalog entry is kept in place of the source's";
-        job.report_difference(&id.to_string(), reason);
-        return Ok(ConversionStatus::Unneeded);
-    }
-    let entry = plugins.catalog.entry(&id)?;
-    job.run_in_engine_without_readback(async |cx: Cx<'_>| {
-        cx.store.put(&entry.record_name(), &entry)
-    })?;
-    job.report_difference(
-        &format!("{id}: {}, SHA-256 {}", entry.command, entry.sha256),
-        "every node needs the file of this plugin in its plugin_directory",
-    );
-    Ok(ConversionStatus::Converted)
 }

@@ -1,4 +1,4 @@
-//! Converts what belongs to external plugins: the catalog, and the data of their mounts.
+//! Decides which mounts and database connections are imported onto which external plugin.
 //!
 //! Invariants
 //! - A mount or database connection is imported onto a plugin only if the cluster's catalog has
@@ -8,7 +8,6 @@
 //!   plugin, and the operator's mappings have no effect.
 
 mod catalog;
-mod data;
 mod options;
 mod selection;
 #[cfg(test)]
@@ -16,8 +15,7 @@ mod tests;
 
 pub use self::options::{PluginMapping, PluginOptions};
 pub(crate) use self::{
-    catalog::convert as convert_catalog,
-    data::{convert_lease, convert_login, copy_records},
+    catalog::{CATALOG_PREFIX, SourcePluginUse, parse_path},
     options::PluginId,
-    selection::{PluginSelector, SourcePluginUse, TargetBackend},
+    selection::{PluginSelector, TargetBackend},
 };

@@ -4,8 +4,7 @@ use std::{fmt, str::FromStr};
 
 use strongroom_plugins::{CatalogEntry, PluginType, canonical_version};
 
-use super::PluginSelector;
-use crate::{ImportError, SourceSnapshot};
+use crate::ImportError;
 
 /// Identifies an entry of a catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +29,7 @@ impl fmt::Display for PluginId {
 pub struct PluginMapping {
     pub(super) source_type: String,
     /// Its version is empty if the operator has named none.
-    pub(super) plugin: PluginId,
+    pub(crate) plugin: PluginId,
 }
 
 impl FromStr for PluginMapping {
@@ -62,7 +61,7 @@ impl FromStr for PluginMapping {
 /// What a conversion needs to know about plugins.
 #[derive(Clone, Debug, Default)]
 pub struct PluginOptions {
-    pub(super) mappings: Vec<PluginMapping>,
+    pub(crate) mappings: Vec<PluginMapping>,
     /// The entries of the cluster's catalog. `None` in a dry run, which assumes that the plugins of
     /// the mappings are registered.
     pub(super) registered: Option<Vec<PluginId>>,
@@ -96,27 +95,20 @@ impl PluginOptions {
         self.registered = Some(ids.collect());
     }
 
-    /// Fails if a mapping names a plugin that is in neither the cluster's catalog nor that of
-    /// `source`.
-    pub fn check(&self, source: &SourceSnapshot) -> Result<(), ImportError> {
-        let selector = PluginSelector::new(source, self.clone(), u32::MAX);
-        for PluginMapping { plugin, .. } in &self.mappings {
-            if selector.find_mapped(plugin)?.is_none() {
-                return Err(ImportError::Unsupported(format!(
-                    "-plugin names {plugin}, which is not in the cluster's catalog; run \
-                     `strongroom plugin register` first, and then import again"
-                )));
-            }
-        }
-        Ok(())
-    }
-
     pub(super) fn mapping(&self, kind: PluginType, source_type: &str) -> Option<&PluginMapping> {
         let mut mappings = self.mappings.iter();
         mappings.find(|mapping| mapping.plugin.kind == kind && mapping.source_type == source_type)
     }
 
-    pub(super) fn is_registered(&self, id: &PluginId) -> bool {
+    pub(crate) fn is_registered(&self, id: &PluginId) -> bool {
         self.registered.iter().flatten().any(|other| other == id)
     }
+}
+
+/// Among the entries of one plugin, the unversioned one, or else the newest.
+pub(super) fn default_entry(entries: &[PluginId]) -> Option<PluginId> {
+    let versions = || entries.iter().map(|id| id.version.as_str());
+    let unversioned = versions().find(|version| version.is_empty());
+    let version = unversioned.or_else(|| CatalogEntry::newest_version(versions()))?;
+    entries.iter().find(|id| id.version == version).cloned()
 }

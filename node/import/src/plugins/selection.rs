@@ -3,21 +3,13 @@
 use std::cell::RefCell;
 
 use strongroom_kit::Feature;
-use strongroom_plugins::{CatalogEntry, PluginType};
+use strongroom_plugins::PluginType;
 
-use super::{PluginId, PluginMapping, PluginOptions, catalog::SourceCatalog};
+use super::{
+    catalog::{SourceCatalog, SourcePluginUse},
+    options::{PluginId, PluginMapping, PluginOptions, default_entry},
+};
 use crate::{FindingEffect, ImportError, ImportFinding, SourceSnapshot, error::ConversionError};
-
-/// How a mount or database connection of the source names what runs it.
-pub(crate) struct SourcePluginUse<'a> {
-    pub(crate) kind: PluginType,
-    pub(crate) name: &'a str,
-    /// Its `plugin_version`, which may be empty or that of a built-in plugin.
-    pub(crate) version: &'a str,
-    pub(crate) overrides_pin: bool,
-    /// Whether the source has recorded that an external plugin ran it.
-    pub(crate) ran_externally: bool,
-}
 
 /// What runs a mount or database connection after the import.
 pub(crate) enum TargetBackend {
@@ -29,10 +21,10 @@ pub(crate) enum TargetBackend {
 }
 
 pub(crate) struct PluginSelector<'a> {
-    pub(super) catalog: SourceCatalog<'a>,
-    pub(super) options: PluginOptions,
+    pub(crate) catalog: SourceCatalog<'a>,
+    pub(crate) options: PluginOptions,
     /// Whether the cluster's feature level allows plugins.
-    pub(super) is_supported: bool,
+    pub(crate) is_supported: bool,
     /// The mappings that no mount or connection has used so far.
     unused_mappings: RefCell<Vec<PluginMapping>>,
 }
@@ -104,7 +96,7 @@ impl<'a> PluginSelector<'a> {
         )
     }
 
-    pub(super) fn level_advice(&self) -> String {
+    pub(crate) fn level_advice(&self) -> String {
         format!(
             "plugins need feature level {}: discard the import, run `strongroom operator upgrade \
              finalize`, and import again",
@@ -141,7 +133,7 @@ impl<'a> PluginSelector<'a> {
 
     /// The entry that a mapping selects. Without a version, that is the unversioned entry, or else
     /// the newest; the cluster's own entries come first.
-    pub(super) fn find_mapped(&self, wanted: &PluginId) -> Result<Option<PluginId>, ImportError> {
+    fn find_mapped(&self, wanted: &PluginId) -> Result<Option<PluginId>, ImportError> {
         let registered = self.options.registered.iter().flatten().cloned();
         let in_source = self.catalog.ids(wanted.kind, &wanted.name);
         for mut candidates in [registered.collect(), in_source] {
@@ -159,10 +151,19 @@ impl<'a> PluginSelector<'a> {
     }
 }
 
-/// Among the entries of one plugin, the unversioned one, or else the newest.
-pub(super) fn default_entry(entries: &[PluginId]) -> Option<PluginId> {
-    let versions = || entries.iter().map(|id| id.version.as_str());
-    let unversioned = versions().find(|version| version.is_empty());
-    let version = unversioned.or_else(|| CatalogEntry::newest_version(versions()))?;
-    entries.iter().find(|id| id.version == version).cloned()
+impl PluginOptions {
+    /// Fails if a mapping names a plugin that is in neither the cluster's catalog nor that of
+    /// `source`.
+    pub fn check(&self, source: &SourceSnapshot) -> Result<(), ImportError> {
+        let selector = PluginSelector::new(source, self.clone(), u32::MAX);
+        for PluginMapping { plugin, .. } in &self.mappings {
+            if selector.find_mapped(plugin)?.is_none() {
+                return Err(ImportError::Unsupported(format!(
+                    "-plugin names {plugin}, which is not in the cluster's catalog; run \
+                     `strongroom plugin register` first, and then import again"
+                )));
+            }
+        }
+        Ok(())
+    }
 }

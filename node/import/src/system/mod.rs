@@ -17,7 +17,7 @@ use crate::{
     FindingEffect, ImportError, ImportItem, SourceProduct, SourceSnapshot,
     error::ConversionError,
     job::{ConversionContext, MountJob, SourceNamespace},
-    plugins,
+    plugin_records,
     snapshot::USE_RUNNING_SERVER,
     source::ConversionStatus,
 };
@@ -46,7 +46,7 @@ pub(crate) fn convert_settings(
     policies::convert(job)?;
     lockout::convert(job)?;
     unconverted::mark_and_report(job);
-    plugins::convert_catalog(job)?;
+    plugin_records::convert_catalog(job)?;
     if !job.namespace.path.is_empty() {
         return Ok(());
     }

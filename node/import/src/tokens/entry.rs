@@ -11,7 +11,7 @@ use super::{
     is_storable_path, renewal,
 };
 use crate::{
-    ImportItem, error::ConversionError, job::SourceNamespace, plugins,
+    ImportItem, error::ConversionError, job::SourceNamespace, plugin_records,
     source::json_record::JsonRecord,
 };
 
@@ -186,7 +186,9 @@ fn validate_and_complete(
             let mount = &mount.target;
             entry.group_aliases = renewal::take_group_aliases(&mut auth)?;
             if mount.plugin().is_some() {
-                plugin_login = Some(plugins::convert_login(mount, name, auth, &mut entry)?);
+                plugin_login = Some(plugin_records::convert_login(
+                    mount, name, auth, &mut entry,
+                )?);
             } else {
                 renewal_difference = renewal::prepare_for_renewal(&mount.kind, auth, &mut entry)?;
             }

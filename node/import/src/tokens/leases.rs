@@ -23,7 +23,7 @@ use crate::{
     },
     error::ConversionError,
     job::{SourceMount, SourceNamespace},
-    plugins,
+    plugin_records,
     source::{ConversionStatus, json_record::JsonRecord},
 };
 
@@ -154,8 +154,12 @@ impl LeaseConverter<'_, '_, '_> {
         let mut plugin_secret = None;
         if is_plugin {
             let internal_data = secret.take("internal_data")?;
-            let item =
-                plugins::convert_lease(&mount.target, &mut stored, internal_data, &mut lease);
+            let item = plugin_records::convert_lease(
+                &mount.target,
+                &mut stored,
+                internal_data,
+                &mut lease,
+            );
             plugin_secret = Some(item?);
         }
 

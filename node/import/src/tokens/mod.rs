@@ -30,14 +30,13 @@ use crate::{
     error::ConversionError,
     job::{ConversionContext, MountJob, SourceMount, SourceNamespace},
     source::{ConversionStatus, SourceFolder, json_record::JsonRecord},
+    storable_path::is_storable_path,
 };
 
 const TOKENS_PREFIX: &str = "sys/token/id/";
 const LEASES_PREFIX: &str = "sys/expire/id/";
 /// `<token's record name>/<hash>` holds the ID of a lease that is revoked with the token.
 const LEASES_BY_TOKEN_PREFIX: &str = "sys/expire/token/";
-/// The maximum length of a path, in bytes. The server stores paths of up to 4096 bytes.
-const MAX_PATH_LEN: usize = 3900;
 
 /// The context that all steps of the token conversion share.
 struct TokenConverter<'j, 'a> {
@@ -134,15 +133,6 @@ pub(crate) fn convert(
         "batch tokens are not in a snapshot and stop working; their clients must log in again",
     );
     Ok(check_outs)
-}
-
-/// Whether the server can store a record under `path`, after adding its own prefix and name. A path
-/// that it cannot store would make it reject the whole import.
-pub(crate) fn is_storable_path(path: &str) -> bool {
-    let is_name = |segment: &str| !matches!(segment, "" | "..");
-    path.len() <= MAX_PATH_LEN
-        && path.split('/').all(is_name)
-        && !path.chars().any(char::is_control)
 }
 
 fn token_mount_path(namespace: &SourceNamespace) -> String {

@@ -12,7 +12,7 @@ use strongroom_plugins::records::{self, LOGIN_FIELD, SECRET_FIELD, StoredLogin, 
 
 use crate::{
     ImportError, ImportItem, error::ConversionError, job::MountJob,
-    source::json_record::JsonRecord, tokens::is_storable_path,
+    source::json_record::JsonRecord, storable_path::is_storable_path,
 };
 
 pub(crate) fn copy_records(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
