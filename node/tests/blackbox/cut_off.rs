@@ -15,7 +15,7 @@ use strongroom_jepsen_tests::{
     stranger::Flood,
 };
 
-use crate::BINARY;
+use crate::{BINARY, stopping::wait_health};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -90,13 +90,8 @@ fn cut_off(cluster: &Cluster, node: usize, what: &str) {
         (answer.status == 200).then_some(())
     });
     println!("the {what} serves {:.1?} after the cut", began.elapsed());
-    assert_eq!(
-        cluster
-            .anonymous(node)
-            .get("sys/health?standbyok=true")
-            .status,
-        200
-    );
+    // The health check follows the node's next periodic confirmation, which a read can precede.
+    wait_health(cluster, node, 200);
     write(&client, "kv/a", "back");
     assert_eq!(read(&other, "kv/a").as_deref(), Some("back"));
     // Refused is refused: none of it comes later.
@@ -145,10 +140,7 @@ fn gives_nothing_old(client: &Client, what: &str, knows: bool) {
 /// To load balancers and to people.
 fn says_how_it_is(cluster: &Cluster, node: usize) {
     let client = cluster.anonymous(node);
-    wait_for("health to say so", PATIENCE, || {
-        let answer = client.get("sys/health?standbyok=true");
-        (answer.status == 474).then_some(())
-    });
+    wait_health(cluster, node, 474);
     let health = client
         .get("sys/health?haunhealthycode=299")
         .expect(299)
