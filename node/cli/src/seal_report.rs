@@ -292,6 +292,9 @@ fn render_nodes(nodes: &[Value]) -> String {
         }
     }
 
+    // A seal is reported once for each version of its key.
+    token_rows.dedup();
+
     #[rustfmt::skip]
     let token_columns = [
         "Node", "Version", "FIPS Build", "Seal", "Manufacturer", "Model", "Firmware", "Serial", "Token",
@@ -448,6 +451,13 @@ mod tests {
             "software token,true,unknown,false,unknown,unknown,unknown,unknown of 9"
         );
         assert_eq!(key_row(&json!({ "in_hsm": true }))[5], "unknown");
+    }
+
+    #[test]
+    fn a_token_with_two_versions_of_a_key_is_listed_once() {
+        let seal = json!({ "name": "hsm", "type": "pkcs11", "token": { "serial": "S-1" } });
+        let nodes = render_nodes(&[json!({ "node_id": "a", "seals": [seal, seal] })]);
+        assert_eq!(nodes.matches("S-1").count(), 1, "{nodes}");
     }
 
     #[test]
