@@ -60,4 +60,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use self::table::{plugins, table};
+pub use self::{
+    plugin_connections::count_plugin_connections,
+    table::{plugins, table},
+};

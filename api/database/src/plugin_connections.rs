@@ -1,7 +1,7 @@
 //! Decides whether a connection uses an external plugin, and configures one that does.
 
 use serde::Deserialize;
-use strongroom_kit::{Cx, Failure, Feature, RequestFields};
+use strongroom_kit::{Cx, Failure, Feature, RequestFields, Transaction};
 
 use crate::{
     details::{self, is_detail},
@@ -54,6 +54,25 @@ pub(crate) async fn select_plugin(
         ))),
         Err(failure) => Err(failure),
     }
+}
+
+/// The number of connections in a mount's `store` that use this version of an external plugin.
+///
+/// # Errors
+/// If a connection cannot be read, as during an outage of the HSM.
+pub async fn count_plugin_connections(
+    store: &Transaction<'_>,
+    plugin: &str,
+    version: &str,
+) -> Result<usize, Failure> {
+    let mut count = 0;
+    for name in store.names::<DatabaseConnection>("").await? {
+        let connection = store.get::<DatabaseConnection>(&name).await?;
+        count += usize::from(connection.is_some_and(|it| {
+            it.is_external() && it.plugin_name == plugin && it.plugin_version == version
+        }));
+    }
+    Ok(count)
 }
 
 /// Merges the request's details into those of `connection`, initializes the plugin with them, and

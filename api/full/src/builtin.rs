@@ -2,15 +2,17 @@
 //!
 //! *Monotonic records* hold counters, such as CRL numbers, that a restore must not move back.
 
+use async_trait::async_trait;
 use strongroom_core::catalog::{
     CatalogRegistration, EngineCatalog, MonotonicRecords, MountOptions,
 };
-use strongroom_kit::{Endpoints, StorageWrite};
+use strongroom_kit::{Endpoints, Failure, StorageWrite, Transaction};
 
 inventory::submit!(CatalogRegistration(&BuiltinCatalog));
 
 struct BuiltinCatalog;
 
+#[async_trait]
 impl EngineCatalog for BuiltinCatalog {
     fn engine(&self, kind: &str, options: Option<&MountOptions>) -> Option<&'static Endpoints> {
         strongroom_engines::table(kind, options)
@@ -37,6 +39,15 @@ impl EngineCatalog for BuiltinCatalog {
 
     fn database_plugins(&self) -> Vec<&'static str> {
         strongroom_database::plugins()
+    }
+
+    async fn count_plugin_connections(
+        &self,
+        store: &Transaction<'_>,
+        name: &str,
+        version: &str,
+    ) -> Result<usize, Failure> {
+        strongroom_database::count_plugin_connections(store, name, version).await
     }
 
     fn kv_internal_folder(&self) -> &'static str {

@@ -4,7 +4,7 @@
 |---|---|
 | `calls` (read) | Returns and forgets the calls that the process has received, except those to this table's paths and the periodic `rollback` |
 | `process` (read) | Its `pid`, `arguments`, `environment`, number of `instances`, and count of `rollbacks` |
-| `next` (write) | The next request gets this reply, a `response` and an `error` as in wire.py. With `operation`, the next request of that operation |
+| `next` (write) | The next request gets this reply, a `response` and an `error` as in wire.py. With `operation`, the next request of that operation. With `hang`, it gets none |
 | `host` (write) | Calls `method` of `wire.HOST` with `arguments`, and returns the `reply`, or the gRPC `status` |
 
 A read or an update with the field `wait_for` is executed once that file exists.
@@ -13,6 +13,7 @@ A read or an update with the field `wait_for` is executed once that file exists.
 import json
 import os
 import sys
+import threading
 import time
 
 import grpc
@@ -119,6 +120,8 @@ class Backend:
             return self.control(path, body)
         if self.next is not None and self.next.get("operation", operation) == operation:
             reply, self.next = self.next, None
+            if reply.get("hang"):
+                threading.Event().wait()
             return {"response": reply.get("response"), "error": reply.get("error")}
         if operation == "help":
             return data(help=f"Help for '{path}'.", see_also=None, openapi={"openapi": "3.0.2", "paths": {}})

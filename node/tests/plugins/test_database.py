@@ -197,3 +197,15 @@ def test_processes_end_with_their_connections(strongroom, multiplexes):
         for connection in "ab":
             send(strongroom, "DELETE", f"{name}/config/{connection}")
         strongroom.wait_until("end the plugin", lambda: not any(map(is_running, pids)), 0.05)
+
+
+def test_deregistering_warns_of_the_connections_that_use_the_version(strongroom):
+    name = "deregistered-database"
+    with engine(strongroom, name):
+        strongroom.register("database", name, version="v2.0.0")
+        for connection in "ab":
+            configure(strongroom, name, connection)
+        unused, used = (send(strongroom, "DELETE", f"sys/plugins/catalog/database/{name}{query}") for query in ("?version=v2.0.0", ""))
+    assert (unused.status_code, used.status_code) == (204, 204)
+    assert "this plugin" not in str(unused.headers)
+    assert "2 database connection(s) use this plugin" in str(used.headers)

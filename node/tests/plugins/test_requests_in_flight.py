@@ -66,3 +66,23 @@ def test_a_mount_whose_leases_cannot_be_revoked_still_accepts_its_configuration(
     with pytest.raises(Refused, match="no handler"):
         strongroom.read("repaired/creds/a")
     strongroom.ask("DELETE", "sys/mounts/repaired")
+
+
+@pytest.mark.full_tier
+def test_a_call_that_hangs_does_not_end_those_of_another_mount(strongroom, tmp_path):
+    pid = strongroom.mount("stuck")
+    strongroom.write("sys/mounts/neighbour", type="stuck")
+    lease = strongroom.ask("GET", "stuck/creds/a")["lease_id"]
+    strongroom.write("stuck/next", operation="revoke", hang=True)
+    client = Vault(strongroom.address, strongroom.token)
+    with ThreadPoolExecutor() as pool:
+        try:
+            issuing = pool.submit(client.ask, "GET", f"neighbour/creds/b?wait_for={tmp_path}/go")
+            wait_until_executing(strongroom, "neighbour", "creds/b")
+            with pytest.raises(Refused, match='plugin "stuck"'):
+                strongroom.write("sys/leases/revoke", lease_id=lease, sync=True)
+            assert strongroom.read("stuck/process")["pid"] != pid
+        finally:
+            (tmp_path / "go").touch()
+        issued = issuing.result()
+    assert strongroom.live_passwords("neighbour") == [issued["data"]["password"]]

@@ -5,12 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use strongroom_kit::{Endpoints, StorageWrite};
+use async_trait::async_trait;
+use strongroom_kit::{Endpoints, Failure, StorageWrite, Transaction};
 
 /// The options of a mount.
 pub type MountOptions = BTreeMap<String, String>;
 
 /// The secrets engines and auth methods that can be mounted. Each program has exactly one catalog.
+#[async_trait]
 pub trait EngineCatalog: Sync {
     /// The secrets engine for a mount of type `kind`.
     fn engine(&self, kind: &str, options: Option<&MountOptions>) -> Option<&'static Endpoints>;
@@ -26,6 +28,18 @@ pub trait EngineCatalog: Sync {
 
     /// The names of the database plugins.
     fn database_plugins(&self) -> Vec<&'static str>;
+
+    /// The number of connections in the store of a database mount that use this version of an
+    /// external plugin.
+    async fn count_plugin_connections(
+        &self,
+        store: &Transaction<'_>,
+        name: &str,
+        version: &str,
+    ) -> Result<usize, Failure> {
+        let _ = (store, name, version);
+        Ok(0)
+    }
 
     /// The folder of a KV mount that holds all data of KV version 2.
     fn kv_internal_folder(&self) -> &'static str;

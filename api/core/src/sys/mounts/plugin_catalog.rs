@@ -12,8 +12,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use strongroom_kit::{
-    Data, Endpoint, Failure, Feature, KeyList, Placement, Response, UnsupportedField, delete, list,
-    read, write,
+    Data, Endpoint, Failure, Feature, KeyList, Placement, Response, Transaction, UnsupportedField,
+    delete, list, read, write,
 };
 use strongroom_plugins::{CatalogEntry, PluginError, PluginType, canonical_version};
 use strongroom_responses::access::{PluginCatalogEntry, PluginCatalogResponse, is_builtin_version};
@@ -21,6 +21,7 @@ use strongroom_responses::access::{PluginCatalogEntry, PluginCatalogResponse, is
 use crate::{
     state::{
         catalog::catalog as builtins,
+        mount_storage::MountStorage,
         mounts::{ENGINE_VERSION, Mount},
         plugins::catalog,
     },
@@ -364,16 +365,33 @@ async fn deregister_plugin(
     };
     cx.store.remove::<CatalogEntry>(&entry.record_name());
 
-    let table = cx.engine.mounts().await?;
-    let mounts = table.mounts.values();
-    let warning = match mounts.filter(|mount| runs(mount, &entry)).count() {
-        0 => return Ok(Response::default()),
-        count => format!(
-            "{count} mount(s) use this plugin: once its process exits, they serve no requests and \
-             revoke no leases, until it is registered again or they get another plugin_version"
-        ),
+    let users = match count_users(cx, &entry).await {
+        Ok(0) => return Ok(Response::default()),
+        Ok(count) if kind == PluginType::Database => format!("{count} database connection(s) use"),
+        Ok(count) => format!("{count} mount(s) use"),
+        // An outage of the HSM must not prevent the removal of a plugin.
+        Err(_) => "mounts or database connections that could not be read may use".to_owned(),
     };
-    Ok(Response::default().with_header_warning(&warning))
+    Ok(Response::default().with_header_warning(&format!(
+        "{users} this plugin: once its process exits, they serve no requests and revoke no \
+         leases, until it is registered again or they get another plugin_version"
+    )))
+}
+
+/// The number of mounts or database connections that select `entry`, in all namespaces.
+async fn count_users(cx: SysContext<'_>, entry: &CatalogEntry) -> Result<usize, Failure> {
+    let mut count = 0;
+    for mount in cx.engine.mounts().await?.mounts.values() {
+        count += if entry.kind == PluginType::Database && mount.kind == "database" {
+            let storage = MountStorage::new(cx.engine.core()?.storage(), mount);
+            let store = Transaction::new(&storage);
+            let counting = builtins().count_plugin_connections(&store, &entry.name, &entry.version);
+            counting.await?
+        } else {
+            usize::from(runs(mount, entry))
+        };
+    }
+    Ok(count)
 }
 
 fn runs(mount: &Mount, entry: &CatalogEntry) -> bool {
