@@ -15,7 +15,7 @@ use strongroom_kit::{Failure, fips, lease::EXTERNAL_CALL_TIMEOUT, plugin::Plugin
 use tokio::{sync::Semaphore, task::spawn_blocking};
 
 use crate::{
-    backend::{Backend, BackendSetup},
+    backend::{Backend, BackendSetup, NewestInstance},
     binary::{Binary, FileVersion},
     catalog::{CatalogEntry, PluginType},
     drain::{DrainGuard, RequestGate, RequestTicket},
@@ -53,6 +53,7 @@ struct MountSlot {
     backend: tokio::sync::Mutex<Option<Arc<Backend>>>,
     /// Bounds the requests that wait for that.
     waiters: Semaphore,
+    newest: NewestInstance,
     requests: RequestGate,
     /// Failures to set the instance up.
     faults: Faults,
@@ -164,7 +165,8 @@ impl PluginHost {
         let process = self.start(&setup.entry, Arc::default()).await?;
         let instance = Instance::new(process, &setup.entry);
         if setup.entry.kind != PluginType::Database {
-            return Ok(Backend::set_up(instance, setup).await?.running.clone());
+            let backend = Backend::set_up(instance, setup, &NewestInstance::default()).await?;
+            return Ok(backend.running.clone());
         }
         let method = "/dbplugin.v5.Database/Type";
         instance.request::<()>(method, &(), START_TIMEOUT).await?;
@@ -190,6 +192,7 @@ impl PluginHost {
         let slot = Arc::new(MountSlot {
             backend: tokio::sync::Mutex::default(),
             waiters: Semaphore::new(MAX_CALLS),
+            newest: NewestInstance::default(),
             requests: RequestGate::default(),
             faults: Faults::default(),
         });
@@ -229,7 +232,7 @@ impl PluginHost {
         let instance = self.instance(&setup.entry).await?;
         let process = Arc::clone(&instance.process);
         let starting = async {
-            let backend = Backend::set_up(instance, setup).await?;
+            let backend = Backend::set_up(instance, setup, &slot.newest).await?;
             backend.initialize().await?;
             Ok::<_, PluginError>(Arc::new(backend))
         };

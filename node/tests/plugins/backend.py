@@ -4,7 +4,7 @@
 |---|---|
 | `calls` (read) | Returns and forgets the calls that the process has received, except those to this table's paths and the periodic `rollback` |
 | `process` (read) | Its `pid`, `arguments`, `environment`, number of `instances`, and count of `rollbacks` |
-| `next` (write) | The next request gets this reply, a `response` and an `error` as in wire.py. With `operation`, the next request of that operation. With `hang`, it gets none |
+| `next` (write) | The next request gets this reply, a `response` and an `error` as in wire.py. With `operation`, the next request of that operation. With `hang`, it gets none. With `until`, all get it until that file exists |
 | `host` (write) | Calls `method` of `wire.HOST` with `arguments`, and returns the `reply`, or the gRPC `status` |
 
 A read or an update with the field `wait_for` is executed once that file exists.
@@ -119,10 +119,12 @@ class Backend:
         if path in CONTROLS:
             return self.control(path, body)
         if self.next is not None and self.next.get("operation", operation) == operation:
-            reply, self.next = self.next, None
+            reply, until = self.next, self.next.get("until")
+            self.next = reply if until else None
             if reply.get("hang"):
                 threading.Event().wait()
-            return {"response": reply.get("response"), "error": reply.get("error")}
+            if not (until and os.path.exists(until)):
+                return {"response": reply.get("response"), "error": reply.get("error")}
         if operation == "help":
             return data(help=f"Help for '{path}'.", see_also=None, openapi={"openapi": "3.0.2", "paths": {}})
         while operation in ("read", "update") and "wait_for" in body and not os.path.exists(body["wait_for"]):

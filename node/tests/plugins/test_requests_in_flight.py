@@ -1,5 +1,6 @@
 """A mount is disabled or replaced while its plugin executes a request."""
 
+import json
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -54,10 +55,10 @@ def test_a_login_gets_no_token_of_the_mount_that_has_taken_its_path(strongroom, 
             login.result()
 
 
-def test_a_mount_whose_leases_cannot_be_revoked_still_accepts_its_configuration(strongroom):
+def test_a_mount_whose_leases_cannot_be_revoked_still_accepts_its_configuration(strongroom, tmp_path):
     strongroom.mount("repaired")
     strongroom.ask("GET", "repaired/creds/a")
-    strongroom.write("repaired/next", operation="revoke", error={"message": "the other system refuses"})
+    strongroom.write("repaired/next", operation="revoke", until=str(tmp_path / "repaired"), error={"message": "the other system refuses"})
     with pytest.raises(Refused, match="repair its config"):
         strongroom.ask("DELETE", "sys/mounts/repaired")
     # This plugin has no configuration, so its own error shows that the request has reached it.
@@ -65,6 +66,7 @@ def test_a_mount_whose_leases_cannot_be_revoked_still_accepts_its_configuration(
         strongroom.write("repaired/config/access", token="new")
     with pytest.raises(Refused, match="no handler"):
         strongroom.read("repaired/creds/a")
+    (tmp_path / "repaired").touch()
     strongroom.ask("DELETE", "sys/mounts/repaired")
 
 
@@ -86,3 +88,103 @@ def test_a_call_that_hangs_does_not_end_those_of_another_mount(strongroom, tmp_p
             (tmp_path / "go").touch()
         issued = issuing.result()
     assert strongroom.live_passwords("neighbour") == [issued["data"]["password"]]
+
+
+def test_a_login_in_flight_does_not_delay_the_revocation_of_a_disabled_method(strongroom, tmp_path):
+    strongroom.register("auth", "withdrawn")
+    strongroom.write("sys/auth/withdrawn", type="withdrawn")
+    strongroom.write("auth/withdrawn/users/u", password="p")
+    user = Vault(strongroom.address, strongroom.log_in("auth/withdrawn/login/u", password="p")["client_token"])
+    strongroom.calls("auth/withdrawn")
+    with ThreadPoolExecutor() as pool:
+        try:
+            login = pool.submit(strongroom.log_in, "auth/withdrawn/login/u", password="p", wait_for=str(tmp_path / "go"))
+            wait_until_executing(strongroom, "auth/withdrawn", "login/u")
+            strongroom.ask("DELETE", "sys/auth/withdrawn")
+            with pytest.raises(Refused, match=r"^403"):
+                user.read("auth/token/lookup-self")
+        finally:
+            (tmp_path / "go").touch()
+        with pytest.raises(Refused):
+            login.result()
+
+
+def test_a_request_in_flight_does_not_delay_the_revocation_of_earlier_leases(strongroom, tmp_path):
+    strongroom.mount("closing")
+    lease = strongroom.ask("GET", "closing/creds/a")["lease_id"]
+    client, remover = (Vault(strongroom.address, strongroom.token) for _ in range(2))
+    with ThreadPoolExecutor() as pool:
+        try:
+            pool.submit(client.ask, "GET", f"closing/creds/b?wait_for={tmp_path}/go")
+            strongroom.write("sys/mounts/closing-witness", type="closing")
+            wait_until_executing(strongroom, "closing-witness", "creds/b")
+            removing = pool.submit(remover.ask, "DELETE", "sys/mounts/closing")
+            eventually(lambda: any(call.get("operation") == "revoke" for call in strongroom.calls("closing-witness")))
+        finally:
+            (tmp_path / "go").touch()
+        removing.result()
+    with pytest.raises(Refused):
+        strongroom.write("sys/leases/lookup", lease_id=lease)
+
+
+def test_a_repair_in_flight_does_not_delay_the_removal(strongroom, tmp_path):
+    strongroom.mount("polled")
+    strongroom.write("sys/mounts/polled-witness", type="polled")
+    strongroom.ask("GET", "polled/creds/a")
+    strongroom.write("polled/next", operation="revoke", until=str(tmp_path / "repaired"), error={"message": "the other system refuses"})
+    client = Vault(strongroom.address, strongroom.token)
+    with pytest.raises(Refused, match="repair its config"):
+        strongroom.ask("DELETE", "sys/mounts/polled")
+    with ThreadPoolExecutor() as pool:
+        try:
+            pool.submit(client.ask, "GET", f"polled/config/ca?wait_for={tmp_path}/go")
+            wait_until_executing(strongroom, "polled-witness", "config/ca")
+            (tmp_path / "repaired").touch()
+            strongroom.ask("DELETE", "sys/mounts/polled")
+        finally:
+            (tmp_path / "go").touch()
+
+
+@pytest.mark.parametrize("change", ["remount", "lock"])
+def test_a_request_that_is_refused_after_its_execution_has_a_response_record(strongroom, tmp_path, change):
+    strongroom.register("secret", f"recorded-{change}")
+    strongroom.write(f"sys/namespaces/{change}")
+    strongroom.write(f"{change}/sys/mounts/recorded", type=f"recorded-{change}")
+    strongroom.write(f"sys/audit/{change}", type="file", options={"file_path": str(tmp_path / "audit")})
+    client = Vault(strongroom.address, strongroom.token)
+    with ThreadPoolExecutor() as pool:
+        try:
+            issuing = pool.submit(client.ask, "GET", f"{change}/recorded/creds/a?wait_for={tmp_path}/go")
+            wait_until_executing(strongroom, f"{change}/recorded", "creds/a")
+            if change == "lock":
+                strongroom.write("sys/namespaces/api-lock/lock/lock")
+            else:
+                strongroom.write("remount/sys/remount", **{"from": "recorded", "to": "moved"})
+        finally:
+            (tmp_path / "go").touch()
+        with pytest.raises(Refused):
+            issuing.result()
+    strongroom.ask("DELETE", f"sys/audit/{change}")
+
+    records = map(json.loads, (tmp_path / "audit").read_text().splitlines())
+    # As after any write conflict, the last attempt has an ID of its own.
+    *_, request, response = (record for record in records if record["request"].get("path") == "recorded/creds/a")
+    assert (request["type"], response["type"], response["request"]["id"]) == ("request", "response", request["request"]["id"])
+    assert response["error"] and response["auth"]["policies"] == ["root"]
+
+
+def test_a_new_instance_is_told_what_the_replaced_one_writes(strongroom, tmp_path):
+    strongroom.mount("overlapping")
+    strongroom.write("overlapping/kv/config", password="old")
+    strongroom.calls("overlapping")
+    client = Vault(strongroom.address, strongroom.token)
+    with ThreadPoolExecutor() as pool:
+        try:
+            writing = pool.submit(client.write, "overlapping/kv/config", password="new", wait_for=str(tmp_path / "go"))
+            wait_until_executing(strongroom, "overlapping", "kv/config")
+            strongroom.write("sys/plugins/reload/backend", mounts=["overlapping"])
+            strongroom.write("overlapping/kv/own", value="1")
+        finally:
+            (tmp_path / "go").touch()
+        writing.result()
+    assert [call["key"] for call in strongroom.calls("overlapping") if call["call"] == "InvalidateKey"] == ["kv/config"]

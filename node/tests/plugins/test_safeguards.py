@@ -150,3 +150,13 @@ def test_data_and_leases_are_seal_wrapped_and_survive_a_restore():
         assert_restored()
         server.write("sys/leases/revoke", lease_id=issued["lease_id"], sync=True)
         assert not server.live_passwords("kept")
+
+
+def test_an_enforcement_can_name_a_plugin_that_only_a_child_namespace_mounts(strongroom):
+    strongroom.register("auth", "below")
+    strongroom.write("sys/namespaces/below")
+    strongroom.write("below/sys/auth/below", type="below")
+    strongroom.write("below/auth/below/users/u", password="p")
+    method = strongroom.write("identity/mfa/method/totp", issuer="tests")["data"]["method_id"]
+    strongroom.write("identity/mfa/login-enforcement/below", mfa_method_ids=[method], auth_method_types=["below"])
+    assert strongroom.log_in("below/auth/below/login/u", password="p")["mfa_requirement"]

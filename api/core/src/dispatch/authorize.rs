@@ -18,7 +18,7 @@ use super::{
     context,
     control_group::{self, UnmetFactors},
     import, loaded_snapshot, namespace_boundary,
-    plugin::PluginRequest,
+    plugin::{self, PluginRequest},
     replay,
     route::{RouteTarget, RoutedRequest},
     secondary, self_init, token_use,
@@ -119,7 +119,9 @@ pub(super) async fn authorize<'a>(
             .or_else(|| self_init::refusal(routed))
             .or_else(|| import::refusal_until_activated(routed)),
     };
-    let refusal = import::refusal_while_incomplete(authenticated).or(refusal);
+    let refusal = import::refusal_while_incomplete(authenticated)
+        .or_else(|| plugin::refusal(routed))
+        .or(refusal);
 
     let source = match (routed.mode, refusal) {
         // The request was authorized when it arrived, and may itself have revoked its token.

@@ -91,20 +91,10 @@ pub(super) fn confirm_lease(request: &ApiRequest) {
 /// `NotLeader` on a follower, and during a leadership transfer.
 pub(super) fn admit(routed: &RoutedRequest<'_>) -> Result<(), ApiError> {
     let mount = routed.target.map(|target| target.mount);
-    if let Some(call) = call_of(routed.request) {
-        // What the plugin has said applies to no other mount.
-        return match mount {
-            Some(mount) if mount.uuid == call.mount_uuid => Ok(()),
-            _ if call.reply.get().is_some() => Err(ApiError::Refused(
-                "the mount was disabled or moved while its plugin executed the request".to_owned(),
-            )),
-            Some(_) => Err(ApiError::Overloaded("the mount was replaced; try again")),
-            None => Ok(()),
-        };
-    }
     if let Some(mount) = mount.filter(|mount| mount.plugin().is_some())
         && matches!(routed.mode, DispatchMode::Execute)
         && !routed.is_dr_secondary
+        && call_of(routed.request).is_none()
         && let Ok(plugins) = routed.core.plugins()
     {
         let call = Arc::new(PluginCall {
@@ -119,6 +109,20 @@ pub(super) fn admit(routed: &RoutedRequest<'_>) -> Result<(), ApiError> {
         let _ = routed.request.shared.plugin_call.set(Box::new(call));
     }
     Ok(())
+}
+
+/// Refuses a later attempt that is routed elsewhere: what a plugin has said applies to no other
+/// mount.
+pub(super) fn refusal(routed: &RoutedRequest<'_>) -> Option<ApiError> {
+    let call = call_of(routed.request)?;
+    match routed.target {
+        Some(target) if target.mount.uuid == call.mount_uuid => None,
+        _ if call.reply.get().is_some() => Some(ApiError::Refused(
+            "the mount was disabled or moved while its plugin executed the request".to_owned(),
+        )),
+        Some(_) => Some(ApiError::Overloaded("the mount was replaced; try again")),
+        None => None,
+    }
 }
 
 /// A request on its way to a plugin.
@@ -258,7 +262,9 @@ impl PluginRequest<'_> {
         let message = self.message(self.authorized_operation().await?);
         let backend = self.backend().await?;
         let plugins = self.routed.core.plugins()?;
-        let _ = (call.mount_ticket).set(plugins.begin_mount_request(self.target.mount).await?);
+        if let Some(ticket) = plugins.begin_mount_request(self.target.mount).await? {
+            let _ = call.mount_ticket.set(ticket);
+        }
         let RoutedRequest { mounts, now_ms, .. } = *self.routed;
         let mount = mounts.find_by_uuid(&self.target.mount.uuid);
         let mount = Arc::clone(mount.ok_or(ApiError::Overtaken)?);

@@ -40,13 +40,11 @@ pub(crate) async fn remove_namespace(
         return Ok(());
     };
 
-    for mount in table.in_namespace(namespace).iter() {
-        core.finish_plugin_requests(mount).await?;
-    }
     // This revokes all tokens too: only root tokens have no lease, and root tokens exist only in
     // the root namespace.
     leases::revoke_prefix(storage, namespace.path(), &id, clock).await?;
     for mount in table.in_namespace(namespace).iter() {
+        core.finish_plugin_requests(mount).await?;
         if leases::has_pending_revocations(storage, &mount.uuid).await? {
             return Ok(());
         }

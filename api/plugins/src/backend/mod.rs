@@ -7,9 +7,10 @@ mod tables;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+pub(crate) use self::services::NewestInstance;
 use self::{
     messages::{ExistenceReply, InitializeReply, Number, Reply, Request, RequestArgs, Text},
-    services::ServiceSocket,
+    services::{InstanceServices, ServiceSocket},
 };
 pub use self::{
     reply::{ClientRequest, ClientResponse, NAMED_HEADER},
@@ -46,7 +47,7 @@ pub struct BackendSetup {
 
 /// The instance of a plugin that serves one mount.
 pub struct Backend {
-    instance: Instance,
+    instance: Arc<Instance>,
     term: u64,
     /// What the plugin has said about itself.
     pub running: RunningPlugin,
@@ -57,9 +58,15 @@ impl Backend {
     pub(crate) async fn set_up(
         instance: Instance,
         setup: BackendSetup,
+        newest: &NewestInstance,
     ) -> Result<Self, PluginError> {
-        let entry = &setup.entry;
-        let services = ServiceSocket::open(&instance, setup.services)?;
+        let (entry, instance) = (&setup.entry, Arc::new(instance));
+        let services = InstanceServices {
+            mount: setup.services,
+            instance: Arc::downgrade(&instance),
+            newest: Arc::clone(newest),
+        };
+        let services = ServiceSocket::open(&instance, Arc::new(services))?;
         let mut config = setup.options;
         config.extend([
             ("plugin_name".to_owned(), entry.name.clone()),
@@ -76,6 +83,7 @@ impl Backend {
         if !error.is_empty() {
             return Err(PluginError::Returned(error));
         }
+        *newest.lock() = Arc::downgrade(&instance);
 
         let asking = instance.request("/pb.Backend/Type", &(), START_TIMEOUT);
         let Number { number } = asking.await?;

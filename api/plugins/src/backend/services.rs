@@ -2,9 +2,14 @@
 //!
 //! Each mount has a socket of its own, so a call cannot name another mount.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::PathBuf,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use strongroom_kit::{Failure, Secret, ZeroizingVec};
 use tokio::{net::UnixListener, task::JoinSet};
 use tokio_util::task::AbortOnDropHandle;
@@ -27,6 +32,10 @@ const MAX_CONNECTIONS: usize = 8;
 /// Vault's flags for "performance replication is disabled" and "DR replication is disabled". Only a
 /// cluster that accepts writes runs plugins, so they need to know no more.
 const REPLICATION_DISABLED: i64 = 0x3000;
+const INVALIDATE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The instance of a mount that was set up last. An earlier one may still be finishing its calls.
+pub(crate) type NewestInstance = Arc<Mutex<Weak<Instance>>>;
 
 /// The current settings of a mount and its cluster.
 pub struct MountSettings {
@@ -69,6 +78,30 @@ pub trait MountServices: Send + Sync + 'static {
     async fn wrap(&self, data: ZeroizingVec, ttl: u64) -> Result<WrapInfo, Failure>;
 }
 
+/// The services of one instance.
+pub(super) struct InstanceServices {
+    pub(super) mount: Arc<dyn MountServices>,
+    pub(super) instance: Weak<Instance>,
+    pub(super) newest: NewestInstance,
+}
+
+impl InstanceServices {
+    /// Commits a value or its deletion. If this instance has been replaced, its successor may have
+    /// cached the old value, and is told to forget it.
+    async fn write(&self, key: String, value: Option<ZeroizingVec>) -> ZeroizingVec {
+        let written = self.mount.write(storage_path(&key), value).await;
+        let newest = self.newest.lock().clone();
+        if let Some(successor) = newest.upgrade().filter(|_| !newest.ptr_eq(&self.instance)) {
+            let (method, key) = ("/pb.Backend/InvalidateKey", Text { text: key });
+            let _ = successor
+                .request::<()>(method, &key, INVALIDATE_TIMEOUT)
+                .await;
+        }
+        let text = written.err().map(describe).unwrap_or_default();
+        encode(&Text { text })
+    }
+}
+
 /// Serves a mount's services until it is dropped.
 pub(super) struct ServiceSocket {
     path: PathBuf,
@@ -78,7 +111,7 @@ pub(super) struct ServiceSocket {
 impl ServiceSocket {
     pub(super) fn open(
         instance: &Instance,
-        services: Arc<dyn MountServices>,
+        services: Arc<InstanceServices>,
     ) -> Result<Self, PluginError> {
         let process = &instance.process;
         let path = process.directory.join(format!("host{}", instance.id));
@@ -92,7 +125,7 @@ impl ServiceSocket {
             loop {
                 let Ok((socket, _)) = listener.accept().await else {
                     // The node has run out of file descriptors.
-                    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+                    tokio::time::sleep(Duration::from_secs(1)).await;
                     continue;
                 };
                 while connections.try_join_next().is_some() {}
@@ -114,11 +147,11 @@ impl Drop for ServiceSocket {
     }
 }
 
-impl Handler for Arc<dyn MountServices> {
+impl Handler for Arc<InstanceServices> {
     async fn handle(self, method: String, message: ZeroizingVec) -> Result<ZeroizingVec, Status> {
         let reply = match method.rsplit_once('/') {
-            Some(("/pb.Storage", name)) => storage(&*self, name, &message).await,
-            Some(("/pb.SystemView", name)) => system_view(&*self, name, &message).await,
+            Some(("/pb.Storage", name)) => storage(&self, name, &message).await,
+            Some(("/pb.SystemView", name)) => system_view(&*self.mount, name, &message).await,
             // Nobody can subscribe to these, and a plugin may fail its request if it cannot send one.
             Some(("/pb.Events" | "/pb.Observations", _)) => Ok(Some(encode(&()))),
             _ => Ok(None),
@@ -146,19 +179,15 @@ fn decode<M: prost::Message + Default>(message: &[u8]) -> Result<M, Failure> {
 /// Returns `None` for a method that is not offered. OpenBao's SDK then does without transactions and
 /// pagination.
 async fn storage(
-    services: &dyn MountServices,
+    services: &InstanceServices,
     method: &str,
     message: &[u8],
 ) -> Result<Option<ZeroizingVec>, Failure> {
-    let written = |result: Result<(), Failure>| {
-        let text = result.err().map(describe).unwrap_or_default();
-        encode(&Text { text })
-    };
     Ok(Some(match method {
         "Get" => {
             let Text { text: key } = decode(message)?;
             let mut reply = EntryMessage::default();
-            match services.get(&storage_path(&key)).await {
+            match services.mount.get(&storage_path(&key)).await {
                 Ok(None) => {}
                 Ok(Some(mut value)) => {
                     let value = std::mem::take(&mut *value);
@@ -173,16 +202,16 @@ async fn storage(
         "Put" => {
             let StorageEntry { key, value } = (decode::<EntryMessage>(message)?.entry)
                 .ok_or_else(|| Failure::bad_request("the entry is missing"))?;
-            written(services.write(storage_path(&key), Some(value.into())).await)
+            services.write(key, Some(value.into())).await
         }
         "Delete" => {
             let Text { text: key } = decode(message)?;
-            written(services.write(storage_path(&key), None).await)
+            services.write(key, None).await
         }
         "List" => {
             let Text { text: prefix } = decode(message)?;
             let mut reply = TextList::default();
-            match services.list(&folder_of_prefix(&prefix)).await {
+            match services.mount.list(&folder_of_prefix(&prefix)).await {
                 Ok(names) => reply.texts = keys_with_prefix(&prefix, &names),
                 Err(failure) => reply.error = describe(failure),
             }

@@ -493,7 +493,6 @@ fn members<'v>(data: Option<&'v Value>, name: &str) -> Vec<(&'v String, &'v Valu
     members.into_iter().flatten().collect()
 }
 
-/// The seal type of each seal key in `state`.
 /// A warning for each plugin that the secondary's node `id` cannot run, according to its `report`.
 fn unavailable_plugins(id: &str, report: &Value) -> Vec<String> {
     let conditions = report.get("conditions").cloned().unwrap_or_default();
@@ -506,6 +505,7 @@ fn unavailable_plugins(id: &str, report: &Value) -> Vec<String> {
         .collect()
 }
 
+/// The seal type of each seal key in `state`.
 fn seal_types<'v>(rewrap: &'v Value, state: &str) -> Vec<&'v str> {
     let keys = rewrap.get("seal_keys").and_then(Value::as_array);
     let keys = keys.into_iter().flatten();

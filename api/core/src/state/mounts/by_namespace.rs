@@ -159,7 +159,9 @@ impl strongroom_kit::MountLookup for NamespaceMounts<'_> {
 
     fn has_auth_plugin(&self, name: &str) -> bool {
         let is_named = |mount: &Mount| mount.plugin().is_some_and(|plugin| plugin.name == name);
-        self.iter().any(|mount| mount.is_auth() && is_named(mount))
+        // An MFA enforcement also applies to the descendants of its namespace.
+        let mut mounts = self.table.mounts.values();
+        mounts.any(|it| it.is_auth() && is_named(it) && it.path.starts_with(self.namespace.path()))
     }
 
     fn namespace_id(&self) -> &str {

@@ -45,9 +45,11 @@ pub(crate) fn server_request(mount: &Mount, operation: &str, path: &str) -> Requ
 
 impl Core {
     /// Waits for the requests that the plugin of a tainted mount is still executing. The secrets
-    /// that they create get no lease, and can be revoked only while the mount has its data.
+    /// that they create get no lease, and can be revoked only while the mount has its data. A
+    /// login creates none, and needs no token, so it must not be able to delay the removal.
     pub(crate) async fn finish_plugin_requests(&self, mount: &Mount) -> Result<(), ApiError> {
         if let (Some(host), Some(_)) = (self.plugin_host(), mount.plugin())
+            && !mount.is_auth()
             && !host
                 .finish_mount_requests(&mount.uuid, FINISH_TIMEOUT)
                 .await
@@ -71,15 +73,19 @@ impl Plugins<'_> {
     }
 
     /// Counts a request as in flight for `mount`, whose removal then waits for it. A conflict if the
-    /// removal has begun since the request was routed.
+    /// removal has begun since the request was routed. A request that repairs a tainted mount is not
+    /// counted, because a stream of them would prevent the removal.
     pub(crate) async fn begin_mount_request(
         self,
         mount: &Mount,
-    ) -> Result<RequestTicket, ApiError> {
+    ) -> Result<Option<RequestTicket>, ApiError> {
+        if mount.tainted {
+            return Ok(None);
+        }
         let ticket = self.runtime.host.begin_mount_request(&mount.uuid)?;
         let mounts = self.core.mount_table().await?;
         match mounts.find_by_uuid(&mount.uuid) {
-            Some(current) if current.tainted == mount.tainted => Ok(ticket),
+            Some(current) if !current.tainted => Ok(Some(ticket)),
             Some(_) | None => Err(ApiError::Overtaken),
         }
     }
@@ -136,7 +142,8 @@ impl Plugins<'_> {
     ) -> Result<Result<Arc<Backend>, PluginError>, ApiError> {
         let term = self.term(mounts)?;
         let setup = async {
-            // From here on, the instance is the only writer of its data, so its reads are current.
+            // From here on, only this node writes the mount's data, so the instance's reads are
+            // current.
             let storage = self.core.storage();
             storage.linearize(Instant::now() + STORAGE_TIMEOUT).await?;
             let mounts = self.core.mount_table().await?;

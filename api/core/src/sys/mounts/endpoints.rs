@@ -565,12 +565,12 @@ pub(crate) async fn remove_tainted_mount(
         return Ok(());
     }
 
-    core.finish_plugin_requests(mount).await?;
     // Version 0.2.0 could move a mount to an invalid path. No request reaches it, so nothing was
     // issued there, and storage may reject the path.
     if validate_path(&mount.path).is_ok() {
         revoke_prefix(storage, &mount.path, request_id, clock).await?;
     }
+    core.finish_plugin_requests(mount).await?;
     if on_pending == OnPendingRevocations::KeepMount
         && has_pending_revocations(storage, &mount.uuid).await?
     {
