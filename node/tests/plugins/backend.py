@@ -4,10 +4,11 @@
 |---|---|
 | `calls` (read) | Returns and forgets the calls that the process has received, except those to this table's paths and the periodic `rollback` |
 | `process` (read) | Its `pid`, `arguments`, `environment`, number of `instances`, and count of `rollbacks` |
-| `next` (write) | The next request gets this reply, a `response` and an `error` as in wire.py. With `operation`, the next request of that operation. With `hang`, it gets none. With `until`, all get it until that file exists |
+| `next` (write) | The next request gets this reply, a `response` and an `error` as in wire.py. With `operation`, the next request of that operation |
 | `host` (write) | Calls `method` of `wire.HOST` with `arguments`, and returns the `reply`, or the gRPC `status` |
 
-A read or an update with the field `wait_for` is executed once that file exists.
+A read or an update with the field `wait_for` is executed once that file exists. With `hang`, the request that `next` selects gets no reply.
+With `until`, every such request gets the reply until that file exists.
 """
 
 import json
