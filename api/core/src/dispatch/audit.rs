@@ -14,6 +14,7 @@ use super::{
     authorize::{AuthorizedRequest, RefusedRequest, ResponseSource},
     command, control_group_audit,
     outcome::{FinalResponse, RequestOutcome},
+    plugin::was_executed_by_plugin,
     request_metrics,
     route::RoutedRequest,
     secondary,
@@ -142,6 +143,9 @@ pub(super) async fn log_refusal(refused: RefusedRequest<'_>) -> Result<FinalResp
     let subject = audit_subject(routed, caller, creates);
     let trail = match caller {
         Some(_) => AuditTrail::new(routed.core.audit(), subject),
+        None if was_executed_by_plugin(routed.request) => {
+            AuditTrail::new(routed.core.audit(), subject).map(AuditTrail::abbreviated)
+        }
         None => AuditTrail::unauthenticated(routed.core, subject),
     };
     if let Some(trail) = &trail {
@@ -187,6 +191,13 @@ async fn log_response(
             .add_mount_type(mount_type.unwrap_or_default());
         Ok(committed)
     };
+    let outcome = outcome.map_err(|error| match error {
+        // No other node executes it again, so this node must write its response record.
+        ApiError::NotLeader | ApiError::NoLeader if was_executed_by_plugin(routed.request) => {
+            ApiError::OutcomeUnknown
+        }
+        _ => error,
+    });
     match outcome {
         Ok(RequestOutcome::Handled(mut response, final_response)) => {
             if let Some(trail) = trail {

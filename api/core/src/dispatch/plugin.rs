@@ -24,7 +24,7 @@ use strongroom_plugins::{
 };
 
 use super::{
-    ApiRequest, DispatchMode,
+    ApiRequest, DispatchMode, replay,
     route::{RouteTarget, RoutedRequest},
 };
 use crate::{
@@ -112,11 +112,12 @@ pub(super) fn admit(routed: &RoutedRequest<'_>) -> Result<(), ApiError> {
 }
 
 /// Refuses a later attempt that is routed elsewhere: what a plugin has said applies to no other
-/// mount.
+/// mount. A request that releases another shares the call with it, and that one is checked.
 pub(super) fn refusal(routed: &RoutedRequest<'_>) -> Option<ApiError> {
     let call = call_of(routed.request)?;
     match routed.target {
         Some(target) if target.mount.uuid == call.mount_uuid => None,
+        _ if replay::may_release(routed) => None,
         _ if call.reply.get().is_some() => Some(ApiError::Refused(
             "the mount was disabled or moved while its plugin executed the request".to_owned(),
         )),
@@ -305,6 +306,12 @@ impl PluginRequest<'_> {
         }
         let reply = call.reply.get().ok_or(ApiError::OutcomeUnknown)?;
         let mount = self.target.mount;
+        // The mount's removal may have revoked its leases already, and would miss this one.
+        if mount.tainted && call.secret.get().is_some() {
+            return Err(ApiError::bad_request(
+                "the mount is being disabled or moved, and issues no credentials",
+            ));
+        }
         let translated = reply.to_response(&ClientRequest {
             operation: self.request.operation,
             path: self.target.relative_path,

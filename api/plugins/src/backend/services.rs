@@ -93,9 +93,12 @@ impl InstanceServices {
         let newest = self.newest.lock().clone();
         if let Some(successor) = newest.upgrade().filter(|_| !newest.ptr_eq(&self.instance)) {
             let (method, key) = ("/pb.Backend/InvalidateKey", Text { text: key });
-            let _ = successor
-                .request::<()>(method, &key, INVALIDATE_TIMEOUT)
-                .await;
+            let told = successor.request::<()>(method, &key, INVALIDATE_TIMEOUT);
+            if told.await.is_err() {
+                tracing::warn!(
+                    "a plugin may have cached a value that its replaced process has changed; reload the plugin"
+                );
+            }
         }
         let text = written.err().map(describe).unwrap_or_default();
         encode(&Text { text })
