@@ -11,7 +11,7 @@ from tempfile import TemporaryDirectory
 HERE = Path(__file__).resolve().parent
 sys.path.append(str(HERE.parent / "peers"))
 
-from servers import Server, launcher  # noqa: E402
+from servers import Server, Vault, launcher  # noqa: E402
 
 # What a confined plugin needs beyond the system's own folders: the interpreter, its packages, and this folder.
 READ_PATHS = sorted({sys.prefix, sys.base_prefix, str(HERE)})
@@ -91,6 +91,19 @@ class Host(Server):
                 if parent == self.pid and (process / "cmdline").read_bytes().startswith(os.fsencode(sys.executable)):
                     pids.append(int(process.name))
         return pids
+
+    def control_group(self, mount):
+        """Returns a client whose requests to `mount` need an approval, and one that can give it."""
+        factor = f'factor "managers" {{\nidentity {{\ngroup_names = ["{mount}"]\napprovals = 1\n}}\n}}'
+        rules = f'path "{mount}/*" {{\ncapabilities = ["create", "read"]\ncontrol_group = {{\n{factor}\n}}\n}}\n'
+        self.write(f"sys/policies/acl/{mount}", policy=rules + 'path "sys/control-group/*" { capabilities = ["update"] }')
+        self.write(f"sys/auth/{mount}", type="approle")
+        logins = []
+        for name in ("requester", "manager"):
+            self.write(f"auth/{mount}/role/{name}", role_id=name, token_policies=mount, bind_secret_id=False, token_bound_cidrs="127.0.0.0/8")
+            logins.append(self.log_in(f"auth/{mount}/login", role_id=name))
+        self.write("identity/group", name=mount, member_entity_ids=[logins[1]["entity_id"]])
+        return [Vault(self.address, login["client_token"]) for login in logins]
 
     def live_passwords(self, mount):
         """Those that the secrets plugin has issued and not revoked."""

@@ -263,9 +263,13 @@ def leases(t, mount):
     changed = {"lease": lease(700), "internal_data": {"secret_type": "password", "password": issued["data"]["password"], "renewed": True}}
     server.write(f"{mount}/next", operation="renew", response={"secret": changed, "data": {"fresh": 1}, "warnings": ["one"]})
     renew("renewal changes the secret", issued)
-    server.write(f"{mount}/next", operation="revoke", **error("unknown", PLUGIN_MESSAGE))
+    server.write(f"{mount}/next", operation="revoke", until="/nonexistent", **error("unknown", PLUGIN_MESSAGE))
     revoke("revocation fails", issued)
+    server.write(f"{mount}/next", operation="none")
     revoke("revoke", issued)
+    # A server may also attempt a failing revocation in the background, at any time.
+    for label in ("revocation fails", "revoke"):
+        t.steps[label]["calls"] = sorted(set(t.steps[label]["calls"]))
     renew("renew after revocation", issued)
 
     server.write(f"sys/mounts/{mount}/tune", default_lease_ttl=600, max_lease_ttl=900)

@@ -7,6 +7,7 @@
 | `echo/…`, and those of `PATHS` | Returns the operation and the path |
 | `background` (write) | Starts to write its `pid` to `kv/background` again and again, outside any request |
 | `probe` (write) | Tries the `action` (`read`, `list`, `write`, `link` or `signal`) on the `target`, and returns the `result` or the `errno` |
+| `config/PATH` | As `PATH`. A mount that is being disabled serves only these |
 | `fault/NAME` | `crash`, `hang`, `flood`, or `oversized` with `bytes` |
 """
 
@@ -43,7 +44,7 @@ class Secrets(Backend):
         return self.get(path) is not None if path.startswith("kv/") else None
 
     def respond(self, operation, path, body, request):
-        area, _, name = path.partition("/")
+        area, _, name = path.removeprefix("config/").partition("/")
         if operation == "renew":
             return {"response": {"secret": request["secret"], "data": body}}
         if operation == "revoke":

@@ -88,7 +88,8 @@ def test_leases_wait_for_a_missing_binary(strongroom, others_work):
     assert_fails(strongroom, "missing/echo/x")
     with pytest.raises(Refused, match='plugin "missing"'):
         strongroom.write("sys/leases/revoke", lease_id=kept["lease_id"], sync=True)
-    eventually(lambda: strongroom.write("sys/leases/lookup", lease_id=expiring["lease_id"])["data"]["ttl"] <= 0)
+    lookup = {"json": {"lease_id": expiring["lease_id"]}, "headers": {"X-Vault-Token": strongroom.token}}
+    eventually(lambda: strongroom.http("POST", "/v1/sys/leases/lookup", **lookup).status_code == 400)
     eventually(lambda: f"{program} cannot be read" in strongroom.http("GET", "/v1/missing/open/exact").text)
     others_work()
 

@@ -4,7 +4,7 @@ import json
 
 import pytest
 from hosts import host
-from servers import Refused, Vault
+from servers import Refused
 from three_nodes import eventually
 
 
@@ -26,16 +26,7 @@ def test_requests_and_responses_are_audited_without_their_secrets(strongroom, tm
 
 def test_a_controlled_request_reaches_the_plugin_only_after_its_approval(strongroom):
     strongroom.mount("controlled")
-    factor = 'factor "managers" {\nidentity {\ngroup_names = ["managers"]\napprovals = 1\n}\n}'
-    rules = f'path "controlled/*" {{\ncapabilities = ["create", "read"]\ncontrol_group = {{\n{factor}\n}}\n}}\n'
-    strongroom.write("sys/policies/acl/controlled", policy=rules + 'path "sys/control-group/*" { capabilities = ["update"] }')
-    strongroom.write("sys/auth/controlled", type="approle")
-    logins = []
-    for name in ("requester", "manager"):
-        strongroom.write(f"auth/controlled/role/{name}", role_id=name, token_policies="controlled", bind_secret_id=False, token_bound_cidrs="127.0.0.0/8")
-        logins.append(strongroom.log_in("auth/controlled/login", role_id=name))
-    strongroom.write("identity/group", name="managers", member_entity_ids=[logins[1]["entity_id"]])
-    requester, manager = (Vault(strongroom.address, login["client_token"]) for login in logins)
+    requester, manager = strongroom.control_group("controlled")
 
     def handled():
         return [call["operation"] for call in strongroom.calls("controlled") if call["call"] == "HandleRequest"]
@@ -56,16 +47,7 @@ def test_a_controlled_request_reaches_the_plugin_only_after_its_approval(strongr
 def test_a_released_request_gets_no_headers_of_the_unwrapping(strongroom):
     strongroom.mount("released")
     strongroom.write("sys/mounts/released/tune", passthrough_request_headers=["Authorization", "X-Passed"])
-    factor = 'factor "self" {\nidentity {\ngroup_names = ["releasers"]\napprovals = 1\n}\n}'
-    rules = f'path "released/*" {{\ncapabilities = ["read"]\ncontrol_group = {{\n{factor}\n}}\n}}\n'
-    strongroom.write("sys/policies/acl/released", policy=rules + 'path "sys/control-group/*" { capabilities = ["update"] }')
-    strongroom.write("sys/auth/released", type="userpass")
-    logins = []
-    for name in ("requester", "manager"):
-        strongroom.write(f"auth/released/users/{name}", password="p", token_policies="released")
-        logins.append(strongroom.log_in(f"auth/released/login/{name}", password="p"))
-    strongroom.write("identity/group", name="releasers", member_entity_ids=[logins[1]["entity_id"]])
-    requester, manager = (Vault(strongroom.address, login["client_token"]) for login in logins)
+    requester, manager = strongroom.control_group("released")
     held = requester.ask("GET", "released/echo/x")["wrap_info"]
     manager.write("sys/control-group/authorize", accessor=held["accessor"])
     assert strongroom.http("POST", "/v1/sys/wrapping/unwrap", headers={"Authorization": f"Bearer {held['token']}", "X-Passed": "unapproved"}).ok
