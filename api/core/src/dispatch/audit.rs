@@ -191,13 +191,13 @@ async fn log_response(
             .add_mount_type(mount_type.unwrap_or_default());
         Ok(committed)
     };
-    let outcome = outcome.map_err(|error| match error {
+    let outcome = match outcome {
         // No other node executes it again, so this node must write its response record.
-        ApiError::NotLeader | ApiError::NoLeader if was_executed_by_plugin(routed.request) => {
-            ApiError::OutcomeUnknown
+        Err(ApiError::NotLeader | ApiError::NoLeader) if was_executed_by_plugin(routed.request) => {
+            Err(ApiError::OutcomeUnknown)
         }
-        _ => error,
-    });
+        outcome => outcome,
+    };
     match outcome {
         Ok(RequestOutcome::Handled(mut response, final_response)) => {
             if let Some(trail) = trail {
