@@ -37,9 +37,9 @@ OLD_VAULT_VERSION=v1.1.3
 NOMAD_VERSION=1.11.3
 MONGODB_VERSION=8.3.7
 # Oldest compiler that builds the workspace; the same as `rust-version` in Cargo.toml.
-RUST_MINIMUM=1.90
+RUST_MINIMUM=1.100
 # The one that is installed where there is none: the lints are those of this version.
-RUST_INSTALL=1.95.0
+RUST_INSTALL=1.100.1
 
 say()  { printf '\033[1m==> %s\033[0m\n' "$*" >&2; }
 note() { printf '    %s\n' "$*" >&2; }

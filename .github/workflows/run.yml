@@ -27,7 +27,7 @@ jobs:
     timeout-minutes: 360
     container:
       # The scripts need Debian, and a release needs the oldest supported glibc. The version is RUST_INSTALL of deploy/lib.sh.
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The tests create namespaces and loop devices, and kill processes that something must reap.
       options: --privileged --init
       volumes:

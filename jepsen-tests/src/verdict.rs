@@ -197,7 +197,6 @@ impl Verdict {
     }
 
     /// 0 for valid, 1 for a violation, 2 for unknown. A run that could not be set up exits with 3.
-    #[must_use]
     pub fn exit_code(&self) -> ExitCode {
         match self {
             Self::Valid => ExitCode::SUCCESS,

@@ -8,8 +8,8 @@
 //! - This crate never sees the plaintext of a secret or a key that encrypts stored data; it gets
 //!   only the TLS configuration of the cluster port. It speaks no HTTP, and knows neither `seal`
 //!   nor `api`.
-//! - Every import of openraft stays in this crate: its alpha releases change the interface every
-//!   few weeks.
+//! - Every import of openraft stays in this crate, so that a change of its interface affects no
+//!   other.
 //! - An acknowledged command is on the disks of a quorum, synced.
 
 mod compat;

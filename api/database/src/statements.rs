@@ -406,7 +406,8 @@ mod tests {
             ] {
                 for dialect in BOTH {
                     let filled = fill_placeholders(statement, &[("v", &value)], *dialect);
-                    let statements = split_statements(&[filled.to_string()], *dialect, |_| false);
+                    let statements =
+                        split_statements(std::slice::from_ref(&*filled), *dialect, |_| false);
                     assert_eq!(
                         statements[1..],
                         ["x"],

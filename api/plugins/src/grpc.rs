@@ -1,9 +1,6 @@
 //! gRPC over a Unix socket, in both directions. Messages pass through as bytes.
 
-use std::{
-    convert::Infallible,
-    task::{Context, Poll},
-};
+use std::task::{Context, Poll};
 
 use bytes::{Buf as _, BufMut as _};
 use futures_util::{Stream, future::BoxFuture};
@@ -173,7 +170,7 @@ pub(crate) async fn serve(socket: UnixStream, handler: impl Handler) {
         let call = Call(handler.clone(), request.uri().path().to_owned());
         let mut grpc =
             tonic::server::Grpc::new(BytesCodec).max_decoding_message_size(MAX_MESSAGE_BYTES);
-        async move { Ok::<_, Infallible>(grpc.unary(call, request).await) }
+        async move { Ok::<_, !>(grpc.unary(call, request).await) }
     });
     let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
     builder

@@ -6,7 +6,6 @@
 //! which is not confined yet.
 
 use std::{
-    convert::Infallible,
     fs::{self, File},
     io,
     os::{fd::AsRawFd as _, unix::process::CommandExt as _},
@@ -67,7 +66,7 @@ pub fn main() -> u8 {
     1
 }
 
-fn launch() -> Result<Infallible, LaunchError> {
+fn launch() -> Result<!, LaunchError> {
     let json = std::env::var(VARIABLE).unwrap_or_default();
     let launch: Launch = serde_json::from_str(&json).map_err(|_| LaunchError::NotFromServer)?;
 

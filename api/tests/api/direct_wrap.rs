@@ -41,7 +41,7 @@ async fn convert(lab: &Lab, disabled: bool) {
 /// Stored envelopes and direct values.
 fn forms(lab: &Lab) -> [usize; 2] {
     let stored = lab.cluster.stored();
-    [b'W', b'D'].map(|form| stored.iter().filter(|(_, it)| it[0] == form).count())
+    b"WD".map(|form| stored.iter().filter(|(_, it)| it[0] == form).count())
 }
 
 async fn is_direct_in_use(lab: &Lab) -> bool {

@@ -25,7 +25,7 @@ async fn with_faults<T>(lab: &Lab, work: impl Future<Output = T>) -> T {
             Fault::None,
             Fault::NotLeader,
         ];
-        for turn in 0.. {
+        for turn in 0..usize::MAX {
             lab.cluster.commit_faults.lock().unwrap().clear();
             lab.cluster.fail_next_commits(&faults.repeat(4));
             lab.cluster.lost_responses.store(4, Ordering::SeqCst);

@@ -62,7 +62,7 @@ fn endless(method: &str, path: &str, token: &str) -> (Request<BodyStream>, Arc<A
             if !first {
                 std::future::pending::<()>().await;
             }
-            Some((Ok::<_, std::convert::Infallible>(Bytes::from("{")), ()))
+            Some((Ok::<_, !>(Bytes::from("{")), ()))
         }
     });
     let mut http_request = request(method, path, token, "").map(|_| BodyStream::from_stream(body));

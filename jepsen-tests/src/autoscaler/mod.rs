@@ -94,7 +94,6 @@ type Checked<T = ()> = Result<T, String>;
 
 /// Exit code 0: all runs are valid. 1: a violation. 2: the backup or the secondary could not be
 /// checked.
-#[must_use]
 pub fn run(plan: &Plan) -> ExitCode {
     let (mut requests, mut slowest) = (0, Duration::ZERO);
     for seed in plan.seed..plan.seed.saturating_add(plan.seeds) {

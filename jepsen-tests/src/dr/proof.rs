@@ -78,7 +78,6 @@ struct Backup {
 }
 
 /// Exit code 0: all runs are valid. 1: a violation. 2: a step failed or did not finish.
-#[must_use]
 pub fn run(plan: &Plan) -> ExitCode {
     match panic::catch_unwind(estate::check) {
         Ok(Ok(())) => {}

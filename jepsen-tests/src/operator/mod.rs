@@ -88,7 +88,6 @@ fn ensure(condition: bool, violation: impl FnOnce() -> String) -> Outcome {
 
 /// Runs the sequences. Exit code 0: all are valid. 1: a violation. 2: a procedure did not finish,
 /// though nothing was lost.
-#[must_use]
 pub fn run(plan: &Plan) -> ExitCode {
     let mut totals = Counts::default();
     for seed in plan.seed..plan.seed.saturating_add(plan.seeds) {

@@ -209,7 +209,8 @@ impl Operator {
         path: &str,
         body: &[u8],
     ) -> Outcome<(Option<Response>, bool)> {
-        let victim = Some(self.any_node()).filter(|_| self.random.random_ratio(1, 3));
+        let node = self.any_node();
+        let victim = self.random.random_ratio(1, 3).then_some(node);
         let delay = Duration::from_millis(1 << self.random.random_range(1..10));
         let leader = self.site.leader()?;
         let client = self.site.cluster.client(leader);

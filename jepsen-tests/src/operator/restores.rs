@@ -28,7 +28,7 @@ impl Operator {
         SavedState {
             model: self.model.clone(),
             shares: self.site.shares.last().unwrap().clone(),
-            epoch: Some(self.site.epoch).filter(|_| rewrap["data"]["fully_wrapped"] == true),
+            epoch: (rewrap["data"]["fully_wrapped"] == true).then_some(self.site.epoch),
         }
     }
 

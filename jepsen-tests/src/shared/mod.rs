@@ -45,7 +45,6 @@ pub struct Plan {
 type Checked<T = ()> = Result<T, String>;
 
 /// Exit code 0: valid. 1: a violation, which includes a cluster that does not recover.
-#[must_use]
 pub fn run(plan: &Plan) -> ExitCode {
     let mut faults = Fault::value_variants().to_vec();
     faults.retain(|fault| plan.faults.is_empty() || plan.faults.contains(fault));

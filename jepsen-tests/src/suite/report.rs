@@ -9,7 +9,7 @@ use std::{
     process::ExitCode,
 };
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -43,7 +43,6 @@ pub struct Report {
 
 impl Report {
     /// 0: valid. 1: a violation. 2: no verdict.
-    #[must_use]
     pub fn exit_code(&self) -> ExitCode {
         self.verdict().0.into()
     }
@@ -214,7 +213,7 @@ impl Report {
         errors
     }
 
-    fn page(&self, nodes: usize) -> Markup {
+    fn page(&self, nodes: usize) -> Html {
         let (_, verdict, class) = self.verdict();
         html! {
             (DOCTYPE)
@@ -222,7 +221,7 @@ impl Report {
                 head {
                     meta charset="utf-8";
                     title { (verdict) ": Strongroom under faults" }
-                    style { (PreEscaped(include_str!("report.css"))) }
+                    style { (Html::from_already_escaped_const(include_str!("report.css"))) }
                 }
                 body {
                     h1 { "Strongroom under faults: " span class=(class) { (verdict) } }
@@ -251,7 +250,7 @@ impl Report {
         }
     }
 
-    fn tables(&self) -> Markup {
+    fn tables(&self) -> Html {
         html! {
             h2 { "Workloads" }
             table {
@@ -280,7 +279,7 @@ impl Report {
         }
     }
 
-    fn timeline(&self, nodes: usize) -> Markup {
+    fn timeline(&self, nodes: usize) -> Html {
         let end = self.events().map(|event| event.end).max().unwrap_or(1);
         // Nanoseconds per bar. The cap makes the timeline of a long run scroll.
         let step = (end / 240)

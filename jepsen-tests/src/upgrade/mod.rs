@@ -79,7 +79,6 @@ enum Method {
 /// # Panics
 /// If the cluster does not reach a state that the plan needs, or the old build is not rejected
 /// where it must be.
-#[must_use]
 pub fn run(plan: &Plan) -> ExitCode {
     let old = plan.old.as_ref().or(plan.old_path.as_ref());
     let old = old.expect("required by the parser");

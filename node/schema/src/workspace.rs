@@ -299,7 +299,7 @@ impl ParsedWorkspace {
         };
         let trait_name = block
             .trait_
-            .and_then(|(_, path, _)| path_segments(&path).pop());
+            .and_then(|(path, _)| path_segments(&path).pop());
         for item in block.items {
             let (name, attributes, body) = match item {
                 ImplItem::Const(node) => (node.ident, node.attrs, DefinitionBody::Const(node.expr)),

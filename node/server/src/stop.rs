@@ -1,9 +1,6 @@
 //! Seals or stops a running node: its duties are transferred first, the HSM is closed last.
 
-use std::{
-    convert::Infallible,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use strongroom_base::errors::format_chain;
 use strongroom_raft::{NextLeader, Raft};
@@ -66,7 +63,7 @@ pub(crate) async fn shut_down_raft(unsealed: &UnsealedNode) {
 
 /// Waits for a stop request, prepares the cluster and the load balancer for it, and then stops the
 /// node. All its tasks run until then, since it still serves.
-pub(crate) async fn stop_when_requested(shared: &SharedNodeState) -> Infallible {
+pub(crate) async fn stop_when_requested(shared: &SharedNodeState) -> ! {
     shared.stop_requested.cancelled().await;
     let configured_delay = shared.config.shutdown_delay;
     systemd::notify_stopping(configured_delay.map(|delay| delay + MAX_TIME_AFTER_DELAY)).await;

@@ -117,7 +117,7 @@ impl HistogramFn for HistogramBuckets {
         // Cannot fail, because `add` never returns `None`.
         let _ = self
             .sum
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, add);
     }
 }
 
@@ -412,11 +412,13 @@ impl Recorder for RegistryRecorder {
     }
 
     fn register_counter(&self, key: &Key, _metadata: &Metadata<'_>) -> Counter {
-        get_or_register(&self.0.counters, key).map_or_else(Counter::noop, Counter::from_arc)
+        get_or_register(&self.0.counters, key)
+            .map_or_else(Counter::noop, |counter| Counter::from_arc(counter))
     }
 
     fn register_gauge(&self, key: &Key, _metadata: &Metadata<'_>) -> Gauge {
-        get_or_register(&self.0.gauges, key).map_or_else(Gauge::noop, Gauge::from_arc)
+        get_or_register(&self.0.gauges, key)
+            .map_or_else(Gauge::noop, |gauge| Gauge::from_arc(gauge))
     }
 
     fn register_histogram(&self, key: &Key, _metadata: &Metadata<'_>) -> Histogram {
@@ -427,7 +429,7 @@ impl Recorder for RegistryRecorder {
             ));
         }
         get_or_register(&self.0.distributions, key)
-            .map_or_else(Histogram::noop, Histogram::from_arc)
+            .map_or_else(Histogram::noop, |histogram| Histogram::from_arc(histogram))
     }
 }
 

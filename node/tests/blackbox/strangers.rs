@@ -2,7 +2,6 @@
 //! keeps others out by holding connections.
 
 use std::{
-    convert::Infallible,
     net::{SocketAddr, TcpStream},
     sync::Arc,
     time::Duration,
@@ -173,7 +172,7 @@ async fn hold_bodies(
     let (sender, connection) = http.await.unwrap();
     tokio::spawn(connection);
     for _ in 0..streams {
-        let body = futures_util::stream::pending::<Result<Frame<Bytes>, Infallible>>();
+        let body = futures_util::stream::pending::<Result<Frame<Bytes>, !>>();
         let request = http::Request::put(uri).body(StreamBody::new(body)).unwrap();
         let mut sender = sender.clone();
         tokio::spawn(async move {

@@ -29,7 +29,7 @@ use futures_sink::Sink;
 use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::{
     errors::{NetworkError, RPCError, Unreachable},
-    raft::StreamAppendError,
+    raft::AppendError,
 };
 use parking_lot::Mutex;
 use prost::Message;
@@ -318,7 +318,10 @@ where
                 this.ended = true;
                 Poll::Ready(None)
             }
-            Poll::Ready(Some(Ok(Err(StreamAppendError::Conflict(id)))))
+            Poll::Ready(Some(Ok(Err(AppendError::Conflict {
+                log_id: id,
+                hint: _,
+            }))))
                 if this.channel.acked.covers(this.term, LogIndex(id.index)) =>
             {
                 this.ended = true;

@@ -73,7 +73,7 @@ fn seed_frames() -> Vec<Frame> {
             (&VoteRequest::<TypeConfig> {
                 vote,
                 last_log_id: last,
-                leadership_transfer: true,
+                leadership_transfer_from: Some(vote),
             })
                 .into(),
         ),
@@ -219,9 +219,7 @@ fn check_append(message: AppendCall) -> Option<()> {
 fn check_call(call: PeerCall) -> Option<()> {
     match call {
         PeerCall::Append(message) => check_append(message),
-        PeerCall::Vote(call) | PeerCall::PreVote(call) => {
-            VoteRequest::<TypeConfig>::try_from(call).ok().map(drop)
-        }
+        PeerCall::Vote(call) | PeerCall::PreVote(call) => call.into_request(None).ok().map(drop),
         PeerCall::Transfer(call) => TransferLeaderRequest::<TypeConfig>::try_from(call)
             .ok()
             .map(drop),

@@ -19,8 +19,8 @@ use openraft::{
         RaftNetworkFactory,
     },
     raft::{
-        SnapshotResponse, StreamAppendError, TransferLeaderRequest, TransferLeaderResponse,
-        VoteRequest, VoteResponse,
+        AppendError, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+        VoteResponse,
     },
 };
 
@@ -89,6 +89,10 @@ impl PeerClientFactory {
     }
 }
 
+#[expect(
+    clippy::result_large_err,
+    reason = "openraft's traits require its error type"
+)]
 impl RaftPeerClient {
     async fn call(
         &self,
@@ -135,7 +139,10 @@ impl RaftPeerClient {
         match reply.into_result() {
             // A heartbeat refers to an entry that the member has acknowledged, so a conflict means
             // that the member has lost it. Openraft must not see that conflict; see `append.rs`.
-            Ok(Err(StreamAppendError::Conflict(id))) => {
+            Ok(Err(AppendError::Conflict {
+                log_id: id,
+                hint: _,
+            })) => {
                 tracing::error!(
                     node = self.peer_id,
                     index = id.index,

@@ -31,7 +31,7 @@ use futures_util::{FutureExt, Stream, StreamExt, stream, stream::FuturesUnordere
 use openraft::{
     EntryPayload,
     errors::RaftError,
-    raft::{AppendEntriesResponse, StreamAppendError, TransferLeaderRequest},
+    raft::{AppendError, TransferLeaderRequest},
 };
 use parking_lot::Mutex;
 use prost::Message;
@@ -554,12 +554,13 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
                 Ok(reply)
             }
             Some(PeerCall::Vote(vote)) => {
-                let response = openraft_handle.vote(vote.try_into()?).await?;
+                let request = vote.into_request(self.cluster.log.vote())?;
+                let response = openraft_handle.vote(request).await?;
                 instruments().handle_vote.record(received_at.elapsed());
                 Ok(PeerReply::Vote((&response).into()))
             }
             Some(PeerCall::PreVote(vote)) => {
-                let response = openraft_handle.pre_vote(vote.try_into()?).await?;
+                let response = openraft_handle.pre_vote(vote.into_request(None)?).await?;
                 Ok(PeerReply::Vote((&response).into()))
             }
             Some(PeerCall::Transfer(transfer)) => {
@@ -581,24 +582,12 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         }
 
         self.cluster.record_contact_from(request.vote.leader_id);
-        let prev = request.prev_log_id;
-        let last = request.entries.last().map(|entry| entry.log_id).or(prev);
-        let response = self.cluster.openraft_handle.append_entries(request).await?;
-
-        let result: AppendResult = match response {
-            AppendEntriesResponse::Success => Ok(last),
-            AppendEntriesResponse::PartialSuccess(matched) => Ok(matched),
-            AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
-            AppendEntriesResponse::Conflict => match prev {
-                // A heartbeat refers to an entry that this node has acknowledged to the same
-                // leader, so this node's disk has lost that entry. That is fatal to this node.
-                Some(prev) => {
-                    self.cluster.log.mark_entries_lost(prev.index);
-                    Err(StreamAppendError::Conflict(prev))
-                }
-                None => return Err(RaftCallError::ConflictWithoutEntry),
-            },
-        };
+        let result = self.cluster.openraft_handle.append_entries(request).await?;
+        // A heartbeat refers to an entry that this node has acknowledged to the same leader, so a
+        // conflict means that this node's disk has lost that entry. That is fatal to this node.
+        if let Err(AppendError::Conflict { log_id, hint: _ }) = &result {
+            self.cluster.log.mark_entries_lost(log_id.index);
+        }
         Ok(PeerReply::Append((&result).into()))
     }
 }
@@ -632,8 +621,6 @@ enum RaftCallError {
     Malformed(#[from] ProtoError),
     #[error("the log entries are not contiguous")]
     NotContiguous,
-    #[error("a log conflict was reported without a previous entry")]
-    ConflictWithoutEntry,
     #[error("this node is stopping")]
     Stopping,
     #[error(transparent)]

@@ -11,13 +11,13 @@
 //!   protocol version must be safe to ignore.
 
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, TransferLeaderError, TransferLeaderRequest,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
 };
 use prost::Message;
 
 use crate::types::{
-    AppendRequest, AppendResult, TypeConfig,
+    AppendRequest, AppendResult, TypeConfig, Vote,
     proto::{
         EntryProto, LogIdProto, PeerProto, ProtoError, VoteProto, entry_from_proto,
         log_id_from_proto, log_id_to_proto, vote_from_proto,
@@ -245,10 +245,11 @@ impl AppendReply {
         match self.outcome {
             Some(AppendOutcome::Matched(id)) => Ok(Ok(Some(id.into()))),
             Some(AppendOutcome::MatchedNothing(_)) => Ok(Ok(None)),
-            Some(AppendOutcome::Conflict(id)) => Ok(Err(StreamAppendError::Conflict(id.into()))),
-            Some(AppendOutcome::HigherVote(vote)) => {
-                Ok(Err(StreamAppendError::HigherVote(vote.into())))
-            }
+            Some(AppendOutcome::Conflict(id)) => Ok(Err(AppendError::Conflict {
+                log_id: id.into(),
+                hint: None,
+            })),
+            Some(AppendOutcome::HigherVote(vote)) => Ok(Err(AppendError::HigherVote(vote.into()))),
             Some(AppendOutcome::Failed(reason)) => Err(AppendReplyError::Failed(reason)),
             None => Err(AppendReplyError::UnknownType),
         }
@@ -261,8 +262,11 @@ impl From<&AppendResult> for AppendReply {
             outcome: Some(match result {
                 Ok(Some(id)) => AppendOutcome::Matched(id.into()),
                 Ok(None) => AppendOutcome::MatchedNothing(true),
-                Err(StreamAppendError::Conflict(id)) => AppendOutcome::Conflict(id.into()),
-                Err(StreamAppendError::HigherVote(vote)) => AppendOutcome::HigherVote(vote.into()),
+                Err(AppendError::Conflict {
+                    log_id: id,
+                    hint: _,
+                }) => AppendOutcome::Conflict(id.into()),
+                Err(AppendError::HigherVote(vote)) => AppendOutcome::HigherVote(vote.into()),
             }),
         }
     }
@@ -564,19 +568,25 @@ impl From<&VoteRequest<TypeConfig>> for VoteCall {
         Self {
             vote: Some((&request.vote).into()),
             last: log_id_to_proto(request.last_log_id.as_ref()),
-            transfer: request.leadership_transfer,
+            transfer: request.leadership_transfer_from.is_some(),
         }
     }
 }
 
-impl TryFrom<VoteCall> for VoteRequest<TypeConfig> {
-    type Error = ProtoError;
-
-    fn try_from(call: VoteCall) -> Result<Self, ProtoError> {
-        Ok(Self {
-            vote: vote_from_proto(call.vote)?,
-            last_log_id: log_id_from_proto(call.last),
-            leadership_transfer: call.transfer,
+impl VoteCall {
+    /// The request for a voter whose current vote is `own_vote`.
+    ///
+    /// A transfer overrides the lease of whichever leader the voter follows, as it does on members
+    /// of earlier releases. openraft could limit that to the leader that asked for the transfer,
+    /// which only protects reads that rely on a lease, and this crate has none.
+    pub(crate) fn into_request(
+        self,
+        own_vote: Option<Vote>,
+    ) -> Result<VoteRequest<TypeConfig>, ProtoError> {
+        Ok(VoteRequest {
+            vote: vote_from_proto(self.vote)?,
+            last_log_id: log_id_from_proto(self.last),
+            leadership_transfer_from: own_vote.filter(|_| self.transfer),
         })
     }
 }

@@ -223,6 +223,9 @@ impl Raft {
                 openraft::errors::InitializeError::NotAllowed(_)
                 | openraft::errors::InitializeError::NotInMembers(_),
             )) => Err(InitializeError::NotPristine),
+            Err(RaftError::APIError(openraft::errors::InitializeError::InvalidMembership(
+                error,
+            ))) => Err(InitializeError::Fatal(error.to_string())),
             Err(RaftError::Fatal(fatal)) => Err(InitializeError::Fatal(fatal.to_string())),
         }
     }

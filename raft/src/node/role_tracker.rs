@@ -124,7 +124,10 @@ impl RoleTracker {
                     .is_some_and(|member| member.stop.is_some())
             };
             self.directory.left.store(Arc::new(
-                membership.learner_ids().filter(has_stopped).collect(),
+                membership
+                    .non_write_voter_ids()
+                    .filter(has_stopped)
+                    .collect(),
             ));
             (role, members)
         };

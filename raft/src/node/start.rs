@@ -117,7 +117,7 @@ fn openraft_config(
         allow_log_reversion: None,
         max_payload_entries: 1024,
         max_append_entries: Some(4096),
-        api_batch_linger_ms: 0,
+        api_batch_linger_ms: Some(0),
         state_machine_channel_size: Some(65_536),
         snapshot_policy: SnapshotPolicy::Never,
         // `health/compaction.rs` decides what to purge, since it also considers the size in bytes.

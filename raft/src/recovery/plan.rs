@@ -253,7 +253,7 @@ fn new_membership(
     mut voters: BTreeSet<u64>,
     old_membership: &Membership,
     listed: &[ListedPeer],
-) -> Result<Membership, openraft::errors::MembershipError<u64>> {
+) -> Result<Membership, openraft::errors::NodeNotFound<u64>> {
     voters.insert(own_id);
     let member = |node: &ListedPeer| {
         let id = node.raft_id?;

@@ -99,7 +99,9 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = openraft::EntryPayload<Self::D, Self::NodeId, Self::Node>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, Member>;
+    type Payload = openraft::EntryPayload<Self::D, Membership>;
     type Entry = openraft::alias::DefaultEntryOf<Self>;
     type AsyncRuntime = crate::process::runtime::RaftRuntime;
     type Responder<T>
@@ -128,7 +130,7 @@ pub(crate) type OpenraftMetrics = openraft::RaftMetrics<TypeConfig>;
 pub(crate) type Fatal = openraft::errors::Fatal<TypeConfig>;
 pub(crate) type RpcError = openraft::errors::RPCError<TypeConfig>;
 pub(crate) type AppendRequest = openraft::raft::AppendEntriesRequest<TypeConfig>;
-pub(crate) type AppendResult = openraft::raft::StreamAppendResult<TypeConfig>;
+pub(crate) type AppendResult = openraft::raft::AppendResult<TypeConfig>;
 
 /// Builds a log ID from its parts. Only for tests: the three numbers are easily swapped.
 #[cfg(any(test, feature = "fuzz"))]

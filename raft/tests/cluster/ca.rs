@@ -4,14 +4,21 @@ use std::sync::Arc;
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, SanType};
 use rustls::{
-    ClientConfig, RootCertStore, ServerConfig, client::WebPkiServerVerifier,
-    server::WebPkiClientVerifier, version::TLS13,
+    ClientConfig, RootCertStore, ServerConfig,
+    client::WebPkiServerVerifier,
+    crypto::{CryptoProvider, aws_lc_rs},
+    server::WebPkiClientVerifier,
+    version::TLS13,
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use strongroom_raft::ALPN;
 
 /// A protocol of the caller's own on the cluster port.
 pub(crate) const ECHO: &str = "test-echo/1";
+
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(aws_lc_rs::default_provider())
+}
 
 /// A cluster's certificate authority.
 pub(crate) struct Ca {
@@ -34,7 +41,7 @@ impl Ca {
     pub(crate) fn verifier(&self) -> Arc<WebPkiServerVerifier> {
         let mut roots = RootCertStore::empty();
         roots.add(self.certificate.clone()).unwrap();
-        WebPkiServerVerifier::builder(Arc::new(roots))
+        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
             .build()
             .unwrap()
     }
@@ -54,15 +61,19 @@ impl Ca {
         let der = || PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der()));
         let mut roots = RootCertStore::empty();
         roots.add(self.certificate.clone()).unwrap();
-        let verifier = WebPkiClientVerifier::builder(Arc::new(roots))
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider())
             .build()
             .unwrap();
-        let mut server = ServerConfig::builder_with_protocol_versions(&[&TLS13])
+        let mut server = ServerConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&TLS13])
+            .unwrap()
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain.clone(), der())
             .unwrap();
         server.alpn_protocols = vec![ALPN.into(), ECHO.into()];
-        let client = ClientConfig::builder_with_protocol_versions(&[&TLS13])
+        let client = ClientConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&TLS13])
+            .unwrap()
             .with_webpki_verifier(self.verifier())
             .with_client_auth_cert(chain, der())
             .unwrap();

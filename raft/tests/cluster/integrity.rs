@@ -161,7 +161,7 @@ async fn a_flipped_bit_is_repaired_under_load_however_it_is_found() {
     let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let writer = cluster.nodes[other].raft.clone();
     let load = tokio::spawn(async move {
-        for count in 0u64.. {
+        for count in 0..u64::MAX {
             let command = put(&format!("load-{}", count % 50), &count.to_string());
             if writer.propose_or_forward(command, soon()).await.is_err() {
                 tokio::time::sleep(Duration::from_millis(10)).await;

@@ -1,7 +1,5 @@
 //! The backend of the `fips` build. Its functions are documented in `rust_crypto.rs`.
 
-use std::convert::Infallible;
-
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, RandomizedNonceKey, UnboundKey};
 use rand::{CryptoRng, TryCryptoRng, TryRng};
 use zeroize::Zeroizing;
@@ -85,18 +83,18 @@ pub(crate) fn rng() -> impl CryptoRng {
 struct Drbg;
 
 impl TryRng for Drbg {
-    type Error = Infallible;
+    type Error = !;
 
-    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+    fn try_next_u32(&mut self) -> Result<u32, !> {
         rand::rand_core::utils::next_word_via_fill(self)
     }
 
-    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+    fn try_next_u64(&mut self) -> Result<u64, !> {
         rand::rand_core::utils::next_word_via_fill(self)
     }
 
     #[expect(clippy::expect_used, reason = "AWS-LC aborts if its generator fails")]
-    fn try_fill_bytes(&mut self, out: &mut [u8]) -> Result<(), Infallible> {
+    fn try_fill_bytes(&mut self, out: &mut [u8]) -> Result<(), !> {
         fill_random(out).expect("AWS-LC's random generator does not fail");
         Ok(())
     }

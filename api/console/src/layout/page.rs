@@ -4,7 +4,7 @@
 
 use axum::response::{IntoResponse, Redirect, Response};
 use http::{StatusCode, Uri, header};
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::assets;
 use crate::client::api::{ApiResponse, MalformedResponse, warnings_in};
@@ -19,7 +19,7 @@ pub(crate) enum NavigationArea {
 }
 
 /// A page that needs no session. `status_text` is shown in its top bar.
-pub(crate) fn unauthenticated_page(title: &str, status_text: &str, content: &Markup) -> Markup {
+pub(crate) fn unauthenticated_page(title: &str, status_text: &str, content: &Html) -> Html {
     let top_bar = html! {
         a.brand href="/ui/" { (logo()) "Strongroom" }
         span.node-status { (status_text) }
@@ -28,7 +28,7 @@ pub(crate) fn unauthenticated_page(title: &str, status_text: &str, content: &Mar
 }
 
 /// A page with only a title and a message.
-pub(crate) fn message_page(title: &str, text: &str) -> Markup {
+pub(crate) fn message_page(title: &str, text: &str) -> Html {
     let content = html! {
         div.narrow {
             div.page-header { div { h1 { (title) } p { (text) } } }
@@ -38,7 +38,7 @@ pub(crate) fn message_page(title: &str, text: &str) -> Markup {
     unauthenticated_page(title, "", &content)
 }
 
-pub(crate) fn html_document(title: &str, top_bar: &Markup, content: &Markup) -> Markup {
+pub(crate) fn html_document(title: &str, top_bar: &Html, content: &Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -60,12 +60,12 @@ pub(crate) fn html_document(title: &str, top_bar: &Markup, content: &Markup) -> 
     }
 }
 
-pub(crate) fn logo() -> Markup {
+pub(crate) fn logo() -> Html {
     html! { svg viewBox="0 0 24 24" aria-hidden="true" { path d="M2 2h20v20H2zM7 7h10v10H7z" {} } }
 }
 
 /// The page for an unknown URL.
-pub(crate) async fn not_found() -> (StatusCode, Markup) {
+pub(crate) async fn not_found() -> (StatusCode, Html) {
     let text = "There is no such page. Check the URL.";
     (StatusCode::NOT_FOUND, message_page("Page not found", text))
 }
@@ -116,7 +116,7 @@ pub(crate) fn unavailable_page(response: &ApiResponse) -> Response {
 }
 
 /// The page for a [`MalformedResponse`].
-pub(crate) fn malformed_response_page() -> Markup {
+pub(crate) fn malformed_response_page() -> Html {
     message_page("Request failed", MalformedResponse::MESSAGE)
 }
 
@@ -151,7 +151,7 @@ impl Severity {
 }
 
 /// A message box with an icon.
-pub(crate) fn alert(severity: Severity, text: &Markup) -> Markup {
+pub(crate) fn alert(severity: Severity, text: &Html) -> Html {
     let (icon, role) = match severity {
         Severity::Success => ("M3 10.5l4.5 4.5L17 5", "status"),
         Severity::Warning => ("M10 2 1.5 17.5h17zM10 8v4.5M10 14.2v1.5", "status"),
@@ -166,7 +166,7 @@ pub(crate) fn alert(severity: Severity, text: &Markup) -> Markup {
 }
 
 /// An alert with a bold `summary` and the `error`; nothing if there is no error.
-pub(crate) fn error_alert(summary: &str, error: Option<impl maud::Render>) -> Markup {
+pub(crate) fn error_alert(summary: &str, error: Option<impl maud::ToHtml>) -> Html {
     html! {
         @if let Some(reason) = error {
             (alert(Severity::Error, &html! { b { (summary) " " } (reason) }))
@@ -175,7 +175,7 @@ pub(crate) fn error_alert(summary: &str, error: Option<impl maud::Render>) -> Ma
 }
 
 /// Says that `subject` could not be read, and why; nothing if `response` is a success.
-pub(crate) fn read_failure(subject: &str, response: &ApiResponse) -> Markup {
+pub(crate) fn read_failure(subject: &str, response: &ApiResponse) -> Html {
     html! {
         @if !response.is_ok() {
             p.message { b.warning { (subject) " could not be read. " } (response.error_message()) }
@@ -184,7 +184,7 @@ pub(crate) fn read_failure(subject: &str, response: &ApiResponse) -> Markup {
 }
 
 /// The warnings in a response body.
-pub(crate) fn warnings(body: &serde_json::Value) -> Markup {
+pub(crate) fn warnings(body: &serde_json::Value) -> Html {
     html! {
         @for warning in warnings_in(body) {
             (alert(Severity::Warning, &inline_code(warning)))
@@ -194,7 +194,7 @@ pub(crate) fn warnings(body: &serde_json::Value) -> Markup {
 
 /// A secret value that is in the page, but hidden until the user shows it. A button that
 /// `console.js` adds copies it without showing it.
-pub(crate) fn masked_value(name: &str, value: &str) -> Markup {
+pub(crate) fn masked_value(name: &str, value: &str) -> Html {
     html! {
         div.masked {
             details.secret-mask {
@@ -210,7 +210,7 @@ pub(crate) fn masked_value(name: &str, value: &str) -> Markup {
 }
 
 /// A table's caption, which is only for screen readers, and its column headings.
-pub(crate) fn table_head(caption: &str, headings: &[&str]) -> Markup {
+pub(crate) fn table_head(caption: &str, headings: &[&str]) -> Html {
     html! {
         caption.sr-only { (caption) }
         thead { tr { @for heading in headings { th scope="col" { (heading) } } } }
@@ -218,7 +218,7 @@ pub(crate) fn table_head(caption: &str, headings: &[&str]) -> Markup {
 }
 
 /// The heading `name`, below links to its ancestors. Each ancestor is a name and a URL.
-pub(crate) fn breadcrumb(ancestors: &[(String, String)], name: &str) -> Markup {
+pub(crate) fn breadcrumb(ancestors: &[(String, String)], name: &str) -> Html {
     html! {
         div.breadcrumb {
             @if !ancestors.is_empty() {
@@ -232,7 +232,7 @@ pub(crate) fn breadcrumb(ancestors: &[(String, String)], name: &str) -> Markup {
 }
 
 /// A tab bar. Each tab is a name and a URL; the one with the name `current` is selected.
-pub(crate) fn tabs(label: &str, tabs: &[(&str, &str)], current: &str) -> Markup {
+pub(crate) fn tabs(label: &str, tabs: &[(&str, &str)], current: &str) -> Html {
     html! {
         nav.tabs aria-label=(label) {
             @for (name, url) in tabs {
@@ -243,7 +243,7 @@ pub(crate) fn tabs(label: &str, tabs: &[(&str, &str)], current: &str) -> Markup 
 }
 
 /// Renders `text`, with the parts in backticks as code.
-pub(crate) fn inline_code(text: &str) -> Markup {
+pub(crate) fn inline_code(text: &str) -> Html {
     html! {
         @for (index, part) in text.split('`').enumerate() {
             @if index % 2 == 1 { code { (part) } } @else { (part) }
@@ -253,7 +253,7 @@ pub(crate) fn inline_code(text: &str) -> Markup {
 
 /// A part of a page that `console.js` keeps up to date with server-sent events from
 /// `/ui/cluster/live`. `name` selects the content that this URL streams.
-pub(crate) fn live_region(name: &str, content: &Markup) -> Markup {
+pub(crate) fn live_region(name: &str, content: &Html) -> Html {
     html! {
         p.alert.warning hidden data-lost role="status" {
             "Connection lost. The data shown may be out of date. Reconnecting automatically."

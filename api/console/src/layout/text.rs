@@ -1,7 +1,7 @@
 //! Formats times, numbers and URLs for display.
 
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
@@ -26,7 +26,7 @@ pub(crate) fn with_query(url: &str, query: &[(&str, &str)]) -> String {
 }
 
 /// Renders an RFC 3339 time. `console.js` converts it to the browser's time zone.
-pub(crate) fn render_time(text: &str) -> Markup {
+pub(crate) fn render_time(text: &str) -> Html {
     let Ok(timestamp) = text.parse::<Timestamp>() else {
         return html! { (text) };
     };
@@ -34,14 +34,14 @@ pub(crate) fn render_time(text: &str) -> Markup {
 }
 
 /// Renders a time given in milliseconds since the Unix epoch.
-pub(crate) fn render_unix_ms(unix_ms: u64) -> Markup {
+pub(crate) fn render_unix_ms(unix_ms: u64) -> Html {
     to_timestamp(unix_ms)
         .map(|timestamp| render_time(&timestamp.to_string()))
         .unwrap_or_default()
 }
 
 /// Like [`render_unix_ms`], where seconds matter.
-pub(crate) fn render_unix_ms_with_seconds(unix_ms: u64) -> Markup {
+pub(crate) fn render_unix_ms_with_seconds(unix_ms: u64) -> Html {
     html! {
         @if let Some(timestamp) = to_timestamp(unix_ms) {
             time datetime=(timestamp) data-seconds { (timestamp.strftime("%-d %b %Y, %T")) " UTC" }

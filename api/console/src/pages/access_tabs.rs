@@ -1,6 +1,6 @@
 //! The tabs of the access area. They are not in `access`, because task pages show them too.
 
-use maud::Markup;
+use maud::Html;
 
 use crate::{layout::page, request::user::ConsoleUser};
 
@@ -57,7 +57,7 @@ pub(super) fn visible_tabs(
 }
 
 /// Renders the tabs, with `current` selected.
-pub(super) fn render_access_tabs(user: &ConsoleUser, current: &str) -> Markup {
+pub(super) fn render_access_tabs(user: &ConsoleUser, current: &str) -> Html {
     let tabs: Vec<_> = visible_tabs(user).collect();
     page::tabs("Access", &tabs, current)
 }

@@ -1,7 +1,7 @@
 //! Revokes all tokens and leases of an entity, a user or a role. The form takes a name instead of
 //! offering a list, because the owner may have been deleted.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 use strongroom_responses::leases::OwnerRevocationResponse;
 
@@ -46,7 +46,7 @@ pub(crate) async fn show_form(user: ConsoleUser, QueryParams(query): QueryParams
     user.render_page(TITLE, NavigationArea::Access, &render_form(&query, None))
 }
 
-fn render_form(params: &FormParams, error: Option<String>) -> Markup {
+fn render_form(params: &FormParams, error: Option<String>) -> Html {
     html! {
         div.page-header { h1 { (TITLE) } }
         (page::error_alert("The revocation failed.", error))
@@ -102,7 +102,7 @@ pub(crate) async fn revoke(user: ConsoleUser, FormBody(form): FormBody) -> PageR
 }
 
 /// What a successful revocation has revoked, and what it has left.
-pub(crate) fn render_result(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
+pub(crate) fn render_result(response: &ApiResponse) -> Result<Html, MalformedResponse> {
     let result: OwnerRevocationResponse = response.parse_data()?;
     Ok(html! {
         @if result.tokens + result.leases > 0 {

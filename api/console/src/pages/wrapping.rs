@@ -9,7 +9,7 @@
 
 use axum::response::IntoResponse as _;
 use http::{HeaderMap, StatusCode, header, request::Parts};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 use strongroom_responses::{
     engines::KvReadMetadata,
@@ -37,7 +37,7 @@ use crate::{
 const WRAP_TTL_CHOICES_SECONDS: [u64; 4] = [900, 3_600, 86_400, 604_800];
 
 /// Renders the selector for a link's lifetime.
-pub(crate) fn render_ttl_field() -> Markup {
+pub(crate) fn render_ttl_field() -> Html {
     html! {
         div.field {
             label for="ttl" { "Expires after" }
@@ -63,7 +63,7 @@ pub(crate) fn render_one_time_link(
     response: &ApiResponse,
     headers: &HeaderMap,
     ttl: u64,
-) -> Result<Markup, MalformedResponse> {
+) -> Result<Html, MalformedResponse> {
     let ResponseEnvelope { wrap_info, .. } = response.parse_envelope()?;
     let token = wrap_info.as_ref().map_or("", |info| info.token.reveal());
     let origin = headers
@@ -145,11 +145,11 @@ pub(crate) async fn wrap(
 }
 
 /// Shows the page that a one-time link leads to.
-pub(crate) async fn show_unwrap_form() -> Markup {
+pub(crate) async fn show_unwrap_form() -> Html {
     render_unwrap_page(None)
 }
 
-fn render_unwrap_page(error: Option<&str>) -> Markup {
+fn render_unwrap_page(error: Option<&str>) -> Html {
     let content = html! {
         div.narrow {
             div.page-header {
@@ -217,7 +217,7 @@ pub(crate) async fn unwrap_secret(parts: Parts, FormBody(params): FormBody) -> P
 
 /// Renders the fields of any unwrapped response: a KV secret of either version, a login, or other
 /// data.
-pub(crate) fn render_unwrapped_fields(body: &Value) -> Markup {
+pub(crate) fn render_unwrapped_fields(body: &Value) -> Html {
     let data = json_field(body, field_names::DATA).as_object();
     let auth = json_field(body, field_names::AUTH).as_object();
     let kv2_data = data.filter(|data| data.len() == 2 && data.contains_key("metadata"));
@@ -238,7 +238,7 @@ pub(crate) fn render_unwrapped_fields(body: &Value) -> Markup {
 }
 
 /// Renders a secret value that the user has requested, unmasked.
-pub(crate) fn render_revealed_value(name: &str, value: &Value) -> Markup {
+pub(crate) fn render_revealed_value(name: &str, value: &Value) -> Html {
     html! {
         details.secret-mask open {
             summary {

@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD as BASE64};
-use maud::{Markup, html};
+use maud::{Html, html};
 use zeroize::Zeroizing;
 
 use super::{params::FormParams, user::ConsoleUser};
@@ -80,7 +80,7 @@ fn normalized_digest(text: &str) -> String {
 pub(crate) fn render_hidden_input(
     user: &ConsoleUser,
     texts: impl IntoIterator<Item = (impl Into<String>, impl AsRef<str>)>,
-) -> Markup {
+) -> Html {
     html! {
         input type="hidden" name=(LOADED_DIGESTS_INPUT)
             value=(FieldDigests::from_texts(texts).encrypt(user));
@@ -88,7 +88,7 @@ pub(crate) fn render_hidden_input(
 }
 
 /// The hidden input of a submitted form that is shown again.
-pub(crate) fn render_resubmitted_input(form: &FormParams) -> Markup {
+pub(crate) fn render_resubmitted_input(form: &FormParams) -> Html {
     html! {
         @if form.has(LOADED_DIGESTS_INPUT) {
             input type="hidden" name=(LOADED_DIGESTS_INPUT) value=(form.get(LOADED_DIGESTS_INPUT));
@@ -112,7 +112,7 @@ pub(crate) struct FormSaveError {
     pub(crate) reason: String,
     /// Goes inside the form. After a conflict, it has the newer values and the checkbox that
     /// replaces them.
-    pub(crate) details: Markup,
+    pub(crate) details: Html,
 }
 
 impl From<String> for FormSaveError {

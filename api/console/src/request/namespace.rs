@@ -12,7 +12,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use axum::response::Response;
 use http::{HeaderMap, StatusCode, request::Parts};
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 use zeroize::Zeroizing;
 
 use super::{oidc, page_result::EarlyResponse};
@@ -133,12 +133,13 @@ pub(crate) fn label(api: &dyn ConsoleApi) -> String {
 
 /// Adds [`NAMESPACE_INPUT`] to all forms of a page, so that none can omit it. Text is escaped, so
 /// `</form>` occurs only at the end of a form.
-pub(crate) fn add_namespace_to_forms(api: &dyn ConsoleApi, page: Markup) -> Markup {
+pub(crate) fn add_namespace_to_forms(api: &dyn ConsoleApi, page: Html) -> Html {
     if api.namespace().is_empty() {
         return page;
     }
     let field = html! { input type="hidden" name=(NAMESPACE_INPUT) value=(api.namespace()); };
-    PreEscaped(page.0.replace("</form>", &format!("{}</form>", field.0)))
+    let form_end = format!("{}</form>", field.into_string());
+    Html::from_already_escaped(page.into_string().replace("</form>", &form_end))
 }
 
 /// The response to a form from a namespace other than the selected one.
@@ -164,7 +165,7 @@ pub(crate) fn render_selector(
     children: &[String],
     return_url: &str,
     error: Option<&str>,
-) -> Markup {
+) -> Html {
     let current_namespace = api.namespace();
     let content = html! {
         div.narrow {

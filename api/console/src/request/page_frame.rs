@@ -1,7 +1,7 @@
 //! The frame of a logged-in user's pages, and the components that depend on the user.
 
 use axum::response::{IntoResponse, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{
     namespace,
@@ -43,7 +43,7 @@ pub(crate) fn render(
     user: &ConsoleUser,
     title: &str,
     area: NavigationArea,
-    content: &Markup,
+    content: &Html,
 ) -> Response {
     let top_bar = html! {
         a.brand href="/ui/" { (logo()) "Strongroom" }
@@ -73,7 +73,7 @@ pub(crate) fn render(
 }
 
 /// The button that requests approval, if a control group has refused a call of this page.
-fn render_approval_offer(user: &ConsoleUser) -> Markup {
+fn render_approval_offer(user: &ConsoleUser) -> Html {
     let Some(call) = user.controlled_call.lock().take() else {
         return html! {};
     };
@@ -94,7 +94,7 @@ fn render_approval_offer(user: &ConsoleUser) -> Markup {
     }
 }
 
-fn render_user_menu(user: &ConsoleUser) -> Markup {
+fn render_user_menu(user: &ConsoleUser) -> Html {
     let name = if user.display_name.is_empty() {
         "Logged in"
     } else {
@@ -147,7 +147,7 @@ pub(crate) fn render_error_page(user: &ConsoleUser, api_response: &ApiResponse) 
 }
 
 /// A badge that shows how a mount's data is encrypted, or that it is being rewrapped.
-pub(crate) fn render_protection_badge(user: &ConsoleUser, mount: &VisibleMount) -> Markup {
+pub(crate) fn render_protection_badge(user: &ConsoleUser, mount: &VisibleMount) -> Html {
     html! {
         @if mount.is_converting_seal_wrap {
             span.badge.warning { "Rewrapping" }
@@ -160,7 +160,7 @@ pub(crate) fn render_protection_badge(user: &ConsoleUser, mount: &VisibleMount) 
 }
 
 /// A badge that shows the layers of encryption of seal-wrapped data.
-pub(crate) fn render_seal_wrap_badge(user: &ConsoleUser) -> Markup {
+pub(crate) fn render_seal_wrap_badge(user: &ConsoleUser) -> Html {
     html! {
         @if user.has_hsm {
             span.badge.seal-wrapped { "Barrier and HSM" }
@@ -193,7 +193,7 @@ impl ConsoleUser {
         &self,
         title: &str,
         area: NavigationArea,
-        content: &maud::Markup,
+        content: &maud::Html,
     ) -> PageResult {
         Ok(render(self, title, area, content))
     }

@@ -62,7 +62,7 @@ impl FormParams {
 pub(crate) struct QueryParams(pub(crate) FormParams);
 
 impl<S: Sync> FromRequestParts<S> for QueryParams {
-    type Rejection = std::convert::Infallible;
+    type Rejection = !;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Self::Rejection> {
         Ok(Self(FormParams::from_query(&parts.uri)))

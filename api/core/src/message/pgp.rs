@@ -15,7 +15,7 @@ use pgp::{
     packet::{Signature, SignatureType},
     types::{KeyDetails as _, Timestamp},
 };
-use rand_core::OsRng;
+use rand::{rand_core::UnwrapErr, rngs::SysRng};
 use strongroom_kit::{Failure, cpu_pool, encoding};
 use zeroize::Zeroizing;
 
@@ -93,21 +93,20 @@ impl PgpKey {
     /// Encrypts `secret` so that only the key's owner can read it.
     pub(crate) fn encrypt(&self, secret: &[u8]) -> Result<Vec<u8>, Failure> {
         let secret = Bytes::from_owner(Zeroizing::new(secret.to_vec()));
+        let rng = &mut UnwrapErr(SysRng);
         // SEIPD version 1, because GnuPG cannot read version 2.
         let mut message =
-            MessageBuilder::from_bytes("", secret).seipd_v1(OsRng, SymmetricKeyAlgorithm::AES256);
+            MessageBuilder::from_bytes("", secret).seipd_v1(rng, SymmetricKeyAlgorithm::AES256);
         let subkey = match self.encryption_key {
             PgpEncryptionKey::Primary => None,
             PgpEncryptionKey::Subkey(index) => self.key.public_subkeys.get(index),
         };
         let encrypted = match subkey {
-            Some(subkey) => message.encrypt_to_key(OsRng, &subkey.key).map(drop),
-            None => message
-                .encrypt_to_key(OsRng, &self.key.primary_key)
-                .map(drop),
+            Some(subkey) => message.encrypt_to_key(rng, &subkey.key).map(drop),
+            None => message.encrypt_to_key(rng, &self.key.primary_key).map(drop),
         };
         encrypted
-            .and_then(|()| message.to_vec(OsRng))
+            .and_then(|()| message.to_vec(rng))
             .map_err(|error| Failure::Internal(format!("PGP encryption failed: {error}")))
     }
 }
@@ -184,10 +183,10 @@ fn may_encrypt(signature: &Signature) -> bool {
 }
 
 fn is_expired(signature: &Signature, created: Timestamp, now: Timestamp) -> bool {
-    let validity_secs = signature
+    signature
         .key_expiration_time()
-        .map_or(0, |validity| validity.as_secs());
-    validity_secs != 0 && created.as_secs().saturating_add(validity_secs) <= now.as_secs()
+        .and_then(|validity| validity.as_secs())
+        .is_some_and(|validity| created.as_secs().saturating_add(validity) <= now.as_secs())
 }
 
 #[cfg(test)]
@@ -221,7 +220,7 @@ mod tests {
             .subkey(subkey_params)
             .build()
             .unwrap();
-        params.generate(OsRng).unwrap()
+        params.generate(&mut UnwrapErr(SysRng)).unwrap()
     }
 
     #[test]

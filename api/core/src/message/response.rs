@@ -4,9 +4,7 @@
 //! repeats the fields of `data` at its top level.
 
 use std::{
-    array,
-    convert::Infallible,
-    mem,
+    array, mem,
     pin::Pin,
     sync::LazyLock,
     task::{Context, Poll},
@@ -549,12 +547,12 @@ struct ThreePartBody(array::IntoIter<Bytes, 3>);
 
 impl Body for ThreePartBody {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         Poll::Ready(self.0.next().map(Frame::data).map(Ok))
     }
 
@@ -609,7 +607,6 @@ impl Body for HttpResponseBody {
 
 #[cfg(test)]
 mod tests {
-    use http_body_util::BodyExt as _;
     use serde_json::json;
 
     use super::*;

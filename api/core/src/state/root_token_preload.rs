@@ -3,7 +3,7 @@
 //! Only the HSM decrypts them, and a token is valid only while its ancestors are. Without this, an
 //! HSM outage would stop every descendant of a root token that this node has not read recently.
 
-use std::{collections::HashSet, convert::Infallible, time::Duration};
+use std::{collections::HashSet, time::Duration};
 
 use super::{core::Core, token};
 use crate::{ports::BarrierError, storage::StorageError};
@@ -14,7 +14,7 @@ const MAX_ROOT_TOKENS: usize = 1000;
 
 impl Core {
     /// Reads the root tokens at once and then periodically, unless `disable_cache` is set.
-    pub async fn preload_root_tokens(&self) -> Infallible {
+    pub async fn preload_root_tokens(&self) -> ! {
         let storage = self.storage();
         let mut damaged = HashSet::new();
         let mut logged_count = 0;

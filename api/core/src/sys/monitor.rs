@@ -6,7 +6,7 @@
 //! - A stream holds no [`Core`](crate::state::core::Core), so a client that stops reading does not
 //!   keep keys in a sealed node's memory.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::stream::unfold;
@@ -80,7 +80,7 @@ async fn stream_log(cx: SysContext<'_>, params: MonitorRequest) -> Result<(), Fa
 
     let lines = unfold(session, |mut session| async move {
         let line = session.next_line().await?;
-        Some((Ok::<_, Infallible>(line), session))
+        Some((Ok::<_, !>(line), session))
     });
     sys.set_streamed_response(HttpResponse::text_stream(BodyStream::from_stream(lines)));
     Ok(())

@@ -22,7 +22,7 @@ use chacha20poly1305::{
     XChaCha20Poly1305,
     aead::{Aead as _, Payload},
 };
-use hmac::{Hmac, KeyInit, Mac};
+use hmac::{Hmac, KeyInit, Mac, SimpleHmac};
 use sha2::{Sha224, Sha256, Sha384, Sha512};
 use sha3::{Sha3_224, Sha3_256, Sha3_384, Sha3_512};
 use strongroom_kit::{Failure, cpu_pool, crypto::HmacSha256, fips, pem, random};
@@ -688,10 +688,10 @@ pub(super) fn compute_hmac(algorithm: &str, key: &[u8], message: &[u8]) -> Optio
         "sha2-256" => compute_mac_with::<Hmac<Sha256>>(key, parts),
         "sha2-384" => compute_mac_with::<Hmac<Sha384>>(key, parts),
         "sha2-512" => compute_mac_with::<Hmac<Sha512>>(key, parts),
-        "sha3-224" => compute_mac_with::<Hmac<Sha3_224>>(key, parts),
-        "sha3-256" => compute_mac_with::<Hmac<Sha3_256>>(key, parts),
-        "sha3-384" => compute_mac_with::<Hmac<Sha3_384>>(key, parts),
-        "sha3-512" => compute_mac_with::<Hmac<Sha3_512>>(key, parts),
+        "sha3-224" => compute_mac_with::<SimpleHmac<Sha3_224>>(key, parts),
+        "sha3-256" => compute_mac_with::<SimpleHmac<Sha3_256>>(key, parts),
+        "sha3-384" => compute_mac_with::<SimpleHmac<Sha3_384>>(key, parts),
+        "sha3-512" => compute_mac_with::<SimpleHmac<Sha3_512>>(key, parts),
         _ => None,
     }
 }

@@ -237,7 +237,7 @@ impl Connection {
         };
         Self {
             remote_addr: request.client.to_string(),
-            tls: Some(tls).filter(|_| !request.certificates.is_empty()),
+            tls: (!request.certificates.is_empty()).then_some(tls),
             remote_port: 0,
         }
     }

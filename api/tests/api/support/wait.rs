@@ -1,9 +1,6 @@
 //! Waiting for conditions.
 
-use std::{
-    convert::Infallible,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -39,7 +36,7 @@ pub(crate) async fn unfinished_put(
     sender.send(Bytes::from_static(b"{")).await.unwrap();
     let body = futures_util::stream::unfold(receiver, |mut receiver| async move {
         let chunk = receiver.recv().await?;
-        Some((Ok::<_, Infallible>(chunk), receiver))
+        Some((Ok::<_, !>(chunk), receiver))
     });
     let request = http::Request::put(uri)
         .header("x-vault-token", token)

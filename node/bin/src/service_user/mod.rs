@@ -18,7 +18,6 @@ mod unit;
 
 use std::{
     collections::BTreeMap,
-    convert::Infallible,
     fs::{self, File},
     io,
     os::{
@@ -264,7 +263,7 @@ impl Service {
     }
 
     /// Replaces this process. After an error, the thread may have lost some of its privileges.
-    fn execute_as(&self, account: &Account) -> io::Result<Infallible> {
+    fn execute_as(&self, account: &Account) -> io::Result<!> {
         let mut handover = Handover::default();
         let mut sources = self.credentials();
         for secret in &self.files.secrets {

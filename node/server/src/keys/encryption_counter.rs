@@ -85,7 +85,7 @@ impl EncryptionCounter {
         let remainder = |unreported: i64| Some(unreported.saturating_sub(puts).min(0));
         let (Ok(unreported) | Err(unreported)) =
             self.unreported
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, remainder);
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, remainder);
         InFlightEncryptions {
             counter: Arc::clone(self),
             puts,

@@ -29,6 +29,10 @@ const PEERS_FILE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns `stores` once Raft may start on them. Until then the node is sealed, and `seal-status`
 /// reports the reason.
+#[expect(
+    clippy::result_large_err,
+    reason = "the error returns the stores, once per start"
+)]
 pub(super) async fn recover(
     shared: &SharedNodeState,
     bundle: &SealBundle,

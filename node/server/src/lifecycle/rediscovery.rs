@@ -4,7 +4,7 @@
 //! Invariant: a target's response is only a hint. Raft uses an address only if the member's
 //! certificate is presented there.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use serde::Deserialize;
@@ -39,7 +39,7 @@ struct AddressHint {
 }
 
 /// Runs while the node is unsealed.
-pub(super) async fn run(shared: &SharedNodeState, raft: &Raft) -> Infallible {
+pub(super) async fn run(shared: &SharedNodeState, raft: &Raft) -> ! {
     loop {
         shared.leaderless_warning.store(None);
         tokio::time::sleep(CHECK_INTERVAL).await;

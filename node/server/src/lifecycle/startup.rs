@@ -85,6 +85,10 @@ async fn bind_cluster_port(
     Ok((listeners, tls))
 }
 
+#[expect(
+    clippy::result_large_err,
+    reason = "the error returns the stores, once per start"
+)]
 pub(super) async fn start_unsealed_node(
     shared: &Arc<SharedNodeState>,
     identity: &RaftIdentity,

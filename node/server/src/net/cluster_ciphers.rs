@@ -27,7 +27,7 @@ pub(crate) fn client_builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifi
     ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13])
 }
 
-fn provider() -> Arc<CryptoProvider> {
+pub(crate) fn provider() -> Arc<CryptoProvider> {
     let installed = CryptoProvider::get_default().map(|provider| CryptoProvider::clone(provider));
     let mut provider = installed.unwrap_or_else(aws_lc_rs::default_provider);
     if let Some(allowed) = ALLOWED_SUITES.get() {

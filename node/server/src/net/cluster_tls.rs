@@ -166,8 +166,16 @@ impl ClusterTlsMaterial {
             ca_digest: hex::encode(digest.finalize()),
             is_rotating: trusted.len() > 1,
             certified_key: Arc::new(generate_node_certificate(keyring, name)?),
-            client_verifier: WebPkiClientVerifier::builder(Arc::clone(&roots)).build()?,
-            server_verifier: WebPkiServerVerifier::builder(roots).build()?,
+            client_verifier: WebPkiClientVerifier::builder_with_provider(
+                Arc::clone(&roots),
+                cluster_ciphers::provider(),
+            )
+            .build()?,
+            server_verifier: WebPkiServerVerifier::builder_with_provider(
+                roots,
+                cluster_ciphers::provider(),
+            )
+            .build()?,
         })
     }
 }

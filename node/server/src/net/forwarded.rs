@@ -1,7 +1,7 @@
 //! The receiving side of [`forward`](super::forward): serves the requests and calls of other
 //! members.
 
-use std::{convert::Infallible, net::Ipv4Addr, sync::Arc, time::Duration};
+use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -30,7 +30,7 @@ pub(crate) async fn serve(
                 let call =
                     member_call::call_name(&request).map(|name| (name, Arc::clone(&call_handler)));
                 async move {
-                    Ok::<_, Infallible>(match call {
+                    Ok::<_, !>(match call {
                         Some((name, call_handler)) => {
                             member_call::respond(&call_handler, name, request.into_body()).await
                         }

@@ -6,7 +6,7 @@
 //!   forwarded only if it has an API path, so never with [`PATH_PREFIX`].
 //! - A member that runs version 0.1.0 responds to every call with 404, without any effect.
 
-use std::{borrow::Borrow, convert::Infallible, marker::PhantomData, sync::Arc, time::Instant};
+use std::{borrow::Borrow, marker::PhantomData, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, future::BoxFuture};
@@ -99,7 +99,7 @@ impl<'a> ReceivedCall<'a> {
         call: &MemberCall<Req, Resp>,
         handle: impl FnOnce(Req) -> F,
     ) {
-        self.try_on(call, |request| handle(request).map(Ok::<_, Infallible>))
+        self.try_on(call, |request| handle(request).map(Ok::<_, !>))
             .await;
     }
 

@@ -1,7 +1,6 @@
 //! Connects a node without an audit device to the devices of the other members.
 
 use std::{
-    convert::Infallible,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -63,7 +62,7 @@ pub(crate) async fn respond(
 }
 
 /// Calls [`Core::maintain_auditing`], and logs each change of the node's audit coverage.
-pub(super) async fn maintain(core: &Core) -> Infallible {
+pub(super) async fn maintain(core: &Core) -> ! {
     let mut failure_log = FailureLog::default();
     loop {
         let deadline = Instant::now() + COMMIT_TIMEOUT;

@@ -1,7 +1,5 @@
 //! Keeps a core's audit devices in step with the `audit` stanzas.
 
-use std::convert::Infallible;
-
 use strongroom_core::{audit::NodeAuditConfig, core::Core};
 use tokio::sync::watch;
 
@@ -24,7 +22,7 @@ pub(crate) async fn reload(current: &watch::Sender<NodeAuditConfig>, reloaded: &
 pub(super) async fn apply_reloads(
     core: &Core,
     mut settings: watch::Receiver<NodeAuditConfig>,
-) -> Infallible {
+) -> ! {
     let has_devices = !settings.borrow().devices().is_empty();
     if has_devices {
         // A device that cannot be opened then fails the health check before it fails a request.

@@ -12,7 +12,6 @@
 
 use std::{
     collections::BTreeMap,
-    convert::Infallible,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -90,7 +89,7 @@ impl PluginAvailability {
     }
 
     /// Keeps the result current, and acts on it while this node leads.
-    pub(super) async fn run(&self, has_directory: bool) -> Infallible {
+    pub(super) async fn run(&self, has_directory: bool) -> ! {
         let raft = &self.cluster.raft;
         let mut role = raft.watch();
         let mut backoff = Backoff::new(MIN_RETRY_DELAY, INTERVAL);

@@ -14,7 +14,6 @@
 //! - `seal.json` is rewritten whenever the seal bundle in the state changes.
 
 use std::{
-    convert::Infallible,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
@@ -190,9 +189,9 @@ pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring)
 }
 
 /// Dropping this future kills the core's plugins.
-async fn run_plugins(supervisor: &CoreSupervisor, core: &Core) -> Infallible {
+async fn run_plugins(supervisor: &CoreSupervisor, core: &Core) -> ! {
     let Some(availability) = &supervisor.plugins else {
-        return std::future::pending().await;
+        std::future::pending::<!>().await
     };
     let has_directory = supervisor.host.config.plugins.directory.is_some();
     tokio::select! {
@@ -201,7 +200,7 @@ async fn run_plugins(supervisor: &CoreSupervisor, core: &Core) -> Infallible {
     }
 }
 
-async fn prune_caches(core: &Core) -> Infallible {
+async fn prune_caches(core: &Core) -> ! {
     let mut pruner = CachePruner::new(core);
     loop {
         tokio::time::sleep(CACHE_PRUNE_INTERVAL).await;

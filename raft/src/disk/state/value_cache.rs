@@ -151,7 +151,6 @@ impl Default for ValueCache {
         let absent_bytes = MAX_ABSENT_BYTES.min(capacity / 8);
         let table = |bytes: u64| {
             ValueCacheTable::with(
-                (bytes / 512) as usize / SHARD_COUNT,
                 bytes / SHARD_COUNT as u64,
                 ValueCacheWeighter,
                 hasher.clone(),

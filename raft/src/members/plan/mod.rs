@@ -204,7 +204,7 @@ impl AutopilotView {
     }
 
     fn learners(&self) -> impl Iterator<Item = u64> + '_ {
-        self.membership.learner_ids()
+        self.membership.non_write_voter_ids()
     }
 
     pub(crate) fn peer_info(&self, id: u64) -> Option<&PeerInfo> {

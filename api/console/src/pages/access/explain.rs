@@ -1,7 +1,7 @@
 //! Shows a token's capabilities at a path, and the policy rules that decide them.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Map, Value, json};
 use strongroom_responses::access::{ExplainCapabilitiesResponse, ExplainedRule, Explanation};
 
@@ -63,7 +63,7 @@ pub(crate) async fn check_capabilities(user: ConsoleUser, FormBody(form): FormBo
 fn render_page(
     user: &ConsoleUser,
     params: &FormParams,
-    result: Option<&Markup>,
+    result: Option<&Html>,
 ) -> Result<Response, EarlyResponse> {
     let content = html! {
         (super::render_access_tabs(user, "Capabilities"))
@@ -101,14 +101,14 @@ pub(super) async fn render_capabilities(
     subject: &CapabilitySubject<'_>,
     path: &str,
     current_policy: &str,
-) -> Markup {
+) -> Html {
     let path = path
         .strip_prefix("/v1/")
         .unwrap_or(path)
         .trim_start_matches('/');
 
     let mut rows = Vec::new();
-    let mut warnings = Markup::default();
+    let mut warnings = Html::default();
     for (capability, name) in CAPABILITIES {
         let response = request_explanation(user, subject, path, capability).await;
         // The error is shown in place, because an error page would lose the text in the editor.
@@ -164,7 +164,7 @@ fn render_capability_table(
     rows: &[(&str, &str, Explanation)],
     path: &str,
     current_policy: &str,
-) -> Markup {
+) -> Html {
     // The API treats create and update as one operation, so the same rule decides both.
     let has_capability = |explanation: &Explanation, capability: &str| {
         let mut granted = explanation.capabilities.iter();
@@ -185,13 +185,14 @@ fn render_capability_table(
     };
 
     // Capabilities with the same result for the same reason share a row.
-    let mut grouped_rows: Vec<(Vec<&str>, bool, Markup)> = Vec::new();
+    let mut grouped_rows: Vec<(Vec<&str>, bool, Html)> = Vec::new();
     for (capability, name, explanation) in rows {
         let is_granted = has_capability(explanation, capability);
         let reason = render_reason(explanation, is_granted, current_policy);
+        let text = reason.clone().into_string();
         match grouped_rows
             .iter_mut()
-            .find(|(_, _, existing_reason)| existing_reason.0 == reason.0)
+            .find(|(_, _, existing_reason)| existing_reason.clone().into_string() == text)
         {
             Some((names, ..)) => names.push(*name),
             None => grouped_rows.push((vec![*name], is_granted, reason)),
@@ -226,7 +227,7 @@ fn render_capability_table(
     }
 }
 
-fn render_reason(explanation: &Explanation, is_granted: bool, current_policy: &str) -> Markup {
+fn render_reason(explanation: &Explanation, is_granted: bool, current_policy: &str) -> Html {
     html! {
         @match (explanation.decided_by.first(), is_granted) {
             (None, true) => "The root policy grants all capabilities.",
@@ -247,7 +248,7 @@ fn render_reason(explanation: &Explanation, is_granted: bool, current_policy: &s
 }
 
 /// A link to the policy line that defines `rule`.
-fn render_rule_link(rule: &ExplainedRule, current_policy: &str) -> Markup {
+fn render_rule_link(rule: &ExplainedRule, current_policy: &str) -> Html {
     let ExplainedRule { policy, line, .. } = rule;
     html! {
         @if policy == current_policy {

@@ -6,7 +6,7 @@ use axum::{
     extract::Path,
     response::{IntoResponse as _, Redirect},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 use strongroom_responses::access::{MountResponse, PluginCatalogResponse};
 
@@ -156,7 +156,7 @@ async fn render_enable_form(
 }
 
 /// The inputs that only a secrets engine has.
-fn render_engine_settings(user: &ConsoleUser, params: &FormParams) -> Markup {
+fn render_engine_settings(user: &ConsoleUser, params: &FormParams) -> Html {
     html! {
         div.field {
             label for="max_lease_ttl" { "Maximum lease TTL" }

@@ -5,7 +5,7 @@ use axum::{
     extract::Path,
     response::{IntoResponse as _, Redirect},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Map, json};
 use strongroom_kit::case::Case as _;
 use strongroom_responses::access::AclPolicyResponse;
@@ -100,7 +100,7 @@ struct PolicyDraft<'a> {
     text: &'a str,
     is_new: bool,
     /// The inputs that detect a concurrent change ([`baseline`]).
-    baseline_inputs: Markup,
+    baseline_inputs: Html,
 }
 
 impl<'a> PolicyDraft<'a> {
@@ -149,7 +149,7 @@ async fn render_policy_page(
     draft: &PolicyDraft<'_>,
     params: &FormParams,
     line: Option<usize>,
-    notice: Option<Markup>,
+    notice: Option<Html>,
 ) -> PageResult {
     let text = draft.text;
     let is_new = draft.is_new;
@@ -233,7 +233,7 @@ async fn render_policy_page(
     user.render_page(name, NavigationArea::Access, &content)
 }
 
-fn render_editor(text: &str, line: Option<usize>, has_error: bool) -> Markup {
+fn render_editor(text: &str, line: Option<usize>, has_error: bool) -> Html {
     let lines = text.lines().count().max(12) + 2;
     html! {
         div.editor {

@@ -1,6 +1,6 @@
 //! The open requests that the user has made or may approve.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 use strongroom_responses::control_groups::{ControlGroupInbox, ControlGroupRequest};
 
@@ -79,7 +79,7 @@ pub(crate) async fn show_inbox(user: ConsoleUser, QueryParams(query): QueryParam
     user.render_page("Approvals", NavigationArea::Approvals, &content)
 }
 
-fn render_notice(done: &str) -> Markup {
+fn render_notice(done: &str) -> Html {
     let text = match done {
         "requested" => {
             "Approval was requested. Tell an approver, and then complete the request here."
@@ -91,7 +91,7 @@ fn render_notice(done: &str) -> Markup {
     page::alert(Severity::Success, &html! { (text) })
 }
 
-fn render_request(accessor: &str, request: &ControlGroupRequest) -> Markup {
+fn render_request(accessor: &str, request: &ControlGroupRequest) -> Html {
     html! {
         h2 { span.mono { (request.request_operation) " " (request.request_path) } }
         dl.properties {
@@ -141,7 +141,7 @@ fn render_request(accessor: &str, request: &ControlGroupRequest) -> Markup {
     }
 }
 
-fn render_field(request: &ControlGroupRequest, name: &str) -> Markup {
+fn render_field(request: &ControlGroupRequest, name: &str) -> Html {
     html! {
         li {
             span.mono { (name) } ": "
@@ -154,7 +154,7 @@ fn render_field(request: &ControlGroupRequest, name: &str) -> Markup {
     }
 }
 
-fn render_actions(accessor: &str, request: &ControlGroupRequest) -> Markup {
+fn render_actions(accessor: &str, request: &ControlGroupRequest) -> Html {
     html! {
         form method="post" action=(APPROVALS_URL) {
             input type="hidden" name="accessor" value=(accessor);

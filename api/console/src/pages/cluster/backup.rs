@@ -1,6 +1,6 @@
 //! The state of the continuous backup.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use strongroom_responses::recovery::BackupStatus;
 
 use super::backup_timeline;
@@ -15,7 +15,7 @@ pub(super) const STATUS_PATH: &str = "sys/storage/raft/backup/status";
 const HIGH_AGE_SECONDS: u64 = 300;
 
 /// Renders the section for the response from [`STATUS_PATH`].
-pub(super) fn render_section(status: &ApiResponse, now_ms: u64) -> Markup {
+pub(super) fn render_section(status: &ApiResponse, now_ms: u64) -> Html {
     html! {
         section {
             h2 { "Continuous backup" }
@@ -40,12 +40,12 @@ pub(super) fn render_section(status: &ApiResponse, now_ms: u64) -> Markup {
 }
 
 /// Renders the state of a backup or a snapshot schedule in a paused cluster.
-pub(super) fn render_paused() -> Markup {
+pub(super) fn render_paused() -> Html {
     html! { b.warning { "Paused." } " Nothing is written until the cluster is activated." }
 }
 
 /// Renders the state, the age and the times of a configured backup.
-fn render_details(status: &BackupStatus, now_ms: u64) -> Markup {
+fn render_details(status: &BackupStatus, now_ms: u64) -> Html {
     let errors = status.consecutive_errors as usize;
     let is_started = status.config_applied && status.restorable_until.is_some();
     let times = [
@@ -104,7 +104,7 @@ fn render_details(status: &BackupStatus, now_ms: u64) -> Markup {
 }
 
 /// Renders the damaged chains, and the restorable ranges.
-fn render_ranges(status: &BackupStatus) -> Markup {
+fn render_ranges(status: &BackupStatus) -> Html {
     let ranges = status.restorable_ranges.as_deref().unwrap_or_default();
     html! {
         @for error in &status.verification_errors {

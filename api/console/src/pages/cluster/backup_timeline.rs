@@ -1,7 +1,7 @@
 //! Shows the restorable ranges of the continuous backup and the gaps between them, on a time axis
 //! and as a table.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use strongroom_responses::recovery::RestorableRangeResponse;
 
 use crate::layout::{page, text};
@@ -59,7 +59,7 @@ fn periods(ranges: &[RestorableRangeResponse]) -> Vec<BackupPeriod<'_>> {
     periods
 }
 
-pub(super) fn render(ranges: &[RestorableRangeResponse]) -> Markup {
+pub(super) fn render(ranges: &[RestorableRangeResponse]) -> Html {
     let periods = periods(ranges);
     let has_several_timelines = ranges
         .first()
@@ -85,7 +85,7 @@ pub(super) fn render(ranges: &[RestorableRangeResponse]) -> Markup {
     }
 }
 
-fn render_chart(periods: &[BackupPeriod<'_>]) -> Markup {
+fn render_chart(periods: &[BackupPeriod<'_>]) -> Html {
     let start_ms = periods.first().map_or(0, |first| first.from_ms);
     let end_ms = periods
         .iter()
@@ -116,7 +116,7 @@ fn render_chart(periods: &[BackupPeriod<'_>]) -> Markup {
     }
 }
 
-fn render_row(period: &BackupPeriod<'_>, shows_timeline: bool) -> Markup {
+fn render_row(period: &BackupPeriod<'_>, shows_timeline: bool) -> Html {
     let (class, label) = period.state();
     let seconds = (period.until_ms - period.from_ms).div_ceil(1_000);
     html! {
@@ -160,7 +160,7 @@ mod tests {
             let gaps: Vec<_> = gaps.map(|gap| (gap.from_ms, gap.until_ms)).collect();
             assert_eq!(gaps, want);
             assert_eq!(
-                render(&ranges).0.matches("<rect").count(),
+                render(&ranges).into_string().matches("<rect").count(),
                 bounds.len() + want.len()
             );
         }

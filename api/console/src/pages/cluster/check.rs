@@ -1,6 +1,6 @@
 //! The production check: the findings of `sys/check`, and what it could not examine.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use strongroom_responses::check::{CheckFinding, CheckReport, CheckSeverity};
 
 use crate::{
@@ -42,7 +42,7 @@ pub(crate) async fn show_check(user: ConsoleUser) -> PageResult {
     user.render_page(TITLE, NavigationArea::Cluster, &content)
 }
 
-fn render_finding(finding: &CheckFinding) -> Markup {
+fn render_finding(finding: &CheckFinding) -> Html {
     let severity = match finding.severity {
         CheckSeverity::Critical => Severity::Error,
         CheckSeverity::Warning => Severity::Warning,

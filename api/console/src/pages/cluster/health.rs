@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use strongroom_responses::{
     cluster::{
         AutopilotServerResponse, AutopilotStateResponse, AutopilotUpgradeResponse, LeaderStatus,
@@ -124,7 +124,7 @@ impl NodeHealthView {
 pub(super) struct ClusterHealthView {
     pub(super) nodes: BTreeMap<String, NodeHealthView>,
     /// Says which reads have failed.
-    omissions: Markup,
+    omissions: Html,
     failure_tolerance: Option<usize>,
     upgrade: AutopilotUpgradeResponse,
     key_status: Option<KeyStatusResponse>,
@@ -322,7 +322,7 @@ impl ClusterHealthView {
     }
 
     /// Renders the part of the page that server-sent events update.
-    pub(super) fn render(&self, user: &ConsoleUser) -> Markup {
+    pub(super) fn render(&self, user: &ConsoleUser) -> Html {
         let (_, heading) = self.summary();
         html! {
             div.page-header {
@@ -346,7 +346,7 @@ impl ClusterHealthView {
     }
 
     /// One alert for each condition, the most urgent first, with all nodes that have it.
-    fn render_conditions(&self) -> Markup {
+    fn render_conditions(&self) -> Html {
         let mut groups = BTreeMap::<_, Vec<&str>>::new();
         for (name, node) in &self.nodes {
             for condition in node.conditions.iter() {
@@ -370,7 +370,7 @@ impl ClusterHealthView {
         }
     }
 
-    fn render_alerts(&self) -> Markup {
+    fn render_alerts(&self) -> Html {
         html! {
             @for (name, node) in &self.nodes {
                 @if self.would_stay_sealed(node) {
@@ -412,7 +412,7 @@ impl ClusterHealthView {
         }
     }
 
-    fn render_node_table(&self) -> Markup {
+    fn render_node_table(&self) -> Html {
         let highest_index = self
             .nodes
             .values()
@@ -424,7 +424,7 @@ impl ClusterHealthView {
             .values()
             .any(|node| node.autopilot_server.redundancy_zone.is_some());
 
-        let row = |title: &str, note: &str, cell: &dyn Fn(&NodeHealthView) -> Markup| {
+        let row = |title: &str, note: &str, cell: &dyn Fn(&NodeHealthView) -> Html| {
             html! {
                 tr {
                     th scope="row" { (title) @if !note.is_empty() { " " span.muted { (note) } } }
@@ -506,7 +506,7 @@ impl ClusterHealthView {
     }
 
     /// Renders the progress of an upgrade, if one is running.
-    fn render_upgrade(&self) -> Markup {
+    fn render_upgrade(&self) -> Html {
         let status = self.upgrade.status.as_str();
         let target = self.upgrade.target_version.as_str();
         let versions: BTreeSet<&str> = self
@@ -553,7 +553,7 @@ impl ClusterHealthView {
         }
     }
 
-    fn render_hsm(&self) -> Markup {
+    fn render_hsm(&self) -> Html {
         let responding_nodes = self.nodes.iter().filter(|(_, node)| node.has_responded);
         let calls: u64 = self.nodes.values().map(|node| node.vitals.hsm.calls).sum();
         let failed: u64 = self.nodes.values().map(|node| node.vitals.hsm.failed).sum();
@@ -598,7 +598,7 @@ impl ClusterHealthView {
         }
     }
 
-    fn render_encryption_at_rest(&self, user: &ConsoleUser) -> Markup {
+    fn render_encryption_at_rest(&self, user: &ConsoleUser) -> Html {
         let mounts = user
             .secrets_engines
             .iter()
@@ -637,7 +637,7 @@ impl ClusterHealthView {
     }
 }
 
-fn number_or_unknown(value: Option<u64>) -> Markup {
+fn number_or_unknown(value: Option<u64>) -> Html {
     html! {
         @if let Some(value) = value {
             (text::format_number(value))
@@ -647,7 +647,7 @@ fn number_or_unknown(value: Option<u64>) -> Markup {
     }
 }
 
-fn render_requests(node: &NodeHealthView) -> Markup {
+fn render_requests(node: &NodeHealthView) -> Html {
     let requests = node.has_responded.then_some(node.vitals.requests);
     let errors = node.vitals.errors;
     html! {
@@ -661,8 +661,8 @@ fn render_requests(node: &NodeHealthView) -> Markup {
 fn render_trend_chart(
     node: &NodeHealthView,
     metric: &str,
-    value: Option<impl Render + Default>,
-) -> Markup {
+    value: Option<impl ToHtml + Default>,
+) -> Html {
     let name = &node.vitals.name;
     html! {
         @if node.has_responded {
@@ -675,7 +675,7 @@ fn render_trend_chart(
     }
 }
 
-fn render_auto_unseal(node: &NodeHealthView) -> Markup {
+fn render_auto_unseal(node: &NodeHealthView) -> Html {
     html! {
         @match (node.has_responded, node.vitals.hsm.available) {
             (false, _) => span.muted { "unknown" },
@@ -685,7 +685,7 @@ fn render_auto_unseal(node: &NodeHealthView) -> Markup {
     }
 }
 
-fn render_lag(node: &NodeHealthView, highest_index: u64) -> Markup {
+fn render_lag(node: &NodeHealthView, highest_index: u64) -> Html {
     let entries = node
         .autopilot_server
         .last_index
@@ -720,7 +720,7 @@ fn round_go_duration(duration: &str) -> String {
 }
 
 /// Renders the median and the 99th percentile of one of the node's latencies.
-fn render_latency(node: &NodeHealthView, median_ms: Option<f64>, p99_ms: Option<f64>) -> Markup {
+fn render_latency(node: &NodeHealthView, median_ms: Option<f64>, p99_ms: Option<f64>) -> Html {
     let format_latency = |ms: f64| {
         if ms < 10.0 {
             format!("{ms:.1} ms")
@@ -737,7 +737,7 @@ fn render_latency(node: &NodeHealthView, median_ms: Option<f64>, p99_ms: Option<
     }
 }
 
-fn render_disk_usage(node: &NodeHealthView) -> Markup {
+fn render_disk_usage(node: &NodeHealthView) -> Html {
     let free = node.vitals.disk.free_bytes;
     let size = node.vitals.disk.size_bytes;
     if size == 0 {

@@ -1,7 +1,7 @@
 //! The page of seal keys and barrier keys: their state, what old keys still protect, and rotation.
 
 use axum::response::{IntoResponse as _, Redirect};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 use strongroom_responses::{
     keys::{PhysicalKeyState, PhysicalKeyStatus, RewrapStatusResponse},
@@ -124,14 +124,14 @@ async fn cancel_seal_rotation(user: &ConsoleUser) -> PageResult {
     render_page(user, &notice).await
 }
 
-fn render_error(response: &ApiResponse) -> Markup {
+fn render_error(response: &ApiResponse) -> Html {
     page::alert(
         Severity::Error,
         &html! { b { "Request failed. " } (page::inline_code(&response.error_message())) },
     )
 }
 
-async fn render_page(user: &ConsoleUser, notice: &Markup) -> PageResult {
+async fn render_page(user: &ConsoleUser, notice: &Html) -> PageResult {
     let (key_status, may_generate_key) = load_key_status(user).await?;
     let capabilities = user
         .capabilities_at(&KEY_ACTIONS.map(|(path, ..)| path))
@@ -176,12 +176,12 @@ async fn render_page(user: &ConsoleUser, notice: &Markup) -> PageResult {
 }
 
 /// Renders the part of the page that server-sent events update.
-pub(super) async fn render_key_status(user: &ConsoleUser) -> Result<Markup, EarlyResponse> {
+pub(super) async fn render_key_status(user: &ConsoleUser) -> Result<Html, EarlyResponse> {
     Ok(load_key_status(user).await?.0)
 }
 
 /// Also returns whether the leader may generate a seal key.
-async fn load_key_status(user: &ConsoleUser) -> Result<(Markup, bool), EarlyResponse> {
+async fn load_key_status(user: &ConsoleUser) -> Result<(Html, bool), EarlyResponse> {
     let (rewrap_status, seals) =
         tokio::join!(user.get(REWRAP_PATH), user.get("sys/seal-backend-status"));
     let key_warnings = page::warnings(&rewrap_status.body);
@@ -244,7 +244,7 @@ fn status_heading(status: &RewrapStatusResponse) -> &'static str {
 fn render_seal_keys(
     rewrap_status: &RewrapStatusResponse,
     seals: &SealBackendStatusResponse,
-) -> Markup {
+) -> Html {
     let is_unavailable = |name: &str| {
         let mut backends = seals.backends.iter();
         backends.any(|seal| seal.name == name && !seal.healthy)
@@ -306,7 +306,7 @@ fn render_seal_keys(
 }
 
 /// Renders whether a key may be destroyed and, if not, why.
-fn render_may_destroy(key: &PhysicalKeyStatus) -> Markup {
+fn render_may_destroy(key: &PhysicalKeyStatus) -> Html {
     html! {
         @if key.destroyed {
             div.muted { "No longer in any node’s HSM" }
@@ -327,7 +327,7 @@ fn render_may_destroy(key: &PhysicalKeyStatus) -> Markup {
     }
 }
 
-fn render_rewrap_status(rewrap_status: &RewrapStatusResponse) -> Markup {
+fn render_rewrap_status(rewrap_status: &RewrapStatusResponse) -> Html {
     let entries = &rewrap_status.entries;
     html! {
         section #rewrap {
@@ -364,7 +364,7 @@ fn render_rewrap_status(rewrap_status: &RewrapStatusResponse) -> Markup {
     }
 }
 
-fn render_barrier_keys(rewrap_status: &RewrapStatusResponse) -> Markup {
+fn render_barrier_keys(rewrap_status: &RewrapStatusResponse) -> Html {
     html! {
         section #barrier-keys {
             h2 { "Barrier keys" }

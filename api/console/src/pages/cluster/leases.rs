@@ -1,7 +1,7 @@
 //! Leases: listed by path, revoked one by one or by prefix.
 
 use axum::response::{IntoResponse as _, Redirect};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 use strongroom_responses::leases::{IrrevocableLeasesResponse, LeaseLookupResponse};
 
@@ -84,7 +84,7 @@ pub(crate) async fn list_leases(user: ConsoleUser, QueryParams(query): QueryPara
 }
 
 /// An alert about expired leases that could not be revoked.
-fn render_irrevocable_leases(irrevocable: &IrrevocableLeasesResponse) -> Markup {
+fn render_irrevocable_leases(irrevocable: &IrrevocableLeasesResponse) -> Html {
     html! {
         @if irrevocable.lease_count > 0 {
             (page::alert(Severity::Error, &html! {

@@ -8,7 +8,6 @@
 //!   they do not delay its shutdown.
 
 use std::{
-    convert::Infallible,
     sync::LazyLock,
     time::{Duration, Instant},
 };
@@ -60,7 +59,7 @@ pub(crate) async fn stream_updates(user: ConsoleUser, QueryParams(query): QueryP
         tokio::time::sleep(UPDATE_INTERVAL).await;
         let (event, user) = next_event(user, region).await.unzip();
         let event = event.unwrap_or_else(|| "event: end\ndata:\n\n".to_owned());
-        Some((Ok::<_, Infallible>(Bytes::from(event)), (user, permit)))
+        Some((Ok::<_, !>(Bytes::from(event)), (user, permit)))
     });
 
     let headers = [
@@ -86,7 +85,7 @@ async fn next_event(user: ConsoleUser, region: LiveRegion) -> Option<(String, Co
         LiveRegion::Health => ClusterHealthView::load(&user).await.ok()?.render(&user),
     };
     let lines: String = region
-        .0
+        .into_string()
         .split(['\n', '\r'])
         .map(|line| format!("data: {line}\n"))
         .collect();

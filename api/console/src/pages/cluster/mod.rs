@@ -18,7 +18,7 @@ mod snapshots;
 mod upgrade;
 
 use axum::response::{IntoResponse as _, Redirect};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 pub(crate) use self::{
     audit::{change_audit, show_audit},
@@ -65,7 +65,7 @@ fn visible_tabs(user: &ConsoleUser) -> impl Iterator<Item = (&'static str, &'sta
     visible.map(|(name, url, _)| (name, url))
 }
 
-pub(crate) fn render_cluster_tabs(user: &ConsoleUser, current: &str) -> Markup {
+pub(crate) fn render_cluster_tabs(user: &ConsoleUser, current: &str) -> Html {
     let pages = visible_tabs(user).chain([("API explorer", "/ui/at/sys/")]);
     let tabs: Vec<_> = pages.collect();
     page::tabs("Cluster", &tabs, current)

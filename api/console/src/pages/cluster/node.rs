@@ -5,7 +5,7 @@ use axum::{
     extract::Path,
     response::{IntoResponse as _, Redirect},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 use super::{health::ClusterHealthView, seal};
@@ -128,7 +128,7 @@ async fn render_page(user: &ConsoleUser, name: &str, error: Option<&str>) -> Pag
     user.render_page(name, NavigationArea::Cluster, &content)
 }
 
-fn render_action_form(name: &str, action: NodeAction) -> Markup {
+fn render_action_form(name: &str, action: NodeAction) -> Html {
     let is_removal = action.name == REMOVE.name;
     html! {
         form.action-row method="post" action={ "/ui/cluster/nodes/" (percent_encode_path(name)) } {

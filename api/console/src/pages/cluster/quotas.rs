@@ -1,7 +1,7 @@
 //! The page of rate limit and lease count quotas.
 
 use futures_util::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use strongroom_responses::quotas::{LeaseCountQuotaResponse, RateLimitQuotaResponse};
 
 use crate::{
@@ -21,7 +21,7 @@ const QUOTA_TYPES: [(&str, &str, &str); 2] = [
 ];
 
 /// The cells with the path and the limit of a quota of either type.
-fn render_path_and_limit(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
+fn render_path_and_limit(response: &ApiResponse) -> Result<Html, MalformedResponse> {
     if !response.is_ok() {
         return Ok(html! { td colspan="2" { (page::read_failure("The quota", response)) } });
     }

@@ -1,6 +1,6 @@
 //! Seals one node, which the user has named and confirmed.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 use super::health::ClusterHealthView;
@@ -75,12 +75,12 @@ async fn render_form(user: &ConsoleUser, name: Option<&str>, error: Option<&str>
     render_card(user, &format!("Seal {name}?"), &content)
 }
 
-fn render_card(user: &ConsoleUser, title: &str, content: &Markup) -> PageResult {
+fn render_card(user: &ConsoleUser, title: &str, content: &Html) -> PageResult {
     let card = html! { div.card.narrow { h1 { (title) } (content) } };
     user.render_page(title, NavigationArea::Cluster, &card)
 }
 
-fn render_node_choice(health: &ClusterHealthView) -> Markup {
+fn render_node_choice(health: &ClusterHealthView) -> Html {
     html! {
         p { "Sealing affects one node. Choose it, and confirm on the next page." }
         @if health.nodes.is_empty() {
@@ -107,7 +107,7 @@ pub(super) fn unseal_instruction(health: &ClusterHealthView) -> &'static str {
     }
 }
 
-fn render_consequence(health: &ClusterHealthView, name: &str) -> Markup {
+fn render_consequence(health: &ClusterHealthView, name: &str) -> Html {
     let (severity, summary, details) = match health.keeps_quorum_without(name) {
         Some(true) => (
             Severity::Warning,

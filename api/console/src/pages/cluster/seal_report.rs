@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use strongroom_responses::seal_report::{
     KeyAttributes, KeyLocation, MountReport, NodeKeyReport, NodeSealReport, ProtectionGroup,
     SealReportKey, SealReportPage, describe_missing_seal_wrap, without_seal_wrap,
@@ -85,7 +85,7 @@ async fn fetch_report_pages(
     Ok(None)
 }
 
-fn render_table(id: &str, title: &str, columns: &[&[&str]], rows: &Markup) -> Markup {
+fn render_table(id: &str, title: &str, columns: &[&[&str]], rows: &Html) -> Html {
     html! {
         section id=(id) {
             h2 { (title) }
@@ -105,7 +105,7 @@ fn render_table(id: &str, title: &str, columns: &[&[&str]], rows: &Markup) -> Ma
     }
 }
 
-fn render_report(pages: &[SealReportPage]) -> Markup {
+fn render_report(pages: &[SealReportPage]) -> Html {
     let mut findings: Vec<_> = pages.iter().flat_map(|page| &page.findings).collect();
     let mut mounts: Vec<_> = pages.iter().flat_map(|page| &page.mounts).collect();
     findings.sort_by_key(|finding| &finding.subject);
@@ -199,7 +199,7 @@ fn render_report(pages: &[SealReportPage]) -> Markup {
 }
 
 /// Says who reports on which cluster, and when. An older node does not.
-fn render_origin(last: &SealReportPage) -> Markup {
+fn render_origin(last: &SealReportPage) -> Html {
     html! {
         @if let (Some(name), Some(id)) = (&last.cluster_name, &last.cluster_id) {
             p {
@@ -214,7 +214,7 @@ fn render_origin(last: &SealReportPage) -> Markup {
 }
 
 /// Claims a verification only if every page has one, which an older node's lacks.
-fn render_verification(pages: &[SealReportPage]) -> Markup {
+fn render_verification(pages: &[SealReportPage]) -> Html {
     let is_complete = pages.iter().all(|page| page.verification.is_some());
     let totals = pages.last().and_then(|page| page.verification);
     html! {
@@ -231,17 +231,17 @@ fn render_verification(pages: &[SealReportPage]) -> Markup {
     }
 }
 
-fn render_known(value: Option<impl maud::Render>) -> Markup {
+fn render_known(value: Option<impl maud::ToHtml>) -> Html {
     html! {
         @if let Some(value) = value { (value) } @else { span.muted { "unknown" } }
     }
 }
 
 /// What a node has measured, and what is on record if that differs.
-fn render_measured<T: maud::Render + Copy + PartialEq>(
+fn render_measured<T: maud::ToHtml + Copy + PartialEq>(
     measured: Option<T>,
     recorded: Option<T>,
-) -> Markup {
+) -> Html {
     let different = recorded.filter(|recorded| measured != Some(*recorded));
     html! {
         (render_known(measured))
@@ -249,11 +249,11 @@ fn render_measured<T: maud::Render + Copy + PartialEq>(
     }
 }
 
-fn render_flag(flag: Option<bool>) -> Markup {
+fn render_flag(flag: Option<bool>) -> Html {
     render_known(flag.map(|flag| if flag { "Yes" } else { "No" }))
 }
 
-fn render_location(location: KeyLocation) -> Markup {
+fn render_location(location: KeyLocation) -> Html {
     let description = location.description();
     match location {
         KeyLocation::Hsm => html! { (description) },
@@ -266,7 +266,7 @@ fn render_location(location: KeyLocation) -> Markup {
 }
 
 /// Each node's build and tokens, and then its keys.
-fn render_nodes(nodes: &[NodeSealReport]) -> Markup {
+fn render_nodes(nodes: &[NodeSealReport]) -> Html {
     let tokens = html! {
         @for node in nodes {
             @if node.seals.is_empty() {
@@ -316,7 +316,7 @@ fn render_nodes(nodes: &[NodeSealReport]) -> Markup {
     }
 }
 
-fn render_node_key_row(node: &str, seal: &str, key: &NodeKeyReport) -> Markup {
+fn render_node_key_row(node: &str, seal: &str, key: &NodeKeyReport) -> Html {
     let encrypts = key.usage == "encryption" && key.state != "decrypt-only";
     html! {
         tr {
@@ -346,7 +346,7 @@ fn render_node_key_row(node: &str, seal: &str, key: &NodeKeyReport) -> Markup {
     }
 }
 
-fn render_key_name(seal: &str, label: &str, version: u32) -> Markup {
+fn render_key_name(seal: &str, label: &str, version: u32) -> Html {
     html! {
         div.key-name {
             span.mono { (label) }
@@ -356,7 +356,7 @@ fn render_key_name(seal: &str, label: &str, version: u32) -> Markup {
 }
 
 /// The contents of a group of values, and the columns of [`PROTECTION_COLUMNS`].
-fn render_protection_cells(group: &ProtectionGroup) -> Markup {
+fn render_protection_cells(group: &ProtectionGroup) -> Html {
     let layer = &group.layer;
     let required = &group.required_layer;
     html! {
@@ -382,7 +382,7 @@ fn render_protection_cells(group: &ProtectionGroup) -> Markup {
     }
 }
 
-fn render_mount_rows(mount: &MountReport) -> Markup {
+fn render_mount_rows(mount: &MountReport) -> Html {
     let groups = &mount.groups;
     let name = html! {
         th scope="row" rowspan=(groups.len().max(1)) {
@@ -401,7 +401,7 @@ fn render_mount_rows(mount: &MountReport) -> Markup {
     }
 }
 
-fn render_key_row(key: &SealReportKey) -> Markup {
+fn render_key_row(key: &SealReportKey) -> Html {
     html! {
         tr {
             td { (render_key_name(&key.seal, &key.label, key.version)) }

@@ -3,7 +3,7 @@
 use axum::response::{IntoResponse as _, Redirect};
 use futures_util::future::join_all;
 use http::header::CONTENT_DISPOSITION;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 use strongroom_responses::recovery::{SnapshotScheduleResponse, SnapshotScheduleStatusResponse};
 
@@ -100,7 +100,7 @@ fn render_schedule_row(
     name: &str,
     config_response: &ApiResponse,
     status_response: &ApiResponse,
-) -> Result<Markup, MalformedResponse> {
+) -> Result<Html, MalformedResponse> {
     let schedule: SnapshotScheduleResponse = config_response.parse_data()?;
     let status: SnapshotScheduleStatusResponse = status_response.parse_data()?;
     let url = endpoints::explorer_url(&format!("{AUTO_SNAPSHOT_PATH}/config/{name}"));
@@ -195,8 +195,10 @@ mod tests {
                 status: 200,
                 body: json!({ "data": data }),
             });
-            let row = render_schedule_row("daily", &config, &status).unwrap();
-            assert!(row.0.contains(want), "{}", row.0);
+            let row = render_schedule_row("daily", &config, &status)
+                .unwrap()
+                .into_string();
+            assert!(row.contains(want), "{row}");
         }
     }
 }

@@ -10,7 +10,7 @@
 //!   values.
 
 use axum::response::{IntoResponse as _, Redirect};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Map, Value};
 
 use super::{
@@ -157,12 +157,12 @@ fn redirect_sealing(location: &ExplorerLocation, path: &PathSpec) -> Result<(), 
 
 /// Why a submitted form is shown again.
 pub(super) struct FormRejection {
-    reason: Markup,
+    reason: Html,
     /// Name and label of the checkbox that overrides the check.
     override_checkbox: Option<(&'static str, &'static str)>,
     /// Goes inside the form: after a conflict, the newer values and the checkbox that replaces
     /// them.
-    details: Markup,
+    details: Html,
 }
 
 impl FormRejection {
@@ -171,7 +171,7 @@ impl FormRejection {
     }
 
     fn with_override(
-        reason: Markup,
+        reason: Html,
         override_checkbox: Option<(&'static str, &'static str)>,
     ) -> Self {
         Self {
@@ -294,7 +294,7 @@ pub(super) async fn show_form(
     location.render_page(user, &content)
 }
 
-fn render_unreadable_warning() -> Markup {
+fn render_unreadable_warning() -> Html {
     let text = html! {
         "Your policies do not allow reading the current values. Saving may reset the fields that \
          you leave empty."
@@ -308,7 +308,7 @@ fn render_form_header(
     path: &PathSpec,
     operation: &OperationSpec,
     needs_parameters: bool,
-) -> Markup {
+) -> Html {
     let (ancestors, heading) = match needs_parameters {
         true => (
             vec![(
@@ -329,7 +329,7 @@ fn render_form_header(
     }
 }
 
-fn render_baseline(user: &ConsoleUser, fields: &[FieldSpec], stored: &StoredFormValues) -> Markup {
+fn render_baseline(user: &ConsoleUser, fields: &[FieldSpec], stored: &StoredFormValues) -> Html {
     let values = fields
         .iter()
         .map(|field| (field.name.as_str(), stored.canonical_text(field)));
@@ -337,7 +337,7 @@ fn render_baseline(user: &ConsoleUser, fields: &[FieldSpec], stored: &StoredForm
 }
 
 /// The checkbox that overrides the failed check, and those that the user has already checked.
-fn render_override_checkboxes(rejection: Option<&FormRejection>, submitted: &FormParams) -> Markup {
+fn render_override_checkboxes(rejection: Option<&FormRejection>, submitted: &FormParams) -> Html {
     let offered_override = rejection.and_then(|rejection| rejection.override_checkbox);
     html! {
         @for checkbox @ (name, text) in [OVERWRITE_CHECKBOX, UNKNOWN_POLICIES_CHECKBOX, CLEAR_SECRETS_CHECKBOX] {
@@ -359,7 +359,7 @@ fn render_form_buttons(
     operation: &OperationSpec,
     purpose: FormPurpose,
     needs_parameters: bool,
-) -> Markup {
+) -> Html {
     let action = match operation.method {
         ApiMethod::Delete => "delete",
         ApiMethod::Get | ApiMethod::List => "get",

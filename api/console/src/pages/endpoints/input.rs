@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Map, Value};
 
 use super::spec::{ExplorerFieldKind, FieldSpec};
@@ -113,7 +113,7 @@ pub(super) fn render_parameter(
     name: &str,
     declared: Option<&FieldSpec>,
     params: &FormParams,
-) -> Markup {
+) -> Html {
     let id = format!("p-{name}");
     let key = format!("{PARAMETER_PREFIX}{name}");
     let text = params.get(&key);
@@ -140,7 +140,7 @@ pub(super) fn render_parameter(
 
 /// A current value that the endpoint does not declare is offered too, so that saving the form keeps
 /// it.
-fn render_options(choices: &[String], current: &str) -> Markup {
+fn render_options(choices: &[String], current: &str) -> Html {
     let is_undeclared = !current.is_empty() && !choices.iter().any(|choice| choice == current);
     let all = choices.iter().map(String::as_str);
     html! {
@@ -156,7 +156,7 @@ pub(super) fn render_field(
     stored: Option<&Value>,
     params: &FormParams,
     names: &NameSuggestions,
-) -> Markup {
+) -> Html {
     let id = format!("f-{}", field.name);
     let name = format!("{FIELD_PREFIX}{}", field.name);
     let hint = format!("{id}-hint");
@@ -296,7 +296,7 @@ fn format_hint(kind: ExplorerFieldKind, suggestions: &[&str]) -> &'static str {
 }
 
 /// A checkbox for each of the `suggestions` of a list, and a text area for other items.
-fn render_checkbox_list(field: &FieldSpec, suggestions: &[&str], text: &str) -> Markup {
+fn render_checkbox_list(field: &FieldSpec, suggestions: &[&str], text: &str) -> Html {
     let id = format!("f-{}", field.name);
     let items = text.lines().map(str::trim).filter(|item| !item.is_empty());
     let (checked_items, others): (Vec<_>, Vec<_>) =

@@ -13,7 +13,7 @@ mod spec;
 mod stored;
 
 use axum::{extract::Path, response::Redirect};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 use strongroom_responses::transit::TransitKeyResponse;
 
@@ -143,7 +143,7 @@ impl ExplorerLocation {
     }
 
     /// A page of the API explorer.
-    fn render_page(&self, user: &ConsoleUser, content: &Markup) -> PageResult {
+    fn render_page(&self, user: &ConsoleUser, content: &Html) -> PageResult {
         let content =
             html! { p.small.muted.section-name { a href="/ui/at/" { (TITLE) } } (content) };
         user.render_page(
@@ -176,7 +176,7 @@ impl ExplorerLocation {
         ancestors
     }
 
-    fn breadcrumb(&self) -> Markup {
+    fn breadcrumb(&self) -> Html {
         page::breadcrumb(&self.ancestor_links(), self.last_segment())
     }
 
@@ -194,7 +194,7 @@ pub(crate) fn explorer_url(path: &str) -> String {
 }
 
 /// Links to tune or disable a mount, if the user may. An auth method's `mount` begins with `auth/`.
-pub(crate) fn render_mount_actions(user: &ConsoleUser, mount: &str) -> Markup {
+pub(crate) fn render_mount_actions(user: &ConsoleUser, mount: &str) -> Html {
     let (api_prefix, name) = match mount.strip_prefix("auth/") {
         Some(name) => ("sys/auth/", name),
         None => ("sys/mounts/", mount),
@@ -397,7 +397,7 @@ async fn show_overview(
 }
 
 /// A section with a table of [`render_endpoint_row`]s.
-fn render_endpoint_table(title: &str, rows: &Markup) -> Markup {
+fn render_endpoint_table(title: &str, rows: &Html) -> Html {
     html! {
         section {
             h2 { (title) }
@@ -409,7 +409,7 @@ fn render_endpoint_table(title: &str, rows: &Markup) -> Markup {
     }
 }
 
-fn render_endpoint_row(url: &str, label: &str, summary: &str) -> Markup {
+fn render_endpoint_row(url: &str, label: &str, summary: &str) -> Html {
     html! {
         tr {
             td.mono { a href=(url) { (label) } }
@@ -419,7 +419,7 @@ fn render_endpoint_row(url: &str, label: &str, summary: &str) -> Markup {
 }
 
 /// Reports the success of the form that redirected to this page.
-fn render_success_notice(user: &ConsoleUser) -> Markup {
+fn render_success_notice(user: &ConsoleUser) -> Html {
     let is_done = FormParams::from_query(&user.uri).has("done");
     html! { @if is_done { (page::alert(Severity::Success, &html! { "The request succeeded." })) } }
 }
@@ -709,7 +709,7 @@ fn nearby_subpaths<'s>(
         .collect()
 }
 
-fn render_current_values(user: &ConsoleUser, response: &ApiResponse) -> Markup {
+fn render_current_values(user: &ConsoleUser, response: &ApiResponse) -> Html {
     html! {
         section {
             h2 { "Current values" }
@@ -727,7 +727,7 @@ fn render_current_values(user: &ConsoleUser, response: &ApiResponse) -> Markup {
 fn render_related_operations(
     location: &ExplorerLocation,
     operations: &[(String, &OperationSpec)],
-) -> Markup {
+) -> Html {
     html! {
         section {
             h2 { "Operations" }
@@ -749,7 +749,7 @@ fn render_related_operations(
 }
 
 /// A table row for an endpoint below the entry that is shown.
-fn render_related_row(location: &ExplorerLocation, path: &PathSpec, subpath: &PathSpec) -> Markup {
+fn render_related_row(location: &ExplorerLocation, path: &PathSpec, subpath: &PathSpec) -> Html {
     let suffix = subpath
         .pattern
         .get(path.pattern.len()..)

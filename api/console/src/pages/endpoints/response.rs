@@ -1,6 +1,6 @@
 //! Renders an API response: secret values masked, times and durations formatted.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Map, Value};
 use strongroom_responses::envelope::field_names;
 
@@ -89,7 +89,7 @@ pub(super) fn has_secrets(response: &ApiResponse, path: &str) -> bool {
 }
 
 /// A response whose secrets are recognized by field name and value alone.
-pub(crate) fn render_response(user: &ConsoleUser, response: &ApiResponse) -> Markup {
+pub(crate) fn render_response(user: &ConsoleUser, response: &ApiResponse) -> Html {
     render_response_for_path(user, response, "")
 }
 
@@ -99,7 +99,7 @@ pub(super) fn render_response_for_path(
     user: &ConsoleUser,
     response: &ApiResponse,
     path: &str,
-) -> Markup {
+) -> Html {
     let mut sections: Vec<_> = response_sections(response).cloned().collect();
     if sections.is_empty() {
         sections.extend(response.body.as_object().cloned());
@@ -141,7 +141,7 @@ pub(super) fn is_empty(value: &Value) -> bool {
 }
 
 /// The value of one field.
-pub(super) fn render_value(path: &str, name: &str, value: &Value) -> Markup {
+pub(super) fn render_value(path: &str, name: &str, value: &Value) -> Html {
     if is_secret(path, name, value) {
         return page::masked_value(name, &text::format_value(value));
     }

@@ -1,6 +1,6 @@
 //! The login page, with a form for each auth method.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use strongroom_responses::{
     access::{UiMountsResponse, UnauthenticatedMountInfo},
     seal::SealStatus,
@@ -25,7 +25,7 @@ pub(crate) async fn render_login_page(
     api: &dyn ConsoleApi,
     params: &FormParams,
     error: Option<&str>,
-) -> Markup {
+) -> Html {
     let response = calls::send_without_body(api, None, ApiMethod::Get, "sys/seal-status").await;
     let Ok(status) = response.parse_body::<SealStatus>() else {
         return page::malformed_response_page();
@@ -225,7 +225,7 @@ const LOGIN_METHODS: [LoginMethodForm; 9] = [
 
 /// Renders the forms of all auth methods. By default, the first one that is listed for
 /// unauthenticated clients is expanded.
-async fn render_login_methods(api: &dyn ConsoleApi, params: &FormParams) -> Markup {
+async fn render_login_methods(api: &dyn ConsoleApi, params: &FormParams) -> Html {
     let mounts =
         calls::send_without_body(api, None, ApiMethod::Get, "sys/internal/ui/mounts").await;
     let Ok(mounts) = mounts.parse_data::<UiMountsResponse<UnauthenticatedMountInfo>>() else {
@@ -294,7 +294,7 @@ async fn render_login_methods(api: &dyn ConsoleApi, params: &FormParams) -> Mark
     }
 }
 
-fn render_input(method: &LoginMethodForm, field: &LoginField, params: &FormParams) -> Markup {
+fn render_input(method: &LoginMethodForm, field: &LoginField, params: &FormParams) -> Html {
     let id = format!("{}-{}", method.method_type, field.name);
     let value = if field.is_secret {
         ""

@@ -1,6 +1,6 @@
 //! What the login page shows on a sealed node.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use strongroom_responses::seal::SealStatus;
 
 use crate::layout::page;
@@ -12,7 +12,7 @@ pub(crate) fn is_manual_unseal(status: &SealStatus) -> bool {
 }
 
 /// Renders the unseal form, or a notice if the node unseals automatically.
-pub(crate) fn render_unseal_form(status: &SealStatus, error: Option<&str>) -> Markup {
+pub(crate) fn render_unseal_form(status: &SealStatus, error: Option<&str>) -> Html {
     let is_migrating = status.migration;
     if !is_manual_unseal(status) && !is_migrating {
         return html! {

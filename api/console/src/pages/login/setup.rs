@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use axum::response::{AppendHeaders, IntoResponse as _, Redirect};
 use http::{header::SET_COOKIE, request::Parts};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 use strongroom_kit::Secret;
 use strongroom_responses::envelope::ResponseEnvelope;
@@ -82,7 +82,7 @@ pub(crate) async fn show_setup(parts: Parts) -> PageResult {
 pub(crate) async fn render_init_page(
     api: &dyn ConsoleApi,
     error: Option<(&str, &FormParams)>,
-) -> Markup {
+) -> Html {
     let response = calls::send_without_body(api, None, ApiMethod::Get, "sys/seal-status").await;
     let Ok(status) = response.parse_body() else {
         return page::malformed_response_page();
@@ -298,7 +298,7 @@ async fn initialize_cluster(api: &dyn ConsoleApi, form: &FormParams) -> PageResu
 }
 
 /// Shows all keys at once, so that none is lost if the cluster is initialized but not usable yet.
-fn render_all_keys(shares: &[&str], root_token: &str, warnings: &Markup) -> Markup {
+fn render_all_keys(shares: &[&str], root_token: &str, warnings: &Html) -> Html {
     let content = html! {
         div.narrow {
             div.page-header {
@@ -379,14 +379,14 @@ impl SetupProgress {
         Ok(done == Some(self.confirmed_shares))
     }
 
-    fn render(&self, api: &dyn ConsoleApi, error: Option<&str>) -> Markup {
+    fn render(&self, api: &dyn ConsoleApi, error: Option<&str>) -> Html {
         let alerts = html! {
             @if let Some(reason) = error { (page::alert(Severity::Error, &html! { (reason) })) }
         };
         self.render_with_alerts(api, &alerts)
     }
 
-    fn render_with_alerts(&self, api: &dyn ConsoleApi, alerts: &Markup) -> Markup {
+    fn render_with_alerts(&self, api: &dyn ConsoleApi, alerts: &Html) -> Html {
         let count = self.shares.len();
         let (name, purpose) = share_name_and_purpose(self.is_manual_unseal);
         let all_confirmed = self.confirmed_shares >= count;
@@ -441,7 +441,7 @@ impl SetupProgress {
         page::unauthenticated_page("Initialize", "initializing", &content)
     }
 
-    fn render_share_distribution(&self, api: &dyn ConsoleApi) -> Markup {
+    fn render_share_distribution(&self, api: &dyn ConsoleApi) -> Html {
         let name = |index: usize| self.key_holders.get(index).map_or("", String::as_str);
         let ciphertext = self.encrypt(api).unwrap_or_default();
         html! {
@@ -510,7 +510,7 @@ impl SetupProgress {
     }
 }
 
-fn render_administrator_form(progress: &str) -> Markup {
+fn render_administrator_form(progress: &str) -> Html {
     html! {
         form.gap-above method="post" action="/ui/setup" {
             input type="hidden" name="progress" value=(progress);

@@ -6,7 +6,7 @@ use std::{
 };
 
 use axum::response::{IntoResponse as _, Redirect};
-use maud::{Markup, html};
+use maud::{Html, html};
 use strongroom_kit::case::Case as _;
 use strongroom_responses::engines::{KvDetailedListEntry, KvDetailedListResponse};
 
@@ -107,7 +107,7 @@ fn render_sidebar(
     capabilities: &PathCapabilities,
     metadata_path: &str,
     data_path: &str,
-) -> Markup {
+) -> Html {
     let yes_or_no = |is_allowed: bool| if is_allowed { "Yes" } else { "No" };
     html! {
         div {
@@ -147,7 +147,7 @@ fn render_listing(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
     response: ApiResponse,
-) -> Result<Markup, EarlyResponse> {
+) -> Result<Html, EarlyResponse> {
     match response.status {
         403 => return Ok(render_open_by_name_form(location)),
         404 => return Ok(html! { p { "No secrets in this folder." } }),
@@ -199,7 +199,7 @@ fn render_row(
     location: &SecretLocation<'_>,
     name: &str,
     key_info: Option<&KvDetailedListEntry>,
-) -> Markup {
+) -> Html {
     let metadata = match key_info {
         Some(KvDetailedListEntry::Secret(metadata)) => Some(metadata),
         Some(KvDetailedListEntry::Folder {}) | None => None,
@@ -219,7 +219,7 @@ fn render_row(
 }
 
 /// The form for a user who may read secrets in the folder, but not list it.
-fn render_open_by_name_form(location: &SecretLocation<'_>) -> Markup {
+fn render_open_by_name_form(location: &SecretLocation<'_>) -> Html {
     html! {
         p { "Your policies do not allow listing this folder. You can open a secret by name." }
         form.inline.gap-above action=(location.url()) {
@@ -297,7 +297,7 @@ async fn search_names(
     results
 }
 
-fn render_search_results(results: &SecretSearchResults, search_term: &str) -> Markup {
+fn render_search_results(results: &SecretSearchResults, search_term: &str) -> Html {
     html! {
         h2 {
             (text::pluralize(results.matches.len(), "result", "results")) " for “" (search_term) "”"

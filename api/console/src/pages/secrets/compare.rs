@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::{location::SecretLocation, read};
@@ -37,7 +37,7 @@ pub(super) async fn compare_versions(
         query.push(("show", name));
         with_query(&location.url(), &query)
     };
-    let cell = |name: &str, value: Option<&Value>, version: u64| -> Markup {
+    let cell = |name: &str, value: Option<&Value>, version: u64| -> Html {
         html! {
             @match value {
                 None => span.muted { "not set" },

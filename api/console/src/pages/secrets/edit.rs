@@ -12,7 +12,7 @@
 //! The inputs `old` and `value` are an existing key and its new value; `name` and `text` are a new
 //! key and its value.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Map, Value};
 
 use super::{
@@ -164,12 +164,12 @@ fn ancestor_links_for_new_secret(location: &SecretLocation<'_>) -> Vec<(String, 
     ancestors
 }
 
-pub(super) fn render_save_error(error: Option<&str>) -> Markup {
+pub(super) fn render_save_error(error: Option<&str>) -> Html {
     page::error_alert("Not saved.", error)
 }
 
 /// Renders the table of keys. It always ends with an empty row for a new key.
-fn render_entry_table(draft: &SecretDraft, value_heading: &str) -> Markup {
+fn render_entry_table(draft: &SecretDraft, value_heading: &str) -> Html {
     let empty = (String::new(), String::new());
     let has_empty_row = draft
         .new_entries
@@ -232,7 +232,7 @@ fn render_entry_table(draft: &SecretDraft, value_heading: &str) -> Markup {
     }
 }
 
-fn render_masked_textarea(name: &str, value: &str, placeholder: &str, label: &str) -> Markup {
+fn render_masked_textarea(name: &str, value: &str, placeholder: &str, label: &str) -> Html {
     // A browser drops a line break at the start of a textarea, so one is added.
     html! {
         textarea.masked-input name=(name) rows="1" autocomplete="off" spellcheck="false"
@@ -320,7 +320,7 @@ pub(super) async fn show_fields_form(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
     draft: &SecretDraft,
-    hidden_inputs: &Markup,
+    hidden_inputs: &Html,
     error: Option<&str>,
 ) -> PageResult {
     let content = html! {
@@ -346,7 +346,7 @@ pub(super) async fn show_json_form(
     location: &SecretLocation<'_>,
     text: &str,
     cas: Option<u64>,
-    hidden_inputs: &Markup,
+    hidden_inputs: &Html,
     error: Option<&str>,
 ) -> PageResult {
     let content = html! {
@@ -380,7 +380,7 @@ enum SecretEditor {
     Json,
 }
 
-fn render_header(location: &SecretLocation<'_>, editor: SecretEditor) -> Markup {
+fn render_header(location: &SecretLocation<'_>, editor: SecretEditor) -> Html {
     let is_json = editor == SecretEditor::Json;
     let tab_url = |form| with_query(&location.url(), &[("edit", form)]);
     html! {
@@ -393,7 +393,7 @@ fn render_header(location: &SecretLocation<'_>, editor: SecretEditor) -> Markup 
     }
 }
 
-pub(super) fn render_cas_input(cas: Option<u64>) -> Markup {
+pub(super) fn render_cas_input(cas: Option<u64>) -> Html {
     html! { @if let Some(cas) = cas { input type="hidden" name="cas" value=(cas); } }
 }
 
@@ -403,7 +403,7 @@ fn save_button_label(cas: Option<u64>) -> String {
     })
 }
 
-fn render_cas_hint(cas: Option<u64>) -> Markup {
+fn render_cas_hint(cas: Option<u64>) -> Html {
     html! {
         p.hint.gap-above {
             @if cas.is_some() {

@@ -1,7 +1,7 @@
 //! Maps a URL below `/ui/secrets/` to a secret or folder and its API path.
 
 use axum::response::{IntoResponse as _, Redirect, Response};
-use maud::Markup;
+use maud::Html;
 
 use crate::{
     layout::{
@@ -82,7 +82,7 @@ impl<'u> SecretLocation<'u> {
         format!("{}{}", self.mount.path, self.relative_path)
     }
 
-    pub(super) fn breadcrumb(&self) -> Markup {
+    pub(super) fn breadcrumb(&self) -> Html {
         page::breadcrumb(&self.ancestor_links(), self.last_segment())
     }
 

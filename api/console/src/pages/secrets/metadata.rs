@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Map, Value};
 use strongroom_responses::engines::KvMetadataResponse;
 
@@ -222,7 +222,7 @@ fn render(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
     metadata: &SecretMetadataForm,
-    hidden_inputs: &Markup,
+    hidden_inputs: &Html,
     error: Option<&str>,
 ) -> PageResult {
     let empty = (String::new(), String::new());

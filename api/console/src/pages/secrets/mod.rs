@@ -16,7 +16,7 @@ mod write;
 
 use axum::extract::Path;
 use http::HeaderMap;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use self::location::SecretLocation;
 use super::tasks;
@@ -114,7 +114,7 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
     user.render_page("Secrets", NavigationArea::Secrets, &content)
 }
 
-fn render_kv_engines(user: &ConsoleUser, engines: &[&VisibleMount]) -> Markup {
+fn render_kv_engines(user: &ConsoleUser, engines: &[&VisibleMount]) -> Html {
     html! {
         table {
             caption.sr-only { "KV engines" }

@@ -1,6 +1,6 @@
 //! The page of a secret: its keys, its versions, and its values on request.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Map, Value};
 use strongroom_responses::engines::{KvMetadataResponse, KvReadMetadata};
 use tokio::join;
@@ -89,7 +89,7 @@ impl SecretVersionHistory {
 pub(super) const CREATED_TIME_INPUT: &str = "created";
 
 /// The hidden input for [`CREATED_TIME_INPUT`], if the time is known.
-pub(super) fn render_created_time_input(created_time: &str) -> Markup {
+pub(super) fn render_created_time_input(created_time: &str) -> Html {
     html! {
         @if !created_time.is_empty() {
             input type="hidden" name=(CREATED_TIME_INPUT) value=(created_time);
@@ -327,7 +327,7 @@ pub(super) async fn show_secret(
 }
 
 /// Reports the completed action that the parameter `done` names.
-fn render_notice(query: &FormParams) -> Markup {
+fn render_notice(query: &FormParams) -> Html {
     let text = match query.get("done") {
         "saved" => "Saved.",
         "deleted" => "The version was deleted. It can be undeleted.",
@@ -347,7 +347,7 @@ fn render_values(
     revealed_keys: &[&str],
     version: u64,
     may_read: bool,
-) -> Markup {
+) -> Html {
     let is_revealed =
         |name: &str| revealed_keys.contains(&SHOW_ALL_KEYS) || revealed_keys.contains(&name);
     let css_class = if user.has_hsm && location.mount.is_seal_wrapped {
@@ -409,7 +409,7 @@ fn render_keys_unavailable_notice(
     location: &SecretLocation<'_>,
     capabilities: &SecretCapabilities,
     version: u64,
-) -> Markup {
+) -> Html {
     html! {
         @if capabilities.read {
             p {
@@ -434,7 +434,7 @@ fn render_deleted_notice(
     location: &SecretLocation<'_>,
     version: Option<&SecretVersionSummary>,
     capabilities: &SecretCapabilities,
-) -> Markup {
+) -> Html {
     let Some(version) = version else {
         return html! {};
     };
@@ -467,7 +467,7 @@ fn render_version_button(
     created_time: &str,
     label: &str,
     class: &str,
-) -> Markup {
+) -> Html {
     html! {
         form method="post" action=(location.url()) {
             input type="hidden" name="version" value=(version);
@@ -486,7 +486,7 @@ fn render_actions(
     number: u64,
     history: &SecretVersionHistory,
     is_deleted: bool,
-) -> Markup {
+) -> Html {
     let created_time = history.created_time(number);
     let confirmation_url = |action: &str| {
         with_query(
@@ -545,7 +545,7 @@ fn render_versions(
     history: &SecretVersionHistory,
     shown_version: u64,
     capabilities: &SecretCapabilities,
-) -> Markup {
+) -> Html {
     let link = |query: &[(&str, &str)]| with_query(&location.url(), query);
     let is_shown_readable = history
         .version(shown_version)
@@ -635,7 +635,7 @@ fn render_metadata(
     location: &SecretLocation<'_>,
     history: &SecretVersionHistory,
     capabilities: &SecretCapabilities,
-) -> Markup {
+) -> Html {
     let custom_metadata = history
         .metadata
         .as_ref()

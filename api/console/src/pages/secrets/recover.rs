@@ -1,6 +1,6 @@
 //! The form that recovers a secret of a folder from the backups, or from a loaded snapshot.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 use strongroom_responses::recovery::LoadedSnapshotResponse;
 
@@ -73,7 +73,7 @@ pub(super) async fn show_form(
     user.render_page("Recover a secret", NavigationArea::Secrets, &content)
 }
 
-fn render_options(folder: &SecretLocation<'_>, form: &FormParams) -> Markup {
+fn render_options(folder: &SecretLocation<'_>, form: &FormParams) -> Html {
     html! {
         @if folder.mount.is_versioned {
             div.field {

@@ -3,7 +3,7 @@
 
 use axum::response::{IntoResponse as _, Redirect};
 use http::HeaderMap;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Map, Value, json};
 use strongroom_responses::engines::KvMetadataResponse;
 
@@ -582,7 +582,7 @@ pub(super) async fn show_confirmation(
         }
     };
 
-    let (title, text, button, class): (String, Markup, &str, &str) = match requested_action {
+    let (title, text, button, class): (String, Html, &str, &str) = match requested_action {
         "share" => (
             "Share with a one-time link".to_owned(),
             html! {

@@ -1,6 +1,6 @@
 //! AppRole: roles, their role IDs, and secret IDs.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 use strongroom_responses::access::{CreateSecretIdResponse, RoleIdBody, SecretIdResponse};
 
@@ -119,7 +119,7 @@ async fn show_role(task: &TaskRequest) -> PageResult {
 }
 
 /// The role's secret IDs by their accessors.
-async fn render_secret_ids(task: &TaskRequest) -> Result<Markup, EarlyResponse> {
+async fn render_secret_ids(task: &TaskRequest) -> Result<Html, EarlyResponse> {
     let folder = role_subpath(task, "secret-id");
     let Some(list_response) = task.none_if_denied(task.list(&folder, &[]).await)? else {
         return Ok(listing::render_section_denied(task, "Secret IDs", &folder));
@@ -268,6 +268,6 @@ async fn destroy_secret_id(task: &TaskRequest) -> PageResult {
     confirmation.serve(task).await
 }
 
-fn render_back_link(task: &TaskRequest) -> Markup {
+fn render_back_link(task: &TaskRequest) -> Html {
     html! { a.button href=(task.current_url()) { "Back to the role" } }
 }

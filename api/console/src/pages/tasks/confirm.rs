@@ -1,6 +1,6 @@
 //! The confirmation page in front of an action that cannot be undone.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 
 use super::task::TaskRequest;
@@ -113,7 +113,7 @@ impl ConfirmationPage<'_> {
 }
 
 /// The button that deletes and revokes, or the capabilities that the user lacks for it.
-async fn render_revocation_offer(task: &TaskRequest, (kind, name): Owner<'_>) -> Markup {
+async fn render_revocation_offer(task: &TaskRequest, (kind, name): Owner<'_>) -> Html {
     let path = owner_revocation::api_path(kind, &task.mount, name);
     let capabilities = task.user.capabilities_at(&[&path]).await;
     html! {

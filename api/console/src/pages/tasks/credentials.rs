@@ -1,7 +1,7 @@
 //! The pages that engines with credentials for another system share: the credentials themselves,
 //! roles that generate them, and roles that rotate a password.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 use strongroom_responses::envelope::ResponseEnvelope;
 
@@ -224,7 +224,7 @@ fn show(
     )
 }
 
-fn render_field(response: &ApiResponse, field: &TaskField) -> Markup {
+fn render_field(response: &ApiResponse, field: &TaskField) -> Html {
     let value = match response.data_field(field.name).as_str() {
         // A password may begin or end with a space, which `stored_text` would remove.
         Some(exact) => exact.to_owned(),

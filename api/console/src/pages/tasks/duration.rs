@@ -1,6 +1,6 @@
 //! The duration picker: a whole number and a unit.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Seconds, singular and plural of each unit, largest first.
 const UNITS: [(u64, &str, &str); 5] = [
@@ -48,7 +48,7 @@ pub(super) fn render_picker(
     text: &str,
     required: bool,
     hint_id: Option<&str>,
-) -> Markup {
+) -> Html {
     let (number, unit) = match text.parse().map(split_into_largest_unit) {
         Ok((number, _, unit)) => (number.to_string(), unit),
         Err(_) => (String::new(), "hours"),

@@ -1,7 +1,7 @@
 //! A form of [`TaskField`]s: shows it, turns its submission into a request body, and shows it again
 //! if that is rejected.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Map, Value};
 
 use super::{
@@ -27,7 +27,7 @@ pub(super) struct TaskForm<'a> {
     pub(super) button_label: &'a str,
     pub(super) fields: &'a [TaskField],
     /// Shown above the form.
-    pub(super) intro: Markup,
+    pub(super) intro: Html,
     /// Values in the API's format that replace the fields' initial ones.
     pub(super) values: Value,
     /// Whether `values` are the stored ones. Only the changed fields are then sent, and the form is
@@ -174,7 +174,7 @@ impl<'a> TaskForm<'a> {
         self.render(error, &html! {}).await
     }
 
-    async fn render(&self, error: Option<&str>, conflict_details: &Markup) -> EarlyResponse {
+    async fn render(&self, error: Option<&str>, conflict_details: &Html) -> EarlyResponse {
         let submitted = error.and(self.task.form.as_ref());
         let mut main_controls = Vec::new();
         let mut advanced_controls = Vec::new();

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use strongroom_kit::case::Case as _;
 use strongroom_responses::pki::{PkiIssuerListEntry, PkiListResponse};
 
@@ -33,7 +33,7 @@ pub(super) async fn render(
     field: &TaskField,
     text: &str,
     own_id: &str,
-) -> Markup {
+) -> Html {
     let choices = match field.kind {
         InputKind::Select(options) | InputKind::KeyTypeAndBits(options) => {
             Some(static_choices(options))
@@ -113,11 +113,11 @@ pub(super) async fn render(
     }
 }
 
-fn render_label(field: &TaskField) -> Markup {
+fn render_label(field: &TaskField) -> Html {
     html! { label for=(field.name) { (render_label_text(field)) } }
 }
 
-fn render_label_text(field: &TaskField) -> Markup {
+fn render_label_text(field: &TaskField) -> Html {
     html! { (field.label) @if field.required { " " span.muted.small { "required" } } }
 }
 
@@ -130,7 +130,7 @@ async fn render_reference_picker(
     text: &str,
     own_id: &str,
     hint_id: Option<&str>,
-) -> Markup {
+) -> Html {
     let form = task.form.as_ref();
     let selected: BTreeSet<&str> = text.lines().collect();
     let mut ids: Vec<&str> = text.lines().collect();
@@ -189,7 +189,7 @@ async fn render_reference_picker(
 }
 
 /// An input for names that a picker does not offer.
-fn render_name_input(field: &TaskField, prefix: &str, label: &str, typed: &str) -> Markup {
+fn render_name_input(field: &TaskField, prefix: &str, label: &str, typed: &str) -> Html {
     let name = format!("{prefix}{}", field.name);
     html! {
         label.typed-names for=(name) { (label) }
@@ -254,7 +254,7 @@ fn render_select(
     text: &str,
     choices: &[(String, String)],
     hint_id: Option<&str>,
-) -> Markup {
+) -> Html {
     let is_listed = choices.iter().any(|(value, _)| value == text);
     html! {
         select id=(field.name) name=(field.name) required[field.required]
@@ -281,7 +281,7 @@ fn render_policy_checkboxes(
     text: &str,
     existing_policies: &[(String, String)],
     hint_id: Option<&str>,
-) -> Markup {
+) -> Html {
     let assigned: BTreeSet<&str> = text.lines().collect();
     let existing_policies = existing_policies.iter().map(|(name, _)| name.as_str());
     // A name with a line break would be submitted as two.
@@ -321,7 +321,7 @@ fn render_policy_checkboxes(
 }
 
 /// A control that the user types into.
-fn render_text_control(field: &TaskField, text: &str, hint_id: Option<&str>) -> Markup {
+fn render_text_control(field: &TaskField, text: &str, hint_id: Option<&str>) -> Html {
     let TaskField { name, required, .. } = *field;
     let single_line = |input_type: &str, autocomplete: &str| {
         html! {

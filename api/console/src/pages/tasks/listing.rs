@@ -1,6 +1,6 @@
 //! Pagination and search for listings.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::task::TaskRequest;
 use crate::layout::text::{format_number, with_query};
@@ -25,7 +25,7 @@ pub(super) fn entry_url(task: &TaskRequest, name: &str) -> String {
 }
 
 /// The rows of the requested page, and the links to its neighbors.
-pub(super) fn paginate<'r, T>(task: &TaskRequest, items: &'r [T]) -> (&'r [T], Markup) {
+pub(super) fn paginate<'r, T>(task: &TaskRequest, items: &'r [T]) -> (&'r [T], Html) {
     let last_page = items.len().div_ceil(ROWS_PER_PAGE).max(1);
     let page = task
         .query
@@ -64,7 +64,7 @@ pub(super) fn paginate<'r, T>(task: &TaskRequest, items: &'r [T]) -> (&'r [T], M
 }
 
 /// The search box of a listing with `total` names, if it needs one.
-pub(super) fn render_search_box(task: &TaskRequest, total: usize) -> Markup {
+pub(super) fn render_search_box(task: &TaskRequest, total: usize) -> Html {
     html! {
         @if total > ROWS_PER_PAGE || task.query.has("find") {
             form.filter method="get" action=(task.current_url()) role="search" {
@@ -82,11 +82,11 @@ pub(super) fn render_search_box(task: &TaskRequest, total: usize) -> Markup {
 }
 
 /// Shown in place of a page's section that the user's policies deny.
-pub(super) fn render_section_denied(task: &TaskRequest, title: &str, folder: &str) -> Markup {
+pub(super) fn render_section_denied(task: &TaskRequest, title: &str, folder: &str) -> Html {
     html! { section { h2 { (title) } (render_needed_capability(task, folder)) } }
 }
 
-fn render_needed_capability(task: &TaskRequest, folder: &str) -> Markup {
+fn render_needed_capability(task: &TaskRequest, folder: &str) -> Html {
     html! {
         p.intro {
             "This list needs the " code { "list" } " capability on "
@@ -97,7 +97,7 @@ fn render_needed_capability(task: &TaskRequest, folder: &str) -> Markup {
 
 /// Shown in place of a listing that the user's policies deny: the item can still be opened by its
 /// name.
-pub(super) fn render_list_denied(task: &TaskRequest, folder: &str, label: &str) -> Markup {
+pub(super) fn render_list_denied(task: &TaskRequest, folder: &str, label: &str) -> Html {
     html! {
         (render_needed_capability(task, folder))
         form.filter method="get" action=(task.current_url()) {
@@ -111,7 +111,7 @@ pub(super) fn render_list_denied(task: &TaskRequest, folder: &str, label: &str) 
 }
 
 /// A table with these column headings.
-pub(super) fn render_table(caption: &str, headings: &[&str], rows: &Markup) -> Markup {
+pub(super) fn render_table(caption: &str, headings: &[&str], rows: &Html) -> Html {
     html! {
         div.scroll tabindex="0" role="group" aria-label=(caption) {
             table.listing {

@@ -1,6 +1,6 @@
 //! The child namespaces of the selected one.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 use strongroom_kit::case::Case as _;
 use strongroom_responses::access::NamespaceResponse;
@@ -68,7 +68,7 @@ fn render_table(
     task: &TaskRequest,
     mut keys: Vec<String>,
     details: &Value,
-) -> Result<Markup, EarlyResponse> {
+) -> Result<Html, EarlyResponse> {
     let search = listing::render_search_box(task, keys.len());
     let search_term = task.query.get("find").trim().case_insensitive_key();
     keys.retain(|key| key.case_insensitive_key().contains(&search_term));
@@ -97,7 +97,7 @@ fn render_table(
     })
 }
 
-fn render_status(namespace: &NamespaceResponse) -> Markup {
+fn render_status(namespace: &NamespaceResponse) -> Html {
     html! {
         @if namespace.tainted {
             span.badge.error { "Being deleted" }
@@ -110,7 +110,7 @@ fn render_status(namespace: &NamespaceResponse) -> Markup {
 }
 
 /// The path is not the namespace's own, which would include a listener's `chroot_namespace`.
-fn render_enter_button(task: &TaskRequest, name: &str, namespace: &NamespaceResponse) -> Markup {
+fn render_enter_button(task: &TaskRequest, name: &str, namespace: &NamespaceResponse) -> Html {
     html! {
         @if !namespace.locked && !namespace.tainted {
             form method="post" action="/ui/namespace" {

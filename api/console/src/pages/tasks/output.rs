@@ -2,7 +2,7 @@
 
 use axum::response::IntoResponse as _;
 use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::{
@@ -20,12 +20,12 @@ use crate::{
 pub(super) const DOWNLOAD_SECTION: &str = "download";
 
 /// A value that is no secret, with a copy button if scripts run.
-pub(super) fn render_copyable(value: &str) -> Markup {
+pub(super) fn render_copyable(value: &str) -> Html {
     html! { span.mono.multiline data-copy { (value) } }
 }
 
 /// The stored value of a field.
-pub(super) fn render_setting(field: &TaskField, data: &Value) -> Markup {
+pub(super) fn render_setting(field: &TaskField, data: &Value) -> Html {
     let text = field.stored_text(data);
     match (field.kind, text.as_str()) {
         (InputKind::Checkbox, "") => html! { "No" },
@@ -51,7 +51,7 @@ pub(super) fn render_setting(field: &TaskField, data: &Value) -> Markup {
 
 /// The stored values of `fields`, without secrets, references, and advanced ones that are empty by
 /// default and not set.
-pub(super) fn render_settings(fields: &[TaskField], data: &Value) -> Markup {
+pub(super) fn render_settings(fields: &[TaskField], data: &Value) -> Html {
     let is_shown = |field: &&TaskField| {
         let is_unused =
             field.advanced && field.initial.is_empty() && field.stored_text(data).is_empty();
@@ -75,7 +75,7 @@ pub(super) fn render_download_button(
     label: &str,
     file_name: &str,
     text: &str,
-) -> Markup {
+) -> Html {
     html! {
         form method="post" action=(task.section_url(DOWNLOAD_SECTION, "")) {
             input type="hidden" name="file" value=(file_name);

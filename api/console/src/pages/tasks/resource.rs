@@ -8,7 +8,7 @@
 //!   the form does not have.
 
 use axum::response::{IntoResponse as _, Redirect};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 use strongroom_kit::case::Case as _;
 use strongroom_responses::engines::DatabaseConnectionResponse;
@@ -125,7 +125,7 @@ impl ActionButton {
 }
 
 /// The buttons for those `actions` that the user's policies allow.
-pub(super) async fn render_buttons(task: &TaskRequest, actions: &[ActionButton]) -> Markup {
+pub(super) async fn render_buttons(task: &TaskRequest, actions: &[ActionButton]) -> Html {
     let paths: Vec<_> = actions
         .iter()
         .map(|action| match action.capability_path.strip_prefix('/') {
@@ -205,7 +205,7 @@ impl TaskResource<'_> {
         task: &TaskRequest,
         data: Option<&Value>,
         mut actions: Vec<ActionButton>,
-        extra_content: &Markup,
+        extra_content: &Html,
     ) -> PageResult {
         let path = self.item_path(task);
         if let Some(kind) = task.token_owner_kind() {
@@ -272,7 +272,7 @@ impl TaskResource<'_> {
         task.render_page(self.title, &actions, &content)
     }
 
-    async fn render_table(&self, task: &TaskRequest, mut names: Vec<String>) -> Markup {
+    async fn render_table(&self, task: &TaskRequest, mut names: Vec<String>) -> Html {
         let search = listing::render_search_box(task, names.len());
         let search_term = task.query.get("find").trim().case_insensitive_key();
         names.retain(|name| name.case_insensitive_key().contains(&search_term));

@@ -3,7 +3,7 @@
 
 use axum::response::{IntoResponse as _, Redirect};
 use futures_util::{StreamExt as _, stream};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 
 use crate::{
@@ -405,12 +405,7 @@ impl TaskRequest {
     }
 
     /// A page of this mount. `actions` are the buttons beside the title.
-    pub(super) fn render_page(
-        &self,
-        title: &str,
-        actions: &Markup,
-        content: &Markup,
-    ) -> PageResult {
+    pub(super) fn render_page(&self, title: &str, actions: &Html, content: &Html) -> PageResult {
         let content = html! {
             (self.render_navigation())
             div.page-header.task { h1 { (title) } div.actions { (actions) } }
@@ -423,7 +418,7 @@ impl TaskRequest {
         self.user.render_page(&title, self.engine.area(), &content)
     }
 
-    fn render_navigation(&self) -> Markup {
+    fn render_navigation(&self) -> Html {
         if matches!(self.engine, TaskEngine::Identity | TaskEngine::System) {
             let mut tabs = self.engine.tabs().iter();
             let current = tabs.find(|(section, _)| self.section.starts_with(section));

@@ -2,7 +2,7 @@
 //! base64 encoding.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 use strongroom_responses::transit::{
     TransitDecryptResponse, TransitEncryptResponse, TransitKeyResponse, TransitKeyVersion,
@@ -119,7 +119,7 @@ struct TransitTaskOperation {
     label: &'static str,
     is_supported: fn(&TransitKeyResponse) -> bool,
     fields: &'static [TaskField],
-    render_result: fn(&ApiResponse) -> Result<Markup, MalformedResponse>,
+    render_result: fn(&ApiResponse) -> Result<Html, MalformedResponse>,
 }
 
 const OPERATIONS: [TransitTaskOperation; 4] = [
@@ -207,7 +207,7 @@ async fn show_key(task: &TaskRequest) -> PageResult {
         .await
 }
 
-fn render_versions(task: &TaskRequest, key: &TransitKeyResponse) -> Markup {
+fn render_versions(task: &TaskRequest, key: &TransitKeyResponse) -> Html {
     let versions: Vec<_> = key.keys.iter().flatten().rev().collect();
     let has_public_key = versions
         .iter()
@@ -308,7 +308,7 @@ async fn run_operation(task: &TaskRequest, operation: &TransitTaskOperation) -> 
     task.render_page(&title, &actions, &content)
 }
 
-fn render_ciphertext(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
+fn render_ciphertext(response: &ApiResponse) -> Result<Html, MalformedResponse> {
     let TransitEncryptResponse {
         ciphertext,
         key_version,
@@ -316,7 +316,7 @@ fn render_ciphertext(response: &ApiResponse) -> Result<Markup, MalformedResponse
     Ok(render_output("Ciphertext", &ciphertext, key_version))
 }
 
-fn render_signature(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
+fn render_signature(response: &ApiResponse) -> Result<Html, MalformedResponse> {
     let TransitSignResponse {
         signature,
         key_version,
@@ -325,7 +325,7 @@ fn render_signature(response: &ApiResponse) -> Result<Markup, MalformedResponse>
     Ok(render_output("Signature", &signature, key_version))
 }
 
-fn render_output(label: &str, value: &str, key_version: u32) -> Markup {
+fn render_output(label: &str, value: &str, key_version: u32) -> Html {
     html! {
         dl.properties {
             dt { (label) } dd { (output::render_copyable(value)) }
@@ -337,7 +337,7 @@ fn render_output(label: &str, value: &str, key_version: u32) -> Markup {
 }
 
 /// Binary data stays in base64: a page cannot show it unchanged.
-fn render_plaintext(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
+fn render_plaintext(response: &ApiResponse) -> Result<Html, MalformedResponse> {
     let TransitDecryptResponse { plaintext } = response.parse_data()?;
     let encoded = plaintext.reveal();
     let is_binary = |character: char| character.is_control() && !matches!(character, '\n' | '\t');
@@ -350,7 +350,7 @@ fn render_plaintext(response: &ApiResponse) -> Result<Markup, MalformedResponse>
     Ok(html! { dl.properties { dt { (label) } dd { (page::masked_value("plaintext", value)) } } })
 }
 
-fn render_verification(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
+fn render_verification(response: &ApiResponse) -> Result<Html, MalformedResponse> {
     let TransitVerifyResponse { valid } = response.parse_data()?;
     Ok(if valid {
         page::alert(Severity::Success, &html! { "The signature is valid." })

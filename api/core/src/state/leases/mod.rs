@@ -155,7 +155,7 @@ pub(crate) fn is_secret_lease_id(id: &str) -> bool {
 /// Generates the ID of a lease that a request to `path` issues.
 fn new_id(path: &str) -> Result<String, Failure> {
     let name = random::base62(NAME_LEN)?;
-    Ok(format!("{}/{}", path.trim_end_matches('/'), &*name))
+    Ok(format!("{}/{}", path.trim_end_matches('/'), *name))
 }
 
 fn lease_path(id: &str) -> String {

@@ -247,8 +247,8 @@ impl Mount {
     #[must_use]
     pub fn new(path: &str, kind: &str, description: &str) -> Self {
         let mut random = [0; 32];
-        for half in random.chunks_exact_mut(16) {
-            half.copy_from_slice(uuid::Uuid::new_v4().as_bytes());
+        for half in random.as_chunks_mut().0 {
+            *half = uuid::Uuid::new_v4().into_bytes();
         }
         let (uuid, accessor) = Self::derive_identifiers(path, kind, &random);
         Self {

@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    convert::Infallible,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -59,10 +58,10 @@ impl Core {
 
     /// Keeps the plugins of all mounts running while this node leads, and stops them otherwise.
     /// Dropping the future kills them.
-    pub async fn supervise_plugins(&self) -> Infallible {
+    pub async fn supervise_plugins(&self) -> ! {
         let plugins = self.plugins().ok();
         let Some(plugins) = plugins.filter(|plugins| plugins.runtime.host.is_enabled()) else {
-            return std::future::pending().await;
+            std::future::pending::<!>().await
         };
         let host = &*plugins.runtime.host;
         let _guard = KillOnDrop(host);

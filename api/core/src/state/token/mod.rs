@@ -101,7 +101,7 @@ pub(crate) fn expiry_bucket(expires_ms: u64) -> String {
 /// Generates a service token.
 pub(crate) fn generate_token() -> Result<Zeroizing<String>, ApiError> {
     let random = random::base62(RANDOM_CHARS)?;
-    Ok(Zeroizing::new(format!("{SERVICE_PREFIX}{}", &*random)))
+    Ok(Zeroizing::new(format!("{SERVICE_PREFIX}{}", *random)))
 }
 
 /// Whether `token` has the form of a batch token.

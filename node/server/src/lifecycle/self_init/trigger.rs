@@ -2,7 +2,7 @@
 //!
 //! Invariant: an empty data directory is never enough, because a cluster may have lost its disks.
 
-use std::{convert::Infallible, io, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use strongroom_base::errors::format_chain;
@@ -58,7 +58,7 @@ pub(super) enum SelfInitObstacle {
 }
 
 /// Starts a self-initialization as soon as it is safe. A failed one is not repeated.
-pub(crate) async fn watch(shared: &SharedNodeState) -> Infallible {
+pub(crate) async fn watch(shared: &SharedNodeState) -> ! {
     // The lifecycle task reports invalid targets.
     if shared.config.initialize.is_some()
         && !shared.config.storage.join_only

@@ -6,7 +6,6 @@
 //!   own state may lag, so it only prompts the question.
 
 use std::{
-    convert::Infallible,
     sync::{
         Once,
         atomic::{AtomicU16, Ordering},
@@ -221,7 +220,7 @@ impl KmipClient<'_> {
     }
 
     /// Cancels `refused` once the certificate is revoked, or its role, scope or mount is gone.
-    async fn watch_certificate(&self) -> Infallible {
+    async fn watch_certificate(&self) -> ! {
         let mut valid_at = None;
         loop {
             sleep(CHECK_INTERVAL).await;
@@ -230,7 +229,7 @@ impl KmipClient<'_> {
             }
             if self.is_refused_by_pipeline().await {
                 self.refused.cancel();
-                return std::future::pending().await;
+                std::future::pending::<!>().await;
             }
             sleep(RECHECK_DELAY).await;
         }

@@ -141,7 +141,8 @@ pub(crate) fn server_tls(authority: &Authority) -> Result<Arc<ServerConfig>, Rep
         ExtendedKeyUsagePurpose::ServerAuth,
         &own,
     )?;
-    let verifier = WebPkiClientVerifier::builder(Arc::new(roots(&authority.ca_certificate)?));
+    let roots = Arc::new(roots(&authority.ca_certificate)?);
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots, cluster_ciphers::provider());
     let mut config = cluster_ciphers::server_builder()
         .map_err(internal)?
         .with_client_cert_verifier(verifier.build().map_err(internal)?)

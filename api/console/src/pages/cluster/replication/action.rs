@@ -5,7 +5,7 @@
 //! - A token that was typed is never written into a page.
 //! - The confirmation checkbox of a destructive operation is checked here, not only by the browser.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Map, Value};
 
 use crate::{
@@ -45,7 +45,7 @@ pub(super) const CLUSTER_ADDRESS_FIELD: DrField = DrField {
 
 impl DrField {
     /// Renders the input, filled from the submitted form `params`.
-    fn render_input(&self, params: &FormParams) -> Markup {
+    fn render_input(&self, params: &FormParams) -> Html {
         let name = self.name;
         let hint = format!("{name}-hint");
         let is_token = self.kind == DrFieldKind::Token;
@@ -113,7 +113,7 @@ impl DrAction {
     }
 
     /// Renders a description, with a link to the form on the page at `page_url`.
-    pub(super) fn render_link(&self, page_url: &str) -> Markup {
+    pub(super) fn render_link(&self, page_url: &str) -> Html {
         html! {
             div.action-row {
                 p { (page::inline_code(self.effect)) }
@@ -133,8 +133,8 @@ impl DrAction {
         page_url: &str,
         params: &FormParams,
         rejection: Option<&ApiResponse>,
-        notice: &Markup,
-    ) -> Markup {
+        notice: &Html,
+    ) -> Html {
         let is_destructive = self.confirmation.is_some();
         html! {
             div.card.narrow {

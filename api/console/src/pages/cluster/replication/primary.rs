@@ -1,7 +1,7 @@
 //! The page of a primary, or of a cluster without replication, for users who are logged in.
 
 use axum::response::{IntoResponse as _, Redirect};
-use maud::{Markup, html};
+use maud::{Html, html};
 use strongroom_responses::envelope::ResponseEnvelope;
 use strongroom_responses::replication::{
     ActivationTokenResponse, DrMode, DrStatus, PublicKeyResponse,
@@ -161,7 +161,7 @@ pub(crate) async fn show_primary(user: ConsoleUser, QueryParams(query): QueryPar
 }
 
 /// Renders the live region: the part of the page that server-sent events update.
-pub(crate) async fn render_live_region(user: &ConsoleUser) -> Result<Markup, EarlyResponse> {
+pub(crate) async fn render_live_region(user: &ConsoleUser) -> Result<Html, EarlyResponse> {
     let (dr, backup_status) = join!(
         replication::status(&*user.api),
         user.get(backup::STATUS_PATH)
@@ -258,7 +258,7 @@ pub(crate) async fn submit_primary(user: ConsoleUser, FormBody(params): FormBody
     user.render_page(TITLE, NavigationArea::Cluster, &content)
 }
 
-fn render_activation_token(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
+fn render_activation_token(response: &ApiResponse) -> Result<Html, MalformedResponse> {
     let ResponseEnvelope { wrap_info, .. } = response.parse_envelope()?;
     let encrypted: ActivationTokenResponse;
     let token = match wrap_info.as_ref().map_or("", |info| info.token.reveal()) {
@@ -280,7 +280,7 @@ fn render_activation_token(response: &ApiResponse) -> Result<Markup, MalformedRe
     })
 }
 
-fn render_public_key(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
+fn render_public_key(response: &ApiResponse) -> Result<Html, MalformedResponse> {
     let key: PublicKeyResponse = response.parse_data()?;
     Ok(html! {
         h1 { "Public key" }

@@ -3,7 +3,7 @@
 
 use axum::response::{IntoResponse as _, Redirect};
 use http::{StatusCode, request::Parts};
-use maud::{Markup, html};
+use maud::{Html, html};
 use strongroom_responses::replication::{DrMode, DrStatus};
 
 use super::{
@@ -149,7 +149,7 @@ fn render_form(
     dr: &DrStatus,
     params: &FormParams,
     rejection: Option<&ApiResponse>,
-) -> Markup {
+) -> Html {
     let notice = html! { @if action.name == PROMOTE.name { (status::render_promotion_loss(dr)) } };
     let content = action.render_form(SECONDARY_PAGE_URL, params, rejection, &notice);
     page::unauthenticated_page(action.label, TOP_BAR_STATUS, &content)

@@ -5,7 +5,7 @@
 //! changes. `superseded` means that another cluster has been promoted, and `drained` that this one
 //! has every write of its demoted primary.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use strongroom_responses::replication::{DrConnection, DrMode, DrPeer, DrState, DrStatus};
 
 use super::PRIMARY_PAGE_URL;
@@ -164,7 +164,7 @@ fn assess(dr: &DrStatus) -> DrAssessment {
 }
 
 /// The heading, what is wrong, and what to do next.
-pub(super) fn render_summary(dr: &DrStatus, now_ms: u64) -> Markup {
+pub(super) fn render_summary(dr: &DrStatus, now_ms: u64) -> Html {
     let assessment = assess(dr);
     let error = &dr.last_error;
     let verification_error = &dr.verification_error;
@@ -202,7 +202,7 @@ pub(super) fn render_summary(dr: &DrStatus, now_ms: u64) -> Markup {
 }
 
 /// An alert that says what a promotion would lose.
-pub(super) fn render_promotion_loss(dr: &DrStatus) -> Markup {
+pub(super) fn render_promotion_loss(dr: &DrStatus) -> Html {
     let (severity, content) = if dr.superseded {
         (
             Severity::Error,
@@ -243,7 +243,7 @@ pub(super) fn render_promotion_loss(dr: &DrStatus) -> Markup {
 }
 
 /// Renders the mode, state and addresses of replication.
-pub(super) fn render_details(dr: &DrStatus) -> Markup {
+pub(super) fn render_details(dr: &DrStatus) -> Html {
     let mode = match dr.mode {
         DrMode::Primary => "Primary",
         DrMode::Secondary => "Secondary",
@@ -306,7 +306,7 @@ pub(super) enum PeerAction {
 }
 
 /// The table of the primary and the secondaries; nothing if there are none.
-pub(super) fn render_peers(dr: &DrStatus, action: PeerAction) -> Markup {
+pub(super) fn render_peers(dr: &DrStatus, action: PeerAction) -> Html {
     let peers = dr.primaries.iter().chain(&dr.secondaries);
     let peers: Vec<_> = peers.collect();
 
@@ -342,7 +342,7 @@ pub(super) fn render_peers(dr: &DrStatus, action: PeerAction) -> Markup {
     }
 }
 
-fn render_peer_row(peer: &DrPeer, action: PeerAction) -> Markup {
+fn render_peer_row(peer: &DrPeer, action: PeerAction) -> Html {
     let id = peer.node_id.as_str();
     let connection = peer.connection_status;
 

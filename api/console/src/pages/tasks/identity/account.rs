@@ -3,7 +3,7 @@
 //! The logins come from the token's entity, which exists only in its own namespace. In any other,
 //! the same username would be someone else's.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use strongroom_kit::case::Case as _;
 use strongroom_responses::access::AliasSummary;
 
@@ -83,7 +83,7 @@ async fn render_action(
     label: &str,
     query: &[(&str, &str)],
     path: &str,
-) -> Markup {
+) -> Html {
     let capabilities = task.user.capabilities_at(&[path]).await;
     html! {
         p.intro.gap-above {

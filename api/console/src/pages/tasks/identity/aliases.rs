@@ -1,6 +1,6 @@
 //! The aliases of an entity or of an external group.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 use strongroom_kit::case::Case as _;
 
@@ -55,7 +55,7 @@ fn has_room(owner: &StoredIdentity) -> bool {
     owner.summary.alias.id.is_empty()
 }
 
-pub(super) async fn render_section(task: &TaskRequest, owner: &StoredIdentity) -> Markup {
+pub(super) async fn render_section(task: &TaskRequest, owner: &StoredIdentity) -> Html {
     let add_path = task.api_path(&folder(owner));
     let item_path = format!("{add_path}/id/");
     let capabilities = task.user.capabilities_at(&[&add_path, &item_path]).await;

@@ -1,6 +1,6 @@
 //! The parts that the pages of single entities, groups and enforcements share.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::record::StoredIdentity;
@@ -17,7 +17,7 @@ use crate::{
     request::page_result::PageResult,
 };
 
-async fn render_links(task: &TaskRequest, kind: ReferenceKind, ids: &[&str]) -> Markup {
+async fn render_links(task: &TaskRequest, kind: ReferenceKind, ids: &[&str]) -> Html {
     let (shown, hidden) = ids.split_at(ids.len().min(MAX_OPTIONS));
     let names = NameIndex::load(&task.user, kind, shown).await;
     let mut links: Vec<_> = shown.iter().map(|id| (names.name(id), *id)).collect();
@@ -46,7 +46,7 @@ pub(super) async fn render_properties(
     task: &TaskRequest,
     fields: &[TaskField],
     data: &Value,
-) -> Markup {
+) -> Html {
     let mut values = Vec::new();
     for field in fields {
         let ids = json_strings(json_field(data, field.name));
@@ -69,7 +69,7 @@ pub(super) async fn show(
     record: &StoredIdentity,
     fields: &[TaskField],
     mut actions: Vec<ActionButton>,
-    sections: &Markup,
+    sections: &Html,
 ) -> PageResult {
     let edit_path = record.path_for(task, "update").await;
     actions.insert(

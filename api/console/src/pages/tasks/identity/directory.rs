@@ -1,7 +1,7 @@
 //! The lists of all entities and of all groups.
 
 use axum::response::{IntoResponse as _, Redirect};
-use maud::{Markup, html};
+use maud::{Html, html};
 use strongroom_kit::case::Case as _;
 use strongroom_responses::access::IdentityListResponse;
 
@@ -68,7 +68,7 @@ pub(super) async fn show(
 }
 
 /// A page of `entries`, which can be searched by name and alias.
-fn render_table(task: &TaskRequest, title: &str, mut entries: Vec<IdentitySummary>) -> Markup {
+fn render_table(task: &TaskRequest, title: &str, mut entries: Vec<IdentitySummary>) -> Html {
     let search = listing::render_search_box(task, entries.len());
     let term = task.query.get("find").trim().case_insensitive_key();
     let is_match = |name: &str| name.case_insensitive_key().contains(&term);
@@ -94,7 +94,7 @@ pub(super) fn render_entries(
     section: &str,
     caption: &str,
     entries: &[IdentitySummary],
-) -> Markup {
+) -> Html {
     let has_aliases = entries
         .iter()
         .any(|entry| entry.all_aliases().next().is_some());

@@ -1,6 +1,6 @@
 //! Groups, with their members and subgroups.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{
     aliases, details, directory,
@@ -98,7 +98,7 @@ async fn show_external(task: &TaskRequest, group: &StoredIdentity) -> PageResult
     .await
 }
 
-async fn render_members(task: &TaskRequest, group: &StoredIdentity, when_empty: &str) -> Markup {
+async fn render_members(task: &TaskRequest, group: &StoredIdentity, when_empty: &str) -> Html {
     let ids = group.strings(MEMBERS.name);
     let total = ids.len();
     let (ids, pagination) = listing::paginate(task, &ids);

@@ -2,7 +2,7 @@
 
 use axum::response::{IntoResponse as _, Redirect};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 use strongroom_kit::crypto::Sha256;
 
@@ -148,7 +148,7 @@ async fn choose_source(task: &TaskRequest, target: &StoredIdentity) -> PageResul
     Ok(Redirect::to(&url).into_response())
 }
 
-fn render_alias_conflicts(source: &StoredIdentity, target: &StoredIdentity) -> Markup {
+fn render_alias_conflicts(source: &StoredIdentity, target: &StoredIdentity) -> Html {
     let conflicts = target.summary.all_aliases().filter_map(|own| {
         let mut others = source.summary.all_aliases();
         let other = others.find(|other| other.mount.mount_accessor == own.mount.mount_accessor)?;

@@ -1,6 +1,6 @@
 //! The overview of login MFA, in the order in which it is set up.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{mfa_enforcements, mfa_enrollment, mfa_methods};
 use crate::{
@@ -81,7 +81,7 @@ async fn show(task: &TaskRequest) -> PageResult {
 }
 
 /// `items` has the label and the key of each.
-fn render_items(task: &TaskRequest, section: &str, items: Option<Vec<(String, String)>>) -> Markup {
+fn render_items(task: &TaskRequest, section: &str, items: Option<Vec<(String, String)>>) -> Html {
     let Some(mut items) = items else {
         return html! { p.muted.gap-above { "Your policies do not allow listing them." } };
     };

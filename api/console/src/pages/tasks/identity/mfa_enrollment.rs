@@ -1,7 +1,7 @@
 //! Generates a user's TOTP key and shows it once, or deletes it.
 
 use axum::response::{IntoResponse as _, Redirect};
-use maud::{Markup, html};
+use maud::{Html, html};
 use qrcode::{Color, QrCode};
 use serde_json::json;
 
@@ -140,7 +140,7 @@ async fn enroll(form: &TaskForm<'_>, path: &str, when_enrolled: &str) -> PageRes
 }
 
 /// Inline SVG, because the content security policy allows no `data:` image.
-fn render_qr_code(code: &QrCode) -> Markup {
+fn render_qr_code(code: &QrCode) -> Html {
     let width = code.width();
     let size = width + 2 * QUIET_ZONE;
     let colors = code.to_colors();

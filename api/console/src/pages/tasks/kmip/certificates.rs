@@ -1,6 +1,6 @@
 //! Issues, lists and revokes the client certificates of the addressed role.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 use strongroom_kit::pem;
 
@@ -30,7 +30,7 @@ pub(super) fn path(task: &TaskRequest, suffix: &str) -> String {
 }
 
 /// When a certificate in PEM expires. Empty if it cannot be parsed.
-pub(super) fn render_expiry(task: &TaskRequest, certificate: &str) -> Markup {
+pub(super) fn render_expiry(task: &TaskRequest, certificate: &str) -> Html {
     let summaries = pem::summaries(certificate).unwrap_or_default();
     let not_after = summaries.first().map(|summary| summary.not_after);
     let not_after = not_after.and_then(|seconds| u64::try_from(seconds).ok());
@@ -49,7 +49,7 @@ async fn look_up(task: &TaskRequest, serial_number: &str) -> ApiResponse {
 }
 
 /// The certificates that are not revoked.
-pub(super) async fn render_list(task: &TaskRequest) -> Result<Markup, EarlyResponse> {
+pub(super) async fn render_list(task: &TaskRequest) -> Result<Html, EarlyResponse> {
     let (title, folder) = ("Client certificates", path(task, ""));
     let Some(response) = task.none_if_denied(task.list(&folder, &[]).await)? else {
         return Ok(listing::render_section_denied(task, title, &folder));

@@ -1,7 +1,7 @@
 //! Scopes. A scope has no settings, so it opens on its roles.
 
 use axum::response::{IntoResponse as _, Redirect};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 use crate::{
@@ -52,7 +52,7 @@ async fn list(task: &TaskRequest) -> PageResult {
     task.render_page("Scopes", &actions, &content)
 }
 
-async fn render_table(task: &TaskRequest, names: &[String]) -> Markup {
+async fn render_table(task: &TaskRequest, names: &[String]) -> Html {
     if names.is_empty() {
         return html! { p { "No scopes yet." } };
     }

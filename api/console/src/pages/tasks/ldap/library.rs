@@ -1,6 +1,6 @@
 //! Sets of service accounts: who has which, checking one out, and checking it in.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Map, Value, json};
 
 use crate::{
@@ -96,7 +96,7 @@ async fn show_set(task: &TaskRequest) -> PageResult {
         .await
 }
 
-async fn render_accounts(task: &TaskRequest, accounts: &Map<String, Value>) -> Markup {
+async fn render_accounts(task: &TaskRequest, accounts: &Map<String, Value>) -> Html {
     let accounts: Vec<_> = accounts.iter().collect();
     let (accounts, pagination) = listing::paginate(task, &accounts);
     let mut rows = Vec::new();

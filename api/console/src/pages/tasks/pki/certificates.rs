@@ -1,7 +1,7 @@
 //! The list of issued certificates, the page of one, and its revocation.
 
 use axum::response::{IntoResponse as _, Redirect};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 use strongroom_kit::{case::Case as _, time::UnixMillis};
 use strongroom_responses::pki::PkiCertificateResponse;
@@ -52,7 +52,7 @@ fn matches_filter(entry: &CertificateInventoryEntry, filter: &str, now_ms: u64) 
     }
 }
 
-fn render_filtered_list(task: &TaskRequest, inventory: &CertificateInventory) -> Markup {
+fn render_filtered_list(task: &TaskRequest, inventory: &CertificateInventory) -> Html {
     let raw_search_term = task.query.get("find");
     let filter = task.query.get("show");
     let search_term = raw_search_term.trim().case_insensitive_key();

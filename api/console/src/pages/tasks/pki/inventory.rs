@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use strongroom_kit::{case::Case as _, time::UnixMillis};
 use strongroom_responses::pki::{PkiCertificateListEntry, PkiListResponse};
 
@@ -119,7 +119,7 @@ impl CertificateInventory {
     }
 
     /// Warnings about what this batch does not cover.
-    pub(super) fn render_warnings(&self, task: &TaskRequest) -> Markup {
+    pub(super) fn render_warnings(&self, task: &TaskRequest) -> Html {
         html! {
             @if self.is_partial {
                 (page::alert(Severity::Warning, &html! {
@@ -165,7 +165,7 @@ async fn load_revoked_serials(
 }
 
 /// A table of certificates.
-pub(super) fn render_table(task: &TaskRequest, entries: &[&CertificateInventoryEntry]) -> Markup {
+pub(super) fn render_table(task: &TaskRequest, entries: &[&CertificateInventoryEntry]) -> Html {
     let now = UnixMillis(task.user.api.now_ms());
     let rows = html! {
         @for entry in entries {

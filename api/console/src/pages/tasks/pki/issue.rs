@@ -1,6 +1,6 @@
 //! Issues a certificate with a new key, or signs a CSR.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 use strongroom_responses::{envelope::ResponseEnvelope, pki::IssueCertificateResponse};
 
@@ -60,7 +60,7 @@ pub(super) fn issue_url(task: &TaskRequest, role: &str) -> String {
 
 /// The button that leads to the form. It is shown to everyone: permission depends on the role,
 /// which is chosen there.
-pub(super) fn render_issue_button(task: &TaskRequest) -> Markup {
+pub(super) fn render_issue_button(task: &TaskRequest) -> Html {
     html! { a.button.primary href=(issue_url(task, "")) { "Issue certificate" } }
 }
 

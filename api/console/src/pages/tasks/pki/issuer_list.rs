@@ -1,6 +1,6 @@
 //! The list of a mount's issuers, for the pages that show or count them.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use strongroom_kit::time::UnixMillis;
 use strongroom_responses::pki::{
     PkiIssuerCertificateResponse, PkiIssuerListEntry, PkiListResponse,
@@ -25,7 +25,7 @@ pub(super) async fn list_issuers(
 pub(super) async fn render_table(
     task: &TaskRequest,
     listing_data: &PkiListResponse<PkiIssuerListEntry>,
-) -> Result<Markup, EarlyResponse> {
+) -> Result<Html, EarlyResponse> {
     let no_info = PkiIssuerListEntry::default();
     let info_of = |id: &str| listing_data.key_info.get(id).unwrap_or(&no_info);
     let mut ids = listing_data.keys.clone();

@@ -1,7 +1,7 @@
 //! The first page of a PKI mount: the next setup step, its CAs, and the certificates that expire
 //! soon.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use strongroom_kit::time::UnixMillis;
 
 use super::{
@@ -61,7 +61,7 @@ pub(super) async fn show(task: &TaskRequest) -> PageResult {
     task.render_page("Overview", &actions, &content)
 }
 
-fn render_expiring_certificates(task: &TaskRequest, inventory: &CertificateInventory) -> Markup {
+fn render_expiring_certificates(task: &TaskRequest, inventory: &CertificateInventory) -> Html {
     let now = UnixMillis(task.user.api.now_ms());
     let expiring_entries = inventory.entries.iter();
     let expiring_entries: Vec<_> = expiring_entries

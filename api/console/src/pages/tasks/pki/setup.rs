@@ -3,7 +3,7 @@
 //! Keys are always generated with the type `internal`, so the server never returns a CA's private
 //! key.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 use strongroom_responses::{
     access::MountLeaseTtls,
@@ -107,7 +107,7 @@ const ISSUER_NAME: TaskField = TaskField::new("issuer_name", "Issuer name", Inpu
     .advanced();
 
 /// The ways to add a CA that the user's policies allow; `None` if there is none.
-pub(super) async fn render_add_ca_choices(task: &TaskRequest) -> Option<Markup> {
+pub(super) async fn render_add_ca_choices(task: &TaskRequest) -> Option<Html> {
     let paths = ADD_CA_CHOICES.map(|(_, path, ..)| task.api_path(path));
     let capabilities = task
         .user
@@ -129,7 +129,7 @@ pub(super) async fn render_add_ca_choices(task: &TaskRequest) -> Option<Markup> 
 }
 
 /// A progress indicator, at the step with index `current`.
-pub(super) fn render_steps(labels: &[&str], current: usize) -> Markup {
+pub(super) fn render_steps(labels: &[&str], current: usize) -> Html {
     html! {
         ol.steps.intro {
             @for (index, label) in labels.iter().enumerate() {
@@ -209,7 +209,7 @@ const SIGNING_FIELDS: [TaskField; 6] = {
     ]
 };
 
-fn render_external_signing(task: &TaskRequest, csr: &str, response: &Value) -> Markup {
+fn render_external_signing(task: &TaskRequest, csr: &str, response: &Value) -> Html {
     html! {
         (render_steps(&INTERMEDIATE_STEPS, 1))
         (page::warnings(response))

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use aws_lc_rs::digest::{SHA256, digest};
-use maud::{Markup, html};
+use maud::{Html, html};
 use strongroom_kit::{encoding::colon_hex, time::UnixMillis};
 use x509_parser::{
     extensions::GeneralName, pem::parse_x509_pem, public_key::PublicKey, x509::SubjectPublicKeyInfo,
@@ -82,7 +82,7 @@ impl CertificateSummary {
     }
 
     /// Its fields, as terms of a description list.
-    pub(super) fn render_fields(&self) -> Markup {
+    pub(super) fn render_fields(&self) -> Html {
         html! {
             dt { "Subject" } dd { (self.subject) }
             @if !self.alt_names.is_empty() {
@@ -99,7 +99,7 @@ impl CertificateSummary {
 }
 
 /// The status of a certificate.
-pub(super) fn render_status(not_after_ms: u64, is_revoked: bool, now: UnixMillis) -> Markup {
+pub(super) fn render_status(not_after_ms: u64, is_revoked: bool, now: UnixMillis) -> Html {
     if is_revoked {
         html! { span.badge.error { "Revoked" } }
     } else {
@@ -108,11 +108,11 @@ pub(super) fn render_status(not_after_ms: u64, is_revoked: bool, now: UnixMillis
 }
 
 /// The [`render_status`] of a certificate that has expired or expires soon, and nothing for others.
-pub(super) fn render_expiry_warning(not_after_ms: u64, now: UnixMillis) -> Markup {
+pub(super) fn render_expiry_warning(not_after_ms: u64, now: UnixMillis) -> Html {
     expiry_badge(not_after_ms, now).unwrap_or_default()
 }
 
-fn expiry_badge(not_after_ms: u64, UnixMillis(now_ms): UnixMillis) -> Option<Markup> {
+fn expiry_badge(not_after_ms: u64, UnixMillis(now_ms): UnixMillis) -> Option<Html> {
     let Some(remaining_ms) = not_after_ms.checked_sub(now_ms) else {
         return Some(html! { span.badge.muted { "Expired" } });
     };
@@ -123,7 +123,7 @@ fn expiry_badge(not_after_ms: u64, UnixMillis(now_ms): UnixMillis) -> Option<Mar
 }
 
 /// Public PEM text, collapsed.
-pub(super) fn render_pem(text: &str) -> Markup {
+pub(super) fn render_pem(text: &str) -> Html {
     html! { details.collapsible { summary { "PEM" } (output::render_copyable(text)) } }
 }
 

@@ -1,6 +1,6 @@
 //! Creates, imports, shows and deletes the mount's CA.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{
     client::api::{ApiResponse, json_str},
@@ -95,11 +95,11 @@ async fn show(task: &TaskRequest) -> PageResult {
     task.render_page("Certificate authority", &actions, &content)
 }
 
-fn render_next_step(task: &TaskRequest) -> Markup {
+fn render_next_step(task: &TaskRequest) -> Html {
     html! { "To sign a key, open a " a href=(task.section_url("roles", "")) { "role" } "." }
 }
 
-fn render_public_key(task: &TaskRequest, key: &str) -> Markup {
+fn render_public_key(task: &TaskRequest, key: &str) -> Html {
     html! {
         p.intro {
             "Save this key on each SSH server, and name the file in " code { "TrustedUserCAKeys" }

@@ -11,7 +11,7 @@ use aws_lc_rs::{
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use dsa::{
-    BigUint, SigningKey, VerifyingKey,
+    SigningKey, VerifyingKey,
     pkcs8::{DecodePublicKey as _, EncodePublicKey as _},
     signature::{SignatureEncoding as _, hazmat::PrehashSigner as _},
 };
@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use strongroom_kit::{
     Failure, LoginGrant,
     Operation::Write,
-    pem, random,
+    pem,
     testing::{MockHttpServer, MockResponse, TestMount},
 };
 
@@ -51,11 +51,9 @@ impl Key {
         let certificates = pem::certificates(BUILT_IN_PEM).unwrap();
         let (_, first) = x509_parser::parse_x509_certificate(&certificates[0]).unwrap();
         let theirs = VerifyingKey::from_public_key_der(first.public_key().raw).unwrap();
-        let group = theirs.components();
-        let secret = BigUint::from_bytes_be(&random::bytes(19).unwrap());
-        let public = group.g().modpow(&secret, group.p());
-        let public = VerifyingKey::from_components(group.clone(), public).unwrap();
-        Self::Dsa(SigningKey::from_components(public, secret).unwrap().into())
+        let group = theirs.components().clone();
+        let key = SigningKey::try_generate_from_rng_with_components(&mut getrandom::SysRng, group);
+        Self::Dsa(key.unwrap().into())
     }
 
     pub(super) fn rsa() -> Self {
