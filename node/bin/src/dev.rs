@@ -292,13 +292,13 @@ enum DevCertificateError {
 /// Generates a CA and a server certificate for `names`, and writes them to `directory`. The
 /// CA's private key is discarded.
 fn generate_certificates(directory: &Path, names: Vec<String>) -> Result<(), DevCertificateError> {
-    let ca_key = KeyPair::generate()?;
+    let ca_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut ca = certificate_params(Vec::new(), "Strongroom development CA")?;
     ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     ca.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     let ca_certificate = ca.self_signed(&ca_key)?;
 
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut server = certificate_params(names, "localhost")?;
     server.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     server.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];

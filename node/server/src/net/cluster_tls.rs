@@ -42,6 +42,9 @@ use zeroize::Zeroizing;
 
 use super::cluster_ciphers;
 
+/// The type of all keys of the cluster port. Every release reads a stored CA key as this type.
+pub(crate) static KEY_ALGORITHM: &rcgen::SignatureAlgorithm = &rcgen::PKCS_ECDSA_P256_SHA256;
+
 /// A newly generated cluster CA.
 pub(crate) struct ClusterCa {
     /// Self-signed certificate, DER.
@@ -106,7 +109,7 @@ pub(crate) fn generate_ca(cluster_id: &[u8; 16]) -> Result<ClusterCa, ClusterTls
 
 /// Generates a CA with this common name.
 pub(crate) fn generate_named_ca(name: &str) -> Result<ClusterCa, ClusterTlsError> {
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(KEY_ALGORITHM)?;
     let mut params = base_params(name);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -185,7 +188,7 @@ fn generate_node_certificate(
     keyring: &Keyring,
     name: &str,
 ) -> Result<CertifiedKey, ClusterTlsError> {
-    let key_pair = KeyPair::generate()?;
+    let key_pair = KeyPair::generate_for(KEY_ALGORITHM)?;
     let purposes = vec![
         ExtendedKeyUsagePurpose::ServerAuth,
         ExtendedKeyUsagePurpose::ClientAuth,
@@ -206,10 +209,8 @@ pub(crate) fn issue_certificate(
     subject: &impl PublicKeyData,
 ) -> Result<CertificateDer<'static>, ClusterTlsError> {
     let (ca_certificate, ca_key) = ca;
-    let ca_pair = KeyPair::from_pkcs8_der_and_sign_algo(
-        &PrivatePkcs8KeyDer::from(ca_key),
-        &rcgen::PKCS_ECDSA_P256_SHA256,
-    )?;
+    let ca_pair =
+        KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(ca_key), KEY_ALGORITHM)?;
     let issuer = Issuer::from_ca_cert_der(&CertificateDer::from(ca_certificate), ca_pair)?;
     let mut params = base_params(name);
     params.subject_alt_names = vec![SanType::DnsName(name.to_owned().try_into()?)];

@@ -82,7 +82,7 @@ pub(crate) fn generate_authority() -> Result<Authority, ReplicationError> {
 
 /// A new private key and its public key, both in base64.
 pub(crate) fn generate_key() -> Result<(Secret, String), ReplicationError> {
-    let pair = KeyPair::generate().map_err(internal)?;
+    let pair = KeyPair::generate_for(cluster_tls::KEY_ALGORITHM).map_err(internal)?;
     let private = BASE64.encode(pair.serialized_der()).into();
     Ok((private, BASE64.encode(pair.subject_public_key_info())))
 }
@@ -134,7 +134,7 @@ fn private_key(der: &[u8]) -> PrivateKeyDer<'static> {
 
 /// The primary's TLS configuration, with a certificate that exists only in memory.
 pub(crate) fn server_tls(authority: &Authority) -> Result<Arc<ServerConfig>, ReplicationError> {
-    let own = KeyPair::generate().map_err(internal)?;
+    let own = KeyPair::generate_for(cluster_tls::KEY_ALGORITHM).map_err(internal)?;
     let certificate = issue(
         authority,
         PRIMARY_NAME,
