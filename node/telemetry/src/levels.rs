@@ -45,7 +45,7 @@ fn build_filter(configured: Level, current: &[Level; LOGGERS.len()]) -> EnvFilte
         _ => "warn",
     };
     // Two libraries are too noisy. cryptoki logs an error for every mechanism that it has no name
-    // for. openraft warns about every missed heartbeat, which the transport already reports once.
+    // for. openraft warns about a missed heartbeat, which the transport already reports once.
     // It also logs an error for every membership change that conflicts with another one, although
     // the change is retried, and for every message that arrives after it has stopped, even in a
     // graceful shutdown. The reason why it stopped is still logged.

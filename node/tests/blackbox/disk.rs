@@ -388,6 +388,43 @@ fn a_disk_that_hangs() {
     cluster.assert_logs_clean(&[STARTING, NODES_AWAY]);
 }
 
+#[test]
+#[ignore = "needs SoftHSM"]
+fn a_follower_whose_disk_hangs_does_not_count_for_the_quorum() {
+    let mut cluster = Cluster::prepare(&Options {
+        binary: BINARY.into(),
+        nodes: 3,
+        key_made_before: true,
+    });
+    let order = order_syncs(&mut cluster, &[3]);
+    cluster.bring_up();
+    assert_eq!(cluster.leader(), 1, "the node that was initialised leads");
+    let one = cluster.client(1);
+    assert_eq!(one.put("sys/mounts/kv", &json!({"type": "kv"})).status, 204);
+    let wait_for_health = |is_healthy: bool| {
+        wait_for("node 3's health", Duration::from_secs(60), || {
+            let state = one.get("sys/storage/raft/autopilot/state").json();
+            (state["data"]["servers"][cluster.name(3)]["healthy"] == is_healthy).then_some(())
+        });
+    };
+    wait_for_health(true);
+
+    fs::write(&order, "hang").unwrap();
+    assert_eq!(put(&one, "hanging"), 204);
+    wait_for_health(false);
+    let node_2 = json!({"server_id": cluster.name(2)});
+    let refused = one.put("sys/storage/raft/remove-peer", &node_2);
+    assert!(
+        refused.text().contains("a quorum needs"),
+        "{}",
+        refused.text()
+    );
+    assert_eq!(put(&one, "later"), 204);
+
+    fs::write(&order, "").unwrap();
+    wait_for_health(true);
+}
+
 /// The newest segment of a node's Raft log, and how much of it is written.
 fn newest_segment(cluster: &Cluster, number: usize) -> (PathBuf, u64) {
     let files = fs::read_dir(cluster.data_dir(number).join("raft")).unwrap();

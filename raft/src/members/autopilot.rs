@@ -24,7 +24,7 @@ use crate::{
     },
     net::role::RaftTimeouts,
     process::{now_ms, runtime::Instant},
-    types::{LogId, Member, OpenraftMetrics, PeerInfo, elapsed_since},
+    types::{LogId, Member, OpenraftMetrics, PeerInfo, elapsed_since, is_shown_as_voter},
 };
 
 /// Pause between leadership transfers that autopilot initiates.
@@ -281,7 +281,7 @@ impl AutopilotTracker {
     ) -> Option<AutopilotStatus> {
         let view = self.view(metrics, timing)?;
         let now = Instant::now();
-        // Two sets while the voters change.
+        // Several sets in a joint configuration.
         let configs = view.membership.get_joint_config();
         let state = self.0.lock();
 
@@ -296,7 +296,7 @@ impl AutopilotTracker {
             ServerHealth {
                 raft_id: *id,
                 info: member.info.clone(),
-                voter: configs.first().is_some_and(|voters| voters.contains(id)),
+                voter: is_shown_as_voter(metrics, *id),
                 leader: is_leader,
                 alive: view.time_since_contact(*id) <= view.settings().last_contact_threshold,
                 healthy: health.is_some_and(|health| health.healthy),

@@ -105,9 +105,9 @@ pub(crate) async fn run(members: MembershipManager) {
         tokio::time::sleep(members.cluster.timing.heartbeat).await;
         let is_leader = members.cluster.metrics(|metrics| metrics.state.is_leader());
         let delay = campaign_delay(&members);
+        // The switch applies to a leader too, which campaigns when its transfer is not accepted.
         if is_leader {
             members.cluster.record_leader_contact();
-            continue;
         }
 
         let since_leader_contact = members.cluster.time_since_leader_contact();

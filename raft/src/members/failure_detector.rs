@@ -34,7 +34,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     members::{MembershipManager, candidacy},
-    net::{Dialer, TcpProbeResult},
+    net::{Dialer, TcpProbeResult, cluster::ClusterHandle},
     process::tasks::TaskSupervisor,
     types::Vote,
 };
@@ -90,14 +90,7 @@ impl LeaderFailureDetector {
             node = leader,
             "the leader's process has exited; requesting an election"
         );
-        let raft_handle = &self.members.cluster.openraft_handle;
-        // Naming the leader as its own successor ends its lease on this node, and does nothing
-        // else.
-        let end_lease = TransferLeaderRequest::new(vote, leader, None);
-        if raft_handle.handle_transfer_leader(end_lease).await.is_err() {
-            // Raft has stopped, which is reported to its owner elsewhere.
-            return;
-        }
+        end_leader_lease(&self.members.cluster, vote).await;
         self.campaign(leader, &vote).await;
     }
 
@@ -180,6 +173,22 @@ impl LeaderFailureDetector {
             sleep(timing.heartbeat / 2 + CAMPAIGN_STAGGER * rank).await;
         }
     }
+}
+
+/// Lets this node vote for another one at once, if `vote` is its current vote and names a leader.
+pub(crate) async fn end_leader_lease(cluster: &ClusterHandle, vote: Vote) {
+    let Some(leader) = followed_leader(&vote, cluster.raft_id) else {
+        return;
+    };
+    // Naming the leader as its own successor ends its lease on this node, and does nothing else.
+    let request = TransferLeaderRequest::new(vote, leader, None);
+    // An error means that Raft has stopped, which is reported to its owner elsewhere.
+    drop(
+        cluster
+            .openraft_handle
+            .handle_transfer_leader(request)
+            .await,
+    );
 }
 
 /// The leader that this node follows, according to `vote`.

@@ -6,7 +6,8 @@
 //! Invariants
 //! - While a transfer is pending this node accepts no writes, and openraft cannot cancel a
 //!   transfer. So one that is not accepted is repeated, with the next best node unless a node was
-//!   named. In the worst case the voters elect a leader after an election timeout.
+//!   named. In the worst case the voters elect a leader after an election timeout, which may be
+//!   this node again.
 //! - Each target is first queried for its health, and is skipped if it reports that it is stopping
 //!   or damaged. One that does not respond to the query is still tried.
 //! - The application is drained first, and the deadline is extended by the time that this takes.

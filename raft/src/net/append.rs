@@ -48,9 +48,6 @@ use crate::{
 
 const MAX_IN_FLIGHT_REQUESTS: usize = 64;
 const MAX_IN_FLIGHT_BYTES: usize = 16 << 20;
-/// Short, so that a returning node catches up at once, but long enough to avoid a busy loop.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(20);
-const MAX_BACKOFF: Duration = Duration::from_millis(500);
 
 /// The last entry that a member has acknowledged.
 #[derive(Default)]
@@ -85,8 +82,6 @@ pub(crate) struct AppendChannel {
     acked: Arc<AckedIndex>,
     pub(crate) connection: Option<PeerConnection>,
     last_seq: u64,
-    /// Consecutive failed connection attempts.
-    consecutive_failures: u32,
 }
 
 impl AppendChannel {
@@ -95,14 +90,7 @@ impl AppendChannel {
             acked,
             connection: None,
             last_seq: 0,
-            consecutive_failures: 0,
         }
-    }
-
-    /// Sets the connection for later sessions, and resets the backoff.
-    pub(crate) fn set_connection(&mut self, connection: PeerConnection) {
-        self.connection = Some(connection);
-        self.consecutive_failures = 0;
     }
 
     /// Frees the write buffer of an idle connection. It has grown to the largest write so far,
@@ -115,14 +103,6 @@ impl AppendChannel {
         if let Some(buffer) = buffer.filter(|buffer| buffer.is_empty()) {
             *buffer = BytesMut::new();
         }
-    }
-
-    /// How long to wait before the next attempt: 20 ms, doubled with each failure up to
-    /// [`MAX_BACKOFF`].
-    pub(crate) fn next_backoff(&mut self) -> Duration {
-        self.consecutive_failures = self.consecutive_failures.saturating_add(1);
-        let doublings = self.consecutive_failures.min(10) - 1;
-        (INITIAL_BACKOFF * 2_u32.pow(doublings)).min(MAX_BACKOFF)
     }
 }
 

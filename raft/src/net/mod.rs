@@ -6,6 +6,7 @@
 //! the port by ALPN name.
 
 mod append;
+pub(crate) mod apply_backlog;
 pub(crate) mod cluster;
 mod control;
 mod directory;

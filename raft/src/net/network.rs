@@ -192,19 +192,12 @@ impl NetStreamAppend<TypeConfig> for RaftPeerClient {
                 return Err(unexpected_response_error());
             };
             if channel.connection.is_none() {
-                match links
+                let connection = links
                     .dialer
                     .open_raft_connection(self.peer_id, ConnectionPurpose::Append)
                     .await
-                {
-                    Ok(connection) => channel.set_connection(connection),
-                    Err(error) => {
-                        // openraft applies its backoff inside `input`, which is not read until
-                        // there is a connection, so wait here.
-                        tokio::time::sleep(channel.next_backoff()).await;
-                        return Err(unreachable_error(&error_chain(&error)));
-                    }
-                }
+                    .map_err(|error| unreachable_error(&error_chain(&error)))?;
+                channel.connection = Some(connection);
             }
 
             let response_timeout = links.response_timeout;

@@ -63,7 +63,7 @@ use crate::{
         identity::RaftIdentity,
         state::{OpenraftHandle, RaftState},
     },
-    net::{cluster::ClusterHandle, error::PeerError},
+    net::{apply_backlog, cluster::ClusterHandle, error::PeerError},
     process::{
         metrics::instruments,
         runtime::{Instant, TcpListener, TcpStream},
@@ -458,8 +458,12 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
             let has_capacity = session
                 .as_ref()
                 .is_none_or(AppendServerSession::has_capacity);
+            let next_frame = async {
+                apply_backlog::wait_for_apply(&self.cluster).await;
+                connection.next().await
+            };
             tokio::select! {
-                frame = connection.next(), if has_capacity => {
+                frame = next_frame, if has_capacity => {
                     let Some(frame) = frame.transpose()? else {
                         return Ok(());
                     };
@@ -588,6 +592,11 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         if let Err(AppendError::Conflict { log_id, hint: _ }) = &result {
             self.cluster.log.mark_entries_lost(log_id.index);
         }
+        // A node whose disk hangs must appear silent, so that the leader does not count on it for
+        // a quorum. openraft waits only for the entry that the heartbeat refers to.
+        if let (Ok(_), Some(last)) = (&result, self.cluster.log.last_log_id()) {
+            self.cluster.log.wait_durable(last.index).await?;
+        }
         Ok(PeerReply::Append((&result).into()))
     }
 }
@@ -623,6 +632,8 @@ enum RaftCallError {
     NotContiguous,
     #[error("this node is stopping")]
     Stopping,
+    #[error("the log cannot be written: {0}")]
+    Log(#[from] io::Error),
     #[error(transparent)]
     Raft(#[from] RaftError<TypeConfig>),
     #[error(transparent)]

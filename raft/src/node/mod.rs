@@ -22,6 +22,8 @@ mod role_tracker;
 pub(crate) mod start;
 mod stops;
 pub(crate) mod survey;
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::BTreeMap,
@@ -71,6 +73,7 @@ use crate::{
             DialError, InitializeError, MembershipError, ProposeError, ReadError, StateError,
             TransferError,
         },
+        is_shown_as_voter,
     },
     writes::CommandProposer,
 };
@@ -792,14 +795,13 @@ fn committed_index(metrics: &OpenraftMetrics) -> u64 {
 fn member_statuses(metrics: &OpenraftMetrics, timing: RaftTimeouts) -> Vec<RaftMemberStatus> {
     let leader = known_leader(metrics, timing);
     let membership = &metrics.membership_config;
-    let configs = membership.get_joint_config();
     let member = |(id, member): (&u64, &Member)| {
         let acks = metrics.heartbeat.as_ref();
         let matched = metrics.replication.as_ref();
         RaftMemberStatus {
             raft_id: *id,
             info: member.info.clone(),
-            voter: configs.first().is_some_and(|voters| voters.contains(id)),
+            voter: is_shown_as_voter(metrics, *id),
             leader: leader == Some(*id),
             last_ack: if *id == metrics.id {
                 None

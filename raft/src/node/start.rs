@@ -23,7 +23,11 @@ use crate::{
     },
     health::{compaction, drain::TransferDrain, watchdog::Watchdog},
     integrity::IntegrityMonitor,
-    members::{MembershipManager, candidacy, failure_detector::LeaderFailureDetector, reconcile},
+    members::{
+        MembershipManager, candidacy,
+        failure_detector::{LeaderFailureDetector, end_leader_lease},
+        reconcile,
+    },
     net::{
         ClusterPortServer, Dialer, IncomingStream, PeerClientFactory, PeerDirectory, PeerLinks,
         SnapshotReceiver,
@@ -111,8 +115,7 @@ fn openraft_config(
         // At least openraft's leader lease plus an election timeout: a leader that is cut off from
         // its quorum must step down.
         quorum_loss_probe_interval: Some(ms(timing.election_max * 2)),
-        // A leader that restarts quickly must be elected again: it may have forgotten what it had
-        // committed.
+        // A former leader that restarts campaigns like any other node, not at once.
         enable_leader_restore: Some(false),
         allow_log_reversion: None,
         max_payload_entries: 1024,
@@ -178,6 +181,11 @@ async fn start(
     };
 
     let cluster = ClusterHandle::new(raft_id, openraft_handle, stores.log, links, timing);
+    // openraft renews the last leader's lease at startup, for reads that rely on it. There are none
+    // here, and it would delay the election after a restart of the whole cluster.
+    if let Some(vote) = cluster.log.vote() {
+        end_leader_lease(&cluster, vote).await;
+    }
     let snapshot_receiver = SnapshotReceiver {
         cluster: cluster.clone(),
         state: stores.state,

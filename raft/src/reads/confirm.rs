@@ -84,7 +84,7 @@ struct ConfirmerInner {
 struct LeadershipClaim {
     vote: LeaderId,
     index: u64,
-    /// The voters of the newest membership: one set, or two during a joint configuration.
+    /// The voters of the newest membership: one set, or several in a joint configuration.
     voters: Vec<BTreeSet<u64>>,
 }
 

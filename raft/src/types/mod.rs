@@ -144,6 +144,17 @@ pub(crate) fn log_id(term: u64, node: u64, index: u64) -> LogId {
     )
 }
 
+/// Whether member `id` is shown as a voter. The leader shows a promotion only once it is
+/// committed, because an operator who sees it may stop another voter.
+pub(crate) fn is_shown_as_voter(metrics: &OpenraftMetrics, id: u64) -> bool {
+    let configs = metrics.membership_config.get_joint_config();
+    let committed = &metrics.committed_membership_config;
+    let is_pending = metrics.state.is_leader()
+        && committed.log_id().is_some()
+        && committed.voter_ids().all(|voter| voter != id);
+    configs.first().is_some_and(|voters| voters.contains(&id)) && !is_pending
+}
+
 /// Time elapsed since an openraft instant.
 pub(crate) fn elapsed_since(instant: &openraft::alias::SerdeInstantOf<TypeConfig>) -> Duration {
     use openraft::Instant as _;
@@ -155,5 +166,46 @@ pub(crate) fn payload_size(payload: &RaftPayload) -> usize {
     match payload {
         openraft::EntryPayload::Normal(command) => command.0.len(),
         openraft::EntryPayload::Blank | openraft::EntryPayload::Membership(_) => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::BTreeSet, sync::Arc};
+
+    use super::*;
+
+    #[test]
+    fn the_leader_shows_a_promotion_only_once_it_is_committed() {
+        let stored = |index, configs: &[&[u64]]| {
+            let configs = configs
+                .iter()
+                .map(|ids| ids.iter().copied().collect::<BTreeSet<_>>());
+            let membership = Membership::new_with_defaults(configs.collect(), [1, 2, 3]);
+            Arc::new(StoredMembership::new(Some(log_id(1, 1, index)), membership))
+        };
+        let two = stored(1, &[&[1, 2]]);
+        let joint = stored(2, &[&[1, 2], &[1, 2, 3]]);
+        let three = stored(3, &[&[1, 2, 3]]);
+        for (committed, newest, is_shown) in [
+            (&two, &three, false),
+            (&two, &joint, false),
+            (&joint, &joint, false),
+            (&joint, &three, true),
+            (&three, &three, true),
+            (&three, &two, false),
+            (&Arc::default(), &three, true),
+        ] {
+            let mut metrics = OpenraftMetrics::new_initial(1);
+            metrics.state = openraft::ServerState::Leader;
+            metrics.committed_membership_config = Arc::clone(committed);
+            metrics.membership_config = Arc::clone(newest);
+            assert_eq!(
+                is_shown_as_voter(&metrics, 3),
+                is_shown,
+                "{committed} {newest}"
+            );
+            assert!(is_shown_as_voter(&metrics, 2));
+        }
     }
 }

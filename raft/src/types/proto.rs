@@ -186,7 +186,7 @@ struct MemberProto {
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct MembershipProto {
-    /// The voters: one set, or two in a joint configuration.
+    /// The voters: one set, or several in a joint configuration.
     #[prost(message, repeated, tag = "1")]
     configs: Vec<VotersProto>,
     /// All members, voters or not.

@@ -87,7 +87,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         search.await.map_err(io::Error::other)?
     }
 
-    /// Reads in chunks, so that applying a long range does not hold all of it in memory.
+    /// Reads in chunks. A running node collects the whole range, so `net/apply_backlog.rs` bounds it.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,

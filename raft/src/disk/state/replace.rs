@@ -71,6 +71,14 @@ impl Drop for ApplyPauseGuard {
 }
 
 impl RaftState {
+    /// Makes apply wait, as a stalled RocksDB would, until the result is dropped.
+    #[cfg(test)]
+    pub(crate) async fn block_apply(&self) -> tokio::sync::OwnedMutexGuard<Option<u64>> {
+        Arc::clone(&self.apply_gate.detached_through)
+            .lock_owned()
+            .await
+    }
+
     /// Stops applying entries, so that a peer's state can get ahead of this one.
     pub(crate) fn pause_apply(self: &Arc<Self>) -> ApplyPauseGuard {
         self.apply_gate.paused.store(true, Ordering::SeqCst);

@@ -9,7 +9,7 @@
 //! acknowledge, so entries in transit never count, however many writes there are.
 //!
 //! Rules, in order
-//! 1. A joint configuration (the first of the two steps of a membership change) is completed, such
+//! 1. A joint configuration (the first step of a change that needs two steps) is completed, such
 //!    as one that a former leader left behind. Then stopping voters lose their votes ([`stops`]).
 //! 2. If several nodes have the same name, the highest Raft ID is the current one: an older learner
 //!    with that name is dropped. So is a silent one whose host and address a newer node has.
