@@ -134,6 +134,8 @@ impl Bucket {
                 to.clone(),
                 transport.credential.clone(),
             )))
+            // Batches use the JSON API, which an endpoint with only the XML API lacks.
+            .with_disable_bulk_delete(true)
             .with_retry(retry())
             .with_http_connector(transport);
         Self::new(builder.build())
