@@ -159,14 +159,20 @@ class Release:
             yield Probe(path, f"let _ = ::{path} {{ {', '.join(f'{name}: any()' for name in names)} }};")
 
 
+def artifacts(work: Path) -> list[Json]:
+    """Cargo's message about each crate that it has checked."""
+    messages = map(json.loads, (work / "artifacts").read_text().splitlines())
+    return [message for message in messages if message["reason"] == "compiler-artifact"]
+
+
 def checked_libraries(work: Path) -> dict[str, Path]:
     """The workspace's libraries and their direct dependencies, by name."""
     metadata = json.loads((work / "metadata").read_text())
     members = set(metadata["workspace_members"])
     direct = {dependency for node in metadata["resolve"]["nodes"] if node["id"] in members for dependency in node["dependencies"]}
     libraries: dict[str, Path] = {}
-    for message in map(json.loads, (work / "artifacts").read_text().splitlines()):
-        if message["reason"] != "compiler-artifact" or message["package_id"] not in members | direct:
+    for message in artifacts(work):
+        if message["package_id"] not in members | direct:
             continue
         # A library that also has an rlib was built for a build script or a macro.
         if message["target"]["kind"][0] in ("lib", "proc-macro") and len(message["filenames"]) == 1:
@@ -181,11 +187,13 @@ class Compiler:
     work: Path
     edition: str
     libraries: dict[str, Path]
+    # Where the libraries and all that they depend on are. Cargo gives each crate its own directory.
+    directories: set[Path]
 
     def errors(self, source: Path, crates: list[str]) -> list[Json]:
         command = ["rustc", str(source), f"--edition={self.edition}", "--crate-type=lib", "--emit=metadata", f"--out-dir={self.work}"]
         command += ["--cap-lints=allow", "--error-format=json"]
-        command += [f"-Ldependency={directory}" for directory in {file.parent for file in self.libraries.values()}]
+        command += [f"-Ldependency={directory}" for directory in self.directories]
         command += [f"--extern={name}={self.libraries[name]}" for name in crates if name in self.libraries]
         result = subprocess.run(command, stderr=subprocess.PIPE, text=True, check=False)
         messages = [json.loads(line) for line in result.stderr.splitlines() if line.startswith("{")]
@@ -233,6 +241,8 @@ def check_paths(release: Release, compiler: Compiler) -> bool:
 def check_engines(engines: Path, compiler: Compiler) -> bool:
     dependencies = tomllib.loads((engines / "Cargo.toml").read_text())["dependencies"]
     errors = compiler.errors(engines / "src/lib.rs", [name.replace("-", "_") for name in dependencies])
+    # The release's own build uses sha3 0.11. Here it gets today's version, whose hashes `hmac::Hmac` does not accept. The kit has no part in that.
+    errors = [error for error in errors if not error["message"].startswith(("the trait bound `hmac::Hmac<Sha3_", "the trait bound `Sha3_"))]
     for error in errors:
         print(error["rendered"])
     print(f"the release's api/engines {'does not compile' if errors else 'compiles'} against the current kit")
@@ -242,7 +252,8 @@ def check_engines(engines: Path, compiler: Compiler) -> bool:
 def main() -> int:
     baseline, work = map(Path, sys.argv[1:])
     edition = tomllib.loads((baseline / "Cargo.toml").read_text())["workspace"]["package"]["edition"]
-    compiler = Compiler(work, edition, checked_libraries(work))
+    directories = {Path(file).parent for message in artifacts(work) for file in message["filenames"]}
+    compiler = Compiler(work, edition, checked_libraries(work), directories)
     results = [check_paths(Release(baseline), compiler), check_engines(baseline / "engines", compiler)]
     return 0 if all(results) else 1
 

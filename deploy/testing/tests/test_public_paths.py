@@ -84,7 +84,7 @@ def compile_with(directory, changes):
     for name, text in sources.items():
         (directory / f"{name}.rs").write_text(text)
         run(["rustc"], directory, name, "--emit=metadata")
-    return Compiler(directory, "2024", {name: directory / f"lib{name}.rmeta" for name in sources})
+    return Compiler(directory, "2024", {name: directory / f"lib{name}.rmeta" for name in sources}, {directory})
 
 
 @pytest.fixture(scope="module")
