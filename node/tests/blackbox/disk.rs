@@ -403,14 +403,16 @@ fn a_follower_whose_disk_hangs_does_not_count_for_the_quorum() {
     assert_eq!(one.put("sys/mounts/kv", &json!({"type": "kv"})).status, 204);
     let wait_for_health = |is_healthy: bool| {
         wait_for("node 3's health", Duration::from_secs(60), || {
+            // With writes, the leader also reconnects to send them again.
+            assert_eq!(put(&one, "busy"), 204);
             let state = one.get("sys/storage/raft/autopilot/state").json();
-            (state["data"]["servers"][cluster.name(3)]["healthy"] == is_healthy).then_some(())
+            let node = &state["data"]["servers"][cluster.name(3)];
+            (node["healthy"] == is_healthy).then_some(())
         });
     };
     wait_for_health(true);
 
     fs::write(&order, "hang").unwrap();
-    assert_eq!(put(&one, "hanging"), 204);
     wait_for_health(false);
     let node_2 = json!({"server_id": cluster.name(2)});
     let refused = one.put("sys/storage/raft/remove-peer", &node_2);

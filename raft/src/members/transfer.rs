@@ -7,12 +7,14 @@
 //! - While a transfer is pending this node accepts no writes, and openraft cannot cancel a
 //!   transfer. So one that is not accepted is repeated, with the next best node unless a node was
 //!   named. In the worst case the voters elect a leader after an election timeout, which may be
-//!   this node again.
+//!   this node again. After that no target is tried a second time.
 //! - Each target is first queried for its health, and is skipped if it reports that it is stopping
 //!   or damaged. One that does not respond to the query is still tried.
 //! - The application is drained first, and the deadline is extended by the time that this takes.
 //!
 //! The *view* is what the leader knows of the membership and of each member's progress and health.
+
+use std::collections::BTreeSet;
 
 use tokio::{sync::watch, time::timeout_at};
 
@@ -48,8 +50,10 @@ pub(crate) async fn transfer_leadership(
     // appear unresponsive. So all attempts choose from the view taken before it.
     let mut view = members.view().ok_or(TransferError::NotLeader)?;
     let own_id = members.cluster.raft_id;
+    let term = role.borrow().term;
     let mut tried = Vec::new();
     let mut unavailable = Vec::new();
+    let mut offered = BTreeSet::new();
     loop {
         let excluded = [&tried[..], &unavailable[..]].concat();
         let target = match choose_transfer_target(&view, requested, &excluded) {
@@ -83,6 +87,16 @@ pub(crate) async fn transfer_leadership(
             view.progress.entry(target).or_default().health = health;
             continue;
         }
+
+        // Another offer would only interrupt the writes that have just resumed.
+        let is_reelected = {
+            let role = role.borrow();
+            role.term > term && role.leader == Some(own_id)
+        };
+        if is_reelected && offered.contains(&target) {
+            return Err(TransferError::TimedOut);
+        }
+        offered.insert(target);
 
         if matches!(requested, TransferTarget::Named(_)) {
             notify_chosen_leader(members, &view, target).await;

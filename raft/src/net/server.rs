@@ -453,6 +453,8 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
     }
 
     async fn serve_append(&self, mut connection: PeerConnection) -> io::Result<()> {
+        // The leader reconnects when its entries get no response, and may begin with older ones.
+        self.wait_for_disk().await?;
         let mut session: Option<AppendServerSession> = None;
         loop {
             let has_capacity = session
@@ -592,12 +594,18 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         if let Err(AppendError::Conflict { log_id, hint: _ }) = &result {
             self.cluster.log.mark_entries_lost(log_id.index);
         }
-        // A node whose disk hangs must appear silent, so that the leader does not count on it for
-        // a quorum. openraft waits only for the entry that the heartbeat refers to.
-        if let (Ok(_), Some(last)) = (&result, self.cluster.log.last_log_id()) {
-            self.cluster.log.wait_durable(last.index).await?;
+        if result.is_ok() {
+            self.wait_for_disk().await?;
         }
         Ok(PeerReply::Append((&result).into()))
+    }
+
+    /// Waits until all entries of the log are durable. A node whose disk hangs must appear silent,
+    /// so that the leader does not count on it for a quorum. openraft waits only for the entries
+    /// that a request refers to.
+    async fn wait_for_disk(&self) -> io::Result<()> {
+        let last_index = self.cluster.log.last_log_id().map_or(0, |id| id.index);
+        self.cluster.log.wait_durable(last_index).await
     }
 }
 
