@@ -126,6 +126,14 @@ pub enum Feature {
     ImportVerification,
     /// External plugins: their catalog, their mounts and their database connections.
     Plugins,
+    /// The holders of recovery keys and unseal keys are stored, with a verifier for each share.
+    KeyHolders,
+    /// An audit device also records what the server does by itself.
+    SystemAuditRecords,
+    /// The nodes store the heads of their audit logs' hash chains in the cluster.
+    AuditHeads,
+    /// `sys/policies/who-can` lists who has access to a path.
+    WhoCan,
 }
 
 impl Feature {
@@ -174,7 +182,13 @@ impl Feature {
             | Self::MlDsaCertificates
             | Self::LongStoredResponses
             | Self::SynchronousDr => 4,
-            Self::VerbatimSettings | Self::ImportVerification | Self::Plugins => 5,
+            Self::VerbatimSettings
+            | Self::ImportVerification
+            | Self::Plugins
+            | Self::KeyHolders
+            | Self::SystemAuditRecords
+            | Self::AuditHeads
+            | Self::WhoCan => 5,
         }
     }
 
@@ -190,6 +204,10 @@ impl Feature {
             Self::Import => "importing a snapshot",
             Self::ImportVerification => "an import that must be compared with its source",
             Self::Plugins => "an external plugin",
+            Self::KeyHolders => "recording key holders",
+            Self::SystemAuditRecords => "writing system records",
+            Self::AuditHeads => "verifying audit logs against the cluster",
+            Self::WhoCan => "listing who has access to a path",
             Self::SubgroupRows => "storing subgroups as rows",
             Self::ContinuousBackup => "continuous backup",
             Self::Replication => "DR replication",

@@ -46,6 +46,7 @@ mod init;
 mod integrity;
 mod interrupted;
 mod join;
+mod key_holders;
 mod kmip;
 mod limits;
 mod loaded_snapshot;

@@ -1,0 +1,1 @@
+//! The holders of recovery keys and unseal keys.

@@ -1,0 +1,1 @@
+//! `sys/policies/who-can`.
