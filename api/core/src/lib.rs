@@ -64,6 +64,24 @@ pub mod ports {
     };
 }
 
+/// What shows an auditor that the audit logs are complete, and what the server did by itself.
+pub mod evidence {
+    pub use crate::{
+        audit::{
+            completeness::{
+                CompletenessReport, CompletenessScope, LogFinding, LogFindingKind, LogScan,
+                LogScanError, LogSummary,
+            },
+            heads::AuditChains,
+            system::SystemEventQueue,
+        },
+        state::{
+            audit_evidence::{attach, drain_devices, load_devices, write_system_records},
+            audit_heads::{can_store_heads, commit_heads},
+        },
+    };
+}
+
 /// The encryption layers of stored values, for the server's code that works without a `Storage`.
 pub mod layers {
     pub use crate::storage::layer::{LayerRule, add_layer, decrypt_row, encrypt_row, open_layer};

@@ -47,6 +47,16 @@ pub type ParsedValue = Arc<dyn Any + Send + Sync>;
 /// of entry that is malformed.
 pub type ParseFn = fn(&[u8]) -> Result<(ParsedValue, usize), &'static str>;
 
+/// What a [rotation](Transaction::report_rotation) has replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Rotated {
+    /// A key that the mount holds.
+    Key,
+    /// A credential in another system, of this kind, such as `root`.
+    Credential(&'static str),
+}
+
 /// The committed data of a mount, on which a [`Transaction`] is built. Paths are relative to the
 /// mount.
 #[async_trait]
@@ -166,6 +176,11 @@ pub trait StorageView: Send + Sync {
     /// It may ask the leader, so call it only when a rotation is due.
     async fn rotation_hold(&self) -> Option<String> {
         None
+    }
+
+    /// See [`Transaction::report_rotation`].
+    fn report_rotation(&self, rotated: Rotated, name: &str) {
+        let _ = (rotated, name);
     }
 
     /// Whether the value that this request has read from `path` has a change that no DR secondary has
@@ -424,6 +439,13 @@ impl<'a> Transaction<'a> {
     /// See [`StorageView::rotation_hold`].
     pub async fn rotation_hold(&self) -> Option<String> {
         self.storage.rotation_hold().await
+    }
+
+    /// Reports a rotation to the audit devices that take system records, provided that the next
+    /// commit succeeds. [Independent](Transaction::independent) transactions that run concurrently
+    /// must call it directly before their commit.
+    pub fn report_rotation(&self, rotated: Rotated, name: &str) {
+        self.storage.report_rotation(rotated, name);
     }
 
     /// See [`StorageView::has_unconfirmed_change`].

@@ -17,6 +17,7 @@ pub mod conditions;
 pub mod control_groups;
 pub mod engines;
 pub mod envelope;
+pub mod events;
 pub mod key_holders;
 pub mod keys;
 pub mod leases;

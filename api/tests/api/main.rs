@@ -12,6 +12,7 @@
 
 mod added_endpoints;
 mod audit;
+mod audit_evidence;
 mod backup;
 mod body_paths;
 mod bulk;

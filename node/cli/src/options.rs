@@ -16,6 +16,12 @@ pub trait RunCommand {
     /// Whether the command supports `-format=raw`.
     const HAS_RAW_FORMAT: bool = false;
 
+    /// Whether the environment selects the output format. A command that was released without
+    /// `-format` must not start to obey it.
+    fn obeys_format_variable(&self) -> bool {
+        true
+    }
+
     /// Executes the command.
     ///
     /// # Errors
@@ -111,7 +117,9 @@ pub struct WithFormat<C: Args> {
 
 impl<C: Args + RunCommand> RunCommand for WithFormat<C> {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        let name = match (self.output.format, cx.environment.find_prefixed("FORMAT")) {
+        let variable = cx.environment.find_prefixed("FORMAT");
+        let variable = variable.filter(|_| self.command.obeys_format_variable());
+        let name = match (self.output.format, variable) {
             (Some(name), _) => name,
             (None, Some((_, from_variable))) => OutputFormatArg::from_str(&from_variable, true)
                 .map_err(|_| CliError::Local(format!("Invalid output format: {from_variable}")))?,

@@ -19,8 +19,13 @@ impl FailureLog {
     /// For a task that writes through the leader. Every election fails one of its attempts, which
     /// needs no operator's attention.
     pub(crate) fn ignoring_elections() -> Self {
+        Self::after(ELECTION_DELAY)
+    }
+
+    /// Reports only a failure that has lasted for `delay`.
+    pub(crate) fn after(delay: Duration) -> Self {
         Self {
-            delay: ELECTION_DELAY,
+            delay,
             ..Self::default()
         }
     }

@@ -11,6 +11,7 @@ use strongroom_base::errors::format_chain;
 use strongroom_config::ServerConfig;
 use strongroom_core::{Service, http::KmipService};
 use strongroom_raft::RaftIdentity;
+use strongroom_responses::events::SystemEvent;
 use strongroom_seal::hsm::{Hsm, HsmError};
 use tokio::{
     net::TcpListener,
@@ -45,6 +46,7 @@ use crate::{
     registration, reload,
     shared::{self, LifecycleRequest, NodePhase, SharedNodeState},
     stop,
+    tasks::audit_evidence,
 };
 
 /// The minimum number of threads for requests and Raft: one may block on the disk while the other
@@ -131,6 +133,10 @@ async fn serve(
     let dir = &config.storage.path;
     std::fs::create_dir_all(dir).map_err(|error| FatalError::data_directory(dir, error))?;
     let shared = build_shared_state(&config, request_sender, &stop)?;
+    let version = strongroom_base::VERSION;
+    shared
+        .system_events
+        .report([SystemEvent::Started { version }]);
     port::held_requests_counter();
     let mut telemetry_tasks = start_telemetry(&shared);
 
@@ -183,10 +189,12 @@ async fn serve(
     }
 
     if outcome.is_ok()
-        && config.storage.leave_on_shutdown
         && let Some(unsealed) = shared.unsealed()
     {
-        leave::leave(&unsealed.raft, dir).await;
+        audit_evidence::finish(&unsealed.replication).await;
+        if config.storage.leave_on_shutdown {
+            leave::leave(&unsealed.raft, dir).await;
+        }
     }
 
     // No request is left that could use a key.

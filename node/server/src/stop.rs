@@ -4,12 +4,13 @@ use std::time::{Duration, Instant};
 
 use strongroom_base::errors::format_chain;
 use strongroom_raft::{NextLeader, Raft};
+use strongroom_responses::events::SystemEvent;
 
 use crate::{
     final_flush,
     process::systemd,
     shared::SharedNodeState,
-    tasks::{plugins, seal_key_usage},
+    tasks::{audit_evidence, plugins, seal_key_usage},
     unsealed_node::UnsealedNode,
 };
 
@@ -35,7 +36,11 @@ pub(crate) const SEALED_BY_REQUEST: &str =
 /// Transfers the node's duties, makes it discard its keys, and waits until it no longer serves with
 /// them. For the cluster this is a graceful stop, because a sealed node cannot announce one later.
 pub(crate) async fn seal(shared: &SharedNodeState, unsealed: &UnsealedNode) {
-    if transfer_duties(shared, SEAL_VOTE_TRANSFER_TIMEOUT).await == Vote::MayCount {
+    let (vote, ()) = tokio::join!(
+        transfer_duties(shared, SEAL_VOTE_TRANSFER_TIMEOUT),
+        record_end(shared, SystemEvent::Sealed)
+    );
+    if vote == Vote::MayCount {
         final_flush::run(unsealed).await;
     }
     unsealed.cancelled_on_seal.cancel();
@@ -75,7 +80,10 @@ pub(crate) async fn stop_when_requested(shared: &SharedNodeState) -> ! {
         configured_delay.or_else(|| has_other_members(&unsealed).then_some(DEFAULT_SHUTDOWN_DELAY))
     });
     let delay = tokio::time::sleep(delay.unwrap_or_default());
-    transfer_duties(shared, VOTE_TRANSFER_TIMEOUT).await;
+    tokio::join!(
+        transfer_duties(shared, VOTE_TRANSFER_TIMEOUT),
+        record_end(shared, SystemEvent::Stopped)
+    );
     delay.await;
     // Meanwhile other nodes may have begun to stop, or this one may have been elected.
     let vote = transfer_duties(shared, FINAL_VOTE_TRANSFER_TIMEOUT).await;
@@ -92,6 +100,14 @@ pub(crate) async fn stop_when_requested(shared: &SharedNodeState) -> ! {
 
     shared.stop.cancel();
     std::future::pending().await
+}
+
+/// Records `event`, and stores the heads of the audit logs while there is still a quorum.
+async fn record_end(shared: &SharedNodeState, event: SystemEvent) {
+    if let Some(unsealed) = shared.unsealed() {
+        shared.system_events.report([event]);
+        audit_evidence::flush(&unsealed.replication).await;
+    }
 }
 
 /// Whether this node's stop can end the quorum.

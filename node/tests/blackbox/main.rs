@@ -14,6 +14,7 @@
 mod allocator;
 mod at_rest;
 mod audit_coverage;
+mod audit_evidence;
 mod audit_health;
 mod autopilot;
 mod backup_safeguards;

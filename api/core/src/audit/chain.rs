@@ -19,7 +19,7 @@ pub(super) const MAX_LINE_BYTES: usize = 4 << 20;
 pub(super) const LINE_OVERHEAD_BYTES: usize = 200;
 
 /// The number and hash of a line, to which the next line is chained.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct ChainLink {
     /// Starts at 1.
     pub(super) number: u64,

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{AuditBroker, settings::AuditTarget};
+use super::AuditBroker;
 
 /// An audit device, as one node runs it.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
@@ -32,15 +32,13 @@ impl AuditBroker {
         let mut all = Vec::new();
         for device in &self.devices.load().all {
             let settings = device.settings.as_ref();
-            let file = device.stored.options.get("file_path");
             all.push(AuditDeviceHealth {
                 path: format!("{}/", device.path),
                 declared: declared.contains_key(&device.path),
                 failing: device.is_failing(),
                 filtered: device.is_filtered(),
                 fallback: settings.is_some_and(|it| it.is_fallback),
-                discards: settings.is_some_and(|it| it.target == AuditTarget::Discard)
-                    || file.is_some_and(|file| file == "/dev/null"),
+                discards: settings.is_some_and(|it| it.target.discards()),
                 log_raw: settings.is_some_and(|it| it.format.log_raw),
             });
         }

@@ -17,6 +17,7 @@
 
 mod buffer;
 mod chain;
+pub(crate) mod completeness;
 mod control_group;
 mod declared;
 mod errors;
@@ -24,6 +25,7 @@ mod filter;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
 mod hash;
+pub(crate) mod heads;
 mod health;
 mod json;
 mod measure;
@@ -32,6 +34,7 @@ mod relay;
 mod settings;
 mod sink;
 mod standby;
+pub(crate) mod system;
 mod verify;
 mod writer;
 
@@ -40,7 +43,7 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak,
+        Arc, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -60,7 +63,9 @@ pub(crate) use self::health::AuditDeviceHealth;
 pub(crate) use self::{
     control_group::{AuditControlGroup, AuditEntity},
     errors::response_error,
+    heads::{AuditChains, ChainHead, RunProgress},
     relay::ClusterAuditing,
+    system::SystemEventQueue,
 };
 use self::{
     declared::AuditDeviceSources,
@@ -174,7 +179,13 @@ impl AuditDeviceRecord {
                     .to_owned(),
             );
         }
+        settings::has_system_records(&self.options)?;
         AuditDeviceSettings::parse(&self.kind, &self.options).map(drop)
+    }
+
+    /// Whether the device also records what the server does by itself.
+    pub(crate) fn has_system_records(&self) -> bool {
+        settings::has_system_records(&self.options) == Ok(true)
     }
 
     /// Checks on this node that the device can work alongside those of `table`. The error is for
@@ -297,6 +308,7 @@ pub struct AuditBroker {
     /// The version of the mount table that the imported salts were read with.
     imported_salts_version: AtomicU64,
     relay: relay::AuditRelay,
+    chains: OnceLock<Arc<AuditChains>>,
     write_timeout: Duration,
 }
 
@@ -345,6 +357,7 @@ impl AuditBroker {
             inputs: Mutex::default(),
             imported_salts_version: AtomicU64::new(0),
             relay: relay::AuditRelay::default(),
+            chains: OnceLock::new(),
             write_timeout,
         }
     }
@@ -501,7 +514,7 @@ impl AuditBroker {
                 if let Some(running) = existing.iter().find(is_unchanged) {
                     return Arc::clone(running);
                 }
-                let running = ActiveAuditDevice::start(path, stored, self.write_timeout, &existing);
+                let running = ActiveAuditDevice::start(path, stored, self, &existing);
                 if is_failing && let Some(writer) = &running.writer {
                     // The new device may have the same fault as the others.
                     writer.mark_failing();
@@ -611,6 +624,19 @@ impl AuditBroker {
         }
         counter!("strongroom.refused_total", "why" => "audit").increment(1);
         Err(AuditError)
+    }
+
+    /// Makes the devices that start from now on report their progress to `chains`.
+    pub(crate) fn track_chains(&self, chains: &Arc<AuditChains>) {
+        self.chains.get_or_init(|| Arc::clone(chains));
+    }
+
+    /// Waits until no device has a queued record.
+    pub(crate) async fn drain(&self) {
+        let devices = self.devices.load_full();
+        for writer in devices.all.iter().filter_map(|it| it.writer.as_ref()) {
+            writer.wait_until_idle().await;
+        }
     }
 
     /// Reopens files and connections. Called on SIGHUP, after log rotation.
@@ -736,21 +762,28 @@ impl ActiveAuditDevice {
     fn start(
         path: &str,
         stored: &AuditDeviceRecord,
-        write_timeout: Duration,
+        broker: &AuditBroker,
         predecessors: &[Arc<Self>],
     ) -> Self {
+        let chains = broker.chains.get();
         let output =
             AuditDeviceSettings::parse(&stored.kind, &stored.options).and_then(|settings| {
-                let mut outputs = predecessors
-                    .iter()
-                    .filter_map(|device| device.settings.as_ref().zip(device.writer.as_ref()));
+                let mut outputs = predecessors.iter().filter_map(|device| {
+                    Some((device, device.settings.as_ref()?, device.writer.as_ref()?))
+                });
                 if matches!(settings.target, AuditTarget::File { .. })
-                    && let Some((_, writer)) =
-                        outputs.find(|(other, _)| other.target == settings.target)
+                    && let Some((predecessor, _, writer)) =
+                        outputs.find(|(_, other, _)| other.target == settings.target)
                 {
+                    if let Some(chains) = chains {
+                        chains.rename_device(&predecessor.path, path);
+                    }
                     return Ok((settings, Arc::clone(writer)));
                 }
-                let writer = AuditWriter::start(path, settings.target.clone(), write_timeout);
+                let chains = chains.filter(|_| !settings.target.discards());
+                let tracker = chains.map(|chains| chains.start_run(path));
+                let target = settings.target.clone();
+                let writer = AuditWriter::start(path, target, broker.write_timeout, tracker);
                 Ok((
                     settings,
                     Arc::new(writer.map_err(|error| error.to_string())?),

@@ -374,6 +374,37 @@ impl AuditBroker {
                 });
             lines.collect()
         });
+        self.send_lines(recipient, lines).await
+    }
+
+    /// Whether this node has a recipient, and its devices pass `test`.
+    pub(super) fn any_recipient(&self, test: impl Fn(&ActiveAuditDevices) -> bool) -> bool {
+        let search = self.relay.last_search.load();
+        let mut recipient = search.iter().flat_map(|search| &search.recipient);
+        recipient.any(|recipient| test(&recipient.devices))
+    }
+
+    /// Has the known recipient write what `format` returns for each of its devices. Returns whether
+    /// one has.
+    pub(super) async fn relay_lines(
+        &self,
+        format: impl Fn(&ActiveAuditDevice) -> Option<String>,
+    ) -> bool {
+        let search = self.relay.last_search.load_full();
+        let Some(recipient) = search.as_ref().and_then(|it| it.recipient.as_ref()) else {
+            return false;
+        };
+        let lines = recipient.devices.all.iter().filter_map(|device| {
+            Some(RelayedLine {
+                text: format(device)?.into(),
+                device: device.stored.clone(),
+            })
+        });
+        let lines = lines.collect();
+        self.send_lines(recipient, lines).await
+    }
+
+    async fn send_lines(&self, recipient: &AuditRecipient, lines: Vec<RelayedLine>) -> bool {
         let Some(peers) = self.relay.peers.get() else {
             return false;
         };

@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use strongroom_kit::{duration, fields};
+use strongroom_responses::audit::SYSTEM_RECORDS_OPTION;
 
 use super::{
     chain::{LINE_OVERHEAD_BYTES, MAX_LINE_BYTES},
@@ -28,6 +29,8 @@ pub(super) struct AuditDeviceSettings {
     pub(super) filter: Option<AuditFilter>,
     /// Whether it receives the records that no other device matches.
     pub(super) is_fallback: bool,
+    /// Whether it also receives [system records](super::system).
+    pub(super) has_system_records: bool,
 }
 
 /// The options that determine the format of a device's records.
@@ -78,6 +81,11 @@ impl AuditTarget {
         }
     }
 
+    /// Whether it accepts every record, and keeps none.
+    pub(super) fn discards(&self) -> bool {
+        *self == Self::Discard || matches!(self, Self::File { path, .. } if path == "/dev/null")
+    }
+
     /// Whether it is reached over the network.
     pub(super) fn is_remote(&self) -> bool {
         matches!(self, Self::Socket { kind, .. } if *kind != SocketKind::Unix)
@@ -92,6 +100,11 @@ pub(super) enum SocketKind {
 }
 
 struct AuditDeviceOptions<'o>(&'o BTreeMap<String, String>);
+
+pub(super) fn has_system_records(options: &BTreeMap<String, String>) -> Result<bool, String> {
+    let flag = AuditDeviceOptions(options).flag(SYSTEM_RECORDS_OPTION, false);
+    flag.map_err(|_| format!("option {SYSTEM_RECORDS_OPTION:?} must be true or false"))
+}
 
 impl AuditDeviceSettings {
     pub(super) fn parse(kind: &str, options: &BTreeMap<String, String>) -> Result<Self, String> {
@@ -132,6 +145,8 @@ impl AuditDeviceSettings {
             },
             filter: filter.map_err(|reason| format!("invalid filter: {reason}"))?,
             is_fallback: options.flag("fallback", false)?,
+            // Earlier versions stored any value, and such a device must keep working.
+            has_system_records: has_system_records(options.0) == Ok(true),
         };
 
         if settings.is_fallback && settings.filter.is_some() {

@@ -34,6 +34,7 @@ use zeroize::{Zeroize as _, Zeroizing};
 use super::{
     buffer::BATCH_BYTES,
     chain::{self, ChainLink, MAX_LINE_BYTES},
+    heads::RunTracker,
     settings::{AuditTarget, MAX_PREFIX_LEN, SocketKind},
 };
 
@@ -58,6 +59,7 @@ pub(super) struct AuditSink {
     last_link: Option<ChainLink>,
     /// Scratch space for assembling lines; empty between writes.
     line_buffer: Vec<u8>,
+    tracker: Option<RunTracker>,
 }
 
 /// Sends one line.
@@ -78,12 +80,13 @@ enum SinkOutput {
 }
 
 impl AuditSink {
-    pub(super) fn new(target: AuditTarget) -> Self {
+    pub(super) fn new(target: AuditTarget, tracker: Option<RunTracker>) -> Self {
         Self {
             target,
             output: None,
             last_link: None,
             line_buffer: Vec::new(),
+            tracker,
         }
     }
 
@@ -140,8 +143,12 @@ impl AuditSink {
 
         let (sent, result) = output.send(text, &lines);
         let complete_lines = lines.iter().take_while(|(end, _)| *end <= sent).count();
-        if let Some((_, link)) = lines.into_iter().take(complete_lines).next_back() {
-            *last_link = link;
+        lines.truncate(complete_lines);
+        if let (Some((_, first)), Some((_, last))) = (lines.first(), lines.last()) {
+            *last_link = *last;
+            if let Some(tracker) = &self.tracker {
+                tracker.advance(*first, *last);
+            }
         }
         (complete_lines, result)
     }
@@ -481,7 +488,9 @@ fn has_torn_last_line(target: &AuditTarget) -> io::Result<bool> {
 fn is_audit_log(file: &File) -> io::Result<bool> {
     let contains = |text: &[u8], part: &str| memmem::find(text, part.as_bytes()).is_some();
     let has_record = |text: &[u8]| {
-        contains(text, r#""type":"request""#) || contains(text, r#""type":"response""#)
+        contains(text, r#""type":"request""#)
+            || contains(text, r#""type":"response""#)
+            || contains(text, r#""type":"system","system":"#)
     };
     let length = file.metadata()?.len();
     let head = read_range(file, 0..length.min(HEAD_SCAN_BYTES))?;

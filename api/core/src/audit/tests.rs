@@ -330,7 +330,7 @@ async fn a_full_queue_takes_no_more_and_loses_nothing_that_it_has_taken() {
         path: pipe.clone(),
         mode: None,
     };
-    let writer = AuditWriter::start("pipe", target, Duration::from_secs(10)).unwrap();
+    let writer = AuditWriter::start("pipe", target, Duration::from_secs(10), None).unwrap();
     let record = format!(r#"{{"path":"{}"}}"#, "a".repeat(1 << 20));
     let mut tickets = Vec::new();
     for _ in 0..40 {
@@ -401,7 +401,7 @@ async fn a_device_that_was_given_up_is_waited_for_again_and_loses_nothing() {
         path: pipe.clone(),
         mode: None,
     };
-    let writer = AuditWriter::start("pipe", target, Duration::from_secs(2)).unwrap();
+    let writer = AuditWriter::start("pipe", target, Duration::from_secs(2), None).unwrap();
     let queue = async || writer.enqueue(br#"{"path":"a"}"#).await.unwrap();
     // The thread hangs in the first, and the second stays in the queue.
     let first = queue().await;

@@ -4,8 +4,8 @@
 //! where.
 //!
 //! It cannot detect records that are missing after the last line, or a file whose later hashes were
-//! all recomputed, because the chain has no key. To detect those, compare the last record's hash
-//! with the one that the first line of a later file refers to, or with a copy stored elsewhere.
+//! all recomputed, because the chain has no key. That needs the cluster's heads: see
+//! [`completeness`](super::completeness).
 
 use std::{
     fmt,

@@ -27,6 +27,7 @@ use tokio::{
 
 use super::{
     buffer::{AuditBuffer, BATCH_BYTES},
+    heads::RunTracker,
     measure::METRICS,
     settings::AuditTarget,
     sink::AuditSink,
@@ -117,12 +118,13 @@ impl AuditWriter {
         name: &str,
         target: AuditTarget,
         write_timeout: Duration,
+        tracker: Option<RunTracker>,
     ) -> io::Result<Self> {
         let shared = Arc::<AuditWriterShared>::default();
         let worker = AuditWriterThread {
             name: name.to_owned(),
             destination: target.destination(),
-            sink: AuditSink::new(target),
+            sink: AuditSink::new(target, tracker),
             shared: Arc::clone(&shared),
             has_logged_failure: false,
         };
@@ -150,6 +152,17 @@ impl AuditWriter {
     /// Whether no record is queued or being written.
     pub(super) fn is_idle(&self) -> bool {
         self.shared.queue().queued_bytes == 0
+    }
+
+    /// Waits until the writer [is idle](AuditWriter::is_idle).
+    pub(super) async fn wait_until_idle(&self) {
+        loop {
+            let batch_finished = self.shared.space_available.notified();
+            if self.is_idle() {
+                return;
+            }
+            batch_finished.await;
+        }
     }
 
     /// Queues a record. Returns `None` if the queue stays full.

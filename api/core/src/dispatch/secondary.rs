@@ -34,6 +34,7 @@ const UNAUTHENTICATED_PATTERNS: &[&str] = &[
 /// Patterns below `sys/` that operators may use. None of them changes replicated data or returns a
 /// secret from it.
 const OPERATOR_PATTERNS: &[&str] = &[
+    "audit-heads",
     "check",
     "check/node",
     "config/state/sanitized",

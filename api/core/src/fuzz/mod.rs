@@ -5,6 +5,8 @@ mod bodies;
 mod hcl;
 mod templates;
 
+use crate::audit::{self, completeness};
+
 /// A function that returns valid inputs, and one that checks an input and returns whether the
 /// parser accepted it.
 pub type FuzzTarget = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
@@ -15,8 +17,11 @@ pub const BODIES: &[FuzzTarget] = bodies::TARGETS;
 pub const HCL: &[FuzzTarget] = hcl::TARGETS;
 /// Username templates and identity templates.
 pub const TEMPLATES: &[FuzzTarget] = templates::TARGETS;
-/// Audit filters.
-pub const FILTERS: &[FuzzTarget] = &[(crate::audit::fuzz::seeds, crate::audit::fuzz::check)];
+/// Audit filters, and collected audit logs.
+pub const FILTERS: &[FuzzTarget] = &[
+    (audit::fuzz::seeds, audit::fuzz::check),
+    (completeness::fuzz::seeds, completeness::fuzz::check),
+];
 
 fn seeds(texts: &[&str]) -> Vec<Vec<u8>> {
     texts.iter().map(|text| text.as_bytes().to_vec()).collect()

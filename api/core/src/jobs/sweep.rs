@@ -18,6 +18,7 @@ use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
 use futures_util::future::BoxFuture;
 use metrics::{counter, describe_counter};
+use strongroom_responses::events::SystemEvent;
 
 use super::{
     import_reminder::ImportReminder,
@@ -313,6 +314,7 @@ async fn revoke_expired(
                 Precondition::ModIndex(stored_token.mod_index),
             );
             had_children |= token::revoke(storage, id, &stored_token.entry, &mut batch).await?;
+            batch.report([SystemEvent::TokenExpired(stored_token.entry.to_name())]);
             expired_paths.push(stored_token.entry.path);
         }
     }

@@ -9,6 +9,8 @@
 //! - Positions are only in memory. After an error or a change of leader, the next pass over the
 //!   markers finds all that is left.
 
+use strongroom_responses::events::SystemEvent;
+
 use super::{
     poll::ScanPacer,
     step::{BATCH_SIZE, MAX_STEPS_PER_ROUND, commit_step, read_token_if_intact},
@@ -146,6 +148,8 @@ impl RevokedTokenCursor {
             step.batch.delete(format!("{children}/{child}"));
             if let Some(child_token) = read_token_if_intact(storage, &child).await? {
                 token::revoke(storage, &child, &child_token.entry, &mut step.batch).await?;
+                let event = SystemEvent::TokenRevoked(child_token.entry.to_name());
+                step.batch.report([event]);
                 step.revoked.push(child);
             }
         }

@@ -8,11 +8,13 @@
 //!    `token`, `leases`, `loaded_snapshot`, and `mount_storage`, the engines' view of storage.
 //! 3. `core`, which owns the caches.
 //! 4. Functions that take a `Core`: `callers`, `managed_keys`, `plugins`, `engine_call`,
-//!    `revocation`, `bulk_revocation`.
+//!    `revocation`, `bulk_revocation`, `audit_evidence`, `audit_heads`.
 
 mod acl_cache;
 pub(crate) mod attempts;
 pub(crate) mod audit_budget;
+pub(crate) mod audit_evidence;
+pub(crate) mod audit_heads;
 mod auditing;
 pub mod autopilot;
 pub(crate) mod bulk_revocation;

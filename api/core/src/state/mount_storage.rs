@@ -21,8 +21,9 @@ use strongroom_kit::{
     Failure, Feature, Lease, Page, ReadWriteSet, StorageView, StoredValue,
     page::LabelFn,
     plugin::DatabasePlugins,
-    store::{ParseFn, ParsedValue},
+    store::{ParseFn, ParsedValue, Rotated},
 };
+use strongroom_responses::events::{RotatedObject, SystemEvent};
 
 use super::{leases::EarlyCommit, mounts::Mount, password_policy::read_password_policy};
 use crate::{
@@ -48,6 +49,8 @@ pub(crate) struct MountStorage<'a> {
     synchronous: Option<synchronous::SynchronousAccess>,
     rotation_guard: Option<&'a dyn RotationGuard>,
     database_plugins: Option<&'a Arc<dyn DatabasePlugins>>,
+    /// The rotations that the next batch commits.
+    rotations: Mutex<Vec<SystemEvent>>,
 }
 
 impl<'a> MountStorage<'a> {
@@ -64,6 +67,7 @@ impl<'a> MountStorage<'a> {
             synchronous: None,
             rotation_guard: None,
             database_plugins: None,
+            rotations: Mutex::default(),
         }
     }
 
@@ -353,6 +357,21 @@ impl StorageView for MountStorage<'_> {
         self.rotation_guard?.rotation_hold().await
     }
 
+    fn report_rotation(&self, rotated: Rotated, name: &str) {
+        let object = |kind| RotatedObject {
+            mount_point: self.mount.path.clone(),
+            mount_type: self.mount.kind.clone(),
+            kind,
+            name: name.to_owned(),
+        };
+        let event = if let Rotated::Credential(kind) = rotated {
+            SystemEvent::CredentialRotated(object(kind))
+        } else {
+            SystemEvent::KeyRotated(object("key"))
+        };
+        self.rotations.lock().push(event);
+    }
+
     fn has_unconfirmed_change(&self, path: &str) -> bool {
         self.was_undone(path)
     }
@@ -405,6 +424,7 @@ impl strongroom_kit::IdentityLookup for EmptyLookups {
 /// changed.
 pub(crate) fn to_batch(mount_storage: &MountStorage<'_>, changes: ReadWriteSet) -> Batch {
     let mut batch = mount_storage.new_batch();
+    batch.report(mount_storage.rotations.lock().drain(..));
     let mut writes = changes.writes;
     // For up to two paths, a comparison is faster than hashing.
     let are_paths_distinct = match writes.as_slice() {

@@ -15,6 +15,7 @@ use std::{
 use futures_util::{StreamExt as _, stream};
 use metrics::{counter, describe_counter};
 use strongroom_kit::{Failure, backoff::backoff_delay, time::UnixMillis};
+use strongroom_responses::events::SystemEvent;
 
 use super::{
     core::Core,
@@ -136,7 +137,11 @@ pub(crate) async fn attempt_revocation(
             .namespace_of(&revocation.id)
             .metric_label();
         match &result {
-            RevocationOutcome::Revoked => delete_pending(queue_path, &mut batch),
+            RevocationOutcome::Revoked => {
+                let lease_id = revocation.id;
+                batch.report([SystemEvent::LeaseRevoked { lease_id }]);
+                delete_pending(queue_path, &mut batch);
+            }
             // A fault of this node, such as an HSM outage, does not show that the lease is
             // irrevocable.
             RevocationOutcome::Rejected(error)

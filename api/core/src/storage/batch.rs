@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use strongroom_kit::ZeroizingVec;
+use strongroom_responses::events::SystemEvent;
 use zeroize::Zeroizing;
 
 use super::{
@@ -38,6 +39,7 @@ pub struct Batch {
     pub(crate) needs_release: bool,
     /// Whether those exempt it from `max_entry_size`.
     pub(super) may_exceed_entry_size: bool,
+    pub(super) events: Vec<SystemEvent>,
 }
 
 /// The stored keys of the first few paths that a request has read. Its command needs them again for
@@ -97,10 +99,16 @@ impl Batch {
         self.layer_sources.push(source);
     }
 
+    /// Reports `events` when this batch has been committed.
+    pub(crate) fn report(&mut self, events: impl IntoIterator<Item = SystemEvent>) {
+        self.events.extend(events);
+    }
+
     /// Adds all preconditions and changes of `other`.
     pub fn append(&mut self, mut other: Self) {
         self.needs_release |= other.needs_release;
         self.may_exceed_entry_size |= other.may_exceed_entry_size;
+        self.events.append(&mut other.events);
         self.checks.append(&mut other.checks);
         self.layer_sources.append(&mut other.layer_sources);
         self.stored_checks.append(&mut other.stored_checks);

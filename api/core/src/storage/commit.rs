@@ -237,6 +237,7 @@ impl Storage {
         let started_at = Instant::now();
         let is_maintenance = self.is_maintenance || batch.may_exceed_entry_size;
         let needs_release = batch.needs_release;
+        let events = std::mem::take(&mut batch.events);
         for source in std::mem::take(&mut batch.layer_sources) {
             let (key, precondition) = self.same_layer_precondition(&source).await?;
             batch.check_stored(key, precondition);
@@ -294,11 +295,18 @@ impl Storage {
             self.release_gate.round_requested.notify_one();
         }
 
+        let is_duplicate = committed.first.is_some();
+        if let Some(receiver) = self.event_receiver.get()
+            && !is_duplicate
+            && !events.is_empty()
+        {
+            receiver(events);
+        }
+
         // A value is often read right after its write, so caching it saves an HSM decryption. Cache
         // only what is certainly stored: for a duplicate request, the values of the original were
         // applied instead, and if a batch writes one key twice, only one of the values is stored. A
         // follower caches nothing, because the next read seldom reaches the same follower.
-        let is_duplicate = committed.first.is_some();
         if !is_duplicate && wrapped_count == unwrapped.len() && self.read_set_guard.is_none() {
             for (key, (layer, ciphertext)) in unwrapped {
                 if layer.may_be_cached() {

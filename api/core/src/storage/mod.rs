@@ -37,7 +37,7 @@ mod watched_listings;
 
 use std::{
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU32, Ordering},
     },
     time::Instant,
@@ -45,6 +45,7 @@ use std::{
 
 use quick_cache::sync::Cache;
 use serde::de::DeserializeOwned;
+use strongroom_responses::events::SystemEvent;
 use zeroize::Zeroizing;
 
 use self::cache::{
@@ -92,6 +93,9 @@ impl StorageEntry {
     }
 }
 
+/// Takes the [events](Batch::report) of a committed batch. It must not block.
+type EventReceiver = Box<dyn Fn(Vec<SystemEvent>) + Send + Sync>;
+
 /// Reads and writes decrypted values.
 #[derive(Clone)]
 pub struct Storage {
@@ -106,6 +110,7 @@ pub struct Storage {
     release_gate: Arc<synchronous::ReleaseGate>,
     /// Set on a copy for [`Storage::commit_maintenance`].
     is_maintenance: bool,
+    event_receiver: Arc<OnceLock<EventReceiver>>,
 }
 
 impl Storage {
@@ -131,6 +136,7 @@ impl Storage {
             read_set_guard: None,
             is_maintenance: false,
             release_gate: Arc::default(),
+            event_receiver: Arc::default(),
             feature_level: Arc::new(AtomicU32::new(strongroom_kit::feature::MIN_LEVEL)),
         }
     }
@@ -140,6 +146,11 @@ impl Storage {
     #[must_use]
     pub fn feature_level(&self) -> u32 {
         self.feature_level.load(Ordering::Relaxed)
+    }
+
+    /// Only the first call counts.
+    pub(crate) fn set_event_receiver(&self, receiver: EventReceiver) {
+        self.event_receiver.get_or_init(|| receiver);
     }
 
     pub(crate) fn timeline(&self) -> String {

@@ -85,6 +85,7 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         seal::shares::rekey::endpoints(),
         mark_changing_mounts(access::audits::endpoints()),
         mark_changing_mounts(access::auditing::endpoints()),
+        access::audit_heads::endpoints(),
         monitor::endpoints(),
         versions::endpoints(),
         seal::wrap_config::endpoints(),

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Cx, Failure, Seconds, Secret, StoredRecord, Transaction, encoding, fips, random,
+    Cx, Failure, Seconds, Secret, StoredRecord, Transaction, encoding, fips, random, store::Rotated,
 };
 
 use super::{
@@ -403,6 +403,7 @@ impl LoadedTransitKey {
                 None
             };
             Box::pin(Arc::make_mut(&mut loaded_key.metadata).rotate(cx, name)).await?;
+            cx.store.report_rotation(Rotated::Key, name);
         }
         Ok(Some(loaded_key))
     }

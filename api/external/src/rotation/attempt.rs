@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use metrics::{Counter, counter, describe_counter};
-use strongroom_kit::{Cx, Failure, backoff::backoff_delay, lease::EXTERNAL_CALL_TIMEOUT};
+use strongroom_kit::{
+    Cx, Failure, backoff::backoff_delay, lease::EXTERNAL_CALL_TIMEOUT, store::Rotated,
+};
 use tokio::time::timeout;
 
 use super::{
@@ -205,7 +207,10 @@ impl<'a> SavedRotation<'a> {
         timing.due = timing.scheduled_due(cx.now())?;
         credential.set_timing(cx, &timing).await?;
         credential.set_unfinished(cx, None)?;
-        self.change.record(cx, credential.name).await
+        self.change.record(cx, credential.name).await?;
+        let rotated = Rotated::Credential(credential.rotator.kind().label());
+        cx.store.report_rotation(rotated, credential.name);
+        Ok(())
     }
 
     async fn record_failure(&mut self, cx: Cx<'_>, error: &ChangeError) -> Result<(), Failure> {

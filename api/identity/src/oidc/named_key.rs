@@ -7,7 +7,7 @@
 //! after a change of algorithm.
 
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Failure, Seconds, StoredRecord, Transaction};
+use strongroom_kit::{Failure, Seconds, StoredRecord, Transaction, store::Rotated};
 
 use super::{
     signing::{OidcPrivateKey, OidcPublicKey, OidcSigningAlgorithm, generate_key_pair},
@@ -97,8 +97,12 @@ impl NamedKey {
             && self.current_and_next.is_some()
             && (store.is_import_rehearsal() || store.rotation_hold().await.is_some());
         if is_due && !must_wait {
+            let is_first = self.current_and_next.is_none();
             self.rotate(store, now_ms, self.verification_ttl).await?;
             store.put(name, self)?;
+            if !is_first {
+                store.report_rotation(Rotated::Key, name);
+            }
         }
         let signing = self
             .current_and_next

@@ -14,7 +14,7 @@ use std::time::Duration;
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::json;
 use strongroom_kit::{
-    Cx, Failure, Secret, random, remote::RetryScope, table::is_generic_name,
+    Cx, Failure, Secret, random, remote::RetryScope, store::Rotated, table::is_generic_name,
     time::checked_rfc3339_from_secs, with_external_timeout,
 };
 
@@ -136,6 +136,7 @@ pub(super) async fn complete_rotation(cx: Cx<'_>, (): ()) -> Result<(), Failure>
     if let Some(next) = stored.next.take() {
         stored.current = next.secret;
         cx.store.put("", &stored)?;
+        cx.store.report_rotation(Rotated::Credential("root"), "");
         // A later run removes the old secret, so that no login is still using it.
         return Ok(());
     }

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use strongroom_config::{SealStanzas, ServerConfig};
-use strongroom_core::audit::NodeAuditConfig;
+use strongroom_core::{
+    audit::NodeAuditConfig,
+    evidence::{AuditChains, SystemEventQueue},
+};
 use strongroom_seal::hsm::Hsm;
 use tokio::sync::watch;
 
@@ -14,6 +17,8 @@ pub(crate) struct HostHandle {
     pub(crate) seals: watch::Sender<SealStanzas>,
     /// The audit settings of `config`, or those of the latest reload.
     pub(crate) audit: watch::Sender<NodeAuditConfig>,
+    pub(crate) audit_chains: Arc<AuditChains>,
+    pub(crate) system_events: Arc<SystemEventQueue>,
     pub(crate) hsm: Hsm,
 }
 

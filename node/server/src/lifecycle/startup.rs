@@ -51,11 +51,12 @@ use crate::{
     rotation::{self, cluster_ca, seal_key},
     shared::SharedNodeState,
     tasks::{
-        audit_failover, autopilot, duplicate_labels, feature_level, health_comparison, plugins,
+        audit_evidence, audit_failover, autopilot, duplicate_labels, feature_level,
+        health_comparison, plugins,
         readiness::{self, Readiness},
         seal_failover, seal_key_usage,
         serving::{self, CoreSupervisor},
-        sweep, unseal_trial, usage_metrics,
+        sweep, system_events, unseal_trial, usage_metrics,
     },
     unsealed_node::UnsealedNode,
 };
@@ -206,7 +207,8 @@ fn spawn_tasks(
         "expiration sweep",
         sweep::run(cluster(), serving(), Arc::clone(&unsealed.replication)),
     );
-    // A cluster that may be discarded, and still has its root token, must leave no backup.
+    // A cluster that may be discarded, and still has its root token, must leave no backup. The
+    // heads of its audit logs are stored once it is known to stay.
     if !shared.is_private {
         tasks.spawn(
             "scheduled snapshots",
@@ -220,6 +222,15 @@ fn spawn_tasks(
             "backup directories",
             Arc::clone(&unsealed.backup_directories).run(),
         );
+        system_events::report_unseal(host, &bundle.config);
+        let observer = system_events::observe(
+            Arc::clone(&host.system_events),
+            Arc::clone(&unsealed.key_store),
+            serving(),
+        );
+        tasks.spawn("system events", observer);
+        let evidence = audit_evidence::run(Arc::clone(&unsealed.replication));
+        tasks.spawn("audit evidence", evidence);
     }
     tasks.spawn(
         "DR replication",

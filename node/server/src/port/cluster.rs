@@ -18,8 +18,11 @@ use strongroom_raft::RaftId;
 
 use super::{NodePort, integrity};
 use crate::{
-    cluster::join, keys::core_parameters::CoreParameters, rotation::feature_level,
-    tasks::autopilot, unsealed_node::UnsealedNode,
+    cluster::join,
+    keys::core_parameters::CoreParameters,
+    rotation::feature_level,
+    tasks::{audit_evidence, autopilot},
+    unsealed_node::UnsealedNode,
 };
 
 fn to_api_member(member: strongroom_raft::RaftMemberStatus) -> ClusterMember {
@@ -146,6 +149,9 @@ impl NodeCluster for NodePort {
         deadline: Instant,
     ) -> Result<(), ClusterError> {
         let unsealed = self.0.unsealed().ok_or(ClusterError::NotLeader)?;
+        if change == PeerChange::Remove {
+            audit_evidence::before_removal(&unsealed.replication, name).await;
+        }
         autopilot::change_peer(&unsealed.raft, change, name, deadline).await
     }
 

@@ -22,7 +22,7 @@ use crate::{
     restore::{audit_check, key_proof},
     rotation::{key_report, unreadable_value},
     shared::SharedNodeState,
-    tasks::{audit_relay, plugin_failover, sweep},
+    tasks::{audit_evidence, audit_relay, plugin_failover, sweep},
 };
 
 /// The handler for the cluster port.
@@ -48,6 +48,7 @@ async fn route(
 
     let mut call = ReceivedCall::new(name, body);
     call.try_on(&audit_relay::CALL,      |record| audit_relay::respond(&node.serving, record)).await;
+    call.on    (&audit_evidence::CALL,   |()| audit_evidence::flush(dr)).await;
     call.on    (&key_report::CALL,       |query| key_report::local_report(&node.key_reporter, query)).await;
     call.on    (&key_proof::CALL,        |request| key_proof::respond(prover, request)).await;
     call.on    (&audit_check::CALL,      |table| audit_check::local_failures(&prover.host, table)).await;

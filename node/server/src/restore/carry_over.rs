@@ -1,5 +1,5 @@
-//! Stages what a restore takes from the current data: kept mounts and settings, renewals, and the
-//! revocations of batch tokens.
+//! Stages what a restore takes from the current data: kept mounts and settings, renewals, the
+//! revocations of batch tokens, and the heads of the audit logs.
 //!
 //! They are copied while clients still write. The change stream then names the keys that have
 //! changed, so only those remain to be copied while writes are paused.

@@ -23,7 +23,8 @@
 //! - The cluster keeps its members, cluster ID, CA and DR replication state, and what the request
 //!   names. Everything else comes from the snapshot: tokens, mounts, secrets, the seal configuration
 //!   and the recovery key. Only CRL numbers, renewals, the counts of seal key encryptions and
-//!   manual snapshots, and the paused state are amended, in the same step.
+//!   manual snapshots, the heads of the audit logs and the paused state are amended, in the same
+//!   step.
 //! - No write is applied between the pause and step 6. Any failure ends the pause.
 //! - A cluster that a restore has paused stays paused through every later restore.
 //! - Memory use does not grow with the snapshot.

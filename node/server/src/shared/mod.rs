@@ -10,8 +10,13 @@ use std::{
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use strongroom_base::clock;
 use strongroom_config::{SealStanzas, ServerConfig};
-use strongroom_core::{RequestLimits, audit::NodeAuditConfig};
+use strongroom_core::{
+    RequestLimits,
+    audit::NodeAuditConfig,
+    evidence::{AuditChains, SystemEventQueue},
+};
 use strongroom_seal::{
     config::{SealConfig, SealKey},
     hsm::{Hsm, SealHealth},
@@ -54,6 +59,10 @@ pub(crate) struct SharedNodeState {
     pub(crate) seals: watch::Sender<SealStanzas>,
     /// The audit settings of `config`, or those of the latest reload.
     pub(crate) audit: watch::Sender<NodeAuditConfig>,
+    /// How far this node's audit devices have written.
+    pub(crate) audit_chains: Arc<AuditChains>,
+    /// The events that wait for their system records.
+    pub(crate) system_events: Arc<SystemEventQueue>,
     pub(crate) hsm: Hsm,
     pub(crate) seal_key_usage: Arc<SealKeyUsage>,
     pub(crate) phase: ArcSwap<NodePhase>,
@@ -101,10 +110,13 @@ impl SharedNodeState {
         lifecycle_requests: mpsc::Sender<LifecycleRequest>,
         stop: &CancellationToken,
     ) -> Self {
+        let node_id = &config.storage.node_id;
         Self {
             config: Arc::clone(config),
             seals: watch::Sender::new(config.seals()),
             audit: watch::Sender::new(config.audit.clone()),
+            audit_chains: Arc::new(AuditChains::new(node_id, clock::now_ms)),
+            system_events: Arc::new(SystemEventQueue::new(node_id, clock::now_ms)),
             hsm,
             seal_key_usage: Arc::default(),
             phase: ArcSwap::from_pointee(NodePhase::Starting),
@@ -150,6 +162,8 @@ impl SharedNodeState {
             config: Arc::clone(&self.config),
             seals: self.seals.clone(),
             audit: self.audit.clone(),
+            audit_chains: Arc::clone(&self.audit_chains),
+            system_events: Arc::clone(&self.system_events),
             hsm: self.hsm.clone(),
         }
     }

@@ -1,5 +1,6 @@
 //! The background tasks of an unsealed node that belong to no larger feature.
 
+pub(crate) mod audit_evidence;
 pub(crate) mod audit_failover;
 pub(crate) mod audit_relay;
 pub(crate) mod autopilot;
@@ -16,6 +17,7 @@ pub(crate) mod seal_key_usage;
 pub(crate) mod serving;
 pub(crate) mod startup_files;
 pub(crate) mod sweep;
+pub(crate) mod system_events;
 mod transfer;
 pub(crate) mod unseal_trial;
 pub(crate) mod usage_metrics;

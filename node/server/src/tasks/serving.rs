@@ -19,7 +19,7 @@ use std::{
 };
 
 use strongroom_base::{clock, errors::format_chain};
-use strongroom_core::{CachePruner, core::Core, ports::Timer};
+use strongroom_core::{CachePruner, core::Core, evidence, ports::Timer};
 use strongroom_kit::backoff::Backoff;
 use strongroom_raft::Raft;
 use strongroom_seal::keyring::Keyring;
@@ -120,6 +120,8 @@ pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring)
                 &bundle,
             );
             let core = Arc::clone(&active_core.core);
+            let host = &supervisor.host;
+            evidence::attach(&core, &host.audit_chains, &host.system_events);
             if let Some(previous_core) = previous_core.upgrade() {
                 core.audit().inherit_devices(previous_core.audit());
             }

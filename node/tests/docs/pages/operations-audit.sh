@@ -29,5 +29,7 @@ for age in 2 1; do
   wait_for reopened
 done
 enter verify
+CHAIN=$COMMAND
+enter -cluster
 sed -i 2d audit.log.2
-fails "$COMMAND" missing
+fails "$CHAIN" missing

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use axum::response::{IntoResponse as _, Redirect};
 use maud::html;
 use serde_json::json;
-use strongroom_responses::audit::AuditDeviceResponse;
+use strongroom_kit::fields::parse_bool;
+use strongroom_responses::audit::{AuditDeviceResponse, SYSTEM_RECORDS_OPTION};
 
 use crate::{
     layout::page::{self, NavigationArea, Severity},
@@ -21,6 +22,8 @@ pub(crate) async fn show_audit(user: ConsoleUser) -> PageResult {
 async fn render_page(user: &ConsoleUser, params: &FormParams, error: Option<&str>) -> PageResult {
     let response = user.require_success(user.get("sys/audit").await)?;
     let devices: BTreeMap<String, AuditDeviceResponse> = response.parse_data()?;
+
+    let logs = super::audit_heads::render(user).await;
 
     let content = html! {
         (super::render_cluster_tabs(user, "Audit"))
@@ -46,6 +49,7 @@ async fn render_page(user: &ConsoleUser, params: &FormParams, error: Option<&str
                                 th scope="col" { "Device" }
                                 th scope="col" { "Type" }
                                 th scope="col" { "Destination" }
+                                th scope="col" { "System records" }
                                 th scope="col" { span.sr-only { "Action" } }
                             }
                         }
@@ -55,6 +59,7 @@ async fn render_page(user: &ConsoleUser, params: &FormParams, error: Option<&str
                                     td.mono { (path) }
                                     td { (device.r#type) }
                                     td.mono { (destination(device).unwrap_or_default()) }
+                                    td { @if has_system_records(device) { "Yes" } @else { "No" } }
                                     td.numeric {
                                         @if user.preloaded_capabilities.allows("delete", "sys/audit/") {
                                             form method="post" action="/ui/cluster/audit" {
@@ -86,6 +91,13 @@ async fn render_page(user: &ConsoleUser, params: &FormParams, error: Option<&str
                                  permission to do so."
                             }
                         }
+                        div.field {
+                            label.checkbox {
+                                input type="checkbox" name=(SYSTEM_RECORDS_OPTION)
+                                    checked[params.has(SYSTEM_RECORDS_OPTION)];
+                                span { "Also record what the server does by itself" }
+                            }
+                        }
                         div.actions {
                             button.button.primary { "Enable" }
                             a.button
@@ -98,8 +110,14 @@ async fn render_page(user: &ConsoleUser, params: &FormParams, error: Option<&str
                 }
             }
         }
+        (logs)
     };
     user.render_page("Audit", NavigationArea::Cluster, &content)
+}
+
+fn has_system_records(device: &AuditDeviceResponse) -> bool {
+    let option = device.options.get(SYSTEM_RECORDS_OPTION);
+    option.and_then(|text| parse_bool(text)) == Some(true)
 }
 
 fn destination(device: &AuditDeviceResponse) -> Option<&str> {
@@ -124,7 +142,11 @@ pub(crate) async fn change_audit(user: ConsoleUser, FormBody(form): FormBody) ->
     let name = file.rsplit('/').next().unwrap_or_default();
     let name = name.split('.').next().filter(|name| !name.is_empty());
     let path = format!("sys/audit/{}", name.unwrap_or("file"));
-    let body = json!({ "type": "file", "options": { "file_path": file } });
+    let mut options = BTreeMap::from([("file_path", file)]);
+    if form.has(SYSTEM_RECORDS_OPTION) {
+        options.insert(SYSTEM_RECORDS_OPTION, "true");
+    }
+    let body = json!({ "type": "file", "options": options });
     let response = user.post(&path, &body).await;
     if !response.is_ok() {
         return render_page(&user, &form, Some(&response.error_message())).await;

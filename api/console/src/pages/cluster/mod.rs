@@ -2,6 +2,7 @@
 //! quotas, upgrades and DR replication.
 
 mod audit;
+mod audit_heads;
 mod backup;
 mod backup_timeline;
 mod check;

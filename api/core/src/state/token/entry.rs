@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Failure, time::UnixMillis};
+use strongroom_responses::events::TokenName;
 
 use super::{CREATORS_KEY, REQUESTER_KEY, ROOT_POLICY, WRAPPING_POLICY, held_requests_folder};
 use crate::state::{import_state::ImportState, namespaces::Namespace};
@@ -92,6 +93,15 @@ fn is_zero(value: &u64) -> bool {
 }
 
 impl TokenEntry {
+    /// What a system record says about the token.
+    pub(crate) fn to_name(&self) -> TokenName {
+        TokenName {
+            accessor: self.accessor.clone(),
+            path: self.path.clone(),
+            entity_id: self.entity_id.clone(),
+        }
+    }
+
     /// Whether the token has the `root` policy.
     #[must_use]
     pub fn is_root(&self) -> bool {

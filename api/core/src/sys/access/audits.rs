@@ -8,8 +8,10 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Endpoint, Failure, Response, TopLevelData, delete, random, read, write};
-use strongroom_responses::audit::AuditDeviceResponse;
+use strongroom_kit::{
+    Cx, Endpoint, Failure, Feature, Response, TopLevelData, delete, random, read, write,
+};
+use strongroom_responses::audit::{AuditDeviceResponse, SYSTEM_RECORDS_OPTION};
 
 use crate::{
     audit::{
@@ -143,6 +145,11 @@ async fn enable_device(
 
     let allowed = cx.engine.audit()?.config().check_api_creation(&device);
     allowed.map_err(|error| Failure::BadRequest(error.to_string()))?;
+    Feature::SystemAuditRecords.require_for(
+        SYSTEM_RECORDS_OPTION,
+        device.has_system_records(),
+        cx.store.feature_level(),
+    )?;
     if let Some(timeout) = device.options.get("write_timeout") {
         strongroom_kit::duration::require_level(
             "write_timeout",

@@ -1,6 +1,7 @@
 //! Policies, capabilities, MFA, response wrapping, namespaces, quotas, audit devices, CORS,
 //! control groups and console sessions.
 
+pub(super) mod audit_heads;
 pub(super) mod auditing;
 pub(super) mod audits;
 pub(crate) mod capabilities;

@@ -173,6 +173,7 @@ impl<'a> SelfInitAttempt<'a> {
             is_private: true,
             seals: shared.seals.clone(),
             audit: shared.audit.clone(),
+            audit_chains: Arc::clone(&shared.audit_chains),
             seal_key_usage: Arc::clone(&shared.seal_key_usage),
             ..SharedNodeState::new(
                 &shared.config,

@@ -1,6 +1,6 @@
 //! Brings the staged data of a restore up to date with the current data, one value at a time: kept
-//! values are encrypted again with the snapshot's keys, and renewals and the revocations of batch
-//! tokens are carried over.
+//! values are encrypted again with the snapshot's keys, and renewals, the revocations of batch
+//! tokens and the heads of the audit logs are carried over.
 //!
 //! Invariants
 //! - The result for a key depends on its value now, not on how that has changed. So a key may be
@@ -23,6 +23,7 @@ use super::{
 use crate::{
     ports::restore_impact::RestoreImpact,
     state::{
+        audit_heads::AUDIT_HEADS_FOLDER,
         core::Core,
         leases::{self, DUE_REVOCATIONS_FOLDER, PENDING_REVOCATIONS_FOLDER},
         token::{self, LEASES_FOLDER, NON_ROOT_TOKENS_FOLDER, ROOT_TOKENS_FOLDER, owner},
@@ -73,9 +74,13 @@ impl<'a> PresentState<'a> {
     #[must_use]
     pub fn kept_keys(&self) -> KeptKeys<'a> {
         let revocations = self.plan.revocations.storage_paths();
+        let paths = self.plan.kept.storage_paths().chain(revocations);
         KeptKeys {
             core: self.core,
-            paths: self.plan.kept.storage_paths().chain(revocations).collect(),
+            paths: paths
+                .map(String::as_str)
+                .chain([AUDIT_HEADS_FOLDER])
+                .collect(),
             after: None,
         }
     }
@@ -139,6 +144,15 @@ impl<'a> PresentState<'a> {
         if self.plan.revocations.has_value(&path) {
             return Ok(self.merge_revocations(&path, key).await?.into());
         }
+        if strip_folder(&path, AUDIT_HEADS_FOLDER).is_some() {
+            // Evidence about past requests must not prevent the restore that ends an outage.
+            let copied = self.copy_audit_head(&path, key).await;
+            let rows = copied.unwrap_or_else(|error| {
+                tracing::warn!(%error, "the restore loses a head of an audit log");
+                Vec::new()
+            });
+            return Ok(rows.into());
+        }
         if let Some(batch) = self.read_kept_token(&path).await? {
             return Ok(self.source.encrypt(batch).await?.into());
         }
@@ -161,6 +175,20 @@ impl<'a> PresentState<'a> {
                 deleted: self.read_staged(destination).await?.map(|(key, _)| key),
             }),
         }
+    }
+
+    /// The head at `path`, unless the snapshot has it too. Heads never change.
+    async fn copy_audit_head(
+        &self,
+        path: &str,
+        key: &[u8],
+    ) -> Result<Vec<StoredRow>, SnapshotReadError> {
+        if self.read_staged(path).await?.is_none()
+            && let Some(batch) = self.read_kept_value(path, key, path).await?
+        {
+            return Ok(self.source.encrypt(batch).await?);
+        }
+        Ok(Vec::new())
     }
 
     /// The value at `path` with the revocations of both the current and the staged data.
@@ -277,7 +305,7 @@ impl<'a> PresentState<'a> {
 pub struct KeptKeys<'a> {
     core: &'a Core,
     /// The remaining paths. `after` points into the last one.
-    paths: Vec<&'a String>,
+    paths: Vec<&'a str>,
     after: Option<Bytes>,
 }
 

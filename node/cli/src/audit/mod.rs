@@ -1,17 +1,14 @@
 //! The `audit` commands: manage audit devices and verify audit log files.
 
-use std::{
-    collections::BTreeMap,
-    fs::File,
-    io::{self, BufReader},
-    path::PathBuf,
-};
+mod verify;
+
+use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use http::Method;
 use serde_json::{Value, json};
-use strongroom_core::audit;
 
+use self::verify::AuditVerifyCommand;
 use super::{
     CliError, CommandContext,
     logical::{parse_pairs, sanitize_path},
@@ -36,10 +33,14 @@ pub enum AuditCommand {
     ///
     /// Pass the files of one device on one node, oldest first. No server or key is required. The
     /// exit code is 0 if no record is missing or modified, and 2 otherwise.
+    ///
+    /// With -cluster, pass the files of all present and former nodes. That also finds a log that
+    /// was cut short, rewritten or lost. The exit code is then 3 if records are missing or altered,
+    /// 4 if some cannot be verified, and 1 or 2 for an error.
     #[command(
-        after_help = "Example:\n  $ strongroom audit verify audit.log.2 audit.log.1 audit.log"
+        after_help = "Examples:\n  $ strongroom audit verify audit.log.2 audit.log.1 audit.log\n  $ strongroom audit verify -cluster -from=2026-01-01 logs/*/audit.log*"
     )]
-    Verify(AuditVerifyCommand),
+    Verify(WithServer<WithFormat<AuditVerifyCommand>>),
 }
 
 impl RunCommand for AuditCommand {
@@ -190,32 +191,4 @@ fn device_row(path: &str, device: &Value) -> [String; 5] {
         if is_local { "local" } else { "replicated" }.to_owned(),
         options.join(" "),
     ]
-}
-
-/// `audit verify`.
-#[derive(Args)]
-pub struct AuditVerifyCommand {
-    /// Files of one audit device on one node, oldest first.
-    #[arg(value_name = "FILE", required = true)]
-    files: Vec<PathBuf>,
-}
-
-impl RunCommand for AuditVerifyCommand {
-    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        let read_error = |error: io::Error| CliError::Local(error.to_string());
-        let mut files = Vec::new();
-        for path in &self.files {
-            let name = path.display().to_string();
-            let file = File::open(path)
-                .map_err(|error| CliError::Local(format!("Error opening {name}: {error}")))?;
-            files.push((name, BufReader::new(file)));
-        }
-        let report = audit::verify(files).map_err(read_error)?;
-        cx.print(&format!("{report}\n"))?;
-        if report.is_intact() {
-            Ok(())
-        } else {
-            Err(CliError::ExitCode(2))
-        }
-    }
 }
