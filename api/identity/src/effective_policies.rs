@@ -268,33 +268,48 @@ pub(super) async fn resolve_identity(
         .collect();
     let attributes = |group: Arc<Group>| {
         policies.extend(group.policies.iter().map(|name| name.fold_case()));
-        GroupAttributes {
-            id: group.id.clone(),
-            name: group.name.clone(),
-            metadata: group.metadata.clone(),
-        }
+        GroupAttributes::from(&*group)
     };
     let groups = groups.into_iter().map(attributes).collect();
-
-    // Reversed, so that the map keeps the first of several aliases of one mount.
-    let aliases = entity.aliases.into_iter().rev().map(|alias| {
-        let attributes = AliasAttributes {
-            id: alias.id,
-            name: alias.name,
-            metadata: alias.metadata,
-            custom_metadata: alias.custom_metadata,
-        };
-        (alias.mount_accessor, attributes)
-    });
     Ok(ResolvedIdentity {
-        entity: EntityAttributes {
+        entity: entity.into(),
+        groups,
+        policies: policies.into_iter().collect(),
+    })
+}
+
+impl From<Entity> for EntityAttributes {
+    fn from(entity: Entity) -> Self {
+        // Reversed, so that the map keeps the first of several aliases of one mount.
+        let aliases = entity.aliases.into_iter().rev();
+        let aliases = aliases.map(|alias| (alias.mount_accessor.clone(), alias.into()));
+        Self {
             aliases: aliases.collect(),
             id: entity.id,
             name: entity.name,
             metadata: entity.metadata,
             disabled: entity.disabled,
-        },
-        groups,
-        policies: policies.into_iter().collect(),
-    })
+        }
+    }
+}
+
+impl From<records::AliasRecord> for AliasAttributes {
+    fn from(alias: records::AliasRecord) -> Self {
+        Self {
+            id: alias.id,
+            name: alias.name,
+            metadata: alias.metadata,
+            custom_metadata: alias.custom_metadata,
+        }
+    }
+}
+
+impl From<&Group> for GroupAttributes {
+    fn from(group: &Group) -> Self {
+        Self {
+            id: group.id.clone(),
+            name: group.name.clone(),
+            metadata: group.metadata.clone(),
+        }
+    }
 }

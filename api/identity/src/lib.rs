@@ -11,6 +11,7 @@
 //! | `subgroups.rs` | the links from a group to its subgroups |
 //! | `membership.rs`, `deletion.rs` | changes that may be too large for one Raft entry |
 //! | `effective_policies.rs` | look-ups for the rest of the server: the entity of a login, and its policies |
+//! | `directory.rs` | entities and groups one by one, for `sys/policies/who-can` |
 //! | `token_owners.rs` | the entity whose tokens are to be revoked |
 //! | `oidc/` | identity tokens, and the OIDC provider through which users log in to other applications |
 //! | `mfa/` | login MFA |
@@ -25,6 +26,7 @@ mod aliases;
 pub mod check;
 mod compat;
 mod deletion;
+pub mod directory;
 pub mod effective_policies;
 mod entities;
 mod group_aliases;
