@@ -31,6 +31,7 @@ const HARMLESS: &[(&str, &str)] = &[
     ("sys/managed-keys/pkcs11/{name}",      "Vault's path for the type `pkcs11`"),
     ("sys/managed-keys/pkcs11/{name}/test/sign", "Vault's path for the type `pkcs11`"),
     ("sys/migration-journal*",              "requires a root token, except to list page numbers"),
+    ("sys/policies/who-can",                "returns only what follows from endpoints that the caller may read"),
     ("sys/pprof/{profile}",                 "only returns an error"),
     ("sys/replication/dr/secondary/generate-operation-token/*", "Vault Enterprise has these paths"),
     ("sys/replication/dr/secondary/merkle-check", "Vault Enterprise has this path"),

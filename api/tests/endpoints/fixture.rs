@@ -176,6 +176,7 @@ impl Fixture {
         self.values("sys/capabilities", token);
         self.values("sys/capabilities", json!({ "paths": ["x"], "operation": "read" }));
         self.values("sys/capabilities/explain", json!({ "accessor": null }));
+        self.values("sys/policies/who-can", json!({ "path": "sys/mounts", "capability": "read" }));
     }
 
     #[rustfmt::skip]

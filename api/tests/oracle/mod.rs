@@ -18,7 +18,7 @@
 
 mod endpoints;
 #[allow(dead_code, unused_imports, reason = "no generator uses all of it")]
-mod harness;
+pub(crate) mod harness;
 mod policy;
 mod token;
 

@@ -11,6 +11,7 @@ mod keys;
 mod members;
 mod replication;
 pub(crate) mod restore;
+mod who_can;
 
 use strongroom_kit::{Endpoint, Failure, RequestFields, Response};
 
@@ -24,6 +25,7 @@ impl Operations for Sys {
         let parts = [
             import::migration_journal::endpoints(),
             diagnostics::counters::counter_endpoints(),
+            who_can::endpoints(),
         ];
         parts.into_iter().flatten().collect()
     }

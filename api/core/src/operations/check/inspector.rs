@@ -1,5 +1,5 @@
-//! The rules' access to the cluster: read-only endpoints, called in this process under the caller's
-//! policies. These calls have no audit records of their own.
+//! How the rules and `who_can` access the cluster: read-only endpoints, called in this process under
+//! the caller's policies. These calls have no audit records of their own.
 
 use std::{collections::HashMap, sync::Arc, time::Instant};
 
@@ -25,7 +25,7 @@ use crate::{
 
 /// Why a rule could not examine something.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(super) enum NotChecked {
+pub(in crate::operations) enum NotChecked {
     #[error("the token needs {capabilities} on {path}")]
     Denied { capabilities: String, path: String },
     #[error("the time ran out")]
@@ -38,7 +38,7 @@ pub(super) enum NotChecked {
 
 type CachedStatus = Arc<OnceCell<Result<Option<Value>, NotChecked>>>;
 
-pub(super) struct Inspector<'a> {
+pub(in crate::operations) struct Inspector<'a> {
     cx: SysContext<'a>,
     deadline: Instant,
     table: Arc<MountTable>,
@@ -56,17 +56,25 @@ struct AllowedEndpoint<'a> {
 }
 
 impl<'a> Inspector<'a> {
-    pub(super) async fn new(cx: SysContext<'a>, deadline: Instant) -> Result<Self, Failure> {
+    /// For a report that needs nothing from other nodes.
+    pub(in crate::operations) async fn without_members(
+        cx: SysContext<'a>,
+        deadline: Instant,
+    ) -> Result<Self, Failure> {
         let table = cx.engine.mounts().await?;
         let dr_role = cx.engine.core()?.storage().barrier().dr_role();
-        let mut inspector = Self {
+        Ok(Self {
             cx,
             deadline,
             table,
             is_dr_secondary: dr_role.is_secondary(),
             members: Ok(Vec::new()),
             statuses: Mutex::default(),
-        };
+        })
+    }
+
+    pub(super) async fn new(cx: SysContext<'a>, deadline: Instant) -> Result<Self, Failure> {
+        let mut inspector = Self::without_members(cx, deadline).await?;
         // Before any rule runs, because their work would blur the comparison of the clocks.
         inspector.members = match inspector.require(&ROOT, Operation::Read, "sys/check/node") {
             Ok(()) => Ok(node_facts::collect(cx, deadline).await),
@@ -88,7 +96,7 @@ impl<'a> Inspector<'a> {
     }
 
     /// For what no endpoint returns. Call [`Inspector::require`] first.
-    pub(super) fn sys(&self) -> Result<&Sys, NotChecked> {
+    pub(in crate::operations) fn sys(&self) -> Result<&Sys, NotChecked> {
         if Instant::now() >= self.deadline {
             return Err(NotChecked::TimedOut);
         }
@@ -96,7 +104,7 @@ impl<'a> Inspector<'a> {
     }
 
     /// All mounts, including those that the caller may not see.
-    pub(super) fn mounts(&self) -> Result<&MountTable, NotChecked> {
+    pub(in crate::operations) fn mounts(&self) -> Result<&MountTable, NotChecked> {
         if self.is_dr_secondary || self.sys()?.node.dr().is_some_and(|dr| dr.is_fenced()) {
             let reason = "this DR site does not serve its data";
             return Err(NotChecked::Other(reason.to_owned()));
@@ -105,7 +113,7 @@ impl<'a> Inspector<'a> {
     }
 
     /// Fails unless the caller could send this request without an approval.
-    pub(super) fn require(
+    pub(in crate::operations) fn require(
         &self,
         namespace: &Namespace,
         operation: Operation,
@@ -135,7 +143,7 @@ impl<'a> Inspector<'a> {
     }
 
     /// The `data` of a read. `None` if it returns 404.
-    pub(super) async fn read_in<T: DeserializeOwned>(
+    pub(in crate::operations) async fn read_in<T: DeserializeOwned>(
         &self,
         namespace: &Namespace,
         local_path: &str,
@@ -144,7 +152,7 @@ impl<'a> Inspector<'a> {
             .await
     }
 
-    pub(super) async fn list_in(
+    pub(in crate::operations) async fn list_in(
         &self,
         namespace: &Namespace,
         local_path: &str,
@@ -158,7 +166,7 @@ impl<'a> Inspector<'a> {
     }
 
     /// The `data` of a read or a list with query parameters. `None` if it returns 404.
-    pub(super) async fn query<T: DeserializeOwned>(
+    pub(in crate::operations) async fn query<T: DeserializeOwned>(
         &self,
         namespace: &Namespace,
         operation: Operation,
@@ -215,7 +223,8 @@ impl<'a> Inspector<'a> {
             if !namespace.is_root() && !policies.can_see_mount(namespace.path()) {
                 full_path = format!("NAMESPACE/{local_path}");
             }
-            return Err(denied(endpoint.row, full_path));
+            let path = self.cx.engine.namespace.local_path(&full_path);
+            return Err(denied(endpoint.row, path.to_owned()));
         }
         if self.table.is_locked(namespace) {
             let reason = format!("the namespace {} is locked", namespace.path());

@@ -6,7 +6,7 @@
 //!   or too slow is reported as not checked.
 
 mod cluster;
-mod inspector;
+pub(super) mod inspector;
 mod mounts;
 mod node_facts;
 mod rule;
@@ -70,11 +70,16 @@ fn parse_ignored(list: &str) -> Result<Vec<&str>, Failure> {
     Ok(entries)
 }
 
+/// When a report must stop reading, so that the request can still return what it has found.
+pub(super) fn deadline(sys: &Sys) -> Instant {
+    let now = Instant::now();
+    let remaining = sys.deadline.saturating_duration_since(now);
+    now + MAX_DURATION.min(remaining * 3 / 4)
+}
+
 async fn run_check(cx: SysContext<'_>, params: CheckRequest) -> Result<Data<CheckReport>, Failure> {
     let ignored = parse_ignored(&params.ignore)?;
-    let now = Instant::now();
-    let remaining = cx.engine.deadline.saturating_duration_since(now);
-    let deadline = now + MAX_DURATION.min(remaining * 3 / 4);
+    let deadline = deadline(cx.engine);
     let inspector = Inspector::new(cx, deadline).await?;
 
     let mut rules: Vec<&Rule> = cluster::SITE_RULES.iter().collect();

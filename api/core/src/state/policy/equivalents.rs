@@ -74,6 +74,17 @@ impl Acl {
             .is_none()
     }
 
+    /// Like [`Acl::allows_equivalents_if_approved`], before parameter constraints are checked.
+    pub(super) fn has_equivalents(
+        &self,
+        path: &RequestPath<'_>,
+        operation: Operation,
+        added_endpoint: &AddedEndpointRequest,
+    ) -> bool {
+        self.find_unmet_equivalent(path, operation, added_endpoint, None)
+            .is_none()
+    }
+
     /// Like [`Acl::capability_names`], without the capabilities for operations whose equivalents
     /// are not allowed. `added_endpoint` looks up the endpoint for an operation on `path`.
     pub(crate) fn effective_capabilities(

@@ -24,6 +24,7 @@
 //!
 //! Source: Vault's documentation ("Policies"), and the responses of Vault 2.0.1.
 
+mod access;
 mod acl;
 mod constraints;
 mod control_group;
@@ -47,6 +48,11 @@ pub use strongroom_kit::hcl::HclError as PolicyError;
 use strongroom_kit::{Failure, Feature};
 
 pub(crate) use self::control_group::{ControlFactor, unknown_groups_warning};
+pub(crate) use self::{
+    access::{AccessDecision, AccessQuestion},
+    reach::RulePath,
+    review::{ReviewedPolicy, ReviewedRule, RuleRestriction},
+};
 pub use self::{
     acl::Acl,
     explain::{ExplainedRule, Explanation},
@@ -54,10 +60,6 @@ pub use self::{
     spelling::RequestPath,
     stored::{StoredPolicy, clean_name},
     subject::PolicySubject,
-};
-pub(crate) use self::{
-    reach::RulePath,
-    review::{ReviewedPolicy, ReviewedRule, RuleRestriction},
 };
 #[doc(hidden)]
 #[allow(deprecated)]

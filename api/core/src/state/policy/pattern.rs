@@ -12,13 +12,13 @@ use super::{
 
 /// A rule's path as it was written. Wildcards are identified before any `{{…}}` template is
 /// expanded.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct PathTemplate {
     pieces: Vec<PathTemplatePiece>,
     glob: bool,
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum PathTemplatePiece {
     Text(String),
     /// `+`: anything but a slash.
@@ -114,6 +114,15 @@ impl PathTemplate {
         self.pieces
             .iter()
             .any(|piece| matches!(piece, PathTemplatePiece::Placeholder(_)))
+    }
+
+    /// A [glob](strongroom_kit::glob) that matches at least the paths that any expansion matches.
+    pub(super) fn to_glob(&self) -> String {
+        let pieces = self.pieces.iter().map(|piece| match piece {
+            PathTemplatePiece::Text(text) => text.as_str(),
+            PathTemplatePiece::SegmentWildcard | PathTemplatePiece::Placeholder(_) => "*",
+        });
+        pieces.chain(self.glob.then_some("*")).collect()
     }
 
     /// Expands the template for `subject`. A `*` or `+` in a value is a literal character.

@@ -21,7 +21,7 @@ use super::{
 const MAX_POLICY_BYTES: usize = 1024 * 1024;
 
 /// One `path` block of a policy.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct PolicyRule {
     pub(super) line: u32,
     /// The path as it was written.

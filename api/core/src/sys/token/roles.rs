@@ -173,6 +173,13 @@ impl TokenRole {
         }
     }
 
+    /// Whether a token can get this policy through the role although its parent lacks it.
+    pub(crate) fn can_assign(&self, policy: &str, feature_level: u32) -> bool {
+        let with_default = !self.token_no_default_policy;
+        let granted = self.resolve_policies(&[policy.to_owned()], &[], with_default, feature_level);
+        self.limits_policies() && granted.is_ok()
+    }
+
     /// Whether a token may belong to the entity with this alias.
     pub(super) fn allows_alias(&self, alias: &str) -> bool {
         let globs = normalize_names(self.allowed_entity_aliases.as_deref().unwrap_or_default());
