@@ -86,6 +86,7 @@ pub fn router() -> Router {
             get(access::show_capabilities_form).post(access::check_capabilities),
         )
         .route("/ui/access/methods", get(access::list_auth_methods))
+        .route("/ui/access/who-can", get(access::show_who_can))
         .route("/ui/access/people", get(access::redirect_to_entities))
         .route("/ui/access/policies", get(access::policies::list_policies))
         .route(

@@ -233,3 +233,29 @@ async fn the_seal_report_names_the_mounts_without_seal_wrap() {
         "{page}"
     );
 }
+
+#[tokio::test]
+async fn a_report_on_access_says_what_is_missing_and_shows_names_as_text() {
+    const PATH: &str = "sys/policies/who-can";
+    const URL: &str = "/ui/access/who-can?path=kv/a";
+    let rule = json!({ "policy": "p", "line": 1, "path": "kv/*", "groups": ["inner", "outer"] });
+    let report = json!({ "data": {
+        "path": "kv/data/a", "capability": "read", "complete": false, "denied": [], "notes": [],
+        "granted": [{ "kind": "entity", "name": "<b>\u{202e}", "rules": [rule] }],
+        "not_checked": ["the token needs read on sys/auth"],
+    } });
+    let page = show(URL, &[(Get, PATH, report)]).await;
+    for text in [
+        "report is incomplete",
+        "read on sys/auth",
+        "&lt;b&gt;\\u{202e}",
+        "inner &gt; outer",
+    ] {
+        assert!(page.contains(text), "{text}: {page}");
+    }
+    let page = show(URL, &[(Get, PATH, json!(400))]).await;
+    assert!(
+        page.contains("not now") && !page.contains("The report is"),
+        "{page}"
+    );
+}

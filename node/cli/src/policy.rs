@@ -1,5 +1,7 @@
 //! The `policy` commands, which manage ACL policies.
 
+mod who_can;
+
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -10,6 +12,7 @@ use http::Method;
 use serde_json::{Value, json};
 use strongroom_kit::{case::Case as _, hcl::line_ends};
 
+pub use self::who_can::PolicyWhoCanCommand;
 use super::{
     CliError, CommandContext,
     hcl::format_policy,
@@ -36,6 +39,12 @@ pub enum PolicyCommand {
     List(WithServer<WithFormat<PolicyListCommand>>),
     /// Print a policy.
     Read(WithServer<WithFormat<PolicyReadCommand>>),
+    /// List who has a capability on a path.
+    ///
+    /// Lists the policies that grant it, and the roles, users, groups and entities that have them.
+    /// Exits with 0 if the report is complete, and with 4 if something could not be examined.
+    #[command(after_help = "Example:\n  $ strongroom policy who-can secret/shop/db")]
+    WhoCan(WithServer<WithFormat<PolicyWhoCanCommand>>),
     /// Upload a policy from a file.
     ///
     /// "-" reads it from standard input.
@@ -50,6 +59,7 @@ impl RunCommand for PolicyCommand {
             Self::Fmt(command) => command.run(cx),
             Self::List(command) => command.run(cx),
             Self::Read(command) => command.run(cx),
+            Self::WhoCan(command) => command.run(cx),
             Self::Write(command) => command.run(cx),
         }
     }

@@ -39,6 +39,7 @@ PAGES = {
     "policies": "/ui/access/policies",
     "policy": "/ui/access/policies/shop?path=secret/data/shop/stripe",
     "ask": "/ui/access/ask",
+    "who-can": "/ui/access/who-can?path=secret/shop/stripe",
     "methods": "/ui/access/methods",
     "namespaces": "/ui/tasks/sys/namespaces",
     "seal": "/ui/cluster/seal?node=node-2",

@@ -50,6 +50,12 @@ pub(super) fn visible_tabs(
             user.preloaded_capabilities
                 .allows_write("sys/capabilities/explain"),
         ),
+        (
+            "Who can",
+            "/ui/access/who-can",
+            user.preloaded_capabilities
+                .allows("read", "sys/policies/who-can"),
+        ),
     ];
 
     tabs.into_iter()

@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// The access area is shown to a user with a capability at one of these paths.
-const ACCESS_AREA_PATHS: [&str; 7] = [
+const ACCESS_AREA_PATHS: [&str; 8] = [
     "sys/policies/acl/",
     "sys/auth",
     "identity/entity/id/",
@@ -43,6 +43,7 @@ const ACCESS_AREA_PATHS: [&str; 7] = [
     "identity/mfa/method/totp/",
     "sys/namespaces/",
     "sys/capabilities/explain",
+    "sys/policies/who-can",
 ];
 /// The cluster area is shown to a user with a capability at one of these paths.
 const CLUSTER_AREA_PATHS: [&str; 11] = [

@@ -36,6 +36,7 @@ mod token_helper;
 mod tokens;
 mod vault_help;
 mod wait;
+mod who_can;
 
 /// What the server is to be asked, and what it answers.
 struct Exchange {

@@ -3,12 +3,14 @@
 mod explain;
 mod methods;
 pub(crate) mod policies;
+mod who_can;
 
 use axum::response::{IntoResponse as _, Redirect};
 
 pub(crate) use self::{
     explain::{check_capabilities, show_capabilities_form},
     methods::{enable_mount, list_auth_methods, show_enable_form},
+    who_can::show_who_can,
 };
 use super::access_tabs::{render_access_tabs, visible_tabs};
 use crate::{
