@@ -22,7 +22,7 @@ fn newer_entries() -> [(&'static str, Value); 3] {
 }
 
 /// The stored path and the entry of the mount at `path`.
-async fn entry(lab: &Lab, path: &str) -> (String, Value) {
+pub(crate) async fn entry(lab: &Lab, path: &str) -> (String, Value) {
     let core = lab.nodes[0].core().unwrap();
     let table = core.mounts().current(core.storage()).await.unwrap();
     let stored = format!("core/mounts/{}", table.mounts[path].uuid);
@@ -31,7 +31,7 @@ async fn entry(lab: &Lab, path: &str) -> (String, Value) {
     (stored, entry)
 }
 
-async fn store(lab: &Lab, stored: &str, entry: &Value) {
+pub(crate) async fn store(lab: &Lab, stored: &str, entry: &Value) {
     let mut batch = Batch::default();
     batch.put(stored, entry.to_string().into_bytes(), Layer::Barrier);
     batch.put("core/mounts-version", Vec::new(), Layer::Barrier);
