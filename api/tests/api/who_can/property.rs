@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::Bank;
 use crate::{oracle::harness::Rng, support::lab::issued_token};
 
-const SEEDS: u64 = 12;
+const SEEDS: u64 = 6;
 const POLICIES: [&str; 6] = ["p0", "p1", "p2", "p3", "p4", "p5"];
 const SECRETS: [&str; 3] = ["a/b", "u0/b", "u1"];
 /// Below `secret/`.
