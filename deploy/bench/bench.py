@@ -1,7 +1,7 @@
 """Measures three-node clusters of Strongroom, Vault and OpenBao; started by deploy/bench/run.
 
 The default run is in headline.py, --isolation in isolation.py, --backup in backup.py, --dr in dr.py, --scale-out in scale_out.py,
---check in check.py, and the other modes are here.
+--check in check.py, --who-can in who_can.py, and the other modes are here.
 
 In: the binaries. Out: a table on standard output and, if asked, JSON. Everything runs on 127.0.0.1 in a temporary
 directory that is removed at the end; every process started is ended by its pid.
@@ -33,6 +33,7 @@ import dr
 import headline
 import isolation
 import scale_out
+import who_can
 from clients import KEY_EXCHANGES
 from cluster import Cluster, Node, bao_cluster, login_body, median, strongroom_cluster, telling_steal, wait_for, wrk
 
@@ -458,6 +459,9 @@ def main():
     parser.add_argument("--tokens", type=int, help="default: a million with --scale, 100,000 with --check")
     parser.add_argument("--check", action="store_true", help="measure only `operator check` with many mounts and tokens")
     parser.add_argument("--mounts", type=positive, default=1000, metavar="N", help="with --check: mounts, each with a policy")
+    parser.add_argument("--who-can", action="store_true", help="measure only `policy who-can` with many policies and entities")
+    parser.add_argument("--policies", type=positive, default=1000, metavar="N", help="with --who-can")
+    parser.add_argument("--entities", type=positive, default=10_000, metavar="N", help="with --who-can")
     parser.add_argument("--many-keys", type=int, metavar="N", help="measure only what a GET costs among so many keys, beside --keys")
     parser.add_argument("--scrub", action="store_true", help="measure only what a running scrub costs")
     parser.add_argument("--scrub-rate", type=int, metavar="MIB", help="with --scrub: MiB per second, instead of the default scrub_rate")
@@ -480,11 +484,13 @@ def main():
         parser.error("--scale-out cannot be combined with another mode or --compare")
     if args.check and (other_mode or args.isolation or args.backup or args.dr or args.scale_out or args.compare):
         parser.error("--check cannot be combined with another mode or --compare")
+    if args.who_can and (other_mode or args.isolation or args.backup or args.dr or args.scale_out or args.check or args.compare):
+        parser.error("--who-can cannot be combined with another mode or --compare")
     if args.only in DR_PARTS and not args.dr:
         parser.error(f"--only {args.only} needs --dr")
     if (args.only in SCALE_OUT_PARTS or args.round_trips) and not args.scale_out:
         parser.error("--only reads, --only distance and --round-trips need --scale-out")
-    if (args.plot or args.key_exchange) and (other_mode or args.isolation or args.backup or args.dr or args.scale_out or args.check):
+    if (args.plot or args.key_exchange) and (other_mode or args.isolation or args.backup or args.dr or args.scale_out or args.check or args.who_can):
         parser.error("this mode takes neither --plot nor --key-exchange")
     for output in filter(None, (args.plot, args.json)):
         if output.is_dir() or not output.parent.is_dir():
@@ -505,6 +511,8 @@ def main():
             backup.run(args)
         elif args.check:
             check.run(args)
+        elif args.who_can:
+            who_can.run(args)
         elif args.dr:
             dr.run(args)
         elif args.scale_out:
