@@ -140,6 +140,34 @@ pub fn combine<S: AsRef<[u8]>>(shares: &[S], threshold: u8) -> Result<SecretByte
     Ok(secret.into())
 }
 
+/// Derives the share at every coordinate from `shares`, a threshold of them. The result includes
+/// all other shares of their split.
+///
+/// # Errors
+/// As [`combine`].
+pub fn derive_all<S: AsRef<[u8]>>(shares: &[S]) -> Result<Vec<Zeroizing<Vec<u8>>>, ShareError> {
+    let threshold = u8::try_from(shares.len()).map_err(|_| ShareError::Threshold)?;
+    let secret = combine(shares, threshold)?;
+    if threshold == 1 {
+        return Ok(vec![secret.into_zeroizing()]);
+    }
+    let share_at = |x: u8| {
+        let given = shares.iter().map(AsRef::as_ref);
+        if let Some(share) = given.clone().find(|share| share.last() == Some(&x)) {
+            return Ok(Zeroizing::new(share.to_vec()));
+        }
+        // `combine` evaluates the polynomial at 0, so move `x` there. Subtraction is XOR.
+        let mut moved = Vec::new();
+        for share in given {
+            let (own_x, y) = share.split_last().ok_or(ShareError::Malformed)?;
+            moved.push(Zeroizing::new([y, &[own_x ^ x]].concat()));
+        }
+        let y = combine(&moved, threshold)?;
+        Ok(Zeroizing::new([&y[..], &[x]].concat()))
+    };
+    (1..=u8::MAX).map(share_at).collect()
+}
+
 fn check_threshold(shares: u8, threshold: u8) -> Result<(), ShareError> {
     match (shares, threshold) {
         (1, 1) => Ok(()),
@@ -247,6 +275,25 @@ mod tests {
         assert_eq!(&*combine(&decode(&SEVEN_OF_SEVEN), 7).unwrap(), &secret);
         let mixed = [&five[0], &five[1], &three[0]];
         assert_ne!(&*combine(&mixed, 3).unwrap(), &secret);
+    }
+
+    #[test]
+    fn a_threshold_of_shares_yields_all_others() {
+        let issued = |shares, threshold| {
+            let shares = split(&[7; 32], shares, threshold).unwrap();
+            shares.iter().map(|share| share.to_vec()).collect()
+        };
+        for (shares, threshold, count) in [
+            (decode(&THREE_OF_FIVE), 3, 255),
+            (decode(&TWO_OF_THREE), 2, 255),
+            (issued(255, 4), 4, 255),
+            (issued(1, 1), 1, 1),
+        ] {
+            let all = derive_all(&shares[..threshold]).unwrap();
+            assert_eq!(all.len(), count);
+            assert!(shares.iter().all(|it| all.iter().any(|one| **one == *it)));
+        }
+        assert!(derive_all(&[[1, 2], [3, 2]]).is_err());
     }
 
     /// Multiplication modulo 0x100 + `reduce`, by shift and add.

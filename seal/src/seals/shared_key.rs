@@ -25,12 +25,7 @@ const DIGEST_TAG: u8 = 1;
 #[must_use]
 pub fn record(config: &SealConfig, key: &[u8]) -> SecretBytes {
     if config.active().is_some_and(SealKey::needs_unseal_keys) {
-        [
-            &[DIGEST_TAG][..],
-            &wrapping_key_digest(&derive_wrapping_key(key)),
-        ]
-        .concat()
-        .into()
+        [&[DIGEST_TAG][..], &digest(key)].concat().into()
     } else {
         key.to_vec().into()
     }
@@ -40,9 +35,21 @@ pub fn record(config: &SealConfig, key: &[u8]) -> SecretBytes {
 #[must_use]
 pub fn matches(record: &[u8], key: &[u8]) -> bool {
     match as_digest(record) {
-        Some(stored) => constant_time_eq(stored, &wrapping_key_digest(&derive_wrapping_key(key))),
+        Some(stored) => constant_time_eq(stored, &digest(key)),
         None => constant_time_eq(record, key),
     }
+}
+
+/// A one-way digest that identifies `key`.
+#[must_use]
+pub fn digest(key: &[u8]) -> [u8; 32] {
+    wrapping_key_digest(&derive_wrapping_key(key))
+}
+
+/// The [`digest`] of the key that `record` is of, whichever form the record has.
+#[must_use]
+pub fn recorded_digest(record: &[u8]) -> [u8; 32] {
+    as_digest(record).map_or_else(|| digest(record), |stored| *stored)
 }
 
 impl Hsm {
