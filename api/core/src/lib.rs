@@ -60,7 +60,7 @@ pub mod ports {
     pub use crate::compat::{Node, ports::*};
     pub use crate::sys::node::{
         LocalNode, NodeCluster, NodeDiagnostics, NodeHealth, NodeKeyManagement, NodeLifecycle,
-        NodeParts, NodeShares, NodeSnapshots,
+        NodeParts, NodeShares, NodeSnapshots, ShareDigests,
     };
 }
 
@@ -106,7 +106,7 @@ pub use self::{
         MetricsAccess, NOT_LEADER, RequestBody, RequestLimits, Service, drain, is_in_networks,
         slots, timer_pool,
     },
-    initial::{InitialWritesError, initial_writes},
+    initial::{InitialShares, InitialWritesError, initial_writes},
     jobs::{seal_wrap, sweep::ExpirySweeper},
     message::VERSION,
     operations::{

@@ -64,6 +64,7 @@ pub(crate) use self::{
     control_group::{AuditControlGroup, AuditEntity},
     errors::response_error,
     heads::{AuditChains, ChainHead, RunProgress},
+    record::AuditKeyHolder,
     relay::ClusterAuditing,
     system::SystemEventQueue,
 };
@@ -548,7 +549,7 @@ impl AuditBroker {
         let mut cached_records = Vec::new();
         let mut queued = QueuedAuditRecord::new(&METRICS.request);
         if devices.all.is_empty() && self.is_enabled() {
-            queued.needs_write = Box::pin(self.relay_record(record, None, control_group))
+            queued.needs_write = Box::pin(self.relay_record(record, None, control_group, &[]))
                 .await
                 .is_err();
         }
@@ -582,18 +583,21 @@ impl AuditBroker {
         response: &AuditResponse<'_>,
         cached: Option<&CachedRequestRecords>,
         control_group: Option<&AuditControlGroup>,
+        key_holders: &[AuditKeyHolder],
     ) -> Result<(), AuditError> {
         let devices = self.devices.load_full();
         let cached = cached.filter(|cached| cached.devices_generation == devices.generation);
         let mut queued = QueuedAuditRecord::new(&METRICS.response);
         if devices.all.is_empty() && self.is_enabled() {
-            let relayed = Box::pin(self.relay_record(record, Some(response), control_group));
+            let relayed =
+                Box::pin(self.relay_record(record, Some(response), control_group, key_holders));
             queued.needs_write = relayed.await.is_err();
         }
 
         for (device_index, device) in devices.matching(record) {
             let request_record = cached.and_then(|cached| cached.for_device(device_index));
             let formatter = device.formatter(&devices.headers, control_group);
+            let formatter = formatter.map(|formatter| formatter.with_key_holders(key_holders));
             // Not throttled, unlike in `queue_request`: the request may have committed, and must
             // not reach its deadline while waiting, which would lose this record.
             let format = || {
@@ -834,6 +838,7 @@ impl ActiveAuditDevice {
             format: &settings.format,
             audited_headers: headers,
             control_group,
+            key_holders: &[],
         })
     }
 }

@@ -13,6 +13,7 @@ use serde::Serialize;
 use strongroom_kit::{
     Operation, RequestFields, crypto::Sha256, response::object_to_json_bytes, time::rfc3339,
 };
+use strongroom_responses::key_holders::KeyHolderResponse;
 use zeroize::Zeroizing;
 
 use super::{
@@ -175,6 +176,20 @@ pub struct AuditWrapInfo<'a> {
     pub wrapped_accessor: &'a str,
 }
 
+/// The holder of a key share that a request has used.
+#[derive(Serialize)]
+pub(crate) struct AuditKeyHolder {
+    share: usize,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    name: String,
+}
+
+impl From<KeyHolderResponse> for AuditKeyHolder {
+    fn from(KeyHolderResponse { share, name, .. }: KeyHolderResponse) -> Self {
+        Self { share, name }
+    }
+}
+
 /// Vault's name of an operation. `creates` marks a write to something that does not exist yet.
 #[must_use]
 pub fn operation(operation: Operation, creates: bool) -> &'static str {
@@ -248,6 +263,16 @@ pub(super) struct AuditFormatter<'d> {
     /// Keyed by lowercase name.
     pub(super) audited_headers: &'d BTreeMap<String, AuditedHeader>,
     pub(super) control_group: Option<&'d AuditControlGroup>,
+    pub(super) key_holders: &'d [AuditKeyHolder],
+}
+
+impl<'d> AuditFormatter<'d> {
+    pub(super) fn with_key_holders(self, key_holders: &'d [AuditKeyHolder]) -> Self {
+        Self {
+            key_holders,
+            ..self
+        }
+    }
 }
 
 /// One device's formatted fields of recent callers. It holds no plaintext token: a device with
@@ -380,6 +405,8 @@ impl AuditFormatter<'_> {
                 let accessor = self.hash_accessor(accessor.unwrap_or_default());
                 out.object("control_group", |out| held.write(out, &accessor));
             }
+
+            out.list("key_holders", self.key_holders);
 
             let fallback = response.filter(|_| record.error.is_empty());
             match fallback.map_or(record.error, |response| response.error) {

@@ -24,8 +24,8 @@ use strongroom_responses::phrases::AUDIT_REQUIRED;
 
 use super::{
     ActiveAuditDevice, ActiveAuditDevices, AuditBroker, AuditControlGroup, AuditDeviceRecord,
-    AuditError, AuditRecord, AuditResponse, METRICS, WRITE_TIMEOUT, any_written, is_large,
-    settings::AuditDeviceSettings,
+    AuditError, AuditKeyHolder, AuditRecord, AuditResponse, METRICS, WRITE_TIMEOUT, any_written,
+    is_large, settings::AuditDeviceSettings,
 };
 
 /// How long a member may take to list its devices.
@@ -318,6 +318,7 @@ impl AuditBroker {
         record: &AuditRecord<'_>,
         response: Option<&AuditResponse<'_>>,
         control_group: Option<&AuditControlGroup>,
+        key_holders: &[AuditKeyHolder],
     ) -> Result<(), AuditError> {
         // A search that was already running can return the recipient that has just failed.
         const MAX_ATTEMPTS: usize = 3;
@@ -334,7 +335,7 @@ impl AuditBroker {
                 return Ok(());
             };
             if self
-                .send_record(recipient, record, response, control_group)
+                .send_record(recipient, record, response, control_group, key_holders)
                 .await
             {
                 return Ok(());
@@ -353,6 +354,7 @@ impl AuditBroker {
         record: &AuditRecord<'_>,
         response: Option<&AuditResponse<'_>>,
         control_group: Option<&AuditControlGroup>,
+        key_holders: &[AuditKeyHolder],
     ) -> bool {
         if recipient.devices.matching(record).next().is_none() {
             return true;
@@ -364,6 +366,7 @@ impl AuditBroker {
                 .matching(record)
                 .filter_map(|(_, device)| {
                     let formatter = device.formatter(&local.headers, control_group)?;
+                    let formatter = formatter.with_key_holders(key_holders);
                     let formatted = formatter.format_record(record, response, None);
                     Some(RelayedLine {
                         device: device.stored.clone(),

@@ -387,7 +387,7 @@ async fn a_device_that_came_meanwhile_gets_the_response_with_its_own_hashes() {
     };
     audit.apply_table(2, &table);
     let answered = AuditResponse::default();
-    let written = audit.log_response(&record, &answered, Some(&begun), None);
+    let written = audit.log_response(&record, &answered, Some(&begun), None, &[]);
     written.await.unwrap();
     let line = fs::read_to_string(&new).unwrap();
     assert!(line.contains(&device.hash("token")), "{line}");

@@ -383,8 +383,7 @@ impl<'a> AuditTrail<'a> {
             error: error.as_deref().unwrap_or_default(),
         };
         let status = refusal.map_or(StatusCode::OK, ApiError::status);
-        self.write_response(status, &audited, response.control_group.as_deref())
-            .await
+        self.write_response(status, &audited, Some(response)).await
     }
 
     /// Writes the response record of a replay.
@@ -450,13 +449,14 @@ impl<'a> AuditTrail<'a> {
         self.write_response(status, &audited, None).await
     }
 
-    /// `control_group` replaces that of the request record.
+    /// The control group of `handled` replaces that of the request record.
     async fn write_response(
         &self,
         status: StatusCode,
         response: &AuditResponse<'_>,
-        control_group: Option<&AuditControlGroup>,
+        handled: Option<&PipelineResponse>,
     ) -> Result<(), ApiError> {
+        let control_group = handled.and_then(|handled| handled.control_group.as_deref());
         let mut response = *response;
         let kmip_data;
         if self.kmip_fields.is_some() {
@@ -476,6 +476,7 @@ impl<'a> AuditTrail<'a> {
             &response,
             request_record.map(|logged| &logged.formatted),
             control_group.or(self.control_group.as_deref()),
+            handled.map_or(&[], |handled| &handled.key_holders),
         );
         Ok(written.await?)
     }

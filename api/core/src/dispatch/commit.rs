@@ -53,6 +53,7 @@ impl Execution<'_> {
             issued_token: effects.issued_token,
             wrap_info: wrap_info.map(Box::new),
             control_group: effects.control_group,
+            key_holders: effects.key_holders,
         };
 
         if !batch.has_changes() {

@@ -5,7 +5,7 @@ use strongroom_responses::envelope::WrapInfo;
 use zeroize::Zeroizing;
 
 use crate::{
-    audit::AuditControlGroup,
+    audit::{AuditControlGroup, AuditKeyHolder},
     message::{
         error::{ApiError, HttpErrorMapping as _, Recipient},
         response,
@@ -35,6 +35,8 @@ pub(super) struct PipelineResponse {
     pub(super) wrap_info: Option<Box<WrapInfo>>,
     /// For the response record: the held request that was approved or executed.
     pub(super) control_group: Option<Box<AuditControlGroup>>,
+    /// For the response record: whose key shares the request has used.
+    pub(super) key_holders: Vec<AuditKeyHolder>,
 }
 
 impl RequestOutcome {

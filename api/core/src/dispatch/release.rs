@@ -209,6 +209,7 @@ pub(super) fn outcome(
     let audited = PipelineResponse {
         handler_response: Response::default(),
         control_group: approval.map(|approval| approval.audited.clone()),
+        key_holders: Vec::new(),
         issued_token: None,
         wrap_info: None,
     };

@@ -41,6 +41,8 @@ const OPERATOR_PATTERNS: &[&str] = &[
     "ha-status",
     "host-info",
     "in-flight-req",
+    "key-holders",
+    "key-holders/verify",
     "key-status",
     "loggers",
     "loggers/{name}",

@@ -118,6 +118,27 @@ pub struct InitRequest {
     pub feature_level: Option<u32>,
 }
 
+/// An [`InitRequest`], and the parameters that it lacks.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ExtendedInitRequest {
+    /// The parameters of the keys.
+    pub request: InitRequest,
+    /// The validated names of the shares' holders: one for each share, or none.
+    pub key_holders: Vec<String>,
+    /// Whether the configuration's `initialize` blocks are run, for `sys/init/self`.
+    pub is_self_initialization: bool,
+}
+
+impl From<InitRequest> for ExtendedInitRequest {
+    fn from(request: InitRequest) -> Self {
+        Self {
+            request,
+            ..Self::default()
+        }
+    }
+}
+
 /// The action that a `sys/unseal` request asks for.
 #[derive(Debug)]
 pub enum UnsealStep {

@@ -7,6 +7,7 @@ use tokio::sync::Mutex;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
+use super::key_holders::KeyHolders;
 use crate::{message::pgp::PgpKey, ports::ShamirConfig};
 
 /// The key shares submitted so far for one operation.
@@ -133,6 +134,8 @@ pub(crate) struct RekeyParams {
     pub(crate) shamir_config: ShamirConfig,
     /// One for each share, or none.
     pub(crate) pgp_keys: Vec<PgpKey>,
+    /// The holders' names: one for each share, or none.
+    pub(crate) key_holders: Vec<String>,
     /// Whether the PGP-encrypted shares are also stored, so that operators can retrieve them later.
     pub(crate) backup: bool,
     /// Whether operators must submit a threshold of the new shares before the new key takes effect.
@@ -143,5 +146,7 @@ pub(crate) struct RekeyParams {
 /// A new key whose shares have been issued. It takes effect only after they are verified.
 pub(crate) struct UnverifiedKey {
     pub(crate) key: Zeroizing<Vec<u8>>,
+    /// Stored with the key. `None` if key holders are not recorded.
+    pub(crate) holders: Option<KeyHolders>,
     pub(crate) collected_shares: ShareCollection,
 }

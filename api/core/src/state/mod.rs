@@ -27,6 +27,7 @@ pub(crate) mod effective_policies;
 pub(crate) mod engine_call;
 pub mod engines;
 pub(crate) mod import_state;
+pub(crate) mod key_holders;
 pub(crate) mod leases;
 pub(crate) mod loaded_snapshot;
 pub(crate) mod managed_keys;

@@ -83,6 +83,7 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         Sys::root_endpoints(),
         seal::shares::generate_root::endpoints(),
         seal::shares::rekey::endpoints(),
+        seal::shares::holders::endpoints(),
         mark_changing_mounts(access::audits::endpoints()),
         mark_changing_mounts(access::auditing::endpoints()),
         access::audit_heads::endpoints(),

@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 
 use super::LocalNode;
 use crate::{
-    audit::AuditControlGroup,
+    audit::{AuditControlGroup, AuditKeyHolder},
     message::{response::HttpResponse, upload::UploadBody},
     ports::{RequestId, replication::DrReplication},
     state::{
@@ -82,6 +82,8 @@ pub(crate) struct HandlerEffects {
     pub(crate) wrap_info: Option<Box<WrapInfo>>,
     /// For the audit record: the held request after its approval.
     pub(crate) control_group: Option<Box<AuditControlGroup>>,
+    /// For the audit record: whose key shares the request has used.
+    pub(crate) key_holders: Vec<AuditKeyHolder>,
     /// A response with a streamed body, which is returned instead of the handler's.
     pub(crate) streamed_response: Option<Box<HttpResponse>>,
 }

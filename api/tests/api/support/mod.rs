@@ -38,7 +38,8 @@ use strongroom_api::{
         KeysInUse, LeaderStatus, LocalNode, MetricsFormat, MonitorFormat, NewShares, NodeCluster,
         NodeDiagnostics, NodeHealth, NodeKeyManagement, NodeLifecycle, NodeRole, NodeShares,
         NodeSnapshots, NodeVitals, PeerChange, Precondition, SealKeyStatus, SealStatus, SealWrap,
-        ShamirConfig, SnapshotError, Store, StoreError, StoredBatch, UnsealCheck, VersionedValue,
+        ShamirConfig, ShareDigests, SnapshotError, Store, StoreError, StoredBatch, UnsealCheck,
+        VersionedValue,
         replication::{DrReplication, DrRole},
     },
     request_id::RequestId,
@@ -143,7 +144,7 @@ pub(crate) struct Cluster {
     /// The next unwrapping waits for this.
     pub(crate) slow_unwrap: Mutex<Option<Arc<Notify>>>,
     pub(crate) wraps: AtomicUsize,
-    /// Calls of [`NodeShares::is_recovery_key`].
+    /// Calls of [`NodeShares::is_recovery_key`] and [`ShareDigests::current_key_digest`].
     pub(crate) key_checks: AtomicUsize,
     /// This stored key is rewritten just before a follower's next commit.
     pub(crate) conflicting_key: Mutex<Option<Vec<u8>>>,
@@ -1210,6 +1211,32 @@ impl NodeShares for TestNode {
         let mut changes = self.cluster.changes.lock().unwrap();
         changes.push(format!("n{}: new root key", self.id));
         Ok(())
+    }
+
+    fn digests(&self) -> Option<&dyn ShareDigests> {
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl ShareDigests for TestNode {
+    fn key_digest(&self, key: &[u8]) -> [u8; 32] {
+        [key[0]; 32]
+    }
+
+    async fn current_key_digest(&self) -> Result<[u8; 32], StorageError> {
+        TestWrap(Arc::clone(&self.cluster)).hsm()?;
+        self.cluster.key_checks.fetch_add(1, Ordering::SeqCst);
+        Ok(self.key_digest(&self.cluster.recovery_key()))
+    }
+
+    fn derive_all(&self, shares: &[Zeroizing<Vec<u8>>]) -> Option<NewShares> {
+        let set = shares[0][0] / 10;
+        let share = |number: u8| Zeroizing::new(vec![10 * set + number; shares[0].len()]);
+        Some(NewShares {
+            key: Zeroizing::new(vec![set]),
+            shares: (1..=9).map(share).collect(),
+        })
     }
 }
 

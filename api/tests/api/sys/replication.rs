@@ -28,7 +28,7 @@ const SECONDARY_TOKEN: &str = "sys/replication/dr/primary/secondary-token";
 /// Every `sys` endpoint that a secondary serves. A trailing `*` stands for any rest.
 const SERVED: &str = "
     GET health, GET init, POST init*, GET leader, GET seal-status, GET seal-backend-status, POST unseal, POST seal, POST step-down,
-    GET ha-status, GET key-status, GET metrics, LIST version-history, GET nodes*, GET loggers*, POST loggers*, DELETE loggers*,
+    GET ha-status, GET key-status, GET key-holders, POST key-holders/verify, GET metrics, LIST version-history, GET nodes*, GET loggers*, POST loggers*, DELETE loggers*,
     GET check*, GET config/state/sanitized, GET host-info, GET in-flight-req, GET monitor, POST sealwrap/discard-backups, GET sealwrap/report,
     GET replication/status, GET replication/dr/status, GET replication/performance/status,
     GET replication/dr/secondary/generate-operation-token/attempt, DELETE replication/dr/secondary/generate-operation-token/attempt,

@@ -23,15 +23,19 @@ use bytes::Bytes;
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_base::{clock, errors::format_chain};
 use strongroom_config::ServerConfig;
-use strongroom_core::ports::{
-    InitError, InitRequest, InitResult, RECOVERY_KEY_LEN, ShamirConfig, SnapshotError, StoredBatch,
+use strongroom_core::{
+    InitialShares,
+    ports::{
+        InitError, InitRequest, InitResult, RECOVERY_KEY_LEN, ShamirConfig, SnapshotError,
+        StoredBatch,
+    },
 };
-use strongroom_kit::feature::{MAX_LEVEL, MIN_LEVEL};
+use strongroom_kit::feature::{Feature, MAX_LEVEL, MIN_LEVEL};
 use strongroom_raft::{Command, KeyPrecondition, Op, Raft, RaftIdentity, RaftOptions, Stores};
 use strongroom_seal::{
     barrier::{Barrier, core_key},
     config::{EstablishedKey, SealConfig, ShareConfig},
-    hsm::{Hsm, KeyAttempt, KeyPolicy},
+    hsm::{Hsm, KeyAttempt, KeyPolicy, shared_key},
     keyring::{Keyring, RootKey},
     secret::SecretBytes,
     shares,
@@ -58,12 +62,14 @@ pub(super) const FIRST_RAFT_ID: u64 = 1;
 
 /// The validated parameters of an init request.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct InitParameters {
+pub(crate) struct InitParameters<'a> {
     shares: u8,
     threshold: u8,
     /// The shares and threshold of the break-glass key, if one was requested.
     break_glass: Option<ShareConfig>,
     feature_level: u32,
+    /// The names of the shares' holders: one for each share, or none.
+    pub(crate) key_holders: &'a [String],
     /// Whether the caller may still discard the cluster, and so decides about a generated seal key.
     pub(crate) is_provisional: bool,
 }
@@ -73,7 +79,7 @@ pub(crate) struct InitParameters {
 pub(crate) fn validate_request(
     request: &InitRequest,
     is_manual_unseal: bool,
-) -> Result<InitParameters, InitError> {
+) -> Result<InitParameters<'static>, InitError> {
     let bad_request = |reason: &str| InitError::BadRequest(reason.to_owned());
     let (shares, threshold) = if is_manual_unseal {
         (request.secret_shares, request.secret_threshold)
@@ -103,6 +109,7 @@ pub(crate) fn validate_request(
         threshold,
         break_glass,
         feature_level,
+        key_holders: &[],
         is_provisional: false,
     };
     match (shares, threshold) {
@@ -264,7 +271,7 @@ impl BootstrapNode {
     pub(crate) async fn initialize(
         &self,
         hsm: &Hsm,
-        params: InitParameters,
+        params: InitParameters<'_>,
         strict_seals: Vec<String>,
         root_token: Option<Zeroizing<String>>,
         is_client_waiting: impl Fn() -> bool,
@@ -311,7 +318,7 @@ impl BootstrapNode {
     async fn prepare_cluster(
         &self,
         hsm: &Hsm,
-        params: InitParameters,
+        params: InitParameters<'_>,
         established: &EstablishedKey,
         recovery_key: &SecretBytes,
         root_token: Option<Zeroizing<String>>,
@@ -332,14 +339,20 @@ impl BootstrapNode {
         };
 
         let new_keys = InitialKeys::generate(self.identity.cluster_id, hsm, recovery_key).await?;
-        let (mut batch, root_token) = self
-            .initial_entries(hsm, new_keys.keyring, root_token)
-            .await?;
         let recovery_keys = match params.shares {
             0 => Vec::new(),
             _ => shares::split(recovery_key, params.shares, params.threshold)
                 .map_err(|error| InitError::Failed(format_chain(&error)))?,
         };
+        let enrolls = params.shares > 0 && params.feature_level >= Feature::KeyHolders.level();
+        let shares = enrolls.then(|| InitialShares {
+            key_digest: shared_key::digest(recovery_key),
+            shares: &recovery_keys,
+            key_holders: params.key_holders,
+        });
+        let (mut batch, root_token) = self
+            .initial_entries(hsm, new_keys.keyring, root_token, shares)
+            .await?;
 
         let config_json = seal_config
             .to_json()
@@ -404,20 +417,27 @@ impl BootstrapNode {
         Ok(hsm.establish(&intent, policy).await)
     }
 
-    /// Returns the initial data (mounts, root token, cluster name), encrypted under the new
-    /// keyring, and the root token.
+    /// Returns the initial data (mounts, root token, cluster name, key holders), encrypted under
+    /// the new keyring, and the root token.
     async fn initial_entries(
         &self,
         hsm: &Hsm,
         keyring: Keyring,
         root_token: Option<Zeroizing<String>>,
+        shares: Option<InitialShares<'_>>,
     ) -> Result<(StoredBatch, Zeroizing<String>), InitError> {
+        let failed = |error: &dyn std::error::Error| InitError::Failed(format_chain(error));
         let barrier = BarrierPort::new(Barrier::new(keyring), std::sync::Arc::default());
         let wrap = SealWrapPort::new(std::sync::Arc::new(SealWrapper::new(hsm.clone())));
         let root_token = root_token.as_ref().map(|token| token.as_str());
-        strongroom_core::initial_writes(&barrier, &wrap, clock::now_ms(), root_token)
-            .await
-            .map_err(|error| InitError::Failed(format_chain(&error)))
+        let now_ms = clock::now_ms();
+        let writes = strongroom_core::initial_writes(&barrier, &wrap, now_ms, root_token).await;
+        let (mut batch, root_token) = writes.map_err(|e| failed(&e))?;
+        if let Some(shares) = shares {
+            let enrolled = shares.enroll(&barrier, &wrap, now_ms, &mut batch).await;
+            enrolled.map_err(|e| failed(&e))?;
+        }
+        Ok((batch, root_token))
     }
 
     async fn commit(&self, command: Command) -> Result<(), InitError> {

@@ -11,7 +11,7 @@ use std::{
 use strongroom_base::errors::format_chain;
 use strongroom_config::RetryJoin;
 use strongroom_core::{
-    ports::{InitError, InitRequest, InitResult, SnapshotError},
+    ports::{ExtendedInitRequest, InitError, InitResult, SnapshotError},
     restore::{RestoreRequest, SnapshotReport},
 };
 use strongroom_seal::hsm::{KeyAttempt, SealHealth};
@@ -44,11 +44,13 @@ pub(crate) const INIT_RESPONSE_LOST: &str = "the client disconnected before it r
 pub(crate) async fn initialize(
     shared: &SharedNodeState,
     retry_join: &[RetryJoin],
-    request: InitRequest,
+    request: ExtendedInitRequest,
     root_token: Option<Zeroizing<String>>,
     reply: &oneshot::Sender<Result<InitResult, InitError>>,
 ) -> Result<(InitResult, SealedNode, KeyAttempt), InitError> {
+    let (key_holders, request) = (request.key_holders, request.request);
     let mut params = init::validate_request(&request, shared.config.seal.needs_unseal_keys())?;
+    params.key_holders = &key_holders;
     params.is_provisional = shared.is_private;
     if let Some(level) = request.feature_level {
         let allowed = shared.seals.borrow().require_feature_level(level);

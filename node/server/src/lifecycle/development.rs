@@ -55,7 +55,7 @@ async fn initialize_and_mount(
         recovery_threshold: Some(1),
         ..InitRequest::default()
     };
-    let init_result = shared.init(request, root_token).await?;
+    let init_result = shared.init(request.into(), root_token).await?;
     mount_kv_engine(shared, &init_result.root_token, kv_version).await?;
     on_ready(&init_result);
     Ok(())

@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use strongroom_base::errors::format_chain;
 use strongroom_core::ports::{
-    ClusterError, InitError, InitRequest, InitResult, JoinError, JoinRequest, NodeLifecycle,
-    UnsealError, UnsealStep,
+    ClusterError, ExtendedInitRequest, InitError, InitRequest, InitResult, JoinError, JoinRequest,
+    NodeLifecycle, UnsealError, UnsealStep,
 };
 use tokio::sync::oneshot;
 
@@ -49,6 +49,13 @@ impl NodeLifecycle for NodePort {
     }
 
     async fn init(&self, request: InitRequest) -> Result<InitResult, InitError> {
+        self.init_with(request.into()).await
+    }
+
+    async fn init_with(&self, request: ExtendedInitRequest) -> Result<InitResult, InitError> {
+        if request.is_self_initialization {
+            return self.0.self_init(SelfInitTrigger::Request(request)).await;
+        }
         let result = self.0.init(request, None).await?;
         if self.0.config.initialize.is_some() {
             let warning = "the configuration's initialize blocks were skipped, because only \
@@ -60,10 +67,6 @@ impl NodeLifecycle for NodePort {
             self.0.init_warnings.store(Some(Arc::new(warnings)));
         }
         Ok(result)
-    }
-
-    async fn self_initialize(&self, request: InitRequest) -> Result<InitResult, InitError> {
-        self.0.self_init(SelfInitTrigger::Request(request)).await
     }
 
     fn init_warnings(&self) -> Vec<String> {

@@ -4,10 +4,11 @@ use std::time::Instant;
 
 use async_trait::async_trait;
 use strongroom_core::{
-    ports::{NewShares, NodeShares, ShamirConfig, StoreError, StoredBatch},
+    ports::{NewShares, NodeShares, ShamirConfig, ShareDigests, StoreError, StoredBatch},
     request_id::RequestId,
     storage::StorageError,
 };
+use strongroom_seal::{hsm::shared_key, shares};
 use zeroize::Zeroizing;
 
 use super::NodePort;
@@ -66,5 +67,29 @@ impl NodeShares for NodePort {
     ) -> Result<(), StorageError> {
         let unsealed = self.0.unsealed().ok_or(StoreError::Superseded)?;
         recovery::rotate_root_key(&unsealed.key_store, request, deadline).await
+    }
+
+    fn digests(&self) -> Option<&dyn ShareDigests> {
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl ShareDigests for NodePort {
+    fn key_digest(&self, key: &[u8]) -> [u8; 32] {
+        shared_key::digest(key)
+    }
+
+    async fn current_key_digest(&self) -> Result<[u8; 32], StorageError> {
+        let unsealed = self.0.unsealed().ok_or(StoreError::Superseded)?;
+        recovery::current_key_digest(&unsealed.key_store).await
+    }
+
+    fn derive_all(&self, given: &[Zeroizing<Vec<u8>>]) -> Option<NewShares> {
+        let key = shares::combine(given, u8::try_from(given.len()).ok()?).ok()?;
+        Some(NewShares {
+            key: key.into_zeroizing(),
+            shares: shares::derive_all(given).ok()?,
+        })
     }
 }

@@ -1,10 +1,10 @@
 //! Verifies operators' shares of the recovery key, replaces that key, and rotates the root key.
 //!
 //! Invariants
-//! - The recovery key is decrypted anew for each check of shares, and the comparison takes constant
-//!   time. It is otherwise decrypted only by a seal key rotation, to wrap it again or to use it as
-//!   the unseal key, and by DR replication, which sends it to the secondaries. A secondary's leader
-//!   holds the primary's key in memory during a session.
+//! - The recovery key is decrypted anew for each check of shares or of their holders' record, and
+//!   the comparison takes constant time. It is otherwise decrypted only by a seal key rotation, to
+//!   wrap it again or to use it as the unseal key, and by DR replication, which sends it to the
+//!   secondaries. A secondary's leader holds the primary's key in memory during a session.
 //! - The wrapped key and its share configuration are written by one command, on the condition that
 //!   neither has changed. So either the old shares or the new ones are valid.
 
@@ -43,12 +43,22 @@ pub(crate) async fn verify_shares(
     key_store: &KeyStore,
     provided_shares: &[Zeroizing<Vec<u8>>],
 ) -> Result<bool, StorageError> {
-    let (_, wrapped) = read_core_parameter(key_store, RECOVERY_KEY).await?;
     let threshold = read_share_config(key_store).await?.threshold;
-    let record = decrypt_recovery_record(&key_store.hsm, &wrapped).await;
-    let record = record.map_err(adapters::hsm_error)?;
+    let record = read_recovery_record(key_store).await?;
     let combined = shares::combine(provided_shares, threshold);
     Ok(combined.is_ok_and(|combined| shared_key::matches(&record, &combined)))
+}
+
+/// The digest of the current recovery key. Calls the HSM.
+pub(crate) async fn current_key_digest(key_store: &KeyStore) -> Result<[u8; 32], StorageError> {
+    let record = read_recovery_record(key_store).await?;
+    Ok(shared_key::recorded_digest(&record))
+}
+
+async fn read_recovery_record(key_store: &KeyStore) -> Result<SecretBytes, StorageError> {
+    let (_, wrapped) = read_core_parameter(key_store, RECOVERY_KEY).await?;
+    let record = decrypt_recovery_record(&key_store.hsm, &wrapped).await;
+    Ok(record.map_err(adapters::hsm_error)?)
 }
 
 /// Reads the current share configuration from the state. Just after a rekey, the one in a node's

@@ -3,7 +3,8 @@
 
 use strongroom_core::{
     ports::{
-        BodyStream, InitError, InitRequest, InitResult, JoinError, JoinRequest, SnapshotError,
+        BodyStream, ExtendedInitRequest, InitError, InitResult, JoinError, JoinRequest,
+        SnapshotError,
     },
     restore::{RestoreRequest, SnapshotReport},
 };
@@ -25,7 +26,7 @@ pub(crate) enum SelfInitTrigger {
     /// The node has found that the cluster is new.
     Automatic,
     /// `operator init -self`.
-    Request(InitRequest),
+    Request(ExtendedInitRequest),
 }
 
 pub(crate) type InitReply = oneshot::Sender<Result<InitResult, InitError>>;
@@ -40,7 +41,7 @@ pub(crate) enum LifecycleRequest {
         reply: oneshot::Sender<Result<SnapshotReport, SnapshotError>>,
     },
     Init {
-        request: InitRequest,
+        request: ExtendedInitRequest,
         /// The value for the root token, if the caller chooses one.
         root_token: Option<Zeroizing<String>>,
         reply: InitReply,
@@ -59,7 +60,7 @@ impl SharedNodeState {
     /// Requests that the lifecycle task initialize a cluster, and waits for the result.
     pub(crate) async fn init(
         &self,
-        request: InitRequest,
+        request: ExtendedInitRequest,
         root_token: Option<Zeroizing<String>>,
     ) -> Result<InitResult, InitError> {
         self.send_init_request(|reply| LifecycleRequest::Init {

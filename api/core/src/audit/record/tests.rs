@@ -31,6 +31,7 @@ fn write(
         format,
         audited_headers: &headers,
         control_group: None,
+        key_holders: &[],
     };
     let text = writing.format_record(record, answer, None).bytes;
     let begins = AuditRecord {

@@ -22,7 +22,7 @@ async fn response_record(record: &AuditRecord<'_>, answer: &AuditResponse<'_>) -
     };
     audit.apply_table(1, &table);
     audit
-        .log_response(record, answer, None, None)
+        .log_response(record, answer, None, None, &[])
         .await
         .unwrap();
     serde_json::from_slice(&fs::read(log.path()).unwrap()).unwrap()
@@ -155,7 +155,7 @@ async fn a_device_never_gets_a_part_of_another_devices_record() {
     record.operation = "delete";
     let answer = AuditResponse::default();
     audit
-        .log_response(&record, &answer, Some(&begun), None)
+        .log_response(&record, &answer, Some(&begun), None, &[])
         .await
         .unwrap();
     let written = fs::read_to_string(&hashed).unwrap();
@@ -217,7 +217,7 @@ async fn no_copy_of_a_response_stays_in_memory() {
             ..AuditResponse::default()
         };
         audit
-            .log_response(&record, &answer, None, None)
+            .log_response(&record, &answer, None, None, &[])
             .await
             .unwrap();
         drop(data);

@@ -89,7 +89,7 @@ async fn write_long(audit: &AuditBroker, length: usize) -> Result<(), AuditError
         warnings: &[long.clone(), "short".to_owned()],
         ..AuditResponse::default()
     };
-    audit.log_response(&record, &answer, None, None).await
+    audit.log_response(&record, &answer, None, None, &[]).await
 }
 
 fn assert_truncated(line: &[u8]) {

@@ -3,8 +3,8 @@
 use async_trait::async_trait;
 
 use crate::ports::{
-    ClusterError, InitError, InitRequest, InitResult, JoinError, JoinRequest, UnsealError,
-    UnsealStep,
+    ClusterError, ExtendedInitRequest, InitError, InitRequest, InitResult, JoinError, JoinRequest,
+    UnsealError, UnsealStep,
 };
 
 /// Initialization, joining, unsealing and sealing.
@@ -21,6 +21,18 @@ pub trait NodeLifecycle: Send + Sync {
     async fn self_initialize(&self, _request: InitRequest) -> Result<InitResult, InitError> {
         let reason = "this node does not support self-initialization";
         Err(InitError::BadRequest(reason.to_owned()))
+    }
+    /// [`NodeLifecycle::init`] or [`NodeLifecycle::self_initialize`], with the parameters that
+    /// those lack.
+    async fn init_with(&self, extended: ExtendedInitRequest) -> Result<InitResult, InitError> {
+        if !extended.key_holders.is_empty() {
+            let reason = "this node does not record key holders";
+            Err(InitError::BadRequest(reason.to_owned()))
+        } else if extended.is_self_initialization {
+            self.self_initialize(extended.request).await
+        } else {
+            self.init(extended.request).await
+        }
     }
     /// The fallbacks and weaknesses of the seal key that [`NodeLifecycle::init`] has established.
     fn init_warnings(&self) -> Vec<String> {

@@ -21,6 +21,6 @@ pub use self::{
     lifecycle::NodeLifecycle,
     local::LocalNode,
     parts::NodeParts,
-    shares::NodeShares,
+    shares::{NodeShares, ShareDigests},
     snapshots::{BackupInventory, Health, NodeSnapshots, RestorableRange, ScheduleHealth},
 };

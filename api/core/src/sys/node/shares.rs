@@ -42,4 +42,20 @@ pub trait NodeShares: Send + Sync {
         request: &RequestId,
         deadline: Instant,
     ) -> Result<(), StorageError>;
+    /// `None` if this node cannot record key holders.
+    fn digests(&self) -> Option<&dyn ShareDigests> {
+        None
+    }
+}
+
+/// Relates shares to their key, for the record of key holders.
+#[async_trait]
+pub trait ShareDigests: Send + Sync {
+    /// A one-way digest that identifies `key`.
+    fn key_digest(&self, key: &[u8]) -> [u8; 32];
+    /// The [digest](ShareDigests::key_digest) of the cluster's recovery key. Calls the HSM once.
+    async fn current_key_digest(&self) -> Result<[u8; 32], StorageError>;
+    /// The key that `shares`, a threshold of them, combine to, and every share that its split can
+    /// have. `None` if they are malformed.
+    fn derive_all(&self, shares: &[Zeroizing<Vec<u8>>]) -> Option<NewShares>;
 }

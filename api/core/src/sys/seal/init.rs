@@ -2,15 +2,19 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use strongroom_kit::{Endpoint, Failure, Placement, PlainJson, read, write};
+use strongroom_kit::{
+    Endpoint, Failure, Params, Placement, PlainJson, feature::MAX_LEVEL, fields::RawField, read,
+    write,
+};
 use strongroom_responses::seal::InitResponse;
 
 use super::shares::{rekey::encrypt_shares_with_pgp, validate_shamir_config};
 use crate::{
     message::pgp::PgpKey,
-    ports::{InitRequest, JoinRequest, ShamirConfig},
+    ports::{ExtendedInitRequest, InitRequest, JoinRequest, ShamirConfig},
+    state::key_holders,
     sys::{Sys, SysContext},
 };
 
@@ -44,8 +48,37 @@ async fn read_init_status(cx: SysContext<'_>, (): ()) -> Result<PlainJson<Value>
     Ok(PlainJson(body))
 }
 
+/// The parameters of an initialization.
+#[derive(JsonSchema)]
+struct InitParams {
+    #[serde(flatten)]
+    request: InitRequest,
+    #[serde(flatten)]
+    holders: KeyHoldersField,
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct KeyHoldersField {
+    /// The names of the holders of the recovery or unseal key shares, in the order of the shares.
+    key_holders: Vec<String>,
+}
+
+// `InitRequest` is released and cannot grow, and serde's `flatten` would not decode leniently.
+impl Params for InitParams {
+    type Fields = Self;
+
+    fn take(fields: &[RawField<'_>], unknown: &mut Vec<String>) -> Result<Self, Failure> {
+        let request = InitRequest::take(fields, unknown)?;
+        unknown.retain(|name| name != "key_holders");
+        let holders = KeyHoldersField::take(fields, &mut Vec::new())?;
+        Ok(Self { request, holders })
+    }
+}
+
 /// `sys/init` and `sys/init/self`. The key shares are returned once, and are not stored.
-async fn init(cx: SysContext<'_>, params: InitRequest) -> Result<PlainJson<InitResponse>, Failure> {
+async fn init(cx: SysContext<'_>, params: InitParams) -> Result<PlainJson<InitResponse>, Failure> {
+    let (names, params) = (params.holders.key_holders, params.request);
     let node = &cx.engine.node;
     let status = node.seal_status();
     let is_manual_unseal = !status.recovery_seal;
@@ -55,6 +88,11 @@ async fn init(cx: SysContext<'_>, params: InitRequest) -> Result<PlainJson<InitR
             "Vault is already initialized".to_owned(),
         ));
     }
+
+    // Only one of the two is set.
+    let shares = params.secret_shares.max(params.recovery_shares);
+    let level = params.feature_level.unwrap_or(MAX_LEVEL);
+    let key_holders = key_holders::parse_names(&names, shares.unwrap_or(0) as usize, level)?;
 
     // Parse all PGP keys first, so that an invalid one fails the request before any secret is
     // generated.
@@ -73,18 +111,18 @@ async fn init(cx: SysContext<'_>, params: InitRequest) -> Result<PlainJson<InitR
     let break_glass_pgp_keys = params.break_glass_pgp_keys.as_deref().unwrap_or_default();
     let break_glass_pgp_keys = PgpKey::from_texts(break_glass_pgp_keys, now_ms).await?;
 
-    let result = match (
-        cx.request.path.starts_with("init/self"),
-        &root_token_pgp_key,
-    ) {
-        (false, _) => node.lifecycle().init(params).await?,
-        (true, None) => node.lifecycle().self_initialize(params).await?,
-        (true, Some(_)) => {
-            return Err(Failure::bad_request(
-                "root_token_pgp_key does not apply: self-initialization returns no root token",
-            ));
-        }
+    let is_self_initialization = cx.request.path.starts_with("init/self");
+    if is_self_initialization && root_token_pgp_key.is_some() {
+        return Err(Failure::bad_request(
+            "root_token_pgp_key does not apply: self-initialization returns no root token",
+        ));
+    }
+    let request = ExtendedInitRequest {
+        request: params,
+        key_holders,
+        is_self_initialization,
     };
+    let result = node.lifecycle().init_with(request).await?;
     let warnings = node.lifecycle().init_warnings();
     let root_token = match root_token_pgp_key {
         Some(key) => BASE64

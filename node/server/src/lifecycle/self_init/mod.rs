@@ -18,7 +18,7 @@ use std::{sync::Arc, time::Instant};
 
 use strongroom_base::errors::format_chain;
 use strongroom_config::{InitializePlan, RetryJoin};
-use strongroom_core::ports::{InitError, InitRequest, InitResult};
+use strongroom_core::ports::{ExtendedInitRequest, InitError, InitRequest, InitResult};
 use strongroom_raft::fail_point;
 use strongroom_seal::hsm::KeyAttempt;
 use tokio::sync::mpsc;
@@ -103,7 +103,7 @@ pub(super) async fn run(
 struct SelfInitAttempt<'a> {
     shared: &'a SharedNodeState,
     plan: &'a InitializePlan,
-    request: InitRequest,
+    request: ExtendedInitRequest,
     evidence: NewClusterEvidence,
     creation: ClusterCreationGuard<'a>,
     /// Set once the cluster has a seal key.
@@ -136,7 +136,7 @@ impl<'a> SelfInitAttempt<'a> {
                     recovery_shares: Some(0),
                     ..InitRequest::default()
                 };
-                (request, evidence.map_err(|_| InitError::InProgress)?)
+                (request.into(), evidence.map_err(|_| InitError::InProgress)?)
             }
         };
         create::ensure_no_former_cluster(shared)?;

@@ -61,6 +61,7 @@ pub(super) const DATA_RULES: &[Rule] = &[
     rule!("root-token",              Critical, access::root_tokens),
     rule!("auth-method-missing",     Warning,  access::no_auth_method),
     rule!("login-unlimited",         Warning,  access::unlimited_logins),
+    rule!("key-shares-unverified",   Warning,  seal::load_key_holders => seal::unverified_shares),
     rule!("cluster-paused",          Critical, members::load_import => members::paused),
     rule!("dr-keys-asynchronous",    Warning,  dr::load_replicated_mounts => dr::asynchronous_keys),
     rule!("dr-synchronous-inactive", Critical, dr::load_synchronous => dr::synchronous_inactive),

@@ -3,7 +3,8 @@
 use futures_util::future::join_all;
 use strongroom_kit::{Failure, Operation};
 use strongroom_responses::{
-    keys::RewrapStatusResponse, seal::SealStatus, seal_report::SealReportPage,
+    key_holders::KeyHoldersResponse, keys::RewrapStatusResponse, seal::SealStatus,
+    seal_report::SealReportPage,
 };
 
 use super::fixes::{self, CLUSTER};
@@ -16,6 +17,7 @@ use crate::{
         members::nodes::UnsealTrialResponse,
     },
     state::namespaces::ROOT,
+    sys::seal::shares::holders,
 };
 
 const REPORT_PATH: &str = "sys/sealwrap/report";
@@ -78,6 +80,29 @@ pub(super) fn single_key_holder(status: &SealStatus, findings: &mut Findings) {
     if status.t == 1 {
         let risk = "The key threshold is 1, so one person can generate a root token.";
         findings.add(CLUSTER, risk, rekey(status));
+    }
+}
+
+/// The finding has only counts, so the capability for the seal report suffices. A policy that was
+/// written before this rule then still allows a complete check.
+pub(super) async fn load_key_holders(
+    cluster: &Inspector<'_>,
+    _: &mut Findings,
+) -> Result<KeyHoldersResponse, NotChecked> {
+    let require = |path| cluster.require(&ROOT, Operation::Read, path);
+    require(REPORT_PATH).or_else(|_| require("sys/key-holders"))?;
+    Ok(holders::status(cluster.sys()?, cluster.now_ms()).await?)
+}
+
+pub(super) fn unverified_shares(status: &KeyHoldersResponse, findings: &mut Findings) {
+    if status.overdue {
+        let risk = format!(
+            "Only {} of the {} key shares that an emergency needs were verified within a year, so \
+             the others may be lost.",
+            status.verified, status.threshold
+        );
+        let fix = "strongroom operator verify-key  # by each holder";
+        findings.add(CLUSTER, risk, fix);
     }
 }
 

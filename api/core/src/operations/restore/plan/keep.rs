@@ -16,6 +16,7 @@ use std::{
 use crate::{
     ports::Barrier,
     state::{
+        key_holders,
         leases::{PENDING_REVOCATIONS_FOLDER, is_secret_lease_id},
         mounts::{Mount, MountTable},
         namespaces::Namespace,
@@ -69,7 +70,7 @@ impl Setting {
             Self::ManagedKeys => &["sys/managed-key", "sys/managed-key-id"],
             Self::PluginCatalog => &["sys/plugins"],
             // The key itself is outside the barrier, so the node copies it.
-            Self::RecoveryKeys => &["sys/rekey-backup"],
+            Self::RecoveryKeys => &["sys/rekey-backup", key_holders::PATH],
         }
     }
 }

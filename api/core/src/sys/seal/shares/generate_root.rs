@@ -24,7 +24,7 @@ use strongroom_kit::{
 use tokio::sync::MutexGuard;
 use zeroize::Zeroizing;
 
-use super::{SubmitShareRequest, SysContext};
+use super::{SubmitShareRequest, SysContext, ceremony};
 use crate::{
     message::pgp::PgpKey,
     state::{
@@ -240,6 +240,7 @@ async fn submit_share(
 
     let share = params.decode(threshold)?;
     let attempt = state.attempt_for_nonce(&params.nonce, operation_name(cx))?;
+    ceremony::screen_share(cx.engine, has_token, &share).await?;
     // `add_share` removes a complete set from the attempt, so the shares are used up even if the
     // caller disconnects.
     let Some(shares) = attempt.collected_shares.add_share(share, threshold) else {
@@ -355,7 +356,7 @@ async fn generate_token(
 ) -> Result<Option<String>, Failure> {
     let sys = cx.engine;
     let core = sys.core()?;
-    if !sys.node.shares().is_recovery_key(shares).await? {
+    if !ceremony::verify_shares(cx, shares).await? {
         return Ok(None);
     }
 

@@ -12,16 +12,20 @@
 //! Invariants
 //! - There is one attempt of each kind at a time, in the leader's memory. It ends when that node
 //!   learns of another leader.
-//! - Until the threshold is reached, nothing reveals whether a share is correct. After that, only
-//!   whether all of them were.
+//! - Until the threshold is reached, a caller without a token cannot learn whether a share is
+//!   correct. After that, only whether all of them were. A caller with a token has a wrong share
+//!   rejected at once, if the shares are enrolled ([`ceremony`]).
 //! - A caller without a token cannot cancel or obstruct an attempt that was started with one
 //!   (CVE-2026-5807), unless it has been inactive for [`ATTEMPT_PROTECTION_PERIOD`], because the
 //!   token that started it may no longer exist.
-//! - A caller that guesses shares causes at most one HSM call per second for each kind of attempt.
+//! - A caller that guesses shares without a token causes at most one HSM call per second for each
+//!   kind of attempt.
 //! - Shares are zeroized when the attempt is dropped.
 
+mod ceremony;
 mod dr_rekey;
 pub(in crate::sys) mod generate_root;
+pub(crate) mod holders;
 pub(in crate::sys) mod rekey;
 
 use std::time::{Duration, Instant};

@@ -30,13 +30,16 @@ use strongroom_kit::{
 use zeroize::Zeroizing;
 
 use super::{
-    SubmitShareRequest, SysContext, authorize_on_leader, require_share_threshold, share_threshold,
-    validate_shamir_config,
+    SubmitShareRequest, SysContext, authorize_on_leader, ceremony, require_share_threshold,
+    share_threshold, validate_shamir_config,
 };
 use crate::{
     message::pgp::PgpKey,
-    ports::{NewShares, ShamirConfig, StoreError},
-    state::attempts::{AttemptSlot, AttemptSlotState, RekeyParams, ShareCollection, UnverifiedKey},
+    ports::{ShamirConfig, StoreError},
+    state::{
+        attempts::{AttemptSlot, AttemptSlotState, RekeyParams, ShareCollection, UnverifiedKey},
+        key_holders::{self, KeyHolders, Verifier},
+    },
     storage::{Batch, Layer, StorageError},
     sys::Sys,
 };
@@ -173,6 +176,8 @@ struct StartRekeyRequest {
     /// Base64-encoded PGP public keys, one for each new share. Each share is returned encrypted
     /// with its key.
     pgp_keys: Vec<String>,
+    /// The names of the new shares' holders, in the order of the shares.
+    key_holders: Vec<String>,
     /// Whether the server stores a backup of the PGP-encrypted shares. Requires `pgp_keys`.
     backup: bool,
     /// Whether the new shares must be verified. The old shares remain valid until a threshold of
@@ -201,6 +206,10 @@ struct RekeyStatusResponse {
     required: usize,
     /// The fingerprints of the PGP keys that encrypt the new shares. `null` if there are none.
     pgp_fingerprints: Option<Vec<String>>,
+    /// The names of the new shares' holders, in the order of the shares. Omitted if there are none,
+    /// and for a caller without a token until the new shares are returned.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    key_holders: Vec<String>,
     /// Whether the server stores a backup of the PGP-encrypted shares.
     backup: bool,
     /// Whether the new shares must be verified before they become valid.
@@ -240,6 +249,7 @@ impl RekeyStatusResponse {
             progress: attempt.collected_shares.progress(),
             required: threshold,
             pgp_fingerprints: rekey.fingerprints(),
+            key_holders: rekey.key_holders.clone(),
             backup: rekey.backup,
             verification_required: rekey.require_verification,
             verification_nonce: rekey
@@ -258,12 +268,26 @@ impl RekeyParams {
     }
 }
 
+/// The progress of a rekey. Only a caller with a token learns who will hold the new shares.
+fn status_response(
+    cx: SysContext<'_>,
+    state: &AttemptSlotState<RekeyParams>,
+    threshold: usize,
+    has_token: bool,
+) -> Result<Response, Failure> {
+    let mut response = RekeyStatusResponse::from_state(state, threshold);
+    if !has_token {
+        response.key_holders.clear();
+    }
+    rekey_response(cx, response)
+}
+
 async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
-    authorize_on_leader(cx).await?;
+    let has_token = authorize_on_leader(cx).await?;
     let context = rekey_context(cx)?;
     let threshold = share_threshold(cx).await?;
     let state = context.attempt_slot.0.lock().await;
-    rekey_response(cx, RekeyStatusResponse::from_state(&state, threshold))
+    status_response(cx, &state, threshold, has_token)
 }
 
 /// Parameters for canceling a rekey.
@@ -337,7 +361,7 @@ async fn start_rekey(cx: SysContext<'_>, params: StartRekeyRequest) -> Result<Re
             }
         };
     }
-    rekey_response(cx, RekeyStatusResponse::from_state(&state, threshold))
+    status_response(cx, &state, threshold, has_token)
 }
 
 /// With `VAULT_WRAP_TTL` set, the CLIs of Vault and OpenBao print neither the new shares nor their
@@ -370,7 +394,15 @@ impl StartRekeyRequest {
             let reason = "the number of PGP keys must equal the number of shares";
             return Err(invalid_config(reason));
         }
-        let dr_role = cx.engine.core()?.storage().barrier().dr_role();
+        let storage = cx.engine.core()?.storage();
+        let (shares, level) = (shamir_config.shares.into(), storage.feature_level());
+        let key_holders = key_holders::parse_names(&self.key_holders, shares, level)?;
+        let dr_role = storage.barrier().dr_role();
+        if !key_holders.is_empty() && dr_role.is_secondary() {
+            return Err(Failure::bad_request(
+                "a DR secondary cannot record key_holders",
+            ));
+        }
         if self.backup && dr_role.is_secondary() {
             return Err(Failure::bad_request(
                 "a DR secondary cannot store a backup of the new shares",
@@ -384,6 +416,7 @@ impl StartRekeyRequest {
         Ok(RekeyParams {
             shamir_config,
             pgp_keys: PgpKey::from_texts(&self.pgp_keys, cx.request.now_ms).await?,
+            key_holders,
             backup: self.backup,
             require_verification: self.require_verification,
             unverified_key: None,
@@ -395,6 +428,12 @@ impl StartRekeyRequest {
         if !self.pgp_keys.is_empty() {
             let reason = "PGP key encryption not supported when using stored keys";
             return Err(Failure::bad_request(reason));
+        }
+        if !self.key_holders.is_empty() {
+            return Err(Failure::bad_request(
+                "key_holders does not apply to the root key, which has no shares; to replace the \
+                 recovery keys, use -target=recovery",
+            ));
         }
         if self.backup {
             let reason = "key backup not supported when using stored keys";
@@ -412,6 +451,7 @@ impl StartRekeyRequest {
                 threshold: 1,
             },
             pgp_keys: Vec::new(),
+            key_holders: Vec::new(),
             backup: false,
             require_verification: false,
             unverified_key: None,
@@ -439,10 +479,11 @@ async fn submit_share(cx: SysContext<'_>, params: SubmitShareRequest) -> Result<
     if context.target == RekeyTarget::Shares {
         require_unwrapped_or_verified(cx, &attempt.params)?;
     }
+    ceremony::screen_share(cx.engine, has_token, &share).await?;
     // `add_share` removes a complete set from the attempt, so the shares are used up even if the
     // caller disconnects.
     let Some(shares) = attempt.collected_shares.add_share(share, threshold) else {
-        return rekey_response(cx, RekeyStatusResponse::from_state(&state, threshold));
+        return status_response(cx, &state, threshold, has_token);
     };
 
     let nonce = &attempt.collected_shares.nonce;
@@ -460,7 +501,7 @@ async fn execute_rekey(
     nonce: &str,
     rekey: &RekeyParams,
 ) -> Result<Option<IssuedShares>, Failure> {
-    if !cx.engine.node.shares().is_recovery_key(shares).await? {
+    if !ceremony::verify_shares(cx, shares).await? {
         return Ok(None);
     }
     match target {
@@ -541,8 +582,10 @@ async fn issue_shares(
     nonce: &str,
     rekey: &RekeyParams,
 ) -> Result<IssuedShares, Failure> {
-    let NewShares { key, shares } = cx.engine.node.shares().new_shares(rekey.shamir_config)?;
-    let keys = encrypt_shares_with_pgp(shares, &rekey.pgp_keys).await?;
+    let new = cx.engine.node.shares().new_shares(rekey.shamir_config)?;
+    let holders = ceremony::new_record(cx, &new, &rekey.key_holders);
+    let key = new.key;
+    let keys = encrypt_shares_with_pgp(new.shares, &rekey.pgp_keys).await?;
     let backup = rekey
         .backup
         .then(|| RekeyShareBackup::new(nonce, &rekey.pgp_keys, &keys));
@@ -559,10 +602,18 @@ async fn issue_shares(
         }
         Some(UnverifiedKey {
             key,
+            holders,
             collected_shares: ShareCollection::new(),
         })
     } else {
-        activate_key(cx, &key, rekey.shamir_config, backup.as_ref()).await?;
+        activate_key(
+            cx,
+            &key,
+            rekey.shamir_config,
+            backup.as_ref(),
+            holders.as_ref(),
+        )
+        .await?;
         None
     };
     Ok(IssuedShares { keys, unverified })
@@ -594,6 +645,7 @@ async fn activate_key(
     key: &[u8],
     shamir_config: ShamirConfig,
     backup: Option<&RekeyShareBackup>,
+    holders: Option<&KeyHolders>,
 ) -> Result<(), Failure> {
     let sys = cx.engine;
     let core = sys.core()?;
@@ -608,10 +660,19 @@ async fn activate_key(
         if let Some(backup) = backup {
             backup.put(cx, &mut batch)?;
         }
+        // The cluster may have become a DR secondary since the shares were issued.
+        if let Some(holders) = holders.filter(|_| ceremony::can_record(sys)) {
+            holders.put(&mut batch)?;
+        }
 
         // The ID must be unique, because a retry of the request would generate a different key.
         let id = sys.request_id.derive_unique();
-        match core.storage().commit(batch, &id, sys.deadline).await {
+        // The record of key holders must not make the command too large.
+        match core
+            .storage()
+            .commit_maintenance(batch, &id, sys.deadline)
+            .await
+        {
             // The seal keys or the barrier keys have changed, so try again.
             Err(StorageError::Store(StoreError::CheckFailed)) => {}
             Err(error) => return Err(error.into()),
@@ -745,6 +806,9 @@ async fn submit_verification_share(
     let threshold = usize::from(shamir_config.threshold);
     let share = params.decode(threshold)?;
     attempt.last_activity_at = std::time::Instant::now();
+    if has_token && let Some(holders) = &unverified.holders {
+        ceremony::screen_share_with(cx.engine, holders, &share)?;
+    }
     let Some(shares) = unverified.collected_shares.add_share(share, threshold) else {
         return rekey_response(cx, RekeyVerificationResponse::from_rekey(&attempt.params));
     };
@@ -759,7 +823,13 @@ async fn submit_verification_share(
         )));
     }
 
-    if let Err(error) = activate_key(cx, &unverified.key, shamir_config, None).await {
+    if let Some(holders) = &mut unverified.holders {
+        let presented = Verifier::of_shares(cx.engine.core()?.storage().barrier(), &shares);
+        holders.mark_presented(&presented, cx.request.now_ms);
+        ceremony::audit_holders(cx.engine, holders, &presented);
+    }
+    let holders = unverified.holders.as_ref();
+    if let Err(error) = activate_key(cx, &unverified.key, shamir_config, None, holders).await {
         unverified.collected_shares.restore_all_but_last(shares);
         return Err(error);
     }
