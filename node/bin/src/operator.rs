@@ -7,6 +7,7 @@ use strongroom_cli::{
     dr::Dr,
     generate_root::GenerateRootCommand,
     init::OperatorInitCommand,
+    key_holders::{OperatorKeyHoldersCommand, OperatorVerifyKeyCommand},
     operator::{
         OperatorKeyStatusCommand, OperatorMembersCommand, OperatorRotateCommand,
         OperatorSealCommand,
@@ -96,6 +97,13 @@ pub(crate) enum OperatorCommand {
     /// nodes join that one.
     #[command(after_help = "Example:\n  $ strongroom operator init")]
     Init(WithServer<WithFormat<OperatorInitCommand>>),
+    /// List the holders of the recovery or unseal keys.
+    ///
+    /// Prints each share's holder, and when the share was last verified. The exit code is 0 if a
+    /// threshold of shares was verified or issued within a year, 3 if not, 4 if the shares are not
+    /// enrolled, and 1 or 2 for an error.
+    #[command(after_help = "Example:\n  $ strongroom operator key-holders -format=json")]
+    KeyHolders(WithServer<WithFormat<OperatorKeyHoldersCommand>>),
     /// Print the term, install time and encryption count of the barrier key.
     KeyStatus(WithServer<WithFormat<OperatorKeyStatusCommand>>),
     /// List the cluster's nodes with their addresses, versions and active status.
@@ -173,6 +181,15 @@ pub(crate) enum OperatorCommand {
         after_help = "Example:\n  $ strongroom operator validate-config -config=/etc/strongroom/strongroom.hcl"
     )]
     ValidateConfig(WithFormat<serve::ValidateConfigCommand>),
+    /// Check one recovery or unseal key share, and record the date.
+    ///
+    /// Requires a token. Without SHARE, the command prompts for it; "-" reads it from standard
+    /// input. The exit code is 0 if the share is valid, 3 if it is not, 4 if the server cannot tell
+    /// because the shares are not enrolled, and 1 or 2 for an error.
+    #[command(after_help = "Examples:
+  $ strongroom operator verify-key
+  $ strongroom operator verify-key -holder=security-officer")]
+    VerifyKey(WithServer<WithFormat<OperatorVerifyKeyCommand>>),
 }
 
 impl RunCommand for OperatorCommand {
@@ -186,6 +203,7 @@ impl RunCommand for OperatorCommand {
             Self::Hsm(HsmCommand::Qualify(command)) => command.run(cx),
             Self::Import(command) => command.run(cx),
             Self::Init(command) => command.run(cx),
+            Self::KeyHolders(command) => command.run(cx),
             Self::KeyStatus(command) => command.run(cx),
             Self::Members(command) => command.run(cx),
             Self::Raft(command) => command.run(cx),
@@ -201,6 +219,7 @@ impl RunCommand for OperatorCommand {
             Self::Unseal(command) => command.run(cx),
             Self::Upgrade(command) => command.run(cx),
             Self::ValidateConfig(command) => command.run(cx),
+            Self::VerifyKey(command) => command.run(cx),
         }
     }
 }

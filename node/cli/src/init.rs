@@ -35,6 +35,10 @@ pub struct OperatorInitCommand {
     /// with.
     #[arg(long, value_name = "FILES", value_delimiter = ',')]
     pgp_keys: Vec<String>,
+    /// Comma-separated names of the holders of the recovery or unseal key shares, in the order of
+    /// the shares.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    key_holders: Vec<String>,
     /// File with a PGP public key to encrypt the root token with.
     #[arg(long, value_name = "FILE")]
     root_token_pgp_key: Option<String>,
@@ -131,6 +135,9 @@ impl RunCommand for OperatorInitCommand {
         }
         if let (Some(level), Some(body)) = (self.feature_level, body.as_object_mut()) {
             body.insert("feature_level".to_owned(), level.into());
+        }
+        if let (false, Some(body)) = (self.key_holders.is_empty(), body.as_object_mut()) {
+            body.insert("key_holders".to_owned(), self.key_holders.clone().into());
         }
 
         let path = if self.is_self_initialization {

@@ -21,6 +21,7 @@ pub mod generate_root;
 mod hcl;
 pub mod init;
 mod json_fields;
+pub mod key_holders;
 mod key_value_args;
 pub mod kv;
 pub mod leases;

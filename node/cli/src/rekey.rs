@@ -107,6 +107,9 @@ struct RekeyArgs {
     /// Comma-separated PGP public key files, one for each new share, to encrypt the shares with.
     #[arg(long, value_name = "FILES", value_delimiter = ',')]
     pgp_keys: Vec<String>,
+    /// With -init: comma-separated names of the new shares' holders, in the order of the shares.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "init")]
+    key_holders: Vec<String>,
     /// With -pgp-keys: also store a backup of the encrypted shares on the server.
     #[arg(long)]
     backup: bool,
@@ -262,13 +265,16 @@ impl RekeyArgs {
         cx: &mut CommandContext<'_>,
         variant: &RekeyCommandVariant,
     ) -> Result<(), CliError> {
-        let body = json!({
+        let mut body = json!({
             "secret_shares": self.key_shares,
             "secret_threshold": self.key_threshold,
             "pgp_keys": pgp::read_public_keys(&self.pgp_keys)?,
             "backup": self.backup,
             "require_verification": self.verify,
         });
+        if let (false, Some(body)) = (self.key_holders.is_empty(), body.as_object_mut()) {
+            body.insert("key_holders".to_owned(), self.key_holders.clone().into());
+        }
         let mut api = unwrapped_api(cx)?;
         let path = variant.endpoint_path("init");
         let mut response = api.call(Method::PUT, &path, Some(&body));
@@ -397,6 +403,7 @@ const STATUS_FIELDS: &[&str] = &[
     "backup",
     "verification_required",
     "verification_nonce",
+    "key_holders",
 ];
 /// The fields of the response to the last share in structured output, in Vault's order.
 const NEW_SHARES_FIELDS: &[&str] = &[
@@ -408,6 +415,7 @@ const NEW_SHARES_FIELDS: &[&str] = &[
     "backup",
     "verification_required",
     "verification_nonce",
+    "key_holders",
 ];
 
 /// Prints the progress of a rekey or of its verification.
@@ -451,6 +459,9 @@ fn print_status(
                 row("Verification Nonce", field("verification_nonce"));
             }
         }
+        if status.get("key_holders").is_some() {
+            row("New Key Holders", field("key_holders"));
+        }
         let fingerprints = status.get("pgp_fingerprints").and_then(Value::as_array);
         if fingerprints.is_some_and(|fingerprints| !fingerprints.is_empty()) {
             row("PGP Fingerprints", field("pgp_fingerprints"));
@@ -492,6 +503,9 @@ fn print_new_shares(
             }
             None => text.push_str(&format!("Key {}: {key}\n", index + 1)),
         }
+    }
+    for (index, name) in list("key_holders").iter().enumerate() {
+        text.push_str(&format!("Holder of key {}: {name}\n", index + 1));
     }
     text.push_str(&format!("\nOperation nonce: {}\n\n", field("nonce")));
 
