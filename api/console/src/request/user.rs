@@ -46,8 +46,10 @@ const ACCESS_AREA_PATHS: [&str; 8] = [
     "sys/policies/who-can",
 ];
 /// The cluster area is shown to a user with a capability at one of these paths.
-const CLUSTER_AREA_PATHS: [&str; 11] = [
+const CLUSTER_AREA_PATHS: [&str; 13] = [
     "sys/check",
+    "sys/key-holders",
+    "sys/key-holders/verify",
     "sys/nodes",
     "sys/storage/raft/autopilot/state",
     "sys/sealwrap/rewrap",

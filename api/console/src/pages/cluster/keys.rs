@@ -8,6 +8,7 @@ use strongroom_responses::{
     seal::SealBackendStatusResponse,
 };
 
+use super::key_holders;
 use crate::{
     client::api::ApiResponse,
     layout::{
@@ -72,10 +73,14 @@ pub(crate) async fn show_keys(user: ConsoleUser) -> PageResult {
     .await
 }
 
-/// Starts one of [`KEY_ACTIONS`], or cancels a seal key rotation. A rotation needs confirmation.
+/// Starts one of [`KEY_ACTIONS`], cancels a seal key rotation, or verifies a key share. A rotation
+/// needs confirmation.
 pub(crate) async fn change_keys(user: ConsoleUser, FormBody(form): FormBody) -> PageResult {
     if form.get("do") == "cancel" {
         return cancel_seal_rotation(&user).await;
+    }
+    if form.get("do") == key_holders::VERIFY_ACTION {
+        return render_page(&user, &key_holders::verify(&user, &form).await?).await;
     }
 
     let Some((path, label, description)) = KEY_ACTIONS
@@ -132,6 +137,20 @@ fn render_error(response: &ApiResponse) -> Html {
 }
 
 async fn render_page(user: &ConsoleUser, notice: &Html) -> PageResult {
+    let holders = key_holders::render(user).await?;
+    let allows_any = |paths: &[&str]| user.preloaded_capabilities.allows_any(paths);
+    if !allows_any(&[REWRAP_PATH])
+        && allows_any(&[key_holders::LIST_PATH, key_holders::VERIFY_PATH])
+    {
+        let content = html! {
+            (super::render_cluster_tabs(user, TITLE))
+            div.page-header { h1 { (TITLE) } }
+            (notice)
+            (holders)
+        };
+        return user.render_page(TITLE, NavigationArea::Cluster, &content);
+    }
+
     let (key_status, may_generate_key) = load_key_status(user).await?;
     let capabilities = user
         .capabilities_at(&KEY_ACTIONS.map(|(path, ..)| path))
@@ -147,6 +166,7 @@ async fn render_page(user: &ConsoleUser, notice: &Html) -> PageResult {
         (super::render_cluster_tabs(user, TITLE))
         (notice)
         (live_region("keys", &key_status))
+        (holders)
         @if !actions.is_empty() || may_cancel {
             section {
                 h2 { "Key rotation" }

@@ -7,6 +7,7 @@ mod backup;
 mod backup_timeline;
 mod check;
 mod health;
+mod key_holders;
 mod keys;
 mod leases;
 mod live;
@@ -48,7 +49,7 @@ use crate::{
 const TABS: [(&str, &str, &[&str]); 10] = [
     ("Health",       "/ui/cluster",           &["sys/nodes", "sys/storage/raft/autopilot/state"]),
     (check::TITLE,   "/ui/cluster/check",     &[check::PATH]),
-    ("HSM and keys", "/ui/cluster/keys",      &["sys/sealwrap/rewrap"]),
+    ("HSM and keys", "/ui/cluster/keys",      &["sys/sealwrap/rewrap", key_holders::LIST_PATH, key_holders::VERIFY_PATH]),
     (seal_report::TITLE, "/ui/cluster/seal-report", &[seal_report::PATH]),
     ("Snapshots",    "/ui/cluster/snapshots", &["sys/storage/raft/snapshot", "sys/storage/raft/snapshot-auto/config/"]),
     ("Audit",        "/ui/cluster/audit",     &["sys/audit"]),

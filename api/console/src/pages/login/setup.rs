@@ -224,8 +224,16 @@ async fn initialize_cluster(api: &dyn ConsoleApi, form: &FormParams) -> PageResu
     let status = calls::send_without_body(api, None, ApiMethod::Get, "sys/seal-status").await;
     let manual_unseal = is_manual_unseal(&status.parse_body()?);
     let body = match manual_unseal {
-        true => json!({ "secret_shares": key_holders.len(), "secret_threshold": threshold }),
-        false => json!({ "recovery_shares": key_holders.len(), "recovery_threshold": threshold }),
+        true => json!({
+            "secret_shares": key_holders.len(),
+            "secret_threshold": threshold,
+            "key_holders": key_holders,
+        }),
+        false => json!({
+            "recovery_shares": key_holders.len(),
+            "recovery_threshold": threshold,
+            "key_holders": key_holders,
+        }),
     };
     let response = calls::send(api, None, ApiMethod::Post, "sys/init", Some(&body)).await;
     if !response.is_ok() {
