@@ -22,6 +22,11 @@ generate_root() {
 
 block hcl | strongroom policy write holder -
 HOLDER=$(strongroom token create -orphan -policy=holder -field=token)
+strongroom policy write verifier - <<'POLICY'
+path "sys/key-holders"        { capabilities = ["read"] }
+path "sys/key-holders/verify" { capabilities = ["update"] }
+POLICY
+VERIFIER=$(strongroom token create -orphan -policy=verifier -field=token)
 VAULT_TOKEN=$HOLDER
 ceremony generate_root
 ACCESSOR=$(strongroom token lookup -format=json "$LOST" | jq -r .data.accessor)
@@ -40,6 +45,11 @@ rotate_keys() {
   submit -verify VERIFICATION_NONCE "$(grep -oP -e '-verify -nonce=\K\S+' <<<"$OUT")"
 }
 ceremony rotate_keys
+
+VAULT_TOKEN=$VERIFIER enter verify-key <<<"${KEYS[4]}"
+prints company-secretary
+VAULT_TOKEN=$VERIFIER enter 'operator key-holders'
+prints '4 of 5'
 
 # Again, with the new keys and without a token.
 VAULT_TOKEN='' fails 'strongroom operator generate-root -init' 'Code: 4'
