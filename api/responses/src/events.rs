@@ -94,7 +94,7 @@ pub enum SystemEvent {
         /// The ID of the lease.
         lease_id: String,
     },
-    /// No device has accepted the records of some events.
+    /// No device has accepted the records of some events in time.
     RecordsLost {
         /// The number of those events.
         count: u64,

@@ -90,6 +90,10 @@ impl SystemEventQueue {
     pub(crate) async fn write_to(&self, broker: &AuditBroker) -> Result<(), AuditError> {
         let _guard = self.write_lock.lock().await;
         while !self.is_empty() {
+            // Each attempt would add a record that the device writes once it continues.
+            if broker.are_system_records_blocked() {
+                return Err(AuditError);
+            }
             let events = self.take_next();
             let written = broker.write_system_records(&self.node, &events).await;
             let failed = events
@@ -131,6 +135,14 @@ impl AuditBroker {
             devices.all.iter().any(|it| it.has_system_records())
         };
         wants(&self.devices.load()) || self.any_recipient(wants)
+    }
+
+    /// Whether every device with the option is failing, and has not finished its earlier records.
+    fn are_system_records_blocked(&self) -> bool {
+        let devices = self.devices.load();
+        let selected = devices.all.iter().filter(|it| it.has_system_records());
+        let mut writers = selected.filter_map(|it| it.writer.as_ref()).peekable();
+        writers.peek().is_some() && writers.all(|it| it.is_failing() && !it.is_idle())
     }
 
     /// Returns for each event whether a device has written its record. Filters do not apply,

@@ -5,7 +5,7 @@ cluster 3
 ROOT=$VAULT_TOKEN
 mkdir logs
 
-scp() { cp -r "/run/host-${2//[^0-9]/}/var/log/strongroom" "$3"; }
+scp() { cp "/run/host-${1//[^0-9]/}/var/log/strongroom/"* "$2"; }
 use() { export VAULT_ADDR=https://strongroom-$1.example.com:8200; }
 state_at() { api "$1" sys/storage/raft/autopilot/state | jq -e ".data | ., ($2)"; }
 

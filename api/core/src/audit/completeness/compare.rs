@@ -27,8 +27,15 @@ const MAX_FINDINGS: usize = 1000;
 struct Head {
     link: ChainLink,
     time_ms: u64,
-    /// Whether it is the last of a run that may have written more.
-    is_open_end: bool,
+    ends_run: Option<RunEnd>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RunEnd {
+    /// The run has written nothing more.
+    Closed,
+    /// The run may have written more.
+    Open,
 }
 
 struct Log<'a> {
@@ -46,12 +53,16 @@ fn logs_of(runs: &[AuditRun]) -> Vec<Log<'_>> {
             Some(Head {
                 link: link_of(head)?,
                 time_ms: time_of(&head.time)?,
-                is_open_end: false,
+                ends_run: None,
             })
         });
         let mut heads: Vec<_> = heads.collect();
         if let Some(last) = heads.last_mut() {
-            last.is_open_end = !run.is_closed;
+            last.ends_run = Some(if run.is_closed {
+                RunEnd::Closed
+            } else {
+                RunEnd::Open
+            });
         }
 
         let number = |head: Option<&Head>| head.map(|head| head.link.number);
@@ -142,18 +153,26 @@ impl LogScan {
             comparison.confirm(log);
         }
 
-        let summaries = logs.iter().filter_map(|log| comparison.check_log(log));
-        let mut summaries: Vec<_> = summaries.collect();
-        summaries.retain(|log| scope.selects(&log.node, &log.device));
+        // The scope says which logs must be complete. Lines of any other are still reported.
+        let mut summaries = Vec::new();
+        for log in &logs {
+            let is_selected = scope.selects(log.node, log.device);
+            if is_selected {
+                summaries.extend(comparison.check_log(log));
+            }
+            if let Some(last) = log.heads.last()
+                && last.ends_run == Some(RunEnd::Open)
+                && !comparison.check_tail(log, last)
+                && is_selected
+            {
+                comparison.note_open_end(log, last);
+            }
+        }
         comparison.report_defects();
         comparison.report_other_records();
         comparison.report_limits_of_heads(summaries.is_empty());
 
         let mut findings = comparison.findings;
-        findings.retain(|it| match (&it.node, &it.device) {
-            (Some(node), Some(device)) => scope.selects(node, device),
-            _ => true,
-        });
         findings.sort_by_key(|finding| finding.kind);
         let omitted_findings = findings.len().saturating_sub(MAX_FINDINGS);
         findings.truncate(MAX_FINDINGS);
@@ -247,11 +266,12 @@ impl<'a> Comparison<'a> {
     fn confirm(&mut self, log: &'a Log<'a>) {
         for head in &log.heads {
             for (end, _) in self.leading_to(head.link) {
-                if self.owners.insert(end, log).is_some() {
+                if self.owners.contains_key(&end) {
                     break;
                 }
+                self.owners.insert(end, log);
             }
-            self.owners.insert(head.link, log);
+            self.owners.entry(head.link).or_insert(log);
         }
     }
 
@@ -324,8 +344,8 @@ impl<'a> Comparison<'a> {
                 self.check_interval(log, &interval, replacement.as_ref());
             }
             replacement.take_if(|_| interval.found.is_some());
-            if head.is_open_end {
-                self.check_open_end(log, head);
+            if earlier.is_none_or(|earlier| earlier.ends_run.is_some()) {
+                self.check_before_run(log, earlier, head);
             }
             earlier = Some(head);
         }
@@ -365,7 +385,7 @@ impl<'a> Comparison<'a> {
             }
         }
 
-        if latest_ms > self.until_ms {
+        if latest_ms > self.until_ms && found.is_none() {
             self.reported
                 .extend(replacement.iter().flat_map(|it| &it.ends));
             let message = "The period ends between two heads, and the files do not reach the \
@@ -391,21 +411,67 @@ impl<'a> Comparison<'a> {
         self.add(missing, gap_at.or(replacement.map(|it| it.last_at)));
     }
 
+    /// Reports the records that lead to `start`, the first of a run, and that no run has written.
+    /// Whoever could write the file while the node was stopped may have added them.
+    fn check_before_run(&mut self, log: &Log<'_>, earlier: Option<&Head>, start: &Head) {
+        let is_between = |(end, _): &(ChainLink, Segment)| match earlier {
+            Some(earlier) => end.number > earlier.link.number,
+            None => self
+                .owners
+                .get(end)
+                .is_some_and(|it| std::ptr::eq(*it, log)),
+        };
+        let between = Stretch::of(self.leading_to(start.link).skip(1).take_while(is_between));
+        let open_end = earlier.filter(|it| it.ends_run == Some(RunEnd::Open));
+        let (stretch, kind, message) = match (&between, open_end) {
+            (None, None) => return,
+            (None, Some(end)) => return self.note_open_end(log, end),
+            (Some(between), Some(end)) => (
+                between,
+                self.kind_of_tail(end, between),
+                "These records lie between a crash and a restart, after the node's last head.",
+            ),
+            (Some(between), None) if earlier.is_some() => (
+                between,
+                Unverified,
+                "These records lie between a graceful stop and the next start that the cluster \
+                 knows. Either the node ran without storing heads, or it did not write them.",
+            ),
+            (Some(between), None) => (
+                between,
+                Unconfirmed,
+                "These records are older than the log's first head, which shows only that they \
+                 have not changed since.",
+            ),
+        };
+        self.add_stretch(LogFinding::new(kind, Some(log), message), stretch);
+    }
+
+    fn kind_of_tail(&self, head: &Head, tail: &Stretch) -> LogFindingKind {
+        let latest_ms = tail.latest_ms.min(self.until_ms);
+        let backdated_ms = head.time_ms.saturating_sub(tail.earliest_ms);
+        kind_of_gap(latest_ms.saturating_sub(tail.earliest_ms).max(backdated_ms))
+    }
+
+    /// Reports the records after `last`, the open end of `log`. Returns whether there are any.
+    fn check_tail(&mut self, log: &Log<'_>, last: &Head) -> bool {
+        let is_left =
+            |end: &_, _: &_| !self.owners.contains_key(end) && !self.reported.contains(end);
+        let Some(tail) = self.following(last.link, is_left) else {
+            return false;
+        };
+        let kind = self.kind_of_tail(last, &tail);
+        let message = "These records are newer than the node's last head, and more may follow.";
+        self.add_stretch(LogFinding::new(kind, Some(log), message), &tail);
+        true
+    }
+
     /// Names the time after the last head of a node that still runs, or did not stop gracefully.
-    fn check_open_end(&mut self, log: &Log<'_>, head: &Head) {
-        let is_unconfirmed = |end: &_, _: &_| !self.owners.contains_key(end);
-        if let Some(tail) = self.following(head.link, is_unconfirmed)
-            && !tail.ends.iter().any(|end| self.reported.contains(end))
-        {
-            let latest_ms = tail.latest_ms.min(self.until_ms);
-            let backdated_ms = head.time_ms.saturating_sub(tail.earliest_ms);
-            let kind = kind_of_gap(latest_ms.saturating_sub(tail.earliest_ms).max(backdated_ms));
-            let message = "These records are newer than the node's last head, and more may follow.";
-            self.add_stretch(LogFinding::new(kind, Some(log), message), &tail);
-        } else if self.overlaps_period(head.time_ms, head.time_ms.saturating_add(NORMAL_GAP_MS)) {
+    fn note_open_end(&mut self, log: &Log<'_>, head: &Head) {
+        if self.overlaps_period(head.time_ms, head.time_ms.saturating_add(NORMAL_GAP_MS)) {
             let message = format!(
-                "The node still runs, or did not stop gracefully. Its last head before that is \
-                 record {} of {}, and the records of up to a minute may follow it.",
+                "The node still runs, or did not stop gracefully. It may have written a minute of \
+                 records after its last head, which is record {} of {}.",
                 head.link.number,
                 rfc3339(head.time_ms)
             );

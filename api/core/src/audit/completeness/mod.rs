@@ -52,7 +52,7 @@ pub enum LogFindingKind {
     Missing,
     /// The heads neither confirm nor contradict them.
     Unverified,
-    /// Like `Unverified`, for the seconds between two heads, which every intact log has too.
+    /// Like `Unverified`, for what intact logs have too, such as the seconds after the last head.
     Unconfirmed,
 }
 

@@ -10,12 +10,16 @@ use std::{
 };
 
 use memchr::memmem;
+use serde::Deserialize;
 use strongroom_kit::time::parse_ms;
 use strongroom_responses::audit::{AuditHead, AuditHeadsResponse};
 
-use crate::audit::chain::{ChainLink, ChainedLine, MAX_LINE_BYTES};
+use crate::audit::{
+    chain::{ChainLink, ChainedLine, MAX_LINE_BYTES},
+    settings::MAX_PREFIX_LEN,
+};
 
-/// Intact logs have about as many segments as heads.
+/// Intact logs have about two segments for each head.
 const MAX_SEGMENTS: usize = 1_000_000;
 /// The number of defects of each kind that are reported.
 const MAX_DEFECTS: usize = 1000;
@@ -88,11 +92,24 @@ pub(super) fn time_of(text: &str) -> Option<u64> {
     u64::try_from(parse_ms(text)?).ok()
 }
 
+#[derive(Deserialize)]
+struct TimedRecord<'a> {
+    time: &'a str,
+}
+
+/// Parses all that follows the device's prefix, so that no other program can read another time or
+/// another record from the line. `None` if no record starts there.
+fn parse_record(line: &[u8]) -> Option<serde_json::Result<TimedRecord<'_>>> {
+    let start = memmem::find(line, br#"{"time":"#).filter(|start| *start <= MAX_PREFIX_LEN)?;
+    Some(serde_json::from_slice(line.get(start..)?))
+}
+
 fn record_time(line: &[u8]) -> Option<u64> {
-    const START: &[u8] = br#"{"time":""#;
-    let rest = line.get(memmem::find(line, START)? + START.len()..)?;
-    let text = rest.get(..memchr::memchr(b'"', rest)?)?;
-    time_of(std::str::from_utf8(text).ok()?)
+    time_of(parse_record(line)?.ok()?.time)
+}
+
+fn is_incomplete_record(line: &[u8]) -> bool {
+    parse_record(line).is_some_and(|parsed| parsed.is_err_and(|error| error.is_eof()))
 }
 
 fn previous_link(line: &ChainedLine) -> ChainLink {
@@ -118,7 +135,7 @@ fn for_each_line(
         let is_unterminated = line.limit() > 0 && !buffer.ends_with(b"\n");
         let text = buffer.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&buffer);
         let text = text.trim_ascii_end();
-        let is_torn = is_unterminated && !text.ends_with(b"}");
+        let is_torn = is_unterminated && is_incomplete_record(text);
         if !text.is_empty() && !is_torn {
             visit(number, text)?;
         }
@@ -178,9 +195,12 @@ impl LogScan {
             self.other_defects.push((at, Defect::Misplaced(link)));
         }
 
-        let continued = match self.boundaries.get(&previous) {
-            Some(_) => None,
-            None => self.segments.remove(&previous),
+        // A head is a segment by itself, which separates the first record of a run from the rest.
+        let is_boundary = |link| self.boundaries.contains_key(link);
+        let continued = if is_boundary(&previous) || is_boundary(&link) {
+            None
+        } else {
+            self.segments.remove(&previous)
         };
         let mut segment = continued.unwrap_or_else(|| {
             self.boundaries.insert(previous, Some(at.file));

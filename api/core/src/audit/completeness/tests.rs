@@ -160,15 +160,24 @@ fn findings_name_the_node_and_the_range() {
 }
 
 #[test]
-fn the_end_of_a_node_that_runs_or_was_killed_is_named() {
+fn records_before_between_and_after_the_runs_are_named() {
     let a = Chain::new("a", 30);
     let killed = [a.run(&[1, 10], false)];
     let restarted = [a.run(&[1, 10], false), a.run(&[13, 30], true)];
+    let stopped = [a.run(&[1, 10], true), a.run(&[13, 30], true)];
+    let upgraded = [a.run(&[13, 30], true)];
     for (runs, file, expected) in [
         (&killed[..], a.file(1..=10), "Unconfirmed a"),
         (&killed, a.file(1..=12), "Unconfirmed a 11-12"),
         (&killed, a.file(1..=30), "Unverified a 11-30"),
-        (&restarted, a.file(1..=30), "Unconfirmed a"),
+        (&restarted, a.file(1..=30), "Unconfirmed a 11-12"),
+        (&stopped, a.file(1..=30), "Unverified a 11-12"),
+        (&upgraded, a.file(1..=30), "Unconfirmed a 1-12"),
+        (
+            &restarted,
+            [a.file(1..=30), a.rewritten(11, 12, "forged").file([12])].concat(),
+            "Unverified ? 12-12, Unconfirmed a 11-12",
+        ),
         (
             &restarted,
             a.file((1..=10).chain(13..=30)),
@@ -224,6 +233,35 @@ fn only_the_period_and_the_selected_logs_are_required() {
         ..CompletenessScope::default()
     };
     assert_eq!(brief(&check(&runs, &[a.file(1..=40)], &scope)), "");
+}
+
+#[test]
+fn neither_the_period_nor_the_selection_hides_a_forged_line() {
+    let (a, b) = (Chain::new("a", 30), Chain::new("b", 5));
+    let runs = [b.run(&[1, 5], true), a.run(&[1, 10, 20, 30], true)];
+    let scope = CompletenessScope {
+        nodes: vec!["a".to_owned()],
+        ..period(1, 21)
+    };
+    let mut two_times = Vec::new();
+    let record = br#"{"time":"2099-01-01T00:00:00Z","time":"1970-01-01T00:05:00Z"}"#;
+    ChainLink::GENESIS.append(record, &mut two_times);
+    let mut of_other_node = b.file([5]);
+    of_other_node[2] = b'T';
+    for (extra, expected) in [
+        (vec![], ""),
+        (two_times, "Unverified ? 1-1"),
+        (of_other_node, "Altered b 5-5"),
+        (
+            br#"{"time":"2099","forged":1} null"#.to_vec(),
+            "Unverified ?",
+        ),
+    ] {
+        let file = [a.file(1..=30), extra].concat();
+        assert_eq!(brief(&check(&runs, &[file], &scope)), expected);
+    }
+    let with_gap = a.file((1..=20).chain(22..=30));
+    assert_eq!(brief(&check(&runs, &[with_gap], &scope)), "Missing a 21-21");
 }
 
 #[test]
