@@ -114,6 +114,8 @@ pub enum AccessCondition {
     Login,
     /// The entity of this role or user is disabled, or its policies take the access away.
     Entity,
+    /// The token role grants it through the entity of one of its `allowed_entity_aliases`.
+    EntityAlias,
     /// A control group must approve each request.
     ControlGroup,
     /// The login requires MFA.
@@ -209,6 +211,7 @@ impl AccessCondition {
             Self::ExternalGroup => "membership in an external group",
             Self::Login => "the role or user of the login",
             Self::Entity => "its entity, which is denied",
+            Self::EntityAlias => "the entity alias of its token",
             Self::ControlGroup => "the approval of a control group",
             Self::Mfa => "MFA at login",
             Self::Parameters => "the request's parameters",

@@ -662,3 +662,37 @@ async fn it_needs_level_5_and_a_primary() {
     let response = lab.call(0, line, &token, Value::Null).await;
     assert!(response.error().contains("secondary"), "{response:?}");
 }
+
+#[tokio::test]
+async fn a_token_role_is_listed_for_a_choice_of_its_policies_and_for_its_entity_aliases() {
+    let bank = Bank::new().await;
+    for (name, capability) in [("reads", "read"), ("sudo", "sudo"), ("denies", "deny")] {
+        let settings = format!("capabilities = [{capability:?}]");
+        bank.policy("", name, &[("sys/audit", &settings)]).await;
+    }
+    let role = json!({ "allowed_policies": "reads,sudo,denies" });
+    bank.set("auth/token/roles/split", role).await;
+    let report = bank.report("path=sys/audit").await;
+    assert_eq!(
+        outline(&report["granted"]),
+        ["token_role auth/token/roles/split"]
+    );
+    assert!(
+        report["notes"].to_string().contains("reads, sudo"),
+        "{report:#}"
+    );
+
+    bank.entity("", "batch", "token", json!({ "policies": "shop" }))
+        .await;
+    for (name, alias) in [("matching", "bat*"), ("other", "web")] {
+        let role = json!({ "allowed_policies": "default", "allowed_entity_aliases": alias });
+        bank.set(&format!("auth/token/roles/{name}"), role).await;
+    }
+    let report = bank.report("path=secret/shop/db").await;
+    let mut granted = outline(&report["granted"]);
+    granted.retain(|entry| entry.starts_with("token_role"));
+    assert_eq!(
+        granted,
+        ["token_role auth/token/roles/matching entity_alias"]
+    );
+}

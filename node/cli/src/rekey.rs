@@ -289,6 +289,9 @@ impl RekeyArgs {
             error.with_context(&format!("Error initializing {}", variant.operation_verb))
         })?;
         let response = response_data(response);
+        if !self.key_holders.is_empty() && response.get("key_holders").is_none() {
+            cx.print_stderr("WARNING! The server has ignored -key-holders, which needs 0.5.0.");
+        }
         if response.get("complete") == Some(&Value::Bool(true)) {
             return print_new_shares(cx, &response, variant);
         }

@@ -168,6 +168,10 @@ impl KeyHolders {
         }
     }
 
+    pub(crate) fn has_name(&self, name: &str) -> bool {
+        self.holders.iter().any(|holder| holder.name == name)
+    }
+
     pub(crate) fn is_valid(&self, share: &Verifier) -> bool {
         self.derived.contains(share) || self.holder(share).is_some()
     }

@@ -40,11 +40,39 @@ pub(super) async fn examine_entities(
         if let Some(entity) = scan.checked(FOLDER, entity.map_err(Into::into)).flatten() {
             let identity = Identity::new(scan, groups, &entity);
             let decision = identity.decide_with_logins(scan, methods).await;
+            if decision.is_granted {
+                report_alias_roles(scan, methods, &entity, &decision)?;
+            }
             scan.report(AccessHolderKind::Entity, &entity.attributes.name, decision)?;
         }
     }
     for method in methods.values_mut() {
         report_personal_logins(scan, method).await?;
+    }
+    Ok(())
+}
+
+/// Reports the token roles that can issue a token for `entity`, which has access.
+fn report_alias_roles(
+    scan: &mut Scan<'_>,
+    methods: &mut HashMap<String, MountLogins<'_>>,
+    entity: &DirectoryEntity,
+    decision: &AccessDecision,
+) -> Result<(), NotChecked> {
+    for (accessor, alias) in &entity.aliases {
+        let Some(MountLogins { alias_roles, .. }) = methods.get_mut(accessor) else {
+            continue;
+        };
+        for (path, _) in alias_roles.extract_if(.., |(_, role)| role.allows_alias(&alias.name)) {
+            let mut decision = decision.clone();
+            decision.entry.id.clear();
+            decision.entry.only_with = vec![format!("entity_alias={}", alias.name)];
+            decision
+                .entry
+                .conditions
+                .insert(AccessCondition::EntityAlias);
+            scan.report(AccessHolderKind::TokenRole, &path, decision)?;
+        }
     }
     Ok(())
 }

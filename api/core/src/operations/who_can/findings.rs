@@ -44,6 +44,10 @@ impl Findings {
         Ok(())
     }
 
+    pub(super) fn note(&mut self, note: String) {
+        self.report.notes.push(note);
+    }
+
     pub(super) fn not_checked(&mut self, reason: &str) {
         self.report.not_checked.push(reason.to_owned());
     }

@@ -32,6 +32,8 @@ pub(super) struct MountLogins<'m> {
     pub(super) personal: BTreeMap<String, PersonalLogin>,
     /// The paths of the first few logins that have each set of policies.
     pub(super) shared: BTreeMap<PolicySet, Vec<String>>,
+    /// The token roles that are not listed yet, and can issue tokens for entities. Each has its path.
+    pub(super) alias_roles: Vec<(String, TokenRole)>,
 }
 
 pub(super) struct PersonalLogin {
@@ -88,6 +90,7 @@ pub(super) async fn read_auth_methods<'s>(
             mount,
             personal: BTreeMap::new(),
             shared: BTreeMap::new(),
+            alias_roles: Vec::new(),
         };
         let outcome = logins.read(scan).await;
         scan.checked(mount.local_path(), outcome);
@@ -133,7 +136,7 @@ impl MountLogins<'_> {
         }
     }
 
-    async fn read_token_roles(&self, scan: &mut Scan<'_>) -> Result<(), NotChecked> {
+    async fn read_token_roles(&mut self, scan: &mut Scan<'_>) -> Result<(), NotChecked> {
         let level = scan.inspector.sys()?.core()?.storage().feature_level();
         let relevant_names = scan.policies.relevant_names();
         for name in self.list(scan, "roles").await? {
@@ -149,7 +152,11 @@ impl MountLogins<'_> {
             }
             let policies = scan.policies.named(&assignable);
             let decision = scan.policies.decide_with_choice(&policies).await;
+            let is_granted = decision.is_granted;
             scan.report(AccessHolderKind::TokenRole, &path, decision)?;
+            if !is_granted && role.has_entity_aliases() {
+                self.alias_roles.push((path, role));
+            }
         }
         Ok(())
     }

@@ -57,6 +57,8 @@ struct RelevantPolicy {
     favorable: Option<Arc<AclPolicy>>,
     /// Whether it grants the capability by itself, without a template.
     grants: bool,
+    /// See [`Acl::has_any_required`].
+    contributes: Option<bool>,
 }
 
 pub(super) struct Policies<'t> {
@@ -128,6 +130,7 @@ impl<'t> Policies<'t> {
         self.relevant.push(RelevantPolicy {
             favorable: policy.is_templated().then(favorable),
             grants: acl.decide_access(&self.question).is_granted,
+            contributes: acl.has_any_required(&self.question),
             policy,
         });
     }
@@ -135,6 +138,13 @@ impl<'t> Policies<'t> {
     pub(super) fn relevant_names(&self) -> Vec<String> {
         let names = self.relevant.iter().map(|it| it.policy.name().to_owned());
         names.collect()
+    }
+
+    /// The policies that grant only a part of what the request requires.
+    pub(super) fn partial_names(&self) -> Vec<&str> {
+        let is_partial = |it: &&RelevantPolicy| !it.grants && it.contributes == Some(true);
+        let partial = self.relevant.iter().filter(is_partial);
+        partial.map(|it| it.policy.name()).collect()
     }
 
     /// The policies with these names, which are looked up as for a token.
@@ -193,14 +203,21 @@ impl<'t> Policies<'t> {
     /// Decides for a token that may leave out policies, and so avoid those that restrict it.
     pub(super) async fn decide_with_choice(&mut self, set: &PolicySet) -> AccessDecision {
         let mut best = self.decide(set);
-        for &position in &set.positions {
+        let mut unrestricted = set.positions.clone();
+        unrestricted.retain(|at| {
+            let policy = self.relevant.get(*at);
+            policy.is_some_and(|it| it.contributes != Some(false) && !it.policy.is_disabled())
+        });
+        let single = set.positions.iter().map(|at| BTreeSet::from([*at]));
+        let choices: Vec<_> = single.chain([unrestricted]).collect();
+        for positions in choices {
             consume_budget().await;
-            let alone = self.decide(&PolicySet {
-                positions: BTreeSet::from([position]),
+            let chosen = self.decide(&PolicySet {
+                positions,
                 is_partial: false,
             });
-            if preference(&alone) < preference(&best) {
-                best = alone;
+            if preference(&chosen) < preference(&best) {
+                best = chosen;
             }
         }
         best

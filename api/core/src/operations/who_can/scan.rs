@@ -52,6 +52,14 @@ impl<'s> Scan<'s> {
             let decision = self.policies.decide(&set);
             self.report(AccessHolderKind::Policy, &name, decision)?;
         }
+        let partial = self.policies.partial_names();
+        if !partial.is_empty() {
+            self.findings.note(format!(
+                "These policies grant a part of what is required, so whoever gets several can have \
+                 access: {}.",
+                partial.join(", ")
+            ));
+        }
         Ok(())
     }
 

@@ -34,6 +34,13 @@ pub(crate) struct AccessDecision {
 }
 
 impl Acl {
+    /// Whether the ACL has any of the required capabilities on the path, or `None` if it has no
+    /// rule for it.
+    pub(crate) fn has_any_required(&self, question: &AccessQuestion<'_>) -> Option<bool> {
+        let capabilities = self.decide(&question.path, question.operation, drop)?;
+        Some(capabilities.0 & question.required.0 != 0)
+    }
+
     /// Decides as the authorize stage does, but reports control groups and constraints as
     /// conditions.
     pub(crate) fn decide_access(&self, question: &AccessQuestion<'_>) -> AccessDecision {

@@ -180,8 +180,13 @@ impl TokenRole {
         self.limits_policies() && granted.is_ok()
     }
 
+    pub(crate) fn has_entity_aliases(&self) -> bool {
+        let aliases = self.allowed_entity_aliases.as_deref();
+        aliases.is_some_and(|aliases| !aliases.is_empty())
+    }
+
     /// Whether a token may belong to the entity with this alias.
-    pub(super) fn allows_alias(&self, alias: &str) -> bool {
+    pub(crate) fn allows_alias(&self, alias: &str) -> bool {
         let globs = normalize_names(self.allowed_entity_aliases.as_deref().unwrap_or_default());
         let glob_forms = both_case_forms(&globs);
         let alias_forms = [alias.fold_case(), alias.legacy_lowercase()];

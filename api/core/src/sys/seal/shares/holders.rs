@@ -86,7 +86,7 @@ async fn verify_key(
     let recorded = ceremony::can_record(sys);
     if recorded {
         let stored_name = record.holder(&share).unwrap_or_default().name;
-        check_may_name(cx, &stored_name, name)?;
+        check_may_name(cx, &record, &stored_name, name)?;
         let caller = &sys.caller()?.cached_token.entry.display_name;
         record.mark_verified(&share, name, caller, cx.request.now_ms);
         record.commit(storage, unchanged, sys.deadline).await?;
@@ -111,17 +111,22 @@ const UNKNOWN_ON_SECONDARY: &str = "This DR secondary cannot tell whether the sh
     has its own unseal keys, or the primary's shares are not enrolled.";
 
 /// A holder must not be able to take part in a ceremony under another name.
-fn check_may_name(cx: SysContext<'_>, stored: &str, name: Option<&str>) -> Result<(), Failure> {
+fn check_may_name(
+    cx: SysContext<'_>,
+    record: &KeyHolders,
+    stored: &str,
+    name: Option<&str>,
+) -> Result<(), Failure> {
     let rights = cx.request.rights.unwrap_or_default();
-    if stored.is_empty()
-        || name.is_none_or(|name| name == stored)
-        || rights.contains(Capabilities::SUDO)
-    {
-        return Ok(());
-    }
+    let problem = match name.filter(|name| *name != stored) {
+        Some(_) if rights.contains(Capabilities::SUDO) => return Ok(()),
+        Some(_) if !stored.is_empty() => format!("its recorded holder is {stored:?}"),
+        Some(name) if record.has_name(name) => format!("{name:?} holds another share"),
+        Some(_) | None => return Ok(()),
+    };
     Err(Failure::DeniedBecause(format!(
-        "permission denied: the share is valid, but its recorded holder is {stored:?}; omit the \
-         name, or use a token with sudo to change it"
+        "permission denied: the share is valid, but {problem}; omit the name, or use a token with \
+         sudo to change it"
     )))
 }
 
