@@ -82,12 +82,11 @@ async fn expiries_are_recorded_without_secrets_and_only_with_the_option() {
     lab.raise_level(5);
     audited.enable("plain", json!({})).await;
     audited.enable("system", with_system_records()).await;
-    lab.set("sys/mounts/ssh", json!({"type": "ssh"})).await;
-    let role = json!({"key_type": "otp", "default_user": "u", "cidr_list": "127.0.0.0/8"});
-    lab.set("ssh/roles/r", role).await;
-    let tune = json!({"default_lease_ttl": "60s"});
-    lab.set("sys/mounts/ssh/tune", tune).await;
-    let secret = lab.set("ssh/creds/r", json!({"ip": "127.0.0.1"})).await;
+    crate::leases::add_engine();
+    lab.set("sys/namespaces/team", json!({})).await;
+    lab.set("team/sys/mounts/t", json!({"type": "things"}))
+        .await;
+    let secret = lab.as_root(0, "GET team/t/thing").await.json();
     let parent = json!({"ttl": "60s", "policies": ["all"]});
     let parent = lab.set("auth/token/create", parent).await["auth"].take();
     let token = parent["client_token"].as_str().unwrap();
@@ -101,9 +100,9 @@ async fn expiries_are_recorded_without_secrets_and_only_with_the_option() {
     let token_event = async |event: &str, auth: &Value| {
         let input = json!({"input": auth["accessor"]});
         let hash = lab.set("sys/audit-hash/system", input).await["hash"].take();
-        json!({"node": "a", "event": event, "accessor": hash, "path": "auth/token/create"})
+        json!({"node": "a", "device": "system/", "event": event, "accessor": hash, "path": "auth/token/create"})
     };
-    let lease_event = |event| json!({"node": "a", "event": event, "lease_id": secret["lease_id"]});
+    let lease_event = |event| json!({"node": "a", "device": "system/", "event": event, "lease_id": secret["lease_id"]});
     let mut expected = [
         lease_event("lease-expired"),
         lease_event("lease-revoked"),
@@ -141,7 +140,7 @@ async fn an_automatic_rotation_is_recorded_once_it_is_committed() {
         lab.set("t/encrypt/k", json!({"plaintext": "YQ=="})).await;
     }
     let expected = json!({
-        "node": "a", "event": "key-rotated",
+        "node": "a", "device": "system/", "event": "key-rotated",
         "mount_point": "t/", "mount_type": "transit", "kind": "key", "name": "k",
     });
     assert_eq!(audited.system_records("system").await, [expected]);

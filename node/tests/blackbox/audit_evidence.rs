@@ -99,6 +99,11 @@ fn logs_are_verified_after_two_replacements_a_rotation_and_a_restore() {
     // The first node is removed while it runs, and the second is stopped first.
     let second = add_node(&mut cluster);
     assert_eq!(wait_event(&cluster, 1, "member-added")["member"], "node-2");
+    wait_for("the head of a node that has never led", TIMEOUT, || {
+        let heads = cluster.client(1).get("sys/audit-heads").json();
+        let mut runs = heads["data"]["runs"].as_array()?.iter();
+        runs.any(|run| run["node"] == "node-2").then_some(())
+    });
     let remove = |cluster: &Cluster, old, new| {
         let args = ["operator", "raft", "remove-peer", cluster.name(old)];
         let removed = cluster.strongroom(new, &args);

@@ -81,6 +81,8 @@ struct Run {
     first_unconfirmed: Option<WrittenLink>,
     /// The first record since the last call of [`AuditChains::pending`].
     first_since_attempt: Option<WrittenLink>,
+    /// Whether the cluster has any head of it.
+    is_known: bool,
     is_closed: bool,
 }
 
@@ -94,7 +96,6 @@ impl Run {
 pub struct AuditChains {
     node: String,
     now_ms: fn() -> u64,
-    /// By the order in which they were started.
     runs: Mutex<Runs>,
     became_pending: Notify,
     /// Held from [`AuditChains::pending`] to [`AuditChains::confirm`].
@@ -103,6 +104,7 @@ pub struct AuditChains {
 
 #[derive(Default)]
 struct Runs {
+    /// In the order in which they were started.
     by_key: BTreeMap<u64, Run>,
     next_key: u64,
 }
@@ -133,6 +135,14 @@ impl AuditChains {
     /// Waits until [`AuditChains::has_pending`].
     pub async fn wait_for_pending(&self) {
         while !self.has_pending() {
+            self.became_pending.notified().await;
+        }
+    }
+
+    /// Waits until a run of which the cluster has no head yet has written a record.
+    pub async fn wait_for_unknown_run(&self) {
+        let is_unknown = |run: &Run| run.is_pending() && !run.is_known;
+        while !self.runs.lock().by_key.values().any(is_unknown) {
             self.became_pending.notified().await;
         }
     }
@@ -209,6 +219,7 @@ impl AuditChains {
                 runs.by_key.remove(key);
             } else if let Some(run) = runs.by_key.get_mut(key) {
                 run.first_unconfirmed = run.first_since_attempt;
+                run.is_known = true;
             }
         }
     }

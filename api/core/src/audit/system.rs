@@ -186,6 +186,8 @@ struct SystemRecord<'a> {
 #[derive(Serialize)]
 struct SystemRecordBody<'a> {
     node: &'a str,
+    /// Also makes the chains of a node's devices differ from their first record on.
+    device: String,
     #[serde(flatten)]
     event: SystemEvent,
 }
@@ -211,7 +213,11 @@ impl ActiveAuditDevice {
         let record = SystemRecord {
             time: rfc3339(time_ms),
             r#type: "system",
-            system: SystemRecordBody { node, event },
+            system: SystemRecordBody {
+                node,
+                device: format!("{}/", self.path),
+                event,
+            },
         };
         Some(format.prefix.clone() + &serde_json::to_string(&record).ok()?)
     }
@@ -254,8 +260,8 @@ mod tests {
         fs::remove_dir(&file).unwrap();
         queue.write_to(&broker).await.unwrap();
         let expected = [
-            json!({"node": "a", "event": "records-lost", "count": 2}),
-            json!({"node": "a", "event": "stopped"}),
+            json!({"node": "a", "device": "file/", "event": "records-lost", "count": 2}),
+            json!({"node": "a", "device": "file/", "event": "stopped"}),
         ];
         assert_eq!(events(&file), expected);
     }

@@ -288,6 +288,7 @@ async fn revoke_expired(
     let mut had_children = false;
     // Full paths, from which the metric derives the namespace.
     let mut expired_paths = Vec::new();
+    let mut expired_leases = Vec::new();
 
     for name in names {
         batch.delete(format!("{folder}/{name}"));
@@ -297,7 +298,7 @@ async fn revoke_expired(
             name,
             now_ms,
             &mut batch,
-            &mut expired_paths,
+            &mut expired_leases,
         )
         .await?
         {
@@ -322,14 +323,17 @@ async fn revoke_expired(
     if had_children {
         effective_policies::bump_version(&mut batch);
     }
+    let mounts = core.mounts().cached();
+    batch.report(expired_leases.iter().map(|id| SystemEvent::LeaseExpired {
+        lease_id: mounts.namespace_of(id).lease_id(id),
+    }));
     commit_step(storage, batch).await?;
 
-    let mounts = core.mounts().cached();
     describe_counter!(
         LEASE_EXPIRATION_METRIC,
         "Leases of tokens and secrets that expired"
     );
-    for path in expired_paths {
+    for path in expired_paths.into_iter().chain(expired_leases) {
         counter!(LEASE_EXPIRATION_METRIC, "namespace" => mounts.namespace_of(&path).metric_label())
             .increment(1);
     }

@@ -138,7 +138,7 @@ pub(crate) async fn attempt_revocation(
             .metric_label();
         match &result {
             RevocationOutcome::Revoked => {
-                let lease_id = revocation.id;
+                let lease_id = mounts.namespace_of(&revocation.id).lease_id(&revocation.id);
                 batch.report([SystemEvent::LeaseRevoked { lease_id }]);
                 delete_pending(queue_path, &mut batch);
             }

@@ -150,7 +150,7 @@ impl NodeCluster for NodePort {
     ) -> Result<(), ClusterError> {
         let unsealed = self.0.unsealed().ok_or(ClusterError::NotLeader)?;
         if change == PeerChange::Remove {
-            audit_evidence::before_removal(&unsealed.replication, name).await;
+            audit_evidence::flush_members(&unsealed.replication, |member| member == name).await;
         }
         autopilot::change_peer(&unsealed.raft, change, name, deadline).await
     }

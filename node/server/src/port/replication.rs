@@ -17,13 +17,16 @@ use tracing::Instrument as _;
 use zeroize::Zeroizing;
 
 use super::NodePort;
-use crate::replication::{
-    secondary::operation_tokens,
-    shared::{
-        fence,
-        operations::{Operation, PrimaryUpdate},
+use crate::{
+    replication::{
+        secondary::operation_tokens,
+        shared::{
+            fence,
+            operations::{Operation, PrimaryUpdate},
+        },
+        status,
     },
-    status,
+    tasks::audit_evidence,
 };
 
 impl NodePort {
@@ -55,7 +58,13 @@ impl DrReplication for NodePort {
     }
 
     async fn demote(&self, deadline: Instant) -> Result<(), ClusterError> {
-        self.operation(deadline).await?.demote().await
+        let operation = self.operation(deadline).await?;
+        if let Some(unsealed) = self.0.unsealed() {
+            let node = &unsealed.replication;
+            let members = audit_evidence::flush_members(node, |_| true);
+            tokio::join!(audit_evidence::flush(node), members);
+        }
+        operation.demote().await
     }
 
     async fn secondary_token(

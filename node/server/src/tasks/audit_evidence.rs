@@ -1,9 +1,10 @@
 //! Writes this node's system records, and stores the heads of its audit logs in the cluster.
 //!
 //! Invariants
-//! - No request waits for either. A stop, a seal or a removal waits at most [`FLUSH_TIMEOUT`] for
-//!   each of its flushes, and then continues whatever the outcome.
+//! - No request waits for either. A stop, a seal, a removal or a demotion waits at most
+//!   [`FLUSH_TIMEOUT`] for each of its flushes, and then continues whatever the outcome.
 //! - A running node stores heads at most once in [`COMMIT_INTERVAL`], and only if they have changed.
+//!   The first head of a new device does not wait, because its log could not be attributed.
 //! - A fenced DR primary stores none, because another site may have taken over its data.
 
 use std::{
@@ -11,16 +12,15 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::future::join_all;
 use strongroom_base::errors::format_chain;
 use strongroom_core::{core::Core, evidence};
-use strongroom_kit::Feature;
-use strongroom_raft::RaftId;
 use tokio::time::{sleep, timeout};
 
 use crate::{
     failure_log::FailureLog,
     keys::core_parameters::COMMIT_TIMEOUT,
-    net::member_call::{self, MemberCall},
+    net::member_call::MemberCall,
     replication::shared::{fence, state::Replication},
 };
 
@@ -54,7 +54,7 @@ async fn write_system_records(node: &Replication) {
 }
 
 fn core_for_heads(node: &Replication) -> Option<Arc<Core>> {
-    let may_write = node.cluster.raft.has_leader() && fence::allows_background_work(node);
+    let may_write = node.cluster.raft.has_leader() && fence::cause(node).is_none();
     let core = node.serving.core()?;
     (may_write && evidence::can_store_heads(&core)).then_some(core)
 }
@@ -64,19 +64,22 @@ async fn commit_heads(node: &Replication) {
     let mut failure_log = FailureLog::after(COMMIT_INTERVAL);
     loop {
         chains.wait_for_pending().await;
-        let mut delay = RETRY_DELAY;
         if let Some(core) = core_for_heads(node) {
             let deadline = Instant::now() + COMMIT_TIMEOUT;
             let committed = evidence::commit_heads(&core, chains, deadline).await;
-            if committed.is_ok() {
-                delay = COMMIT_INTERVAL;
-            }
-            let failure = committed.err().map(|error| format_chain(&error));
-            if let Some(reason) = failure_log.failure_to_report(failure) {
+            let Err(error) = committed else {
+                failure_log.clear();
+                // The core is not held meanwhile, because a restore may replace it.
+                drop(core);
+                let _ = timeout(COMMIT_INTERVAL, chains.wait_for_unknown_run()).await;
+                continue;
+            };
+            let reason = format_chain(&error);
+            if failure_log.should_report(&reason) {
                 tracing::warn!("storing the heads of the audit logs failed; retrying: {reason}");
             }
         }
-        sleep(delay).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
@@ -114,22 +117,21 @@ async fn flush_and(node: &Replication, when_written: impl FnOnce()) {
     }
 }
 
-/// On the leader, lets the member `name` store its heads, which it cannot do once it is removed.
-pub(crate) async fn before_removal(node: &Replication, name: &str) {
-    let is_audited = node.serving.core().is_some_and(|core| {
-        core.audit().is_enabled() && core.storage().feature_level() >= Feature::AuditHeads.level()
-    });
-    let members = node.cluster.raft.status().members;
-    let member = members.iter().find(|member| member.info.name == name);
+/// On the leader, lets the other members that `selects` [`flush`], because a removal or a demotion
+/// is about to keep them from storing heads.
+pub(crate) async fn flush_members(node: &Replication, selects: impl Fn(&str) -> bool) {
+    if !core_for_heads(node).is_some_and(|core| core.audit().is_enabled()) {
+        return;
+    }
+    let mut members = node.cluster.raft.status().members;
     // A dead member must not delay its own removal.
-    if let Some(member) = member
-        && member.last_ack.is_some_and(|age| age < FLUSH_TIMEOUT)
-        && is_audited
-    {
-        let (id, deadline) = (RaftId(member.raft_id), Instant::now() + FLUSH_TIMEOUT);
-        let flushed = member_call::send(&node.cluster.forwarder, id, &CALL, &(), deadline).await;
+    members
+        .retain(|it| selects(&it.info.name) && it.last_ack.is_some_and(|age| age < FLUSH_TIMEOUT));
+    let deadline = Instant::now() + FLUSH_TIMEOUT;
+    let calls = node.cluster.ask_others(members, &CALL, &(), deadline);
+    for (member, flushed) in join_all(calls).await {
         if let Err(error) = flushed {
-            tracing::debug!(%error, "a member did not store its audit heads before its removal");
+            tracing::debug!(node = member.info.name, %error, "a member did not store its audit heads");
         }
     }
 }

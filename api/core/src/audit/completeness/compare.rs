@@ -320,7 +320,7 @@ impl<'a> Comparison<'a> {
             };
 
             if interval.absent().is_some() {
-                // The chains of a node's devices can begin with the same system records.
+                // The chains of a node's devices can begin with the same records.
                 let may_replace = |end: &_, segment: &Segment| {
                     segment.previous.number < interval.last
                         && self
@@ -429,7 +429,7 @@ impl<'a> Comparison<'a> {
             (Some(between), Some(end)) => (
                 between,
                 self.kind_of_tail(end, between),
-                "These records lie between a crash and a restart, after the node's last head.",
+                "The node restarted before it had stored a head for these records.",
             ),
             (Some(between), None) if earlier.is_some() => (
                 between,

@@ -19,7 +19,7 @@ use crate::audit::{
     settings::MAX_PREFIX_LEN,
 };
 
-/// Intact logs have about two segments for each head.
+/// Intact logs have about as many segments as heads.
 const MAX_SEGMENTS: usize = 1_000_000;
 /// The number of defects of each kind that are reported.
 const MAX_DEFECTS: usize = 1000;
@@ -75,6 +75,8 @@ pub struct LogScan {
     /// The records at which a segment must end: heads, and those that another segment follows. For
     /// the latter, the file in which it last did.
     boundaries: HashMap<ChainLink, Option<usize>>,
+    /// The first records of the runs. A segment begins at each, so what precedes it stays apart.
+    starts: HashSet<ChainLink>,
     pub(super) modified: Vec<(Location, Defect)>,
     /// Apart from `modified`, so that they cannot use up its limit.
     pub(super) other_defects: Vec<(Location, Defect)>,
@@ -148,7 +150,9 @@ impl LogScan {
     #[must_use]
     pub fn new(heads: AuditHeadsResponse) -> Self {
         let links = heads.runs.iter().flat_map(|run| &run.heads);
+        let starts = heads.runs.iter().filter_map(|run| run.heads.first());
         Self {
+            starts: starts.filter_map(link_of).collect(),
             boundaries: links.filter_map(link_of).map(|it| (it, None)).collect(),
             heads,
             files: Vec::new(),
@@ -195,9 +199,7 @@ impl LogScan {
             self.other_defects.push((at, Defect::Misplaced(link)));
         }
 
-        // A head is a segment by itself, which separates the first record of a run from the rest.
-        let is_boundary = |link| self.boundaries.contains_key(link);
-        let continued = if is_boundary(&previous) || is_boundary(&link) {
+        let continued = if self.boundaries.contains_key(&previous) || self.starts.contains(&link) {
             None
         } else {
             self.segments.remove(&previous)

@@ -114,7 +114,7 @@ fn intact_logs_raise_nothing_however_they_were_collected() {
         ],
     ] {
         let report = check(&runs, &files, &CompletenessScope::default());
-        assert_eq!(brief(&report), "", "{:?}", files.iter().map(Vec::len));
+        assert_eq!(brief(&report), "", "{} files", files.len());
         let confirmed = report.logs.iter().map(|log| log.confirmed);
         assert_eq!(Vec::from_iter(confirmed), [30, 30]);
     }
@@ -196,7 +196,7 @@ fn a_log_that_was_cut_while_its_node_was_stopped_is_found() {
     let runs = [a.run(&[1, 10, 20], true), continued.run(&[16, 30], true)];
     let files = [continued.file(1..=30)];
     let report = check(&runs, &files, &CompletenessScope::default());
-    assert_eq!(brief(&report), "Altered a 11-20");
+    assert_eq!(brief(&report), "Altered a 11-20, Unconfirmed a 11-15");
 }
 
 #[test]

@@ -25,7 +25,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Failure, Lease, ZeroizingVec, random, response, time::UnixMillis};
-use strongroom_responses::events::SystemEvent;
 
 pub(crate) use self::{
     by_owner::revoke_by_owner,
@@ -382,8 +381,6 @@ pub(crate) async fn process_expiry_entry(
     match read(storage, &target).await {
         Ok(Some(stored_lease)) if stored_lease.entry.is_expired(now_ms) => {
             revoke(&stored_lease, now_ms, batch)?;
-            let lease_id = stored_lease.id.clone();
-            batch.report([SystemEvent::LeaseExpired { lease_id }]);
             expired.push(stored_lease.id);
         }
         Ok(_) => {}
