@@ -112,7 +112,7 @@ pub enum AccessCondition {
     ExternalGroup,
     /// It depends on the role or user of the entity's login.
     Login,
-    /// The entity of this role or user is disabled, or its policies take the access away.
+    /// The entity of this role or user gives the access, or takes it away.
     Entity,
     /// The token role grants it through the entity of one of its `allowed_entity_aliases`.
     EntityAlias,
@@ -210,7 +210,7 @@ impl AccessCondition {
             Self::Template => "the values of an identity template",
             Self::ExternalGroup => "membership in an external group",
             Self::Login => "the role or user of the login",
-            Self::Entity => "its entity, which is denied",
+            Self::Entity => "its entity",
             Self::EntityAlias => "the entity alias of its token",
             Self::ControlGroup => "the approval of a control group",
             Self::Mfa => "MFA at login",

@@ -672,7 +672,7 @@ async fn a_token_role_is_listed_for_a_choice_of_its_policies_and_for_its_entity_
     }
     let role = json!({ "allowed_policies": "reads,sudo,denies" });
     bank.set("auth/token/roles/split", role).await;
-    let report = bank.report("path=sys/audit").await;
+    let report = bank.report("sys/audit").await;
     assert_eq!(
         outline(&report["granted"]),
         ["token_role auth/token/roles/split"]
@@ -688,11 +688,27 @@ async fn a_token_role_is_listed_for_a_choice_of_its_policies_and_for_its_entity_
         let role = json!({ "allowed_policies": "default", "allowed_entity_aliases": alias });
         bank.set(&format!("auth/token/roles/{name}"), role).await;
     }
-    let report = bank.report("path=secret/shop/db").await;
+    let report = bank.report("secret/shop/db").await;
     let mut granted = outline(&report["granted"]);
     granted.retain(|entry| entry.starts_with("token_role"));
     assert_eq!(
         granted,
         ["token_role auth/token/roles/matching entity_alias"]
+    );
+}
+
+#[tokio::test]
+async fn an_approle_role_that_has_access_through_its_entity_is_listed() {
+    let bank = Bank::new().await;
+    bank.0.role(json!({})).await;
+    let login = bank.0.log_in(0).await.json();
+    let entity = login["auth"]["entity_id"].as_str().unwrap();
+    let policies = json!({ "policies": "shop" });
+    bank.set(&format!("identity/entity/id/{entity}"), policies)
+        .await;
+    let granted = outline(&bank.report("secret/shop/db").await["granted"]);
+    assert!(
+        granted.contains(&"role auth/approle/role/r entity".to_owned()),
+        "{granted:?}"
     );
 }

@@ -289,8 +289,12 @@ impl RekeyArgs {
             error.with_context(&format!("Error initializing {}", variant.operation_verb))
         })?;
         let response = response_data(response);
-        if !self.key_holders.is_empty() && response.get("key_holders").is_none() {
-            cx.print_stderr("WARNING! The server has ignored -key-holders, which needs 0.5.0.");
+        // Only a caller with a token gets the names back.
+        let is_ignored = api.has_token() && response.get("key_holders").is_none();
+        if !self.key_holders.is_empty() && is_ignored {
+            cx.print_stderr(
+                "WARNING! The server has not confirmed -key-holders, which needs 0.5.0.",
+            );
         }
         if response.get("complete") == Some(&Value::Bool(true)) {
             return print_new_shares(cx, &response, variant);

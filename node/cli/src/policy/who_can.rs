@@ -50,7 +50,7 @@ impl PolicyWhoCanCommand {
         api.disable_wrapping();
         let query = [
             ("capability".to_owned(), self.capability.clone()),
-            ("path".to_owned(), self.path.clone()),
+            ("path".to_owned(), self.path.trim().to_owned()),
         ];
         let response = api.call_with_query(Method::GET, "sys/policies/who-can", &query);
         let response = response.map_err(|error| {

@@ -19,7 +19,7 @@ pub(crate) async fn show_who_can(user: ConsoleUser, QueryParams(query): QueryPar
     let capability = query.get_non_empty("capability").unwrap_or("read");
     let mut result = Html::default();
     if let Some(path) = query.get_non_empty("path") {
-        let parameters = [("path", path), ("capability", capability)];
+        let parameters = [("path", path.trim()), ("capability", capability)];
         let response = user
             .get_with_query("sys/policies/who-can", &parameters)
             .await;

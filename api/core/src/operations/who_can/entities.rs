@@ -101,7 +101,10 @@ async fn report_personal_logins(
         match login.with_entity {
             // Only there is it certain that every login of the user gets this entity.
             Some(together) if method.mount.kind == "userpass" => decision = together,
-            Some(together) if !together.is_granted => {
+            Some(together) if together.is_granted != decision.is_granted => {
+                if together.is_granted {
+                    decision = together;
+                }
                 decision.entry.conditions.insert(AccessCondition::Entity);
             }
             Some(_) | None => {}

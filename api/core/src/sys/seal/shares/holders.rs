@@ -132,7 +132,8 @@ fn check_may_name(
 
 fn wrong_share() -> Data<VerifyKeyResponse> {
     tracing::warn!("an incorrect key share was rejected");
-    let message = "The share is NOT valid: it has a typing error, or belongs to another key.";
+    let message = "The share is NOT valid: it has a typing error, or belongs to another key. The \
+                   shares of a rekey become valid only when that rekey has been verified.";
     unrecorded(Some(false), message)
 }
 
