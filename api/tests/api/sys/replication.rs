@@ -29,7 +29,7 @@ const SECONDARY_TOKEN: &str = "sys/replication/dr/primary/secondary-token";
 const SERVED: &str = "
     GET health, GET init, POST init*, GET leader, GET seal-status, GET seal-backend-status, POST unseal, POST seal, POST step-down,
     GET ha-status, GET key-status, GET key-holders, POST key-holders/verify, GET metrics, LIST version-history, GET nodes*, GET loggers*, POST loggers*, DELETE loggers*,
-    GET check*, GET config/state/sanitized, GET host-info, GET in-flight-req, GET monitor, POST sealwrap/discard-backups, GET sealwrap/report,
+    GET audit-heads, GET check*, GET config/state/sanitized, GET host-info, GET in-flight-req, GET monitor, POST sealwrap/discard-backups, GET sealwrap/report,
     GET replication/status, GET replication/dr/status, GET replication/performance/status,
     GET replication/dr/secondary/generate-operation-token/attempt, DELETE replication/dr/secondary/generate-operation-token/attempt,
     POST replication/dr/secondary/generate-*, POST replication/dr/secondary/promote, POST replication/dr/secondary/update-primary,
