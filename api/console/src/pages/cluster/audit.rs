@@ -42,29 +42,31 @@ async fn render_page(user: &ConsoleUser, params: &FormParams, error: Option<&str
                      is executed, and its response before that is sent."
                 }
                 @if !devices.is_empty() {
-                    table.gap-above {
-                        caption.sr-only { "Audit devices" }
-                        thead {
-                            tr {
-                                th scope="col" { "Device" }
-                                th scope="col" { "Type" }
-                                th scope="col" { "Destination" }
-                                th scope="col" { "System records" }
-                                th scope="col" { span.sr-only { "Action" } }
-                            }
-                        }
-                        tbody {
-                            @for (path, device) in &devices {
+                    div.scroll tabindex="0" role="region" aria-label="Audit device list" {
+                        table.gap-above {
+                            caption.sr-only { "Audit devices" }
+                            thead {
                                 tr {
-                                    td.mono { (path) }
-                                    td { (device.r#type) }
-                                    td.mono { (destination(device).unwrap_or_default()) }
-                                    td { @if has_system_records(device) { "Yes" } @else { "No" } }
-                                    td.numeric {
-                                        @if user.preloaded_capabilities.allows("delete", "sys/audit/") {
-                                            form method="post" action="/ui/cluster/audit" {
-                                                button.button.danger name="disable" value=(path) {
-                                                    "Disable" span.sr-only { " " (path) }
+                                    th scope="col" { "Device" }
+                                    th scope="col" { "Type" }
+                                    th scope="col" { "Destination" }
+                                    th scope="col" { "System records" }
+                                    th scope="col" { span.sr-only { "Action" } }
+                                }
+                            }
+                            tbody {
+                                @for (path, device) in &devices {
+                                    tr {
+                                        td.mono { (path) }
+                                        td { (device.r#type) }
+                                        td.mono { (destination(device).unwrap_or_default()) }
+                                        td { @if has_system_records(device) { "Yes" } @else { "No" } }
+                                        td.numeric {
+                                            @if user.preloaded_capabilities.allows("delete", "sys/audit/") {
+                                                form method="post" action="/ui/cluster/audit" {
+                                                    button.button.danger name="disable" value=(path) {
+                                                        "Disable" span.sr-only { " " (path) }
+                                                    }
                                                 }
                                             }
                                         }

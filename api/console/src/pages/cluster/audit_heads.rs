@@ -45,17 +45,19 @@ pub(super) async fn render(user: &ConsoleUser) -> Html {
                      the logs below, and check that they are complete with "
                     code { "strongroom audit verify -cluster FILE…" }
                 }
-                table.gap-above {
-                    (page::table_head("Audit logs", &headings))
-                    tbody {
-                        @for row in rows.iter().take(MAX_LOGS) {
-                            tr {
-                                td.mono { (row.last_run.node) }
-                                td.mono { (row.last_run.device) }
-                                td { (render_time(&row.first.time)) }
-                                td { (render_time(&row.last.time)) }
-                                td { (format_number(row.last.number)) }
-                                td { @if row.last_run.is_closed { "Closed" } @else { "Open" } }
+                div.scroll tabindex="0" role="region" aria-label="Audit logs" {
+                    table.gap-above {
+                        (page::table_head("Audit logs", &headings))
+                        tbody {
+                            @for row in rows.iter().take(MAX_LOGS) {
+                                tr {
+                                    td.mono { (row.last_run.node) }
+                                    td.mono { (row.last_run.device) }
+                                    td { (render_time(&row.first.time)) }
+                                    td { (render_time(&row.last.time)) }
+                                    td { (format_number(row.last.number)) }
+                                    td { @if row.last_run.is_closed { "Closed" } @else { "Open" } }
+                                }
                             }
                         }
                     }

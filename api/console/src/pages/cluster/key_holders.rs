@@ -80,15 +80,17 @@ fn render_list(status: &KeyHoldersResponse) -> Html {
             @if let Some(due) = &status.due_time { " Due: " (text::render_time(due)) "." }
         }
         @if !status.holders.is_empty() {
-            table {
-                (page::table_head("Key holders", &["Share", "Holder", "Verified", "Verified by"]))
-                tbody {
-                    @for holder in &status.holders {
-                        tr {
-                            td { (holder.share) }
-                            td { (holder.name) }
-                            td { (text::render_time(holder.verify_time.as_deref().unwrap_or("Never"))) }
-                            td { (holder.verified_by) }
+            div.scroll tabindex="0" role="region" aria-label="Key holder list" {
+                table {
+                    (page::table_head("Key holders", &["Share", "Holder", "Verified", "Verified by"]))
+                    tbody {
+                        @for holder in &status.holders {
+                            tr {
+                                td { (holder.share) }
+                                td { (holder.name) }
+                                td { (text::render_time(holder.verify_time.as_deref().unwrap_or("Never"))) }
+                                td { (holder.verified_by) }
+                            }
                         }
                     }
                 }
