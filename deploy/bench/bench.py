@@ -1,7 +1,7 @@
 """Measures three-node clusters of Strongroom, Vault and OpenBao; started by deploy/bench/run.
 
 The default run is in headline.py, --isolation in isolation.py, --backup in backup.py, --dr in dr.py, --scale-out in scale_out.py,
---check in check.py, --who-can in who_can.py, and the other modes are here.
+--check in check.py, --who-can in who_can.py, --recover-mount in mount_recovery.py, and the other modes are here.
 
 In: the binaries. Out: a table on standard output and, if asked, JSON. Everything runs on 127.0.0.1 in a temporary
 directory that is removed at the end; every process started is ended by its pid.
@@ -32,6 +32,7 @@ import check
 import dr
 import headline
 import isolation
+import mount_recovery
 import scale_out
 import who_can
 from clients import KEY_EXCHANGES
@@ -462,6 +463,8 @@ def main():
     parser.add_argument("--who-can", action="store_true", help="measure only `policy who-can` with many policies and entities")
     parser.add_argument("--policies", type=positive, default=1000, metavar="N", help="with --who-can")
     parser.add_argument("--entities", type=positive, default=10_000, metavar="N", help="with --who-can")
+    parser.add_argument("--recover-mount", action="store_true", help="measure only `secrets recover`, beside a restore")
+    parser.add_argument("--secrets", type=positive, default=100_000, metavar="N", help="with --recover-mount")
     parser.add_argument("--many-keys", type=int, metavar="N", help="measure only what a GET costs among so many keys, beside --keys")
     parser.add_argument("--scrub", action="store_true", help="measure only what a running scrub costs")
     parser.add_argument("--scrub-rate", type=int, metavar="MIB", help="with --scrub: MiB per second, instead of the default scrub_rate")
@@ -486,6 +489,9 @@ def main():
         parser.error("--check cannot be combined with another mode or --compare")
     if args.who_can and (other_mode or args.isolation or args.backup or args.dr or args.scale_out or args.check or args.compare):
         parser.error("--who-can cannot be combined with another mode or --compare")
+    excluded = (other_mode, args.isolation, args.backup, args.dr, args.scale_out, args.check, args.who_can, args.compare, args.plot, args.key_exchange)
+    if args.recover_mount and any(excluded):
+        parser.error("--recover-mount cannot be combined with another mode, --compare, --plot or --key-exchange")
     if args.only in DR_PARTS and not args.dr:
         parser.error(f"--only {args.only} needs --dr")
     if (args.only in SCALE_OUT_PARTS or args.round_trips) and not args.scale_out:
@@ -513,6 +519,8 @@ def main():
             check.run(args)
         elif args.who_can:
             who_can.run(args)
+        elif args.recover_mount:
+            mount_recovery.run(args)
         elif args.dr:
             dr.run(args)
         elif args.scale_out:

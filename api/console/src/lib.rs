@@ -80,6 +80,10 @@ pub fn router() -> Router {
             "/ui/secrets/{*path}",
             get(secrets::show_secret_or_folder).post(secrets::submit_secret_form),
         )
+        .route(
+            secrets::recover_mount::URL,
+            get(secrets::recover_mount::show_form).post(secrets::recover_mount::recover),
+        )
         .route("/ui/access/", get(access::redirect_to_first_tab))
         .route(
             "/ui/access/ask",

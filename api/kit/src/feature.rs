@@ -134,6 +134,9 @@ pub enum Feature {
     AuditHeads,
     /// `sys/policies/who-can` lists who has access to a path.
     WhoCan,
+    /// A mount is recovered from a backup, and is stored as staged until it is complete. Its values
+    /// are copied as they are, so no backup may have a higher level than this one.
+    MountRecovery,
 }
 
 impl Feature {
@@ -188,7 +191,8 @@ impl Feature {
             | Self::KeyHolders
             | Self::SystemAuditRecords
             | Self::AuditHeads
-            | Self::WhoCan => 5,
+            | Self::WhoCan
+            | Self::MountRecovery => 5,
         }
     }
 
@@ -208,6 +212,7 @@ impl Feature {
             Self::SystemAuditRecords => "writing system records",
             Self::AuditHeads => "verifying audit logs against the cluster",
             Self::WhoCan => "listing who has access to a path",
+            Self::MountRecovery => "recovering a mount",
             Self::SubgroupRows => "storing subgroups as rows",
             Self::ContinuousBackup => "continuous backup",
             Self::Replication => "DR replication",

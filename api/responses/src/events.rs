@@ -62,6 +62,17 @@ pub enum SystemEvent {
     },
     /// A restore, or the full copy of a DR secondary, has replaced all data.
     DataReplaced,
+    /// A secrets engine was copied from a backup, and is enabled.
+    MountRecovered {
+        /// The full path of the new mount.
+        mount_point: String,
+        /// The type of the mount.
+        mount_type: String,
+        /// The full path that it has in the backup.
+        source: String,
+        /// The time of the copied state, in RFC 3339 format.
+        snapshot_time: String,
+    },
     /// The cluster has a new role in DR replication.
     DrRoleChanged {
         /// `disabled`, `primary` or `secondary`.

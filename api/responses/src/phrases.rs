@@ -44,6 +44,8 @@ pub const REQUEST_HELD: &str = "held by a control group";
 pub const JSON_INPUT: &str = "JSON input";
 /// Starts the error of a search that has found nothing.
 pub const NOT_IN_BACKUP: &str = "the backups have no such secret";
+/// Starts the error of a search that has not found a mount.
+pub const MOUNT_NOT_IN_BACKUP: &str = "the backups have no mount";
 /// Starts the error of a recovery that would replace a live secret.
 pub const SECRET_EXISTS: &str = "a secret exists at this path";
 /// In the error for an `update-primary` request that has neither a token nor addresses.

@@ -1,4 +1,4 @@
-//! Continuous backup, snapshot schedules and loaded snapshots.
+//! Continuous backup, snapshot schedules, loaded snapshots and the recovery of mounts.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -149,5 +149,44 @@ pub struct LoadedSnapshotResponse {
     /// The log index of the snapshot's data.
     pub snapshot_index: u64,
     /// The time of the snapshot's data, in RFC 3339 format.
+    pub snapshot_time: String,
+}
+
+/// How far the recovery of a mount is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
+pub enum MountRecoveryStatus {
+    /// The leader is looking for the mount in the backups.
+    #[default]
+    Searching,
+    /// The leader is copying its values.
+    Copying,
+    /// The mount is enabled.
+    Complete,
+    /// The leader has changed, and no mount was created. The recovery can be started again.
+    Interrupted,
+}
+
+/// The recovery of a whole mount.
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+pub struct MountRecoveryResponse {
+    /// The value for `resume`, and the UUID of the new mount.
+    pub recovery_id: String,
+    /// `searching`, `copying`, `complete`, or `interrupted` by a change of leader. A recovery that
+    /// has failed returns an error instead.
+    pub status: MountRecoveryStatus,
+    /// The full path of the new mount, once it is complete.
+    pub path: String,
+    /// The type of the new mount, once it is complete.
+    pub r#type: String,
+    /// The number of stored values that were copied so far.
+    pub values: u64,
+    /// The log index of the copied state.
+    pub snapshot_index: u64,
+    /// The time of the copied state, in RFC 3339 format. Empty until it is found, and after a change
+    /// of leader.
     pub snapshot_time: String,
 }

@@ -44,6 +44,7 @@ mod limits;
 mod listener_options;
 mod loaded_snapshot;
 mod login_rules;
+mod mount_recovery;
 mod mounts;
 mod name_case;
 #[path = "../oracle/mod.rs"]

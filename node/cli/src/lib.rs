@@ -30,6 +30,7 @@ pub mod logical;
 pub mod login;
 pub mod migrate;
 pub mod monitor;
+mod mount_recovery;
 mod mounts;
 pub mod namespaces;
 mod oidc;

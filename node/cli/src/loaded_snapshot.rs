@@ -76,6 +76,15 @@ impl RunCommand for SnapshotUnloadCommand {
     }
 }
 
+/// Only a restore has `-list`.
+pub(crate) fn refuse_listing(point: &PointInTime) -> Result<(), CliError> {
+    if point.list {
+        let hint = "To list a backup's chains, run: operator raft snapshot restore -list -from=…";
+        return Err(CliError::Local(hint.to_owned()));
+    }
+    Ok(())
+}
+
 /// Loads `file`, or else the backup that `point` selects, and returns the server's response.
 pub(crate) fn load(
     cx: &mut CommandContext<'_>,
@@ -83,10 +92,7 @@ pub(crate) fn load(
     point: &PointInTime,
     ttl_secs: Option<u64>,
 ) -> Result<Value, CliError> {
-    if point.list {
-        let hint = "To list a backup's chains, run: operator raft snapshot restore -list -from=…";
-        return Err(CliError::Local(hint.to_owned()));
-    }
+    refuse_listing(point)?;
     let target = match ttl_secs {
         Some(ttl_secs) => format!("{LOAD_PATH}?ttl={ttl_secs}"),
         None => LOAD_PATH.to_owned(),

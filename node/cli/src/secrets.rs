@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+pub use super::mount_recovery::SecretsRecoverCommand;
 use super::{
     CliError, CommandContext,
     mounts::{
@@ -31,6 +32,15 @@ pub enum SecretsCommand {
     /// Its data is kept, and its leases are revoked.
     #[command(after_help = "Example:\n  $ strongroom secrets move kv/ old/")]
     Move(WithServer<MoveMountCommand<false>>),
+    /// Recover a whole secrets engine from a backup, without a restore.
+    ///
+    /// The leader searches its continuous backup and scheduled snapshots for the last state before
+    /// the mount was disabled, and copies it with its settings, keys and all versions. Nothing that
+    /// exists is changed, and the mount appears only when it is complete. This works for KV,
+    /// transit, PKI, SSH, TOTP and KMIP, and needs sudo in the root namespace.
+    #[command(after_help = "Examples:\n  $ strongroom secrets recover transit/\n  \
+        $ strongroom secrets recover -until=2026-01-31T14:05:00Z -to=old/ kv/")]
+    Recover(WithServer<WithFormat<SecretsRecoverCommand>>),
     /// Change the settings of a secrets engine.
     ///
     /// Omitted settings are unchanged.
@@ -45,6 +55,7 @@ impl RunCommand for SecretsCommand {
             Self::Enable(command) => command.run(cx),
             Self::List(command) => command.run(cx),
             Self::Move(command) => command.run(cx),
+            Self::Recover(command) => command.run(cx),
             Self::Tune(command) => command.run(cx),
         }
     }

@@ -54,6 +54,7 @@ mod loaded_snapshot;
 mod managed_keys;
 mod members;
 mod misconfigured;
+mod mount_search;
 mod multiseal;
 mod namespaces;
 mod plugins;

@@ -40,7 +40,7 @@ pub(crate) fn put(cluster: &Cluster, path: &str, body: &Value) -> Vec<u8> {
     response.body
 }
 
-fn crl_number(cluster: &Cluster) -> u64 {
+pub(crate) fn crl_number(cluster: &Cluster) -> u64 {
     // The OID 2.5.29.20 and the tag of the extension's value, which holds an INTEGER.
     const EXTENSION: [u8; 6] = [0x06, 0x03, 0x55, 0x1d, 0x14, 0x04];
     let der = cluster.client(1).get("pki/crl").expect(200).body;

@@ -36,6 +36,7 @@ PAGES = {
     "quotas": "/ui/cluster/quotas",
     "wrap": "/ui/wrap",
     "enable": "/ui/enable/secret",
+    "recover-mount": "/ui/recover-mount",
     "policies": "/ui/access/policies",
     "policy": "/ui/access/policies/shop?path=secret/data/shop/stripe",
     "ask": "/ui/access/ask",

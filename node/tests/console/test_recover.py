@@ -46,3 +46,27 @@ def test_take_a_snapshot_and_recover_without_its_id(admin, server):
         assert server.ask("GET", "secret/data/gone/key")["data"]["data"] == {"password": "original"}
     finally:
         server.ask("DELETE", f"{auto}/config/now")
+
+
+@pytest.mark.own_faults
+def test_recover_a_disabled_secrets_engine(admin, server):
+    auto = "sys/storage/raft/snapshot-auto"
+    server.write("sys/mounts/lost-keys", type="transit")
+    server.write("lost-keys/keys/k", type="aes256-gcm96")
+    ciphertext = server.ask("POST", "lost-keys/encrypt/k", {"plaintext": "YQ=="})["data"]["ciphertext"]
+    server.write(f"{auto}/config/engine", interval="24h", storage_type="local", path_prefix=str(server.home), file_prefix="engine")
+    try:
+        wait_for(lambda: server.ask("GET", f"{auto}/status/engine")["data"]["healthy"])
+        admin.go("/ui/secrets/").press("Recover a secrets engine").field("path", "lost-keys").press("Recover")
+        assert "already in use" in admin.text
+        server.ask("DELETE", "sys/mounts/lost-keys")
+        admin.field("until", "yesterday").press("Recover")
+        assert "Enter the time with its zone" in admin.text
+        admin.field("until", "").press("Recover")
+        while "Wait for the result" in admin.text:
+            admin.press("Wait for the result")
+        assert "was recovered at lost-keys/" in admin.text and "version numbers" in admin.text
+        assert server.ask("POST", "lost-keys/decrypt/k", {"ciphertext": ciphertext})["data"]["plaintext"] == "YQ=="
+    finally:
+        server.ask("DELETE", f"{auto}/config/engine")
+        server.ask("DELETE", "sys/mounts/lost-keys")

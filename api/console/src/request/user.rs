@@ -72,8 +72,10 @@ pub(crate) const DISASTER_RECOVERY_PATHS: [&str; 8] = [
     "sys/replication/dr/secondary/enable",
     "sys/storage/raft/backup/status",
 ];
+pub(crate) const RECOVER_MOUNT_PATH: &str = "sys/storage/raft/snapshot-recover-mount";
 /// The paths whose capabilities decide whether individual buttons are shown.
-const BUTTON_PATHS: [&str; 4] = [
+const BUTTON_PATHS: [&str; 5] = [
+    RECOVER_MOUNT_PATH,
     "sys/mounts/",
     "sys/auth/",
     "sys/audit/",

@@ -2,7 +2,10 @@
 //!
 //! `request.recovery()` is set if the request recovers a secret from a loaded snapshot.
 
-use std::{borrow::Cow, sync::OnceLock};
+use std::{
+    borrow::Cow,
+    sync::{LazyLock, OnceLock},
+};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use http::StatusCode;
@@ -23,8 +26,14 @@ use crate::{
     },
     message::error::{ApiError, HttpErrorMapping as _},
     state::{core::Core, mounts, namespaces::Namespace, token::AuthenticatedCaller},
-    sys::LocalNode,
+    sys::{LocalNode, snapshot_paths::RECOVER_MOUNT_PATH},
 };
+
+/// The fields of a mount's recovery. None is a secret, and auditors need to read them.
+#[rustfmt::skip]
+static MOUNT_RECOVERY_KEYS: LazyLock<[String; 9]> = LazyLock::new(|| {
+    ["path", "to", "until", "upload", "resume", "recovery_id", "status", "type", "snapshot_time"].map(str::to_owned)
+});
 
 /// For a request without a valid token, the size limit of each of these parts of a record: the
 /// path, the token, the error, the request data, and the sum of all header values.
@@ -223,6 +232,13 @@ impl<'a> AuditTrail<'a> {
             let mount = mount.get_or_insert_default();
             mount.plain_request_keys = &kmip::PLAINTEXT_KEYS;
             mount.plain_response_keys = &kmip::PLAINTEXT_KEYS;
+        }
+
+        if let Some(mount) = &mut mount
+            && request.path.strip_prefix("sys/") == Some(RECOVER_MOUNT_PATH)
+        {
+            mount.plain_request_keys = &*MOUNT_RECOVERY_KEYS;
+            mount.plain_response_keys = &*MOUNT_RECOVERY_KEYS;
         }
 
         let mut record = AuditRecord {

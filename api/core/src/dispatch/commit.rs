@@ -66,7 +66,7 @@ impl Execution<'_> {
 
         // A concurrent deletion of the namespace removes its data, and would miss this write.
         if let Some(system_mount) = self.routed.mounts.system_mount(self.routed.namespace) {
-            Box::pin(system_mount.require_same_namespace_state(self.storage, &mut batch)).await?;
+            Box::pin(system_mount.require_same_state(self.storage, &mut batch)).await?;
         }
 
         let mut rendered = response.render(&self.routed.request.request_id.to_string())?;

@@ -55,6 +55,7 @@ impl Operations for Sys {
             keys::seal_keys::endpoints(),
             restore::snapshot::endpoints(),
             restore::snapshot_load::endpoints(),
+            restore::mount_recovery::endpoints(),
         ];
         parts.into_iter().flatten().collect()
     }

@@ -237,7 +237,10 @@ impl ImpactKind {
             }
             Self::AccessChanged => "{n} change(s) to policies, entities or groups are undone",
             Self::MountsLost => "{n} mount(s) are removed with their data",
-            Self::MountsRevived => "{n} disabled mount(s) return with their data",
+            Self::MountsRevived => {
+                "{n} disabled mount(s) return with their data; `secrets recover` brings back a KV, \
+                 transit, PKI, SSH, TOTP or KMIP mount without a restore"
+            }
             Self::MountsNotKeepable => {
                 "{n} mount(s) lose keys and cannot be kept, because their paths conflict with the \
                  snapshot's mounts or namespaces"

@@ -14,6 +14,7 @@ use super::{
     audit_budget::AuditBudget,
     effective_policies::PolicyCache,
     loaded_snapshot::LoadedSnapshotSlot,
+    mount_recoveries::MountRecoveries,
     mounts::{LeaseLimits, MountTable, MountTableCache, NodeLockoutConfig},
     secret_searches::SecretSearches,
     supplied_credentials::SuppliedCredentials,
@@ -67,6 +68,7 @@ pub struct Core {
     attempts: OperatorAttempts,
     loaded_snapshot: LoadedSnapshotSlot,
     secret_searches: SecretSearches,
+    mount_recoveries: MountRecoveries,
     self_initialization: OnceLock<SuppliedCredentials>,
     lockout: NodeLockoutConfig,
     irrevocable_lease_removal: Option<Duration>,
@@ -98,6 +100,7 @@ impl Core {
             attempts: OperatorAttempts::default(),
             loaded_snapshot: LoadedSnapshotSlot::default(),
             secret_searches: SecretSearches::default(),
+            mount_recoveries: MountRecoveries::default(),
             self_initialization: OnceLock::new(),
             lockout: NodeLockoutConfig::default(),
             irrevocable_lease_removal: None,
@@ -323,6 +326,10 @@ impl Core {
 
     pub(crate) fn secret_searches(&self) -> &SecretSearches {
         &self.secret_searches
+    }
+
+    pub(crate) fn mount_recoveries(&self) -> &MountRecoveries {
+        &self.mount_recoveries
     }
 
     /// The name and ID of the cluster.

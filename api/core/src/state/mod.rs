@@ -31,6 +31,7 @@ pub(crate) mod key_holders;
 pub(crate) mod leases;
 pub(crate) mod loaded_snapshot;
 pub(crate) mod managed_keys;
+pub(crate) mod mount_recoveries;
 pub(crate) mod mount_storage;
 pub mod mounts;
 pub mod namespaces;

@@ -441,11 +441,12 @@ pub(crate) fn to_batch(mount_storage: &MountStorage<'_>, changes: ReadWriteSet) 
     }
 
     // Without this precondition, a conversion after a change of the mount's layer could miss these
-    // writes. A follower's write needs none: it is conditional on the whole mount table.
+    // writes, and so could the recovery of a mount that is disabled meanwhile. A follower's write
+    // needs none: it is conditional on the whole mount table.
     let has_secrets = writes
         .iter()
         .any(|write| write.wrapped && write.value.is_some());
-    if has_secrets
+    if (has_secrets || (!writes.is_empty() && mount_storage.mount.is_recoverable()))
         && mount_storage.mount.may_change_seal_wrap()
         && !mount_storage.storage.tracks_read_set()
     {

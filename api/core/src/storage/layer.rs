@@ -163,11 +163,19 @@ pub(crate) struct LayerSource {
     pub(crate) path: String,
     /// The log index of the record's write that was read.
     pub(crate) mod_index: u64,
+    pub(crate) rules: WriteRules,
+    /// Extracts `rules` from a stored record.
+    pub(crate) rules_of: fn(&[u8]) -> Option<WriteRules>,
+}
+
+/// What a [`LayerSource`] prescribes for writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct WriteRules {
     pub(crate) layer: Layer,
     /// Whether writes need [undo records](super::synchronous).
     pub(crate) is_synchronous: bool,
-    /// Extracts `layer` and `is_synchronous` from a stored record.
-    pub(crate) layer_of: fn(&[u8]) -> Option<(Layer, bool)>,
+    /// Whether the values are being deleted.
+    pub(crate) is_disabled: bool,
 }
 
 impl Storage {
@@ -182,18 +190,17 @@ impl Storage {
         source: &LayerSource,
     ) -> Result<bool, StorageError> {
         let entry = self.get(&source.path, Layer::Barrier).await?;
-        let layer = entry.and_then(|entry| (source.layer_of)(&entry.value));
-        Ok(layer.is_some_and(|(layer, _)| layer != source.layer))
+        let rules = entry.and_then(|entry| (source.rules_of)(&entry.value));
+        Ok(rules.is_some_and(|rules| rules.layer != source.rules.layer))
     }
 
-    /// The precondition that the record still prescribes the same layer and undo records.
+    /// The precondition that the record still prescribes the same [`WriteRules`].
     pub(super) async fn same_layer_precondition(
         &self,
         source: &LayerSource,
     ) -> Result<(Vec<u8>, Precondition), StorageError> {
-        let is_same = |entry: &StorageEntry| {
-            Ok((source.layer_of)(&entry.value) == Some((source.layer, source.is_synchronous)))
-        };
+        let is_same =
+            |entry: &StorageEntry| Ok((source.rules_of)(&entry.value) == Some(source.rules));
         self.unchanged_precondition(&source.path, source.mod_index, is_same)
             .await
     }

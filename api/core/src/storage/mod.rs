@@ -62,7 +62,7 @@ pub use self::{
 pub(crate) use self::{
     batch::{EncryptedBatch, StoredKeyMemo, encrypt},
     cursor::FolderCursor,
-    layer::{LayerRule, LayerSource},
+    layer::{LayerRule, LayerSource, WriteRules},
     reencrypt::{ConversionScope, ReencryptOutcome, ReencryptedValue, RequiredSeals},
 };
 #[doc(hidden)]

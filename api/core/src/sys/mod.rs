@@ -11,7 +11,7 @@ pub(crate) mod mounts;
 pub(crate) mod node;
 mod operations;
 pub(crate) mod policy_routes;
-mod policy_warnings;
+pub(crate) mod policy_warnings;
 pub mod reference;
 pub(crate) mod seal;
 pub(crate) mod snapshot_paths;

@@ -10,7 +10,11 @@ use super::{
     Sys,
     policy_routes::{PolicyRoutes, kv_v2_path},
 };
-use crate::state::policy::{ReviewedPolicy, ReviewedRule, RulePath, RuleRestriction};
+use crate::state::{
+    mounts::Mount,
+    namespaces::Namespace,
+    policy::{ReviewedPolicy, ReviewedRule, RulePath, RuleRestriction},
+};
 
 /// More warnings could exceed the size of the headers that a proxy accepts.
 const MAX_WARNINGS: usize = 3;
@@ -68,7 +72,7 @@ impl RuleWarnings {
 
 /// A change of the paths at which a mount is served.
 #[derive(Clone, Copy)]
-pub(super) enum MountPathChange<'p> {
+pub(crate) enum MountPathChange<'p> {
     /// The mount has moved from this full path.
     MovedFrom(&'p str),
     UpgradedToKvVersion2,
@@ -104,7 +108,10 @@ impl MountPathChange<'_> {
 
     /// Adds warnings about the rules that no longer apply to the mount at the full path `mount_path`.
     pub(super) async fn warn(self, sys: &Sys, mount_path: &str, response: Response) -> Response {
-        match self.rules_left_behind(sys, mount_path).await {
+        match self
+            .rules_left_behind(sys, &sys.namespace, mount_path)
+            .await
+        {
             Ok(warnings) => warnings.add_to_headers(response),
             Err(error) => response.with_header_warning(&format!(
                 "the mount's paths have changed, and the policies could not be checked: {error}"
@@ -112,11 +119,25 @@ impl MountPathChange<'_> {
         }
     }
 
-    async fn rules_left_behind(self, sys: &Sys, mount_path: &str) -> Result<RuleWarnings, Failure> {
+    /// Like [`MountPathChange::warn`], for a mount in the request's namespace or below it.
+    pub(crate) async fn warnings(self, sys: &Sys, mount: &Mount) -> Vec<String> {
+        let warnings = self.rules_left_behind(sys, &mount.namespace, &mount.path);
+        match warnings.await {
+            Ok(warnings) => warnings.into_messages(),
+            Err(error) => vec![format!("the policies could not be checked: {error}")],
+        }
+    }
+
+    async fn rules_left_behind(
+        self,
+        sys: &Sys,
+        mount_namespace: &Namespace,
+        mount_path: &str,
+    ) -> Result<RuleWarnings, Failure> {
         let table = sys.mounts().await?;
         let caller = sys.caller()?;
-        let mut namespaces = vec![&sys.namespace];
-        for ancestor in table.identity_stores_above(&sys.namespace) {
+        let mut namespaces = vec![mount_namespace];
+        for ancestor in table.identity_stores_above(mount_namespace) {
             // A tenant learns nothing about the policies above its own namespace.
             if caller
                 .cached_token

@@ -12,6 +12,7 @@ pub(crate) const FORCE_PAUSED_RESTORE_PATH: &str = "storage/raft/snapshot-force-
 pub(crate) const KEEP_RESTORE_PATH: &str = "storage/raft/snapshot-keep";
 pub(crate) const FORCE_KEEP_RESTORE_PATH: &str = "storage/raft/snapshot-force-keep";
 pub(crate) const LOAD_PATH: &str = "storage/raft/snapshot-load";
+pub(crate) const RECOVER_MOUNT_PATH: &str = "storage/raft/snapshot-recover-mount";
 
 /// Whether this request to a path below `sys/` has a snapshot as its body or as its response.
 pub(crate) fn is_streamed(operation: Operation, path: &str) -> bool {
@@ -27,6 +28,7 @@ pub(crate) fn is_streamed(operation: Operation, path: &str) -> bool {
                 | FORCE_KEEP_RESTORE_PATH
                 | VERIFY_PATH
                 | LOAD_PATH
+                | RECOVER_MOUNT_PATH
         ),
         Operation::List | Operation::Patch | Operation::Delete => false,
     }

@@ -37,7 +37,7 @@ pub(crate) enum KnownServerError {
     RootNamespaceOnly,
     /// What was looked up does not exist, although the status is not 404.
     NoSuchObject,
-    /// A search of backups has not found the secret.
+    /// A search of backups has not found the secret or the mount.
     NotInBackup,
     /// The body is not a snapshot, which is also how version 0.3.0 refuses a search.
     NotSnapshot,
@@ -82,7 +82,9 @@ impl KnownServerError {
             .any(|part| message.contains(part))
         {
             Some(Self::NoSuchObject)
-        } else if message.starts_with(phrases::NOT_IN_BACKUP) {
+        } else if message.starts_with(phrases::NOT_IN_BACKUP)
+            || message.starts_with(phrases::MOUNT_NOT_IN_BACKUP)
+        {
             Some(Self::NotInBackup)
         } else if message.starts_with(DECOMPRESSION_FAILED) {
             Some(Self::NotSnapshot)

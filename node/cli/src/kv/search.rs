@@ -2,7 +2,6 @@
 
 use http::Method;
 use serde_json::Value;
-use strongroom_backup::chain::bundle::RestoreTarget;
 
 use crate::{
     CliError, CommandContext,
@@ -35,14 +34,9 @@ pub(super) fn load_last_state(
         parameter("target", &api.full_path(target)),
     ];
     query.extend(version.map(|version| parameter("version", &version)));
-    let is_index = matches!(point.until, Some(RestoreTarget::Index(_)));
-    if point.from.is_none() && (is_index || point.has_source_flags()) {
-        let reason =
-            "-from-option, -cluster-id, -timeline and a log index in -until require -from.";
-        return Err(CliError::Local(reason.to_owned()));
-    }
-    if let Some(RestoreTarget::TimeMs(ms)) = point.until {
-        query.push(parameter("until", &ms));
+    if point.from.is_none() {
+        let until = point.time_in_own_backups()?;
+        query.extend(until.map(|ms| parameter("until", &ms)));
     }
     api.clear_namespace();
     api.disable_wrapping();

@@ -251,13 +251,23 @@ impl PointInTime {
         listing.upload(cx, target, base, links, until)
     }
 
-    /// Whether a flag is set that applies only to `-from`.
-    pub(super) fn has_source_flags(&self) -> bool {
-        !self.from_option.is_empty() || self.cluster_id.is_some() || self.timeline.is_some()
+    /// The time of `-until`, for a search of the cluster's own backups. Fails if a flag is set that
+    /// applies only to `-from`.
+    pub(super) fn time_in_own_backups(&self) -> Result<Option<u64>, CliError> {
+        let has_source_flags =
+            !self.from_option.is_empty() || self.cluster_id.is_some() || self.timeline.is_some();
+        match self.until {
+            None | Some(RestoreTarget::End) if !has_source_flags => Ok(None),
+            Some(RestoreTarget::TimeMs(ms)) if !has_source_flags => Ok(Some(ms)),
+            Some(_) | None => Err(CliError::Local(
+                "-from-option, -cluster-id, -timeline and a log index in -until require -from."
+                    .to_owned(),
+            )),
+        }
     }
 
     /// Uploads one chain after another to the search at `target`, newest first, until one has the
-    /// secret. `await_result` follows the search that a response has started.
+    /// secret or mount. `await_result` follows the search that a response has started.
     pub(super) fn search(
         &self,
         cx: &mut CommandContext<'_>,

@@ -9,7 +9,8 @@ use serde_json::Value;
 
 use super::{
     restore_report::{
-        parse_report, print_findings, print_keep_command, print_next_steps, render_restore_point,
+        parse_report, print_findings, print_keep_command, print_next_steps, print_recovery_advice,
+        render_restore_point,
     },
     save::SNAPSHOT_PATH,
     tables::{render_needed_keys, render_object_table},
@@ -158,6 +159,7 @@ impl SnapshotRestoreCommand {
                 let report = parse_report(&response);
                 self.require_keep_support(&report)?;
                 print_findings(cx, &report);
+                print_recovery_advice(cx, &report);
                 print_keep_command(
                     cx,
                     &report,
@@ -279,6 +281,7 @@ impl SnapshotRestoreCommand {
             return response::print(cx, &response);
         }
         print_findings(cx, &response);
+        print_recovery_advice(cx, &response);
         print_keep_command(
             cx,
             &response,

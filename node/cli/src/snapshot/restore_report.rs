@@ -56,6 +56,29 @@ pub(super) fn print_findings(cx: &mut CommandContext<'_>, report: &Value) {
     }
 }
 
+/// Before a restore that would bring back mounts or keys, or lose some, points out the recovery of
+/// single mounts.
+pub(super) fn print_recovery_advice(cx: &mut CommandContext<'_>, report: &Value) {
+    const RECOVERABLE: [&str; 5] = [
+        "mounts_revived",
+        "secrets_revived",
+        "keys_revived",
+        "transit_versions_revived",
+        "kmip_objects_revived",
+    ];
+    let mut kinds = items(report, FINDINGS).map(|finding| text(finding, "/kind"));
+    let suggested = listed_names(report, "/data/suggested_keep");
+    if kinds.any(|kind| RECOVERABLE.contains(&kind)) || suggested.iter().any(|it| it.ends_with('/'))
+    {
+        cx.print_stderr(
+            "If you want only some mounts back, do not restore. This command copies a KV, \
+             transit, PKI, SSH, TOTP or KMIP mount from the backup, and undoes nothing. Give it \
+             -snapshot=FILE, or the same -from and -until, and -to=NEW_PATH if the path is in \
+             use:\n\n  strongroom secrets recover PATH\n",
+        );
+    }
+}
+
 /// Prints the command that keeps what the restore would lose, if the server suggests anything.
 pub(super) fn print_keep_command(cx: &mut CommandContext<'_>, report: &Value, introduction: &str) {
     let names = listed_names(report, "/data/suggested_keep");

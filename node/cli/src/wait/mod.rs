@@ -11,5 +11,5 @@ mod polling;
 pub(crate) use self::{
     conditions::{autopilot_settled, has_left, nodes_upgraded, storage_verified},
     jobs::BackgroundJob,
-    polling::{JobState, WaitArgs, WaitProgress, poll},
+    polling::{JobState, WaitArgs, WaitProgress, is_temporary, poll},
 };

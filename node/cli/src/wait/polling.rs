@@ -280,7 +280,7 @@ fn health_state(seal_status: &Value) -> JobState {
 }
 
 /// Whether a restart, an election or a rate limit may be the cause.
-fn is_temporary(error: &CliRequestError) -> bool {
+pub(crate) fn is_temporary(error: &CliRequestError) -> bool {
     if let CliRequestError::Client { source, .. } = error {
         return !source.is_tls_handshake_failure()
             && matches!(

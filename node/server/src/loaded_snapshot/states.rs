@@ -96,8 +96,8 @@ pub(crate) async fn backup_states(
     states.unlisted = places.map_err(|error| unavailable(format_chain(&error)))?;
     if states.unlisted.is_empty() {
         return Err(bad_snapshot(
-            "the cluster has no continuous backup and no snapshot schedule to search; give \
-             `kv recover` a backup with -snapshot=FILE or -from=DIR",
+            "the cluster has no continuous backup and no snapshot schedule to search; give a \
+             backup with -snapshot=FILE or -from=DIR",
         ));
     }
     Ok(states)

@@ -209,6 +209,7 @@ fn is_streamed_path(path: &str) -> bool {
             | "/v1/sys/storage/raft/snapshot-keep"
             | "/v1/sys/storage/raft/snapshot-paused"
             | "/v1/sys/storage/raft/snapshot-load"
+            | "/v1/sys/storage/raft/snapshot-recover-mount"
             | "/v1/sys/storage/raft/snapshot-verify"
             | "/ui/cluster/snapshot"
     );
@@ -335,6 +336,7 @@ mod tests {
             ("/v1/sys/storage/raft/snapshot", true),
             ("/v1/sys/storage/raft/snapshot-force", true),
             ("/v1/sys/storage/raft/snapshot-load", true),
+            ("/v1/sys/storage/raft/snapshot-recover-mount", true),
             ("/v1/sys/storage/raft/snapshot-verify", true),
             ("/ui/cluster/snapshot", true),
             ("/v1/sys/monitor", true),

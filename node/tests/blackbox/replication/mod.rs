@@ -9,6 +9,7 @@ mod incidents;
 mod lifecycle;
 mod lossless;
 mod mistakes;
+mod mount_recovery;
 mod promotable;
 mod promotion;
 mod rejoin;

@@ -12,6 +12,7 @@ mod location;
 mod metadata;
 mod read;
 mod recover;
+pub(crate) mod recover_mount;
 mod write;
 
 use axum::extract::Path;
@@ -30,7 +31,7 @@ use crate::{
         page_frame,
         page_result::{EarlyResponse, PageResult},
         params::QueryParams,
-        user::{ConsoleUser, VisibleMount, is_kv_mount},
+        user::{ConsoleUser, RECOVER_MOUNT_PATH, VisibleMount, is_kv_mount},
     },
 };
 
@@ -44,6 +45,7 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
         .into_iter()
         .filter(|mount| !matches!(mount.mount_type.as_str(), "system" | "identity"))
         .collect();
+    let may_recover = user.preloaded_capabilities.allows_write(RECOVER_MOUNT_PATH);
 
     let content = html! {
         div.page-header {
@@ -95,6 +97,12 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
                 }
             }
             div {
+                @if may_recover {
+                    section {
+                        h2 { a href=(recover_mount::URL) { "Recover a secrets engine" } }
+                        p { "Copy a disabled engine back from the backups." }
+                    }
+                }
                 section {
                     h2 { "Response wrapping" }
                     p { "Share a secret with a link that can be opened only once." }

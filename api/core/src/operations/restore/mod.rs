@@ -1,6 +1,7 @@
-//! Saving and restoring a snapshot, what a restore undoes, and loading a snapshot to recover single
-//! secrets.
+//! Saving and restoring a snapshot, what a restore undoes, and recovering single secrets or whole
+//! mounts from a backup.
 
+pub(super) mod mount_recovery;
 pub mod plan;
 mod secret_search;
 pub(super) mod snapshot;

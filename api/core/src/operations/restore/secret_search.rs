@@ -31,6 +31,16 @@ use crate::{
 
 const MAX_SEARCH_DURATION: Duration = Duration::from_secs(3600);
 
+/// Stops a search of the backups that takes too long.
+pub(super) async fn limit_search<T>(
+    search: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let found = tokio::time::timeout(MAX_SEARCH_DURATION, Box::pin(search)).await;
+    found.map_err(|_| {
+        Failure::bad_request("the search was stopped after an hour; narrow it with `until`")
+    })?
+}
+
 /// A secret that the caller may search for.
 pub(super) struct SearchedSecret {
     core: Weak<Core>,
@@ -109,11 +119,7 @@ impl SearchedSecret {
         mut states: Box<dyn BackupStates>,
         term: u64,
     ) -> Result<LoadedSnapshot, Failure> {
-        let search = Box::pin(self.test_states(&mut *states, term));
-        let found = tokio::time::timeout(MAX_SEARCH_DURATION, search).await;
-        found.map_err(|_| {
-            Failure::bad_request("the search was stopped after an hour; narrow it with `until`")
-        })?
+        limit_search(self.test_states(&mut *states, term)).await
     }
 
     async fn test_states(

@@ -18,7 +18,8 @@ use crate::{
         node::NodeSnapshots,
         snapshot_paths::{
             FORCE_KEEP_RESTORE_PATH, FORCE_PAUSED_RESTORE_PATH, FORCE_RESTORE_PATH,
-            KEEP_RESTORE_PATH, LOAD_PATH, PAUSED_RESTORE_PATH, SNAPSHOT_PATH, VERIFY_PATH,
+            KEEP_RESTORE_PATH, LOAD_PATH, PAUSED_RESTORE_PATH, RECOVER_MOUNT_PATH, SNAPSHOT_PATH,
+            VERIFY_PATH,
         },
     },
 };
@@ -80,8 +81,8 @@ pub(crate) async fn create_cluster(
     query: &RequestFields,
     upload: &UploadBody,
 ) -> Result<Response, Failure> {
-    // A load is streamed too, but must never become a restore.
-    if path == LOAD_PATH {
+    // These are streamed too, but must never become a restore.
+    if matches!(path, LOAD_PATH | RECOVER_MOUNT_PATH) {
         return Err(Failure::Sealed);
     }
     let mut call = RestoreCall::parse(path, query)?;

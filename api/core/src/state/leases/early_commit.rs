@@ -135,7 +135,7 @@ impl<'a> EarlyCommit<'a> {
             && let Some(system_mount) = owner.mounts.system_mount(&owner.mount.namespace)
         {
             system_mount
-                .require_same_namespace_state(self.storage, &mut batch)
+                .require_same_state(self.storage, &mut batch)
                 .await?;
         }
 

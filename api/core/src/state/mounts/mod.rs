@@ -231,6 +231,9 @@ pub struct Mount {
     /// being deleted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub tainted: bool,
+    /// Whether a recovery from a backup is still filling this tainted mount, and may yet enable it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_staged: bool,
     /// The system-wide TTLs, which apply where `config` sets none.
     #[serde(skip)]
     pub system: LeaseLimits,
@@ -272,6 +275,7 @@ impl Mount {
             options: None,
             config: MountConfig::default(),
             tainted: false,
+            is_staged: false,
             system: LeaseLimits::default(),
             timers: RouteTimers::default(),
         }
@@ -319,19 +323,61 @@ impl Mount {
         self
     }
 
+    /// The log index of the last write of the mount's entry.
+    pub(crate) fn written_at(&self) -> u64 {
+        self.written_at
+    }
+
     /// The mount's path relative to its namespace.
     pub(crate) fn local_path(&self) -> &str {
         self.namespace.local_path(&self.path)
     }
 
-    /// Makes `batch` conditional on this mount's `state` being unchanged. For a `sys/` mount, that
-    /// is the state of its namespace.
-    pub(crate) async fn require_same_namespace_state(
+    /// A mount with the same settings and new identifiers, at the full path `path` of `namespace`.
+    pub(crate) fn copy_to(&self, path: &str, namespace: &Namespace, uuid: uuid::Uuid) -> Self {
+        Self {
+            path: path.to_owned(),
+            namespace: namespace.clone(),
+            uuid: uuid.to_string(),
+            accessor: Self::new("", &self.kind, "").accessor,
+            timers: RouteTimers::default(),
+            ..self.clone()
+        }
+    }
+
+    /// The entry that stands for this new mount while a recovery fills it.
+    pub(crate) fn to_staged(&self) -> Self {
+        Self {
+            path: self
+                .namespace
+                .full_path(&format!("recovering-{}/", self.uuid)),
+            tainted: true,
+            is_staged: true,
+            dr_synchronous: false,
+            timers: RouteTimers::default(),
+            ..self.clone()
+        }
+    }
+
+    /// Whether the mount can be recovered from a backup: its engine changes no other system.
+    pub(crate) fn is_recoverable(&self) -> bool {
+        matches!(
+            self.kind.as_str(),
+            "generic" | "kmip" | "kv" | "pki" | "ssh" | "totp" | "transit"
+        )
+    }
+
+    /// Makes `batch` conditional on this mount's `state` and `is_staged` being unchanged. For a
+    /// `sys/` mount, `state` is that of its namespace.
+    pub(crate) async fn require_same_state(
         &self,
         storage: &Storage,
         batch: &mut Batch,
     ) -> Result<(), StorageError> {
-        let is_same = |entry: &StorageEntry| Ok(parse(entry, self.system)?.state == self.state);
+        let is_same = |entry: &StorageEntry| {
+            let stored = parse(entry, self.system)?;
+            Ok(stored.state == self.state && stored.is_staged == self.is_staged)
+        };
         let path = self.stored_path();
         let (key, precondition) = storage
             .unchanged_precondition(&path, self.written_at, is_same)

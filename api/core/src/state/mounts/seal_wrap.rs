@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{StoredRecord, record};
 
 use super::Mount;
-use crate::storage::{Layer, LayerSource, Storage, StorageError};
+use crate::storage::{Layer, LayerSource, Storage, StorageError, WriteRules};
 
 /// The way out of a conversion that has skipped values.
 pub(crate) const SKIPPED_VALUES_ADVICE: &str = "the leader retries them, and its log has the \
@@ -247,18 +247,23 @@ impl Mount {
     }
 
     /// Identifies the mount's table entry, which determines the encryption layer of its secrets, so
-    /// that a write can be conditional on that layer being unchanged.
+    /// that a write can be conditional on that layer being unchanged. In a mount that
+    /// [can be recovered](Mount::is_recoverable), the write also fails if the mount is disabled
+    /// first. The last state that has the mount then has every write that was acknowledged.
     pub(crate) fn layer_source(&self) -> LayerSource {
         LayerSource {
             path: self.stored_path(),
             mod_index: self.written_at,
+            rules: self.write_rules(),
+            rules_of: |entry| Some(record::decode::<Self>(entry).ok()?.write_rules()),
+        }
+    }
+
+    fn write_rules(&self) -> WriteRules {
+        WriteRules {
             layer: self.data_layer(),
             is_synchronous: self.dr_synchronous,
-            layer_of: |entry| {
-                record::decode::<Self>(entry)
-                    .ok()
-                    .map(|mount| (mount.data_layer(), mount.dr_synchronous))
-            },
+            is_disabled: self.tainted && self.is_recoverable(),
         }
     }
 }

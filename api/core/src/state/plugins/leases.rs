@@ -292,7 +292,7 @@ impl UnissuedSecret {
             RenewalParams::default(),
         )?;
         let mut batch = to_batch(&mount_storage, store.finish());
-        (mount.require_same_namespace_state(storage, &mut batch)).await?;
+        (mount.require_same_state(storage, &mut batch)).await?;
         let path = [mount.path.as_str(), &self.secret.path].concat();
         leases::queue_unissued(
             (&path, &mount.uuid),

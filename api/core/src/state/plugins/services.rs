@@ -63,7 +63,7 @@ impl Current {
     async fn commit(&self, mut batch: Batch) -> Result<(), Failure> {
         let storage = self.core.storage();
         let mount = &self.mount;
-        (mount.require_same_namespace_state(storage, &mut batch)).await?;
+        (mount.require_same_state(storage, &mut batch)).await?;
         let commit = EarlyCommit::new(storage, Instant::now() + COMMIT_TIMEOUT, None);
         commit.commit(batch, None).await
     }

@@ -558,6 +558,21 @@ pub(crate) async fn remove_tainted_mount(
 ) -> Result<(), Failure> {
     let _guard = core.revocation_lock(&mount.folder()).await;
     let storage = core.storage();
+    if mount.is_staged {
+        // A recovery has been interrupted, and a late command of it must not enable the mount.
+        let abandon = |table: &MountTable| {
+            let staged = table.find_by_uuid(&mount.uuid).filter(|it| it.is_staged);
+            Ok(staged.map(|staged| {
+                let mut abandoned = Mount::clone(staged);
+                abandoned.is_staged = false;
+                (abandoned, MountChange::Write)
+            }))
+        };
+        let (id, mounts) = (request_id.derive_unique(), core.mounts());
+        mounts
+            .change(storage, &id, clock.deadline(), abandon)
+            .await?;
+    }
     let table = core.mounts().current(storage).await?;
     let current = table.in_namespace(&mount.namespace).get(mount.local_path());
     // An earlier request has removed it, and the leases under its path may be those of a new mount.

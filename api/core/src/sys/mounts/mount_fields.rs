@@ -79,7 +79,7 @@ fn wrong_type<T>(field: &str, expected: &str) -> Result<T, ApiError> {
 }
 
 /// Whether `path` starts with a segment that is reserved for the server's built-in paths.
-pub(super) fn is_reserved(path: &str) -> bool {
+pub(crate) fn is_reserved(path: &str) -> bool {
     let first = path.split('/').next().unwrap_or_default();
     RESERVED_SEGMENTS.contains(&first)
 }
