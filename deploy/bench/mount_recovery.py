@@ -80,5 +80,5 @@ def run(args: argparse.Namespace) -> None:
     print_table(f"{args.secrets:,} secrets", ["Command", "Median, s", "Against the restore", "Growth of the leader, MiB"], rows)
     if args.json:
         args.json.write_text(json.dumps({"secrets": args.secrets, "seconds": operator.seconds, "growth_mib": operator.growth_mib}, indent=1))
-    if medians[FROM_FILE] > TARGET_RATIO * medians[RESTORE]:
-        sys.exit(f"the recovery took more than {TARGET_RATIO} times as long as the restore")
+    if max(medians.values()) > TARGET_RATIO * medians[RESTORE]:
+        sys.exit(f"a recovery took more than {TARGET_RATIO} times as long as the restore")

@@ -64,6 +64,8 @@ pub enum SystemEvent {
     DataReplaced,
     /// A secrets engine was copied from a backup, and is enabled.
     MountRecovered {
+        /// The ID in the response to the request that started the recovery.
+        recovery_id: String,
         /// The full path of the new mount.
         mount_point: String,
         /// The type of the mount.

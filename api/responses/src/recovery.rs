@@ -164,7 +164,7 @@ pub enum MountRecoveryStatus {
     Copying,
     /// The mount is enabled.
     Complete,
-    /// The leader has changed, and no mount was created. The recovery can be started again.
+    /// The leader has changed or the cluster was restored, and the mount does not exist.
     Interrupted,
 }
 
@@ -173,10 +173,10 @@ pub enum MountRecoveryStatus {
 #[serde(default)]
 #[schemars(!default)]
 pub struct MountRecoveryResponse {
-    /// The value for `resume`, and the UUID of the new mount.
+    /// The value for `resume`.
     pub recovery_id: String,
-    /// `searching`, `copying`, `complete`, or `interrupted` by a change of leader. A recovery that
-    /// has failed returns an error instead.
+    /// `searching`, `copying`, `complete`, or `interrupted` by a change of leader or a restore. A
+    /// recovery that has failed returns an error instead.
     pub status: MountRecoveryStatus,
     /// The full path of the new mount, once it is complete.
     pub path: String,

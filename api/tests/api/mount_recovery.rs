@@ -6,7 +6,10 @@ use serde_json::{Value, json};
 use strongroom_api::ports::BarrierError;
 use strongroom_kit::feature::MAX_LEVEL;
 
-use crate::support::{Fault, TestResponse, lab::Lab, request, snapshot_file};
+use crate::{
+    restore_plan,
+    support::{Fault, TestResponse, lab::Lab, request, snapshot_file},
+};
 
 const RECOVER: &str = "sys/storage/raft/snapshot-recover-mount";
 const NONE: Value = Value::Null;
@@ -317,6 +320,24 @@ async fn a_late_command_neither_enables_the_mount_nor_leaves_values() {
 }
 
 #[tokio::test]
+async fn the_report_of_a_restore_ignores_a_partial_copy() {
+    let lab = start().await;
+    let file = lose(&lab, "kv").await;
+    let before = restore_plan::save(&lab);
+    let faults = [Fault::None, Fault::None, Fault::Held];
+    lab.cluster.fail_next_commits(&faults);
+    let started = begin(&lab, &lab.root, &file, "path=kv").await;
+    lab.cluster.held.notified().await;
+    assert_eq!(restore_plan::compare(&lab, &before).await, json!({}));
+
+    let during = restore_plan::save(&lab);
+    lab.cluster.resume_commit.notify_one();
+    finish(&lab, &started, "path=kv").await;
+    let lost = json!({ "mounts_lost": [1, ["kv/"]] });
+    assert_eq!(restore_plan::compare(&lab, &during).await, lost);
+}
+
+#[tokio::test]
 async fn a_new_leader_knows_that_a_recovery_has_finished() {
     let lab = start().await;
     let started = begin(&lab, &lab.root, &lose(&lab, "kv").await, "path=kv").await;
@@ -324,7 +345,13 @@ async fn a_new_leader_knows_that_a_recovery_has_finished() {
         lab.cluster.set_leader(Some(leader));
         let outcome = finish(&lab, &started, "path=kv").await.json();
         assert_eq!(outcome["data"]["status"], "complete");
+        // The outcome is never reported, and so never audited, under other paths.
+        let other = finish(&lab, &started, "path=other&to=kv").await.json();
+        assert_ne!(other["data"]["status"], "complete");
     }
+    let uuid = data(&lab, "GET sys/mounts/kv").await["uuid"].take();
+    let by_uuid = format!("POST {RECOVER}?path=kv&resume={}", uuid.as_str().unwrap());
+    assert_eq!(data(&lab, &by_uuid).await["status"], "interrupted");
 }
 
 #[tokio::test]

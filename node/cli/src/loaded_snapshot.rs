@@ -1,7 +1,10 @@
 //! `operator raft snapshot load` and `unload`, and the requests that the `recover` commands share
 //! with them.
 
-use std::{fs::File, path::PathBuf};
+use std::{
+    fs::File,
+    path::{Path, PathBuf},
+};
 
 use clap::{Arg, Args, builder::Resettable};
 use http::{HeaderValue, Method};
@@ -76,6 +79,20 @@ impl RunCommand for SnapshotUnloadCommand {
     }
 }
 
+/// Fails with a local error if `file` cannot be uploaded.
+pub(crate) fn check_snapshot_file(file: &Path) -> Result<(), CliError> {
+    let reason = match File::open(file) {
+        Ok(_) if file.is_dir() => {
+            "it is a directory; give a continuous backup with -from".to_owned()
+        }
+        Ok(_) => return Ok(()),
+        Err(error) => error.to_string(),
+    };
+    Err(CliError::Local(format!(
+        "Error opening the snapshot: {reason}"
+    )))
+}
+
 /// Only a restore has `-list`.
 pub(crate) fn refuse_listing(point: &PointInTime) -> Result<(), CliError> {
     if point.list {
@@ -99,8 +116,7 @@ pub(crate) fn load(
     };
     let response = in_root_namespace(cx, |cx| match file {
         Some(file) => {
-            File::open(&file)
-                .map_err(|error| CliError::Local(format!("Error opening the snapshot: {error}")))?;
+            check_snapshot_file(&file)?;
             Ok(cx.api()?.upload(&target, &file))
         }
         None => point.upload(cx, &target),

@@ -1,17 +1,20 @@
 //! `secrets recover`: has the leader copy a whole mount from a backup, and waits for it.
 
-use std::{fs::File, path::PathBuf, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 use http::Method;
 use serde::Deserialize as _;
 use serde_json::Value;
-use strongroom_responses::recovery::{MountRecoveryResponse, MountRecoveryStatus};
+use strongroom_responses::{
+    phrases::NO_MOUNT_CREATED,
+    recovery::{MountRecoveryResponse, MountRecoveryStatus},
+};
 
 use crate::{
     CliError, CommandContext,
     api::{CliClient, CliRequestError, KnownServerError, request_target},
-    loaded_snapshot::{adapt_backup_flag, in_root_namespace, refuse_listing},
+    loaded_snapshot::{adapt_backup_flag, check_snapshot_file, in_root_namespace, refuse_listing},
     options::RunCommand,
     output::OutputFormat,
     point_in_time::PointInTime,
@@ -52,11 +55,6 @@ struct RecoveryClient {
 
 impl RunCommand for SecretsRecoverCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        if cx.server.output_policy {
-            return Err(CliError::Preview(format!(
-                "path \"{RECOVER_PATH}\" {{\n  capabilities = [\"update\", \"sudo\"]\n}}"
-            )));
-        }
         refuse_listing(&self.point)?;
         let mut api = cx.api()?;
         let paths = [("path", Some(&self.path)), ("to", self.to.as_ref())];
@@ -74,7 +72,7 @@ impl RunCommand for SecretsRecoverCommand {
                     report if report.status == MountRecoveryStatus::Complete => {
                         return print_result(cx, &response, &report);
                     }
-                    _ => "the leader has changed".to_owned(),
+                    _ => "the leader has changed, or the cluster was restored".to_owned(),
                 },
                 Err(error) if is_temporary(&error) && attempt < MAX_ATTEMPTS => error.summary(),
                 Err(error) => return Err(explain(error)),
@@ -84,8 +82,7 @@ impl RunCommand for SecretsRecoverCommand {
             }
         }
         Err(CliError::Remote(format!(
-            "Error recovering the mount: the leader has changed {MAX_ATTEMPTS} times. No mount was \
-             created."
+            "Error recovering the mount: it was interrupted {MAX_ATTEMPTS} times; {NO_MOUNT_CREATED}"
         )))
     }
 }
@@ -99,8 +96,7 @@ impl SecretsRecoverCommand {
     ) -> Result<Result<Value, CliRequestError>, CliError> {
         let as_snapshot = client.target("upload", "snapshot");
         if let Some(file) = &self.file {
-            File::open(file)
-                .map_err(|error| CliError::Local(format!("Error opening the snapshot: {error}")))?;
+            check_snapshot_file(file)?;
             let started = client.api.upload(&as_snapshot, file);
             return Ok(client.follow_upload(cx, started));
         }
@@ -177,10 +173,11 @@ impl RecoveryClient {
                 polled
             };
             response = match poll(OUTAGE_LIMIT, MAX_PAUSE, |error| !is_temporary(error), send) {
-                Err(error) if is_temporary(&error) => {
+                // The poll has failed, for example because the token has expired.
+                Err(error) if !error.summary().ends_with(NO_MOUNT_CREATED) => {
                     return Err(CliRequestError::Unfinished(format!(
-                        "the outcome is unknown. If `secrets list` shows the mount, it is \
-                         complete: {}",
+                        "the recovery has started and may continue, but its outcome could not be \
+                         read. If `secrets list` shows the mount, it is complete. The cause: {}",
                         error.summary()
                     )));
                 }

@@ -1,6 +1,7 @@
 //! `secrets recover` finds the right state of a mount.
 
-use strongroom_jepsen_tests::Cluster;
+use serde_json::json;
+use strongroom_jepsen_tests::{Cluster, cli, dr::TIMEOUT, machine::wait_for};
 
 use crate::{
     restore_effects::crl_number,
@@ -53,6 +54,7 @@ fn the_disabled_mount_is_preferred_to_its_replacement() {
     ] {
         let shown = assert_recovers(&cluster, &flags, to, want);
         assert!(!shown.contains("do not show this mount"), "{shown}");
+        assert!(shown.contains("copy of an earlier mount"), "{shown}");
     }
     for flags in ["", &from] {
         let command = format!("secrets recover {flags}never");
@@ -90,4 +92,31 @@ fn an_old_snapshot_is_reported_and_crl_numbers_increase() {
          kv get -namespace=team -field=v kv/a",
     );
     assert_eq!(value.trim(), "1");
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn a_deleted_namespace_and_a_refused_poll_are_reported_as_they_are() {
+    let (cluster, dir) = start();
+    start_backup(&cluster, &dir);
+    let shown = succeed(
+        &cluster,
+        "namespace create team; secrets enable -namespace=team kv; \
+         kv put -namespace=team kv/a v=1; namespace delete team; secrets recover -to=old team/kv",
+    );
+    assert!(!shown.contains("do not show"), "{shown}");
+    assert_eq!(succeed(&cluster, "kv get -field=v old/a").trim(), "1");
+
+    let rule = json!({ "capabilities": ["update", "sudo"] });
+    let policy = json!({ "path": { "sys/storage/raft/snapshot-recover-mount": rule } });
+    let policy = json!({ "policy": policy.to_string() });
+    let root = cluster.client(1);
+    let _ = root.put("sys/policies/acl/p", &policy).expect(204);
+    let token = succeed(&cluster, "token create -field=token -policy=p -use-limit=1");
+    let mut command = cluster.strongroom_command(1, &["secrets", "recover", "-to=once", "team/kv"]);
+    let shown = cli::run(command.env("STRONGROOM_TOKEN", token.trim()), "").expect(2);
+    assert!(shown.all().contains("may continue"), "{}", shown.all());
+    wait_for("the mount", TIMEOUT, || {
+        (root.get("once/a").status == 200).then_some(())
+    });
 }

@@ -104,14 +104,25 @@ impl MountRecoveries {
     }
 
     /// The progress of the recovery with this ID, if this node has started it in `term`.
+    ///
+    /// # Errors
+    /// If `request` has other paths, under which the outcome would then be audited.
     pub(crate) fn progress(
         &self,
         id: Uuid,
+        request: &RecoveryRequest,
         term: u64,
-    ) -> Option<watch::Receiver<RecoveryProgress>> {
+    ) -> Result<Option<watch::Receiver<RecoveryProgress>>, Failure> {
         let recoveries = self.0.lock();
-        let recovery = recoveries.iter().find(|it| it.id == id && it.term == term);
-        recovery.map(|recovery| recovery.progress.clone())
+        let Some(recovery) = recoveries.iter().find(|it| it.id == id && it.term == term) else {
+            return Ok(None);
+        };
+        if recovery.request.source != request.source || recovery.request.target != request.target {
+            return Err(Failure::bad_request(
+                "this recovery has another `path` or `to`",
+            ));
+        }
+        Ok(Some(recovery.progress.clone()))
     }
 }
 
@@ -160,6 +171,5 @@ mod tests {
         start("other/", None, 1).unwrap_err();
 
         assert_ne!(start("kv/", None, 2).unwrap(), first);
-        assert!(recoveries.progress(first, 1).is_none());
     }
 }

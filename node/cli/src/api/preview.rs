@@ -71,6 +71,7 @@ const SUDO_PATHS: &[&str] = &[
     "sys/storage/raft/snapshot-auto/location",
     "sys/storage/raft/snapshot-auto/location/*",
     "sys/storage/raft/snapshot-auto/run/*",
+    "sys/storage/raft/snapshot-recover-mount",
     "sys/storage/raft/verify",
 ];
 /// Paths at which only writes need `sudo`.

@@ -59,10 +59,11 @@ pub(crate) async fn backup_states(
     chain: Option<BodyStream>,
     until: Option<UnixMillis>,
 ) -> Result<Box<dyn BackupStates>, SnapshotError> {
-    if until.is_some_and(|until| chain.is_some() || is_future_dated(until, clock::now())) {
-        return Err(bad_snapshot(
-            "until must not be in the future, and does not apply to an uploaded chain",
-        ));
+    if until.is_some_and(|until| is_future_dated(until, clock::now())) {
+        return Err(bad_snapshot("until must not be in the future"));
+    }
+    if until.is_some() && chain.is_some() {
+        return Err(bad_snapshot("until does not apply to an uploaded chain"));
     }
     let mut states = Box::new(SearchedBackups {
         prover: prover.clone(),

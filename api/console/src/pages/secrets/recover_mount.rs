@@ -1,7 +1,10 @@
 //! The form that recovers a whole secrets engine from the backups.
 
 use maud::html;
-use strongroom_responses::recovery::{MountRecoveryResponse, MountRecoveryStatus};
+use strongroom_responses::{
+    phrases::NO_MOUNT_CREATED,
+    recovery::{MountRecoveryResponse, MountRecoveryStatus},
+};
 
 use crate::{
     client::{
@@ -104,13 +107,18 @@ pub(crate) async fn recover(user: ConsoleUser, FormBody(form): FormBody) -> Page
     }
 
     let response = send(&user, &form, Some(("resume", &id))).await;
-    if (400..500).contains(&response.status) {
+    // After any other error, the recovery may still be running.
+    if !response.is_ok() && response.error_message().ends_with(NO_MOUNT_CREATED) {
         return render_form(&user, &form, Some(&response.error_message()));
     }
     let report: MountRecoveryResponse = response.parse_data().unwrap_or_default();
     let outcome = match report.status {
         MountRecoveryStatus::Interrupted => {
-            return render_form(&user, &form, Some("The leader has changed. Try again."));
+            return render_form(
+                &user,
+                &form,
+                Some("The leader has changed, or the cluster was restored. Try again."),
+            );
         }
         MountRecoveryStatus::Complete => html! {
             (page::alert(Severity::Success, &html! {
@@ -125,8 +133,13 @@ pub(crate) async fn recover(user: ConsoleUser, FormBody(form): FormBody) -> Page
         MountRecoveryStatus::Searching | MountRecoveryStatus::Copying => html! {
             (page::read_failure("The recovery’s progress", &response))
             p {
-                "The leader has copied " (report.values) " values so far. It continues if you \
-                 leave this page, and the engine is listed once it is complete."
+                @if report.status == MountRecoveryStatus::Copying {
+                    "The leader has copied " (report.values) " values so far. "
+                } @else if response.is_ok() {
+                    "The leader is searching the backups. "
+                }
+                "The recovery continues if you leave this page, and the engine is listed once it \
+                 is complete."
             }
             form method="post" action=(URL) {
                 input type="hidden" name="resume" value=(id);

@@ -24,7 +24,11 @@ use strongroom_responses::{
 };
 use tokio::task::coop::consume_budget;
 
-use super::{report, search::FoundMount, task::RecoveryTask};
+use super::{
+    report,
+    search::FoundMount,
+    task::{RecoveryTask, mount_uuid},
+};
 use crate::{
     ports::{BarrierError, RequestId},
     state::{
@@ -146,7 +150,8 @@ async fn new_mount(task: &RecoveryTask, core: &Core, found: &FoundMount) -> Resu
     if *namespace != found.mount.namespace {
         task.warn(report::OTHER_NAMESPACE.to_owned());
     }
-    Ok(found.mount.copy_to(target, namespace, task.id))
+    let uuid = mount_uuid(core, task.id, &task.request);
+    Ok(found.mount.copy_to(target, namespace, uuid))
 }
 
 /// For a mount with `dr_synchronous`, waits until the DR secondaries have all committed changes.
@@ -316,6 +321,7 @@ impl MountCopy<'_> {
         confirm_with_secondaries(&core, mount).await?;
         let mut batch = Batch::default();
         batch.report([SystemEvent::MountRecovered {
+            recovery_id: self.task.id.to_string(),
             mount_point: mount.path.clone(),
             mount_type: mount.kind.clone(),
             source: self.found.mount.path.clone(),

@@ -1,7 +1,7 @@
 //! `sys/storage/raft/snapshot-recover-mount`: copies one secrets engine from a backup into the live
 //! data, as a new mount. The upload of a backup is streamed, as for a restore.
 //!
-//! One request starts the recovery, and others poll it. Its ID is the UUID of the new mount.
+//! One request starts the recovery, and others poll it.
 
 mod copy;
 mod report;
@@ -14,10 +14,16 @@ use http_body_util::BodyExt as _;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use strongroom_kit::{Endpoint, Failure, Feature, Operation, Placement, Response, write};
-use strongroom_responses::recovery::{MountRecoveryResponse, MountRecoveryStatus};
+use strongroom_responses::{
+    phrases::NO_MOUNT_CREATED,
+    recovery::{MountRecoveryResponse, MountRecoveryStatus},
+};
 use uuid::Uuid;
 
-use self::{search::RecoverySource, task::RecoveryTask};
+use self::{
+    search::RecoverySource,
+    task::{RecoveryTask, mount_uuid},
+};
 use crate::{
     ports::BodyStream,
     state::mount_recoveries::{RecoveryProgress, RecoveryRequest},
@@ -54,7 +60,8 @@ struct RecoverMountRequest {
     /// Query parameter: what the request body holds. A `snapshot` is used as it is, and a backup
     /// `chain` is searched. Without this parameter, the leader searches the cluster's own backups.
     upload: Option<UploadKind>,
-    /// Query parameter: wait for the recovery with this `recovery_id`, instead of starting one.
+    /// Query parameter: wait for the recovery with this `recovery_id`, instead of starting one. `path`
+    /// and `to` must be those that started it.
     resume: Option<String>,
 }
 
@@ -201,7 +208,7 @@ async fn poll(
 ) -> Result<Response, Failure> {
     let core = cx.engine.core()?;
     let mut known = None;
-    if let Some(mut progress) = core.mount_recoveries().progress(id, term) {
+    if let Some(mut progress) = core.mount_recoveries().progress(id, request, term)? {
         let ended = progress.wait_for(RecoveryProgress::has_ended);
         let has_panicked = matches!(tokio::time::timeout(POLL_TIMEOUT, ended).await, Ok(Err(_)));
         known = (!has_panicked).then(|| progress.borrow().clone());
@@ -221,7 +228,7 @@ async fn poll(
     // The mount may exist although its last commit has reported a failure, or its leader is gone.
     core.storage().linearize(cx.engine.deadline).await?;
     let table = core.mount_table().await?;
-    let mount = table.find_by_uuid(&report.recovery_id);
+    let mount = table.find_by_uuid(&mount_uuid(core, id, request).to_string());
     let Some(mount) = mount.filter(|mount| !mount.tainted) else {
         return match failure {
             None if is_known => Err(Failure::bad_request(
@@ -232,12 +239,19 @@ async fn poll(
                 Response::from_data(&report)
             }
             // A status of 500 or more would tell the client to poll again.
-            Some(failure) => Err(Failure::BadRequest(failure.to_string())),
+            Some(failure @ Failure::OutcomeUnknown) => {
+                Err(Failure::BadRequest(failure.to_string()))
+            }
+            Some(failure) => Err(Failure::BadRequest(format!(
+                "{failure}; {NO_MOUNT_CREATED}"
+            ))),
         };
     };
 
     if !is_known {
         warnings.push(report::DETAILS_LOST.to_owned());
+    } else if report.values == 0 {
+        warnings.push(report::EMPTY.to_owned());
     }
     warnings.extend(report::warnings(mount, &request.source));
     if mount.path != request.source {

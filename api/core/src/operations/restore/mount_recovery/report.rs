@@ -10,11 +10,13 @@ pub(super) const DETAILS_LOST: &str = "the leader has changed since the recovery
     the copied state and the warnings of the search are no longer known";
 pub(super) const DISABLING_NOT_IN_BACKUP: &str = "the backups do not show this mount being \
     disabled, so it may have been in use for some time after the copied state";
+pub(super) const EMPTY: &str = "the mount had no data in that state; for an earlier state, or an \
+    earlier mount at its path, give a time with -until";
 pub(super) const OTHER_NAMESPACE: &str = "the mount was in another namespace, or in an earlier one \
     of the same name: the administrators of its new namespace can grant themselves access to it";
 
 const LAST_RESORT: &str = "To read its settings, restore the backup on an empty node with \
-    -paused. To get the mount itself back, restore this cluster and -keep everything else";
+    -paused. To get the mount itself back, restore this cluster, with -keep for everything else";
 
 /// Refuses the path of an auth method, or of a mount that every namespace has.
 pub(super) fn refusal_of_built_in(path: &str) -> Failure {

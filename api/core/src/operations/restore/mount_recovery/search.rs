@@ -43,10 +43,19 @@ pub(super) async fn find_mount(
     for warning in &found.state.opened.warnings {
         task.warn(warning.clone());
     }
+    let table = task.core()?.mount_table().await?;
     if let Some(path) = live_path(task, &found.mount).await? {
         task.warn(format!(
             "this is a copy of the mount that is still enabled at {path}; for an earlier state or \
              an earlier mount, give a time with -until"
+        ));
+    } else if let Some(successor) = table.mounts.get(&task.request.source)
+        && !successor.tainted
+    {
+        task.warn(format!(
+            "this is a copy of an earlier mount, and not of the one that is enabled at {} now; \
+             for a state of that one, give a time with -until",
+            successor.path
         ));
     }
     Ok(found)
@@ -54,7 +63,8 @@ pub(super) async fn find_mount(
 
 async fn search(task: &RecoveryTask, states: &mut dyn BackupStates) -> Result<FoundMount, Failure> {
     let mut newest_enabled = None;
-    let mut hint = None;
+    let until = task.request.until;
+    let mut hint = until.map(|_| "the time may be before the oldest backup".to_owned());
     // The UUID and the log index of the last entry that marks a mount at the path as disabled.
     let mut disabled = None;
     let found = loop {
@@ -63,9 +73,13 @@ async fn search(task: &RecoveryTask, states: &mut dyn BackupStates) -> Result<Fo
         };
         match mount_in(task, opened).await {
             Ok(Some(found)) if found.mount.tainted => {
-                disabled = Some((found.mount.uuid.clone(), found.mount.written_at()));
+                // The deletion of a namespace marks only its `sys/` mount.
+                let system_mount = found.state.mounts.system_mount(&found.mount.namespace);
+                let deleting = system_mount.filter(|it| it.state.tainted);
+                let index = deleting.unwrap_or(&found.mount).written_at();
+                disabled = Some((found.mount.uuid.clone(), index));
             }
-            Ok(Some(found)) if task.request.until.is_some() => break Some(found),
+            Ok(Some(found)) if until.is_some() => break Some(found),
             Ok(Some(found)) if live_path(task, &found.mount).await?.is_none() => {
                 if disabled != Some((found.mount.uuid.clone(), found.state.opened.index + 1)) {
                     task.warn(report::DISABLING_NOT_IN_BACKUP.to_owned());
@@ -99,6 +113,8 @@ async fn mount_in(
     let (now, ttl) = (UnixMillis(0), Duration::ZERO);
     let state = LoadedSnapshot::new(opened, core.storage(), limits, task.term, now, ttl).await?;
     let mount = state.mounts.mounts.get(&task.request.source).cloned();
+    // An import that is being loaded or discarded has only a part of each mount.
+    let mount = mount.filter(|_| !state.mounts.import_state().is_incomplete());
     Ok(mount.map(|mount| FoundMount { state, mount }))
 }
 

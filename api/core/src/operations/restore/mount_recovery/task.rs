@@ -14,6 +14,16 @@ use crate::{
     sys::LocalNode,
 };
 
+/// The UUID of the mount that a recovery creates. Any leader can therefore tell from the mount table
+/// whether that recovery has finished, and no other mount can pass for its result.
+pub(super) fn mount_uuid(core: &Core, id: Uuid, request: &RecoveryRequest) -> Uuid {
+    let name = format!("{id}\n{}\n{}", request.source, request.target);
+    let barrier = core.storage().barrier();
+    let digest = barrier.hmac("recovered-mount", name.as_bytes());
+    let bytes = digest.first_chunk().copied().unwrap_or_default();
+    uuid::Builder::from_random_bytes(bytes).into_uuid()
+}
+
 /// A running recovery. It holds the core only during a step, so that sealing the node drops it.
 pub(super) struct RecoveryTask {
     pub(super) id: Uuid,

@@ -214,7 +214,10 @@ impl StateComparison<'_> {
         ] {
             for mount in mounts.mounts.values() {
                 if mount.kind != "token"
-                    && others.find_by_uuid(&mount.uuid).is_none()
+                    && !mount.is_staged
+                    && others
+                        .find_by_uuid(&mount.uuid)
+                        .is_none_or(|other| other.is_staged)
                     && !plan.replaced.has_value(&mount.stored_path())
                 {
                     self.impact.add(kind, Some(&mount.path));

@@ -77,8 +77,8 @@ pub(super) struct MountFolders(pub(super) HashMap<String, MountSummary>);
 
 impl MountFolders {
     pub(super) fn insert(&mut self, mount: &Mount) {
-        // `auth/token/` shares the folder of `sys/`.
-        if mount.kind != "token" {
+        // `auth/token/` shares the folder of `sys/`, and a staged mount has served no client.
+        if mount.kind != "token" && !mount.is_staged {
             let summary = MountSummary {
                 kind: mount.kind.clone(),
                 path: mount.path.clone(),
