@@ -46,8 +46,6 @@ pub const JSON_INPUT: &str = "JSON input";
 pub const NOT_IN_BACKUP: &str = "the backups have no such secret";
 /// Starts the error of a search that has not found a mount.
 pub const MOUNT_NOT_IN_BACKUP: &str = "the backups have no mount";
-/// Ends the error of a mount's recovery that has failed, unlike that of a poll that was refused.
-pub const NO_MOUNT_CREATED: &str = "no mount was created";
 /// Starts the error of a recovery that would replace a live secret.
 pub const SECRET_EXISTS: &str = "a secret exists at this path";
 /// In the error for an `update-primary` request that has neither a token nor addresses.

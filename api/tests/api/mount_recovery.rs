@@ -320,7 +320,7 @@ async fn a_late_command_neither_enables_the_mount_nor_leaves_values() {
 }
 
 #[tokio::test]
-async fn the_report_of_a_restore_ignores_a_partial_copy() {
+async fn a_restore_loses_a_partial_copy_and_never_revives_one() {
     let lab = start().await;
     let file = lose(&lab, "kv").await;
     let before = restore_plan::save(&lab);
@@ -328,13 +328,17 @@ async fn the_report_of_a_restore_ignores_a_partial_copy() {
     lab.cluster.fail_next_commits(&faults);
     let started = begin(&lab, &lab.root, &file, "path=kv").await;
     lab.cluster.held.notified().await;
-    assert_eq!(restore_plan::compare(&lab, &before).await, json!({}));
+    let impact = restore_plan::compare(&lab, &before).await;
+    assert_eq!(impact["mounts_lost"][0], 1, "{impact}");
+    assert_eq!(impact["secrets_lost"], NONE, "{impact}");
 
     let during = restore_plan::save(&lab);
     lab.cluster.resume_commit.notify_one();
     finish(&lab, &started, "path=kv").await;
     let lost = json!({ "mounts_lost": [1, ["kv/"]] });
     assert_eq!(restore_plan::compare(&lab, &during).await, lost);
+    lose(&lab, "kv").await;
+    assert_eq!(restore_plan::compare(&lab, &during).await, json!({}));
 }
 
 #[tokio::test]

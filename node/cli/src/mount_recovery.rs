@@ -6,10 +6,7 @@ use clap::{Args, builder::NonEmptyStringValueParser};
 use http::Method;
 use serde::Deserialize as _;
 use serde_json::Value;
-use strongroom_responses::{
-    phrases::NO_MOUNT_CREATED,
-    recovery::{MountRecoveryResponse, MountRecoveryStatus},
-};
+use strongroom_responses::recovery::{MountRecoveryResponse, MountRecoveryStatus};
 
 use crate::{
     CliError, CommandContext,
@@ -82,7 +79,7 @@ impl RunCommand for SecretsRecoverCommand {
             }
         }
         Err(CliError::Remote(format!(
-            "Error recovering the mount: it was interrupted {MAX_ATTEMPTS} times; {NO_MOUNT_CREATED}"
+            "Error recovering the mount: it was interrupted {MAX_ATTEMPTS} times; no mount was created"
         )))
     }
 }
@@ -173,8 +170,7 @@ impl RecoveryClient {
                 polled
             };
             response = match poll(OUTAGE_LIMIT, MAX_PAUSE, |error| !is_temporary(error), send) {
-                // The poll has failed, for example because the token has expired.
-                Err(error) if !error.summary().ends_with(NO_MOUNT_CREATED) => {
+                Err(error) if !is_outcome(&error) => {
                     return Err(CliRequestError::Unfinished(format!(
                         "the recovery has started and may continue, but its outcome could not be \
                          read. If `secrets list` shows the mount, it is complete. The cause: {}",
@@ -186,6 +182,13 @@ impl RecoveryClient {
         }
         Ok(response)
     }
+}
+
+/// Whether the error of a poll is that of the recovery. Otherwise only the poll has failed, for
+/// example because the token has expired.
+fn is_outcome(error: &CliRequestError) -> bool {
+    error.status() == Some(http::StatusCode::BAD_REQUEST)
+        && error.known_error() != Some(KnownServerError::DisabledOnSecondary)
 }
 
 fn report_in(response: &Value) -> Result<MountRecoveryResponse, CliError> {

@@ -1,10 +1,7 @@
 //! The form that recovers a whole secrets engine from the backups.
 
 use maud::html;
-use strongroom_responses::{
-    phrases::NO_MOUNT_CREATED,
-    recovery::{MountRecoveryResponse, MountRecoveryStatus},
-};
+use strongroom_responses::recovery::{MountRecoveryResponse, MountRecoveryStatus};
 
 use crate::{
     client::{
@@ -108,7 +105,7 @@ pub(crate) async fn recover(user: ConsoleUser, FormBody(form): FormBody) -> Page
 
     let response = send(&user, &form, Some(("resume", &id))).await;
     // After any other error, the recovery may still be running.
-    if !response.is_ok() && response.error_message().ends_with(NO_MOUNT_CREATED) {
+    if response.status == 400 {
         return render_form(&user, &form, Some(&response.error_message()));
     }
     let report: MountRecoveryResponse = response.parse_data().unwrap_or_default();

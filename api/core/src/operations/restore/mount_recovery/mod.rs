@@ -14,10 +14,7 @@ use http_body_util::BodyExt as _;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use strongroom_kit::{Endpoint, Failure, Feature, Operation, Placement, Response, write};
-use strongroom_responses::{
-    phrases::NO_MOUNT_CREATED,
-    recovery::{MountRecoveryResponse, MountRecoveryStatus},
-};
+use strongroom_responses::recovery::{MountRecoveryResponse, MountRecoveryStatus};
 use uuid::Uuid;
 
 use self::{
@@ -238,12 +235,12 @@ async fn poll(
                 report.status = MountRecoveryStatus::Interrupted;
                 Response::from_data(&report)
             }
-            // A status of 500 or more would tell the client to poll again.
+            // Status 400 tells the client that the recovery has ended, and not just its poll.
             Some(failure @ Failure::OutcomeUnknown) => {
                 Err(Failure::BadRequest(failure.to_string()))
             }
             Some(failure) => Err(Failure::BadRequest(format!(
-                "{failure}; {NO_MOUNT_CREATED}"
+                "{failure}; no mount was created"
             ))),
         };
     };

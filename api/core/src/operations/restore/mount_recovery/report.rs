@@ -73,7 +73,7 @@ pub(super) fn warnings(mount: &Mount, source: &str) -> Vec<String> {
         "pki" => warnings.push(format!(
             "issued certificates keep their URLs for the CRL, OCSP and the issuer, so clients do \
              not see revocations made at {path} until you move the mount to {source}. New \
-             certificates get those URLs too, unless you change config/urls, config/cluster and \
+             certificates and ACME clients get those URLs too, unless you change config/urls, config/cluster and \
              the issuers' own URLs"
         )),
         "kmip" => warnings.push(format!(
@@ -95,7 +95,9 @@ fn later_changes(kind: &str) -> &'static str {
         "pki" => {
             "Certificates that were revoked after that time, also by disabling the mount, are not \
              on the CRL: repeat those revocations. Certificates that were issued later are \
-             unknown, and can be revoked only by sending the certificate. No leases are copied"
+             unknown, and can be revoked only by sending the certificate. Issuers, roles, ACME \
+             accounts and EAB keys that were removed or used later are valid again, and newer \
+             ones are missing. No leases are copied"
         }
         "ssh" => {
             "CA keys that were replaced or deleted after that time sign again. One-time passwords \

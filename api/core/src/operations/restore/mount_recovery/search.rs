@@ -54,7 +54,7 @@ pub(super) async fn find_mount(
     {
         task.warn(format!(
             "this is a copy of an earlier mount, and not of the one that is enabled at {} now; \
-             for a state of that one, give a time with -until",
+             for a state of that one, give -until with a time after it was enabled",
             successor.path
         ));
     }
@@ -64,13 +64,15 @@ pub(super) async fn find_mount(
 async fn search(task: &RecoveryTask, states: &mut dyn BackupStates) -> Result<FoundMount, Failure> {
     let mut newest_enabled = None;
     let until = task.request.until;
-    let mut hint = until.map(|_| "the time may be before the oldest backup".to_owned());
+    let mut hint = None;
+    let mut has_states = false;
     // The UUID and the log index of the last entry that marks a mount at the path as disabled.
     let mut disabled = None;
     let found = loop {
         let Some(opened) = states.next_older().await? else {
             break newest_enabled;
         };
+        has_states = true;
         match mount_in(task, opened).await {
             Ok(Some(found)) if found.mount.tainted => {
                 // The deletion of a namespace marks only its `sys/` mount.
@@ -95,6 +97,9 @@ async fn search(task: &RecoveryTask, states: &mut dyn BackupStates) -> Result<Fo
         }
     };
     let Some(mut found) = found else {
+        if until.is_some() && !has_states {
+            hint = Some("no readable backup is as old as that time".to_owned());
+        }
         let reasons = hint.into_iter().chain(states.omissions());
         return Err(not_found(task, reasons.collect()));
     };

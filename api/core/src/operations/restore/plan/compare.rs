@@ -214,10 +214,11 @@ impl StateComparison<'_> {
         ] {
             for mount in mounts.mounts.values() {
                 if mount.kind != "token"
-                    && !mount.is_staged
+                    // A recovery may finish before the restore, but never continues after it.
+                    && !(mount.is_staged && kind == ImpactKind::MountsRevived)
                     && others
                         .find_by_uuid(&mount.uuid)
-                        .is_none_or(|other| other.is_staged)
+                        .is_none_or(|other| other.is_staged && kind == ImpactKind::MountsLost)
                     && !plan.replaced.has_value(&mount.stored_path())
                 {
                     self.impact.add(kind, Some(&mount.path));
