@@ -38,6 +38,12 @@ const SHOWN: &[(&str, &str)] = &[
     ("auth/oidc/config", "unsupported_critical_cert_extensions"),
 ];
 
+/// The only endpoint that has fields of `data` recorded in clear text, and those of its request.
+const MOUNT_RECOVERY: (&str, [&str; 5]) = (
+    "sys/storage/raft/snapshot-recover-mount",
+    ["path", "to", "until", "upload", "resume"],
+);
+
 /// Fields of a record that name things in clear text, as in Vault. A response may return the same
 /// names.
 const NAMES: &[&str] = &[
@@ -138,10 +144,19 @@ fn leak(
     if let Some(secret) = find(&log, sent).or_else(|| find(&log, &returned)) {
         return Some(format!("the log has {secret}: {log}"));
     }
-    records.iter().find_map(|record| {
+    records.iter().cloned().find_map(|mut record| {
+        if record["request"]["path"] == MOUNT_RECOVERY.0
+            && let Some(Value::Object(fields)) = record.pointer_mut("/request/data")
+        {
+            fields.retain(|name, _| !MOUNT_RECOVERY.1.contains(&name.as_str()));
+        }
+        let record = &record;
         let (mut data, mut rest) = (Vec::new(), Vec::new());
         strings(&record["request"]["data"], &[], &mut data);
-        strings(&record["response"]["data"], &[], &mut data);
+        // The schema in the endpoint's help has a field of the same name as its response.
+        let is_recovery = record["request"]["path"] == MOUNT_RECOVERY.0;
+        let shown: &[&str] = if is_recovery { &["type"] } else { &[] };
+        strings(&record["response"]["data"], shown, &mut data);
         if let Some(text) = data.iter().find(|text| !text.starts_with("hmac-sha256:")) {
             return Some(format!("{text:?} is not hashed: {record}"));
         }
