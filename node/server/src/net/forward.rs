@@ -336,6 +336,9 @@ impl ForwardConnectionPool {
             return existing.clone();
         }
         let connecting = connect.map_err(Arc::new).boxed().shared();
+        // The attempt must not pause when its callers give up. The member would close the unfinished
+        // connection, and a much later caller would get that failure.
+        tokio::spawn(connecting.clone());
         pool.insert(slot, connecting.clone());
         connecting
     }
@@ -526,6 +529,26 @@ mod tests {
             attempts, 2,
             "a caller that arrives after the failure dials again"
         );
+    }
+
+    #[tokio::test]
+    async fn an_attempt_continues_after_its_callers_have_given_up() {
+        let pool = ForwardConnectionPool::default();
+        let slot = ConnectionSlot {
+            raft_id: RaftId(1),
+            number: 0,
+        };
+        let (dial, dialed) = tokio::sync::oneshot::channel();
+        let (finish, finished) = tokio::sync::oneshot::channel();
+        let abandoned = pool.get_or_connect(slot, async move {
+            dialed.await.unwrap();
+            finish.send(()).unwrap();
+            Err(DialError::NoNetwork.into())
+        });
+        assert!(abandoned.now_or_never().is_none());
+        dial.send(()).unwrap();
+        let finished = tokio::time::timeout(Duration::from_secs(30), finished).await;
+        assert_eq!(finished, Ok(Ok(())));
     }
 
     #[tokio::test]
