@@ -229,6 +229,11 @@ class Process:
                     total += sum(map(int, fields[11:15]))
         return total / os.sysconf("SC_CLK_TCK")
 
+    def reset_peak(self) -> None:
+        """The server is not dumpable, so this needs root. Otherwise the earlier peak remains."""
+        with contextlib.suppress(PermissionError):
+            Path(f"/proc/{self.pid}/clear_refs").write_text("5")
+
     def resident_mib(self, field: str = "VmRSS") -> float:
         """`VmHWM` is the peak."""
         return int(Path(f"/proc/{self.pid}/status").read_text().partition(f"{field}:")[2].split()[0]) / 1024

@@ -28,6 +28,7 @@ mod types;
 mod writes;
 
 pub use self::disk::offline::OfflineState;
+pub use self::process::tick::next_tick;
 pub use self::types::ids::{LogIndex, RaftId};
 #[doc(hidden)]
 #[allow(deprecated)]

@@ -19,7 +19,7 @@
 
 use crate::{
     config::MAX_SEALS,
-    envelope::{self, EnvelopeBody, MAGIC},
+    envelope::{self, EnvelopeBody, MAGIC, SealBlob},
 };
 
 const VERSION: u8 = 2;
@@ -114,4 +114,21 @@ pub(crate) fn with_only_slot(stored: &[u8], index: usize) -> Option<Vec<u8>> {
 pub fn wrapped_by(stored: &[u8]) -> Option<u32> {
     let envelope_version = envelope::parse(stored).map(|blob| blob.header().key_version);
     envelope_version.or_else(|| parse(stored).map(|slots| slots.key_version))
+}
+
+/// Whether `stored` was wrapped while one of its key's seals was unavailable, so that this seal
+/// cannot decrypt it.
+#[must_use]
+pub fn is_partial(stored: &[u8]) -> bool {
+    parse(stored).is_some_and(|slots| slots.seals.iter().any(|seal_slot| seal_slot.is_empty()))
+}
+
+/// Returns the part of `stored` that a data key encrypted, with one seal or several. Checks only
+/// the format.
+pub(crate) fn parse_body(stored: &[u8]) -> Option<EnvelopeBody<'_>> {
+    match envelope::parse(stored) {
+        Some(SealBlob::Enveloped(enveloped)) => Some(enveloped.body),
+        Some(SealBlob::WithoutDataKey(_) | SealBlob::Chunked(_)) => None,
+        None => parse(stored)?.body,
+    }
 }

@@ -15,6 +15,8 @@
 //! - One data key is used for at most `MAX_VALUES_PER_DEK` values and for at most `DEK_LIFETIME`,
 //!   so writes need one HSM call per data key, not one per value. Each value has its own key,
 //!   derived from the data key.
+//! - A data key's first value is wrapped just after the HSM has decrypted that key, also if it is a
+//!   [spare](SealWrapper::with_spare_key).
 //! - Except for direct seal wrap, the HSM's decryptions are cached under a digest of their whole
 //!   input: at most `CACHE_CAPACITY` entries in each cache, each for at most `CACHE_TTL`. Data keys
 //!   are wiped on eviction, but the current data key for writes stays in memory until it is
@@ -36,18 +38,20 @@ use std::{
 
 use bytes::Bytes;
 use moka::sync::Cache;
-use tokio::sync::{Mutex, OnceCell};
+use tokio::{
+    sync::{Mutex, OnceCell},
+    task::JoinHandle,
+};
 
-pub use crate::slots::wrapped_by;
+pub use crate::slots::{is_partial, wrapped_by};
 use crate::{
     datakey::{DataKey, DataKeyPurpose},
-    envelope::{self, EnvelopeBody, SealBlob},
     error::{HsmError, misconfigured},
     primitives::sha256,
     report::VerificationFailure,
-    seals::Hsm,
+    seals::{Hsm, SpareDek},
     secret::SecretBytes,
-    slots,
+    slots::{self, parse_body},
     sync::lock,
 };
 
@@ -75,6 +79,7 @@ pub struct SealWrapper {
     /// key that left one out.
     request_dek: Arc<Mutex<CurrentDek>>,
     background_dek: Arc<Mutex<CurrentDek>>,
+    keeps_spare_key: bool,
     /// SHA-256 of everything before the nonce → data key.
     dek_cache: SharedUnwrapCache<Arc<DataKey>>,
     /// SHA-256 of path and blob → barrier ciphertext.
@@ -94,6 +99,8 @@ type UnwrapCache<T> = Cache<[u8; 32], Arc<UnwrapCacheEntry<T>>>;
 #[derive(Default)]
 struct CurrentDek {
     key: Option<WriteDek>,
+    /// Wraps the next key in advance.
+    spare: Option<JoinHandle<Option<SpareDek>>>,
     /// The last failure to create a data key, which is also returned to the callers that were
     /// waiting at the time.
     last_failure: Option<(Instant, HsmError)>,
@@ -135,10 +142,28 @@ impl SealWrapper {
             current_dek: Arc::clone(&request_dek),
             request_dek,
             background_dek: Arc::default(),
+            keeps_spare_key: false,
             dek_cache,
             value_cache: new_cache(),
             retained_deks: Arc::default(),
         }
+    }
+
+    /// Has the HSM wrap each data key in advance, on a Tokio task. A write that needs a new key
+    /// then waits for one operation of the HSM instead of three.
+    #[must_use]
+    pub fn with_spare_key(mut self) -> Self {
+        self.keeps_spare_key = true;
+        self
+    }
+
+    /// How many values background work may have the seals process at a time: three quarters of
+    /// the sessions of the HSM that has the fewest, so that requests find a free one.
+    #[must_use]
+    pub fn background_concurrency(&self) -> usize {
+        const WITHOUT_HSM: usize = 2;
+        let sessions = self.hsm.fewest_sessions();
+        sessions.map_or(WITHOUT_HSM, |sessions| (sessions * 3 / 4).max(1))
     }
 
     /// Returns a wrapper for background work, which shares this one's caches; see
@@ -150,6 +175,7 @@ impl SealWrapper {
             current_dek: Arc::clone(&self.background_dek),
             request_dek: Arc::clone(&self.request_dek),
             background_dek: Arc::clone(&self.background_dek),
+            keeps_spare_key: false,
             dek_cache: Arc::clone(&self.dek_cache),
             value_cache: Arc::clone(&self.value_cache),
             retained_deks: Arc::clone(&self.retained_deks),
@@ -331,9 +357,8 @@ impl SealWrapper {
         }
 
         current.key = None;
-        let dek = Arc::new(DataKey::generate()?);
-        let prefix: Arc<[u8]> = match self.hsm.wrap_dek(Arc::clone(&dek)).await {
-            Ok(prefix) => prefix.into(),
+        let (dek, prefix): (_, Arc<[u8]>) = match Box::pin(self.new_dek(&mut current)).await {
+            Ok((dek, prefix)) => (dek, prefix.into()),
             Err(error) => {
                 current.last_failure = Some((Instant::now(), error.clone()));
                 return Err(error);
@@ -359,31 +384,31 @@ impl SealWrapper {
             created: Instant::now(),
             use_count: 1,
         });
+        if self.keeps_spare_key && current.spare.is_none() {
+            let hsm = self.hsm.clone();
+            current.spare = Some(tokio::spawn(async move { hsm.wrap_spare_dek().await }));
+        }
         Ok((dek, prefix))
     }
-}
 
-/// Whether `stored` was wrapped while one of its key's seals was unavailable, so that this seal
-/// cannot decrypt it.
-#[must_use]
-pub fn is_partial(stored: &[u8]) -> bool {
-    slots::parse(stored)
-        .is_some_and(|slots| slots.seals.iter().any(|seal_slot| seal_slot.is_empty()))
+    /// Returns an unused data key and its envelope prefix: the spare if it is ready and valid.
+    async fn new_dek(&self, current: &mut CurrentDek) -> Result<(Arc<DataKey>, Vec<u8>), HsmError> {
+        if let Some(task) = current.spare.take_if(|task| task.is_finished())
+            && let Ok(Some(spare)) = task.await
+            && let Some((dek, prefix)) = self.hsm.unwrap_spare_dek(spare).await?
+        {
+            return Ok((Arc::new(dek), prefix));
+        }
+        let dek = Arc::new(DataKey::generate()?);
+        let prefix = self.hsm.wrap_dek(Arc::clone(&dek)).await?;
+        Ok((dek, prefix))
+    }
 }
 
 /// Whether `stored` has the format of [`SealWrapper::wrap_direct`].
 #[must_use]
 pub fn is_direct(stored: &[u8]) -> bool {
     slots::parse(stored).is_some_and(|slots| slots.is_direct)
-}
-
-/// Returns the part of `stored` that a data key encrypted. Checks only the format.
-fn parse_body(stored: &[u8]) -> Option<EnvelopeBody<'_>> {
-    match envelope::parse(stored) {
-        Some(SealBlob::Enveloped(enveloped)) => Some(enveloped.body),
-        Some(SealBlob::WithoutDataKey(_) | SealBlob::Chunked(_)) => None,
-        None => slots::parse(stored)?.body,
-    }
 }
 
 fn new_cache<T: Clone + Send + Sync + 'static>() -> SharedUnwrapCache<T> {

@@ -9,7 +9,7 @@
  *                                         further words limit that to these functions (C_Encrypt C_Decrypt), and `active` leaves
  *                                         a refused operation active
  *                 "hang C_Encrypt"        calls do not return until the order changes
- *                 "delay 50 C_Encrypt"    calls take 50 ms longer (`all`: of every function)
+ *                 "delay 50 C_Encrypt"    calls take 50 ms longer (`all`: of every function; `operations`: of C_Encrypt and C_Decrypt)
  *                 "signal 6 C_Encrypt"    calls raise signal 6
  *                 "leak 64 C_Encrypt"     calls lose 64 MiB
  *                 "sessions 3"            the token has 3 sessions, says so and refuses more
@@ -154,7 +154,8 @@ static int disturb(int at, word *answer) {
     *answer = code;
     return now;
   }
-  if (sscanf(order, "delay %lu %63s", &code, name) == 2 && (!strcmp(name, names[at]) || !strcmp(name, "all"))) usleep(code * 1000);
+  if (sscanf(order, "delay %lu %63s", &code, name) == 2 && (!strcmp(name, names[at]) || !strcmp(name, "all") || (!strcmp(name, "operations") && (at == AT_C_Encrypt || at == AT_C_Decrypt))))
+    usleep(code * 1000);
   if (sscanf(order, "leak %lu %63s", &code, name) == 2 && !strcmp(name, names[at])) memset(malloc(code << 20), 1, code << 20);
   if (sscanf(order, "signal %lu %63s", &code, name) == 2 && !strcmp(name, names[at])) {
     prctl(PR_SET_DUMPABLE, 0);

@@ -52,6 +52,179 @@ async fn requests_are_bounded_but_health_always_responds() {
     assert_eq!(response.code(), 200, "a place is given back");
 }
 
+#[tokio::test]
+async fn unread_responses_hold_back_only_their_own_token_and_lose_no_write() {
+    let (_cluster, nodes, token) = Cluster::start(1).await;
+    let node = &nodes[0];
+    let value = format!(r#"{{"a":"{}"}}"#, "x".repeat(50_000));
+    node.call("POST", "sys/mounts/kv", &token, MOUNT).await;
+    assert_eq!(node.call("PUT", "kv/a", &token, &value).await.code(), 204);
+    let created = node
+        .call("POST", "auth/token/create", &token, "{}")
+        .await
+        .json();
+    let other = created["auth"]["client_token"].as_str().unwrap();
+    let settings = HttpSettings {
+        limits: RequestLimits::new(100, 512 << 10),
+        ..settings()
+    };
+    let service = Service::client_api(node.port(), settings);
+    let call = async |method, path, token, body| {
+        let request = request(method, path, token, body).map(http_body_util::Full::new);
+        service.handle(request, &local_connection()).await
+    };
+
+    let mut unread = Vec::new();
+    for expected in [[200; 10].as_slice(), &[503]].concat() {
+        unread.push(call("GET", "kv/a", &token, "").await);
+        assert_eq!(unread.last().unwrap().status(), expected);
+    }
+    // A write that was admitted gets its response, although that exceeds the token's share.
+    for expected in [200, 503] {
+        let mut wrapped = request("POST", "sys/wrapping/wrap", other, &value);
+        let ttl = http::HeaderValue::from_static("60");
+        wrapped.headers_mut().insert("x-vault-wrap-ttl", ttl);
+        let wrapped = node.send(wrapped).await.json();
+        let body = format!(r#"{{"token":{}}}"#, wrapped["wrap_info"]["token"]);
+        let unwrap = request("POST", "sys/wrapping/unwrap", &token, &body);
+        let connection = local_connection();
+        unread.push(
+            service
+                .handle(unwrap.map(http_body_util::Full::new), &connection)
+                .await,
+        );
+        assert_eq!(unread.last().unwrap().status(), expected);
+        if expected == 503 {
+            let later = node
+                .call("POST", "sys/wrapping/unwrap", &token, &body)
+                .await;
+            assert_eq!(later.code(), 200, "a refused request has no effect");
+        }
+    }
+    assert_eq!(call("GET", "sys/mounts/kv", &token, "").await.status(), 200);
+    assert_eq!(call("GET", "kv/a", other, "").await.status(), 200);
+    assert_eq!(call("PUT", "kv/a", other, &value).await.status(), 204);
+    drop(unread);
+    assert_eq!(call("GET", "kv/a", &token, "").await.status(), 200);
+}
+
+#[tokio::test]
+async fn a_token_with_limited_uses_is_held_back_before_it_spends_one() {
+    let (_cluster, nodes, root) = Cluster::start(1).await;
+    let node = &nodes[0];
+    let value = format!(r#"{{"a":"{}"}}"#, "x".repeat(50_000));
+    node.call("POST", "sys/mounts/kv", &root, MOUNT).await;
+    assert_eq!(node.call("PUT", "kv/a", &root, &value).await.code(), 204);
+    let created = node.call("POST", "auth/token/create", &root, r#"{"num_uses":100}"#);
+    let token = created.await.json()["auth"]["client_token"].take();
+    let settings = HttpSettings {
+        limits: RequestLimits::new(100, 512 << 10),
+        ..settings()
+    };
+    let service = Service::client_api(node.port(), settings);
+
+    let (connection, mut unread) = (local_connection(), Vec::new());
+    for _ in 0..30 {
+        let read = request("GET", "kv/a", token.as_str().unwrap(), "");
+        unread.push(
+            service
+                .handle(read.map(http_body_util::Full::new), &connection)
+                .await,
+        );
+    }
+    let statuses: Vec<_> = unread.iter().map(|it| it.status().as_u16()).collect();
+    assert_eq!(statuses, [[200; 11].as_slice(), &[503; 19]].concat());
+    let lookup = format!(r#"{{"token":{token}}}"#);
+    let lookup = TestResponse::fetch(
+        &service,
+        request("POST", "auth/token/lookup", &root, &lookup),
+    );
+    assert_eq!(lookup.await.json()["data"]["num_uses"], 89);
+}
+
+#[tokio::test]
+async fn wrapping_tokens_cannot_leave_unlimited_responses_unread() {
+    let (_cluster, nodes, root) = Cluster::start(2).await;
+    let value = format!(r#"{{"a":"{}"}}"#, "x".repeat(50_000));
+    for node in &nodes {
+        let settings = HttpSettings {
+            limits: RequestLimits::new(100, 256 << 10),
+            ..settings()
+        };
+        let service = Service::client_api(node.port(), settings);
+        let (connection, mut unread) = (local_connection(), Vec::new());
+        for expected in [[200; 11].as_slice(), &[503; 2]].concat() {
+            let mut wrap = request("POST", "sys/wrapping/wrap", &root, &value);
+            let ttl = http::HeaderValue::from_static("60");
+            wrap.headers_mut().insert("x-vault-wrap-ttl", ttl);
+            let token = node.send(wrap).await.json()["wrap_info"]["token"].take();
+            let unwrap = || request("POST", "sys/wrapping/unwrap", token.as_str().unwrap(), "");
+            let response = service
+                .handle(unwrap().map(http_body_util::Full::new), &connection)
+                .await;
+            assert_eq!(response.status(), expected, "after {}", unread.len());
+            unread.push(response);
+            if expected == 503 {
+                assert_eq!(node.send(unwrap()).await.code(), 200, "it is still valid");
+            }
+        }
+        let revoke = request("POST", "auth/token/revoke", &root, r#"{"token":"s.other"}"#);
+        assert_eq!(TestResponse::fetch(&service, revoke).await.code(), 204);
+    }
+}
+
+#[tokio::test]
+async fn large_writes_of_one_token_take_turns_and_all_succeed() {
+    let (_cluster, nodes, token) = Cluster::start(1).await;
+    nodes[0].call("POST", "sys/mounts/kv", &token, MOUNT).await;
+    // There is room for all bodies, but not for all of their copies.
+    let settings = HttpSettings {
+        limits: RequestLimits::new(100, 1 << 20),
+        ..settings()
+    };
+    let service = Service::client_api(nodes[0].port(), settings);
+    let value = format!(r#"{{"a":"{}"}}"#, "x".repeat(20_000));
+    let writes = (0..40).map(|number| {
+        TestResponse::fetch(
+            &service,
+            request("PUT", &format!("kv/{number}"), &token, &value),
+        )
+    });
+    for response in futures_util::future::join_all(writes).await {
+        assert_eq!(response.code(), 204, "{response:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_cache_of_seal_wrapped_values_grows_with_cache_size() {
+    let (cluster, nodes, token) = Cluster::start(1).await;
+    let node = &nodes[0];
+    let mount = r#"{"type":"kv","seal_wrap":true}"#;
+    node.call("POST", "sys/mounts/kv", &token, mount).await;
+    let value = format!(r#"{{"a":"{}"}}"#, "x".repeat(60_000));
+    let paths: Vec<_> = (0..700).map(|number| format!("kv/{number}")).collect();
+    for path in &paths {
+        assert_eq!(node.call("PUT", path, &token, &value).await.code(), 204);
+    }
+    for (cache_size, expects_hsm_calls) in [(1 << 20, true), (512 << 20, false)] {
+        node.port()
+            .core()
+            .unwrap()
+            .storage()
+            .set_cache_size(cache_size);
+        for _ in 0..2 {
+            cluster.unwraps.store(0, Ordering::SeqCst);
+            for path in &paths {
+                assert_eq!(node.call("GET", path, &token, "").await.code(), 200);
+            }
+        }
+        assert_eq!(
+            cluster.unwraps.load(Ordering::SeqCst) > 0,
+            expects_hsm_calls
+        );
+    }
+}
+
 /// A request with an endless body that reports when it is read. HTTP/2 need not drain it.
 fn endless(method: &str, path: &str, token: &str) -> (Request<BodyStream>, Arc<AtomicUsize>) {
     let read = Arc::new(AtomicUsize::new(0));

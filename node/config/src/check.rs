@@ -37,7 +37,7 @@ settings! {
     CLUSTER_NAME = Setting::with_default_text("cluster_name", "derived from the cluster ID").env("CLUSTER_NAME");
     /// Threads that one kind of [CPU-intensive work](../operations/production.md#cpu) can use at a
     /// time, from 1 to 1024
-    CPU_POOL_THREADS = Setting::with_default_text("cpu_pool_threads", "the number of processors minus one, and at least 1");
+    CPU_POOL_THREADS = Setting::with_default_text("cpu_pool_threads", "the number of processors; under a CPU quota, the quota minus one, and at least 1");
     /// Do not cache stored values, whatever `cache_size` says. Reads become slower. Tokens,
     /// policies, the mount table and data keys stay in memory
     DISABLE_CACHE: bool = Setting::new("disable_cache", false);

@@ -89,7 +89,9 @@ pub fn run(config: Arc<ServerConfig>, development: Option<DevServerOptions<'_>>)
     // This must precede the start of other threads, which inherit the policy.
     scheduling::use_batch_scheduling();
     strongroom_kit::cpu_pool::configure(
-        config.cpu_pool_threads,
+        config
+            .cpu_pool_threads
+            .or_else(low_priority::processors_without_quota),
         low_priority::lower_thread_priority,
     );
 

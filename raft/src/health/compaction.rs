@@ -20,8 +20,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::sleep;
-
+use crate::process::tick::next_tick;
 use crate::{
     disk::{
         log::LogStore,
@@ -172,7 +171,7 @@ pub(crate) async fn run(
 
     let tick = (options.interval / 2).clamp(Duration::from_millis(20), Duration::from_millis(500));
     loop {
-        sleep(tick).await;
+        next_tick(tick).await;
         task.tick().await;
     }
 }

@@ -8,6 +8,7 @@ use std::{io, path::PathBuf, sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use tokio::{task::JoinHandle, time::timeout};
 
+use crate::process::tick::next_tick;
 use crate::{
     disk::{
         log::{LogStore, sync_times::SyncHistogramWindow},
@@ -65,16 +66,18 @@ pub(crate) struct Watchdog {
 impl Watchdog {
     /// Runs until it is dropped.
     pub(crate) async fn run(self) {
-        let mut ticks = tokio::time::interval(POLL_INTERVAL);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut window = SyncHistogramWindow::default();
         let mut polls = 0u32;
+        let mut is_first_poll = true;
         let mut disk_poll = None;
         let mut last_attempt: Option<(UnfitToLead, Instant)> = None;
         let mut drained: Option<(Drained, Instant)> = None;
 
         loop {
-            ticks.tick().await;
+            // The first poll is at once, so that no write precedes the check of the free space.
+            if !std::mem::take(&mut is_first_poll) {
+                next_tick(POLL_INTERVAL).await;
+            }
             let timeout = self.cluster.timing.election_max;
             drained.take_if(|(_, since)| !self.cluster.is_leading() || since.elapsed() >= timeout);
             self.update_backlog();

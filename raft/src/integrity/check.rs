@@ -223,6 +223,7 @@ impl IntegrityMonitor {
             own_digest
                 .generation_health
                 .withhold(Damage::new(DamageKind::Diverged, reason));
+            self.digest_mismatch.notify_waiters();
         } else if verdict.confirms_copies
             && let Some(path) = own_digest.missing_confirmation.clone()
         {

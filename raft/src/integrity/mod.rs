@@ -19,7 +19,10 @@ mod throttle;
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::{Notify, watch},
+    time::sleep,
+};
 use tokio_util::sync::CancellationToken;
 
 use self::check::IntegrityChecks;
@@ -32,7 +35,7 @@ use crate::{
     disk::state::{RaftState, snapshot::run_blocking_io},
     health::vitals::RaftVitals,
     net::{SnapshotReceiver, cluster::ClusterHandle},
-    process::{IS_SIMULATED, runtime::Instant, tasks::TaskSupervisor},
+    process::{IS_SIMULATED, runtime::Instant, tasks::TaskSupervisor, tick::next_tick},
     types::{
         command::{Applied, Command},
         damage::{Damage, is_damage_detection_enabled},
@@ -56,6 +59,8 @@ pub(crate) struct IntegrityMonitor {
     stop: CancellationToken,
     options: watch::Sender<ScrubOptions>,
     stats: Mutex<IntegrityStats>,
+    /// Notified when [`IntegrityStats::digest_mismatches`] rises.
+    pub(crate) digest_mismatch: Notify,
     checks: IntegrityChecks,
     /// When this node last took part in a comparison.
     last_comparison_at: Mutex<Option<Instant>>,
@@ -89,6 +94,7 @@ impl IntegrityMonitor {
                 repairs: rebuilt,
                 ..IntegrityStats::default()
             }),
+            digest_mismatch: Notify::new(),
             checks: IntegrityChecks::default(),
             last_comparison_at: Mutex::default(),
             majority_voters: Mutex::default(),
@@ -145,7 +151,7 @@ impl IntegrityMonitor {
                 }
                 self.recorded_damage.send_replace(damage);
             }
-            sleep(self.cluster.timing.heartbeat).await;
+            next_tick(self.cluster.timing.heartbeat).await;
         }
     }
 

@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use crate::process::tick::next_tick;
 use crate::{
     health::vitals::FreeSpace,
     members::{MembershipManager, plan::has_newer_version},
@@ -102,7 +103,7 @@ pub(crate) async fn run(members: MembershipManager) {
     let mut elections_enabled = None;
     let mut last_probe = Instant::now();
     loop {
-        tokio::time::sleep(members.cluster.timing.heartbeat).await;
+        next_tick(members.cluster.timing.heartbeat).await;
         let is_leader = members.cluster.metrics(|metrics| metrics.state.is_leader());
         let delay = campaign_delay(&members);
         // The switch applies to a leader too, which campaigns when its transfer is not accepted.

@@ -29,6 +29,14 @@ impl Raft {
         self.0.integrity.stats()
     }
 
+    /// Waits until [`IntegrityStats::digest_mismatches`] differs from `known_mismatches`.
+    pub async fn wait_for_digest_mismatch(&self, known_mismatches: u64) {
+        let mismatch = self.0.integrity.digest_mismatch.notified();
+        if self.integrity_stats().digest_mismatches == known_mismatches {
+            mismatch.await;
+        }
+    }
+
     /// Makes every member scrub its data and compute a digest of its state at one log index, and
     /// compares the digests. Works on any node. A member that is found damaged begins to repair
     /// itself; this does not wait for that.

@@ -63,7 +63,7 @@ use crate::{
         cluster::{ClusterHandle, known_leader},
         role::{RaftRole, RaftTimeouts, dial_leader},
     },
-    process::{now, runtime::spawn_blocking, tasks::TaskSupervisor},
+    process::{now, runtime::spawn_blocking, tasks::TaskSupervisor, tick::next_tick},
     reads::{ReadIndexProvider, batcher::ReadIndexError, local::LocalStateReader},
     types::{
         Member, OpenraftMetrics, PeerInfo,
@@ -386,6 +386,25 @@ impl Raft {
         self.0.reads.keys_at(restores, prefix, after, limit).await
     }
 
+    /// As [`Raft::keys_at`], with the log index of each key's last write and its value. The page
+    /// has at most `max_bytes`, unless its only entry is larger. Fills no cache.
+    ///
+    /// # Errors
+    /// Those of [`RaftState::keys_at`].
+    pub async fn entries_at(
+        &self,
+        restores: u64,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+        max_bytes: usize,
+    ) -> Result<Vec<(Bytes, u64, Bytes)>, StateError> {
+        let reads = &self.0.reads;
+        reads
+            .entries_at(restores, prefix, after, limit, max_bytes)
+            .await
+    }
+
     /// As [`RaftState::walk_at`], without blocking the caller's thread. A walk that has begun
     /// continues until `visit` breaks, even if the future is dropped.
     ///
@@ -701,7 +720,7 @@ impl Raft {
             if let Some(reason) = self.0.cluster.removal_reason() {
                 return reason;
             }
-            tokio::time::sleep(self.0.cluster.timing.heartbeat).await;
+            next_tick(self.0.cluster.timing.heartbeat).await;
         }
     }
 
@@ -729,7 +748,7 @@ impl Raft {
             }
 
             // The log and the metrics change with every sync; checking that often would waste time.
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            next_tick(Duration::from_millis(100)).await;
             tokio::select! {
                 () = self.0.tasks.closing.cancelled() => std::future::pending().await,
                 changed = metrics.changed() => {

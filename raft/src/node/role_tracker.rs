@@ -14,6 +14,7 @@ use std::{
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::watch;
 
+use crate::process::tick::next_tick;
 use crate::{
     disk::state::RaftState,
     net::{
@@ -66,7 +67,7 @@ impl RoleTracker {
                 _ = newest_leader.changed() => {}
                 // A lost quorum raises no event, so it must be polled. Polling also corrects a view
                 // that was read while openraft was updating its channels one after the other.
-                () = tokio::time::sleep(self.cluster.timing.heartbeat * 2) => {}
+                () = next_tick(self.cluster.timing.heartbeat * 2) => {}
             }
         }
     }

@@ -8,6 +8,7 @@ pub(crate) mod runtime;
 #[cfg(feature = "simulation")]
 pub mod simulated;
 pub(crate) mod tasks;
+pub(crate) mod tick;
 
 use std::{
     collections::HashMap,

@@ -94,8 +94,31 @@ impl LocalStateReader {
     ) -> Result<Vec<Bytes>, StateError> {
         let prefix = prefix.to_vec();
         let after = after.map(<[u8]>::to_vec);
-        self.scan_on_pool(move |state| state.keys_at(restores, &prefix, after.as_deref(), limit))
-            .await
+        let read =
+            move |state: &RaftState| state.keys_at(restores, &prefix, after.as_deref(), limit);
+        if limit == 1 {
+            // As quick as a point read, so concurrent ones share a thread.
+            self.read_on_pool(read).await
+        } else {
+            self.scan_on_pool(read).await
+        }
+    }
+
+    /// See [`RaftState::entries_at`].
+    pub(crate) async fn entries_at(
+        &self,
+        restores: u64,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+        max_bytes: usize,
+    ) -> Result<Vec<(Bytes, u64, Bytes)>, StateError> {
+        let prefix = prefix.to_vec();
+        let after = after.map(<[u8]>::to_vec);
+        self.scan_on_pool(move |state| {
+            state.entries_at(restores, &prefix, after.as_deref(), limit, max_bytes)
+        })
+        .await
     }
 
     /// See [`RaftState::walk_at`].
@@ -200,6 +223,42 @@ mod tests {
             let want: Vec<_> = names(0, from + 1).chain(names(to, 100)).collect();
             assert_eq!(cached, want, "{past}");
         }
+        stores.close().await;
+    }
+
+    #[tokio::test]
+    async fn entries_come_in_bounded_pages_and_are_not_cached() {
+        let dir = tempfile::tempdir().unwrap();
+        let stores = Stores::open(dir.path(), &identity(1)).unwrap();
+        let entries = (0..).zip(["a", "b1", "b2", "b3", "c"]);
+        apply(
+            &stores,
+            entries.map(|(index, key)| put(index, key)).collect(),
+        )
+        .await;
+        let reads = LocalStateReader::new(stores.state());
+        for (after, limit, max_bytes, expected) in [
+            (None, 9, 999, &[1, 2, 3][..]),
+            (Some("a"), 2, 999, &[1, 2]),
+            (Some("b1"), 9, 0, &[2]),
+            (Some("b3"), 9, 999, &[]),
+        ] {
+            let page = reads.entries_at(0, b"b", after.map(str::as_bytes), limit, max_bytes);
+            let indexes: Vec<_> = page.await.unwrap().iter().map(|entry| entry.1).collect();
+            assert_eq!(indexes, expected);
+        }
+        let (key, index, value) = reads
+            .entries_at(0, b"b", None, 1, 0)
+            .await
+            .unwrap()
+            .remove(0);
+        assert_eq!(
+            stores.state().get_cached(0, &key).unwrap(),
+            CachedRead::Miss
+        );
+        assert_eq!(reads.get_at(0, &key).await.unwrap(), Some((index, value)));
+        let other = reads.entries_at(1, b"b", None, 1, 0).await;
+        assert!(matches!(other, Err(StateError::Superseded)), "{other:?}");
         stores.close().await;
     }
 

@@ -336,6 +336,10 @@ impl Pkcs11Module {
         Ok(self.capabilities(part.version).await?.max_input_bytes)
     }
 
+    pub(crate) fn session_count(&self) -> usize {
+        self.config.worker_count()
+    }
+
     /// Returns the largest input of `part` on this connection. It is measured again after a
     /// reconnect or a failed encryption. An unpinned key is not measured.
     pub(crate) async fn max_input_bytes(&self, part: &SealKey) -> Result<usize, HsmError> {

@@ -224,6 +224,13 @@ impl Hsm {
             .collect()
     }
 
+    /// The lowest `max_parallel` of the enabled HSMs, if there is one.
+    pub(crate) fn fewest_sessions(&self) -> Option<usize> {
+        let backends = self.enabled_backends();
+        let modules = backends.iter().filter_map(SealBackend::module);
+        modules.map(Pkcs11Module::session_count).min()
+    }
+
     pub(super) fn modules(&self) -> Vec<Pkcs11Module> {
         self.backends()
             .iter()

@@ -26,11 +26,13 @@ mod reload;
 pub mod shared_key;
 #[cfg(test)]
 mod software_tests;
+mod spare;
 #[cfg(test)]
 mod tests;
 mod verify;
 mod wrapping;
 
+pub(crate) use self::spare::SpareDek;
 pub use self::{
     backend::{NamedSeal, Seal},
     cold::SealKeyFailure,

@@ -254,9 +254,11 @@ async fn a_data_key_is_retained_only_on_request_and_until_it_is_released() {
 #[tokio::test]
 async fn a_data_key_encrypts_at_most_1024_values() {
     let (hsm, _) = initialized(vec![key("a", 1)]).await;
-    let wrapper = SealWrapper::new(hsm);
+    let wrapper = SealWrapper::new(hsm).with_spare_key();
     let mut uses = std::collections::HashMap::<_, u32>::new();
     for _ in 0..2049 {
+        // Lets the task wrap the spare.
+        tokio::task::yield_now().await;
         let wrapped = wrapper.wrap("p", b"value").await.unwrap();
         let Some(crate::envelope::SealBlob::Enveloped(envelope)) = crate::envelope::parse(&wrapped)
         else {

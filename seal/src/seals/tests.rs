@@ -125,6 +125,28 @@ async fn a_seal_that_is_away_is_left_out_and_fetched_later() {
 }
 
 #[tokio::test]
+async fn a_spare_data_key_is_complete_and_valid_only_for_the_keys_that_wrapped_it() {
+    let server = Arc::<Server>::default();
+    let (hsm, config) = founded(vec![remote(&server), in_file(1)], b"glass").await;
+    let is_valid = async |spare| hsm.unwrap_spare_dek(spare).await.unwrap().is_some();
+    assert!(is_valid(hsm.wrap_spare_dek().await.unwrap()).await);
+
+    let spare = hsm.wrap_spare_dek().await.unwrap();
+    hsm.set_failed_unseal_trial(&config, Some("it failed".to_owned()));
+    assert!(!is_valid(spare).await);
+    hsm.set_failed_unseal_trial(&config, None);
+
+    let spare = hsm.wrap_spare_dek().await.unwrap();
+    hsm.set_opened(None);
+    hsm.open(&config).await.unwrap();
+    assert!(!is_valid(spare).await);
+
+    server.0.store(true, Ordering::SeqCst);
+    let without_remote = opened(vec![remote(&server), in_file(1)], &config).await;
+    assert!(without_remote.wrap_spare_dek().await.is_none());
+}
+
+#[tokio::test]
 async fn a_seal_that_hangs_holds_nobody_up() {
     let hangs = || std::future::pending().boxed();
     let answers = || std::future::ready(Ok(1)).boxed();

@@ -80,6 +80,63 @@ fn nothing_is_wrapped_by_another_key() {
     });
 }
 
+/// Uses up the current data key, and returns the outcome of the first write under the next one.
+async fn write_under_next_key(wrapper: &SealWrapper, first: &[u8]) -> Result<Vec<u8>, HsmError> {
+    // The header and the data key's ID.
+    let key_of = |envelope: &[u8]| envelope[..32].to_vec();
+    loop {
+        let wrapped = wrapper.wrap("p", b"value").await?;
+        if key_of(&wrapped) != key_of(first) {
+            return Ok(wrapped);
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs SoftHSM"]
+fn a_spare_data_key_needs_no_encryption_but_a_new_proof() {
+    isolated(
+        "a_spare_data_key_needs_no_encryption_but_a_new_proof",
+        |token| {
+            block_on(async {
+                for mechanism in MECHANISMS {
+                    let (hsm, stored, swap) = beside_a_spare(&token, mechanism).await;
+                    // Returns a value under the first data key of a new wrapper, which likely has a spare
+                    // by then.
+                    let with_spare = async || {
+                        let wrapper = SealWrapper::new(hsm.clone()).with_spare_key();
+                        let first = eventually(async || wrapper.wrap("p", b"value").await).await;
+                        for _ in 0..8 {
+                            hsm.wrap_core("p", b"value").await.unwrap();
+                        }
+                        (wrapper, first)
+                    };
+
+                    let next = eventually(async || {
+                        let (wrapper, first) = with_spare().await;
+                        token.order("hang C_Encrypt");
+                        let writing = write_under_next_key(&wrapper, &first);
+                        let next =
+                            tokio::time::timeout(std::time::Duration::from_secs(5), writing).await;
+                        token.order("");
+                        next
+                    });
+                    let next = next.await.unwrap();
+                    let reader = SealWrapper::new(hsm.clone());
+                    assert_eq!(reader.unwrap("p", &next).await.unwrap(), "value");
+
+                    let (wrapper, first) = with_spare().await;
+                    token.order(&swap);
+                    let next = write_under_next_key(&wrapper, &first).await;
+                    assert!(next.is_err(), "{mechanism:?}");
+                    recovers(&token, &hsm, &stored).await;
+                    hsm.shutdown().await;
+                }
+            });
+        },
+    );
+}
+
 /// The canary decrypts, as with the wrong public half of an RSA key, or after a change back.
 #[test]
 #[ignore = "needs SoftHSM"]

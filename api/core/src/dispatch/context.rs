@@ -114,6 +114,7 @@ pub(super) fn new_sys_context(
         wrap_ttl: request.wrap_ttl,
         accept: first_header(&request.headers, "accept").cloned(),
         upload: request.upload.clone(),
+        shared: Arc::clone(&request.shared),
         effects: Mutex::default(),
     }
 }

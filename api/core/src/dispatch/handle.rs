@@ -129,6 +129,7 @@ impl<'a> Execution<'a> {
         let is_follower = matches!(self.routed.mode, DispatchMode::PrepareOnFollower);
         // Until an import is activated, engines must not change external systems.
         let mut mount_storage = MountStorage::new(storage, mount)
+            .with_memory_of(&request.shared)
             .with_synchronous_dr(request.deadline)
             .with_rotation_guard(core.rotation_guard())
             .with_database_plugins(core.database_plugins())

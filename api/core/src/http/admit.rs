@@ -14,24 +14,21 @@
 //!   that moment.
 
 use std::{
-    pin::pin,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, Version, header, request::Parts};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
-use serde_json::{Map, Value};
 use strongroom_kit::{AuthRequirement, Operation, Placement};
 use zeroize::Zeroizing;
 
 use super::{
-    HttpServer, RequestBody,
+    HttpServer,
     client::ApiConnection,
     limits::{RequestPermit, SlotLifetime, TOO_MANY_UNAUTHENTICATED},
-    request::{self, BodyBounds},
+    request,
     slots::FairSlot,
 };
 use crate::{
@@ -45,13 +42,6 @@ use crate::{
     state::{core::Core, mounts::AUTH_PREFIX, namespaces, token::CachedToken},
 };
 
-/// Largest body of a request without a valid token. It must fit the certificates of a join request,
-/// or the PGP keys of `sys/init`.
-const MAX_UNAUTHENTICATED_BODY_BYTES: usize = 256 << 10;
-/// Timeout for reading the whole body of a request without a valid token.
-const UNAUTHENTICATED_BODY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum memory that is allocated for a body before it arrives.
-const MAX_PREALLOCATED_BODY_BYTES: usize = 32 << 10;
 /// How much of a refused request's body is still read: a client that is cut off while it sends does
 /// not see the response.
 const MAX_DRAIN_BYTES: usize = 32 << 20;
@@ -73,7 +63,7 @@ pub(super) struct AdmittedRequest<'s> {
 pub(super) enum AdmissionPermit<'s> {
     /// The request has a valid token, or one that exists but cannot be decrypted without this
     /// node's HSM, or it comes from a KMIP listener.
-    Authenticated(RequestPermit<'s>),
+    Authenticated(#[expect(dead_code, reason = "released on drop")] RequestPermit<'s>),
     Unauthenticated(FairSlot),
     /// A query for the node's status. It is never limited, or an overloaded node would be mistaken
     /// for a dead one.
@@ -422,59 +412,6 @@ pub(super) fn must_drain_body(head: &Parts) -> bool {
 }
 
 impl AdmissionPermit<'_> {
-    /// Reads the whole body, within the limits that apply to this kind of permit.
-    pub(super) async fn read_body(
-        &mut self,
-        server: &HttpServer,
-        body: BodyStream,
-    ) -> Result<Bytes, ApiError> {
-        match self {
-            Self::Authenticated(permit) => {
-                let max_bytes = server.settings.max_request_size;
-                read_to_limit(body, max_bytes, |kib| permit.reserve_memory(kib)).await
-            }
-            Self::Unauthenticated(slot) => {
-                let max_bytes = server
-                    .settings
-                    .max_request_size
-                    .min(MAX_UNAUTHENTICATED_BODY_BYTES);
-                let read = read_to_limit(body, max_bytes, |_| Ok(()));
-                let timed_read = tokio::time::timeout(UNAUTHENTICATED_BODY_TIMEOUT, read);
-                let read = Box::pin(slot.run_until_evicted(timed_read)).await;
-                let read = read.map_err(|_| TOO_MANY_UNAUTHENTICATED)?;
-                read.unwrap_or(Err(ApiError::Overloaded(
-                    "timed out reading the request body; try again",
-                )))
-            }
-            // Status endpoints ignore a body.
-            Self::NodeStatus => Ok(Bytes::new()),
-        }
-    }
-
-    /// Parses `body`, and reserves the memory that its fields take.
-    pub(super) fn parse_fields(
-        &mut self,
-        server: &HttpServer,
-        headers: &HeaderMap,
-        body: &Bytes,
-    ) -> Result<Map<String, Value>, ApiError> {
-        let has_token = matches!(self, Self::Authenticated(_));
-        let reserve_memory = |kib| match self {
-            Self::Authenticated(permit) => permit.reserve_memory(kib),
-            // Not counted: the number of slots and the small body limit bound this memory.
-            Self::Unauthenticated(_) | Self::NodeStatus => Ok(()),
-        };
-        request::parse_body(
-            headers,
-            body,
-            BodyBounds {
-                limits: &server.settings.json,
-                has_token,
-                reserve_memory,
-            },
-        )
-    }
-
     /// Protects the request's slot from eviction, because its execution begins. The slots of
     /// unauthenticated requests are shared fairly among top-level namespaces and the root
     /// namespace's mounts: a login can wait long for an external system.
@@ -496,40 +433,6 @@ impl AdmissionPermit<'_> {
     }
 }
 
-/// Reads all of `body`, up to `max_bytes`. `reserve_memory` is called with each additional number
-/// of KiB, and may refuse it.
-async fn read_to_limit<B: RequestBody>(
-    body: B,
-    max_bytes: usize,
-    mut reserve_memory: impl FnMut(usize) -> Result<(), ApiError>,
-) -> Result<Bytes, ApiError> {
-    let mut body = pin!(body);
-    // The declared length is not trusted, so little is preallocated.
-    let declared_len = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-    let reserved = declared_len.min(max_bytes).min(MAX_PREALLOCATED_BODY_BYTES);
-    let mut reserved_kib = reserved.div_ceil(1024);
-    reserve_memory(reserved_kib)?;
-    let mut buffer = BytesMut::with_capacity(reserved);
-
-    while let Some(frame) = body.frame().await {
-        let frame = frame
-            .map_err(|_| ApiError::BadRequest("failed to read the request body".to_owned()))?;
-        // Trailers are ignored.
-        let Ok(data) = frame.into_data() else {
-            continue;
-        };
-        if buffer.len() + data.len() > max_bytes {
-            return Err(ApiError::BodyTooLarge);
-        }
-        buffer.extend_from_slice(&data);
-        // A client may send its body byte by byte.
-        let additional_kib = buffer.len().div_ceil(1024).saturating_sub(reserved_kib);
-        reserve_memory(additional_kib)?;
-        reserved_kib += additional_kib;
-    }
-    Ok(buffer.freeze())
-}
-
 /// Discards a bounded part of the body of a refused request, such as a restore, so that its client
 /// gets to read the response.
 pub async fn drain(body: &mut BodyStream) {
@@ -544,25 +447,4 @@ pub async fn drain(body: &mut BodyStream) {
     };
     // A slow client does not see the response.
     let _ = tokio::time::timeout(DRAIN_TIMEOUT, drain).await;
-}
-
-#[cfg(test)]
-mod tests {
-    use http_body_util::Full;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn body_memory_is_reserved_before_allocation_and_counted_once() {
-        for (len, expected_kib) in [(1, [1, 0]), (5000, [5, 0]), (100 << 10, [32, 68])] {
-            let mut reservations = Vec::new();
-            let body = Full::new(Bytes::from(vec![7; len]));
-            let read = read_to_limit(body, usize::MAX, |kib| {
-                reservations.push(kib);
-                Ok(())
-            });
-            assert_eq!(read.await.unwrap().len(), len);
-            assert_eq!(reservations, expected_kib);
-        }
-    }
 }

@@ -1,4 +1,5 @@
-//! Limits on requests in flight, and on the bytes of their bodies.
+//! Limits on the number of requests in flight, and the size of their [memory
+//! budgets](crate::message::memory).
 //!
 //! Clients' requests with a valid token, forwarded requests with a valid token, and unauthenticated
 //! requests have separate pools, so that none of them can starve the others.
@@ -16,20 +17,23 @@ use std::{
     },
 };
 
-use tokio::sync::{Semaphore, SemaphorePermit};
-
 use super::{
     response_metrics::request_metrics,
     slots::{FairSlot, FairSlotPool},
 };
-use crate::message::error::ApiError;
+use crate::message::{
+    client::client_network,
+    error::ApiError,
+    memory::{BODY_COPIES, MemoryBudgets, RequestMemory},
+};
 
 /// Maximum number of requests in flight in a pool: equal to one listener's limit on connections.
 /// The pool of unauthenticated requests with a body is smaller, by [`BRIEF_SLOTS_PER_BODY_SLOT`].
 const MAX_REQUESTS: usize = 8192;
-/// Memory for the bodies of clients' requests; forwarded requests get as much again. A body costs a
-/// few times its size while it is decoded.
+/// The memory for one client's bodies in a program that does not give the node's memory.
 const MAX_BODY_MEMORY_BYTES: usize = 256 << 20;
+/// Enough to execute several of the largest bodies without a valid token.
+const MIN_UNAUTHENTICATED_MEMORY_BYTES: usize = 16 << 20;
 /// Ratio of [`SlotLifetime::Brief`] slots to [`SlotLifetime::UntilDone`] slots. A request in the
 /// latter may hold a body in memory, and few are needed at a time.
 const BRIEF_SLOTS_PER_BODY_SLOT: usize = 32;
@@ -43,6 +47,9 @@ struct RequestPools {
     followers: RequestPool,
     unauthenticated: FairSlotPool,
     unauthenticated_bodies: FairSlotPool,
+    /// For the requests of `clients` and `followers`, which tokens share fairly.
+    memory: Arc<MemoryBudgets>,
+    unauthenticated_memory: Arc<MemoryBudgets>,
 }
 
 /// How long a request without a valid token needs its slot, which selects the pool.
@@ -55,12 +62,10 @@ pub(super) enum SlotLifetime {
     UntilDone,
 }
 
-/// Limits the number of authenticated requests, and the memory of their bodies.
+/// Limits the number of authenticated requests.
 pub(super) struct RequestPool {
     in_flight: AtomicUsize,
     max_requests: usize,
-    /// The remaining memory for bodies, one permit per KiB.
-    memory_kib: Semaphore,
 }
 
 impl std::fmt::Debug for RequestLimits {
@@ -76,15 +81,38 @@ impl Default for RequestLimits {
 }
 
 impl RequestLimits {
-    /// Allows `max_requests` and `memory` bytes of bodies for clients with a valid token; the same
-    /// for other nodes; and `max_requests` unauthenticated requests, few of which may have a body.
+    /// Allows `max_requests` for clients with a valid token; the same for other nodes; and as many
+    /// unauthenticated requests, few of which may have a body. One token may have `memory` bytes of
+    /// bodies, and all together twice as much.
     #[must_use]
     pub fn new(max_requests: usize, memory: usize) -> Self {
+        let total = memory.saturating_mul(2);
+        Self::with_budgets(max_requests, total, total)
+    }
+
+    /// The default limits for a node that may use `node_memory` bytes. Bodies and responses in
+    /// transit get an eighth of them, and the copies of executing requests a quarter. Both are raised
+    /// if necessary, so that a body of `largest_body` bytes fits. Requests without a valid token
+    /// get half as much again.
+    #[must_use]
+    pub fn for_memory(node_memory: usize, largest_body: usize) -> Self {
+        Self::with_budgets(
+            MAX_REQUESTS,
+            (node_memory / 8).max(largest_body.saturating_mul(2)),
+            (node_memory / 4).max(largest_body.saturating_mul(BODY_COPIES + 2)),
+        )
+    }
+
+    fn with_budgets(max_requests: usize, in_transit_bytes: usize, executing_bytes: usize) -> Self {
         let pool = || RequestPool {
             in_flight: AtomicUsize::new(0),
             max_requests,
-            memory_kib: Semaphore::new(memory.div_ceil(1024).min(Semaphore::MAX_PERMITS)),
         };
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        let memory = MemoryBudgets::new(in_transit_bytes, executing_bytes, processors);
+        let half = |bytes: usize| (bytes / 2).max(MIN_UNAUTHENTICATED_MEMORY_BYTES);
+        let unauthenticated_memory =
+            MemoryBudgets::new(half(in_transit_bytes), half(executing_bytes), processors);
         let bodies = max_requests.div_ceil(BRIEF_SLOTS_PER_BODY_SLOT);
         Self(Arc::new(RequestPools {
             clients: pool(),
@@ -93,17 +121,27 @@ impl RequestLimits {
             // clients.
             unauthenticated: FairSlotPool::new(max_requests, "strangers"),
             unauthenticated_bodies: FairSlotPool::new(bodies, "strangers_bodies"),
+            memory: Arc::new(memory),
+            unauthenticated_memory: Arc::new(unauthenticated_memory),
         }))
     }
 
-    /// The default limits for listeners that accept bodies of up to `largest_body` bytes, raised if
-    /// necessary so that two of that size fit.
+    /// Like [`RequestLimits::for_memory`], for a node with 4 GiB.
     #[must_use]
     pub fn for_bodies(largest_body: usize) -> Self {
-        Self::new(
-            MAX_REQUESTS,
-            MAX_BODY_MEMORY_BYTES.max(largest_body.saturating_mul(2)),
-        )
+        Self::for_memory(16 * MAX_BODY_MEMORY_BYTES, largest_body)
+    }
+
+    /// Starts counting the memory of a request with a valid token.
+    pub(super) fn request_memory(&self, token: &str) -> RequestMemory {
+        self.0.memory.for_request(token)
+    }
+
+    /// Starts counting the memory of a request without a valid token.
+    pub(super) fn unauthenticated_memory(&self, address: IpAddr) -> RequestMemory {
+        self.0
+            .unauthenticated_memory
+            .for_request(client_network(address))
     }
 
     /// The pool for requests with a valid token: those of clients, or those that another node
@@ -140,10 +178,7 @@ impl RequestPool {
         let in_flight = self.in_flight.fetch_add(1, Ordering::Relaxed);
         if in_flight < self.max_requests {
             request_metrics().in_flight.increment(1.0);
-            return Ok(RequestPermit {
-                pool: self,
-                memory: None,
-            });
+            return Ok(RequestPermit { pool: self });
         }
         self.in_flight.fetch_sub(1, Ordering::Relaxed);
         request_metrics().refused_requests.increment(1);
@@ -153,30 +188,9 @@ impl RequestPool {
     }
 }
 
-/// Holds a request's share of a pool, and the memory of its body; see [`RequestPool::try_acquire`].
+/// Holds a request's share of a pool; see [`RequestPool::try_acquire`].
 pub(super) struct RequestPermit<'p> {
     pool: &'p RequestPool,
-    memory: Option<SemaphorePermit<'p>>,
-}
-
-impl RequestPermit<'_> {
-    /// Reserves `kib` more KiB until the permit is dropped.
-    pub(super) fn reserve_memory(&mut self, kib: usize) -> Result<(), ApiError> {
-        // Skips the semaphore when there is nothing to reserve.
-        if kib == 0 {
-            return Ok(());
-        }
-        let kib = u32::try_from(kib).unwrap_or(u32::MAX);
-        let permit = self.pool.memory_kib.try_acquire_many(kib).map_err(|_| {
-            request_metrics().refused_bodies.increment(1);
-            ApiError::Overloaded("too many large requests at once; try again")
-        })?;
-        match &mut self.memory {
-            Some(held) => held.merge(permit),
-            none => *none = Some(permit),
-        }
-        Ok(())
-    }
 }
 
 impl Drop for RequestPermit<'_> {
@@ -208,12 +222,11 @@ mod tests {
 
     #[test]
     fn the_memory_limit_always_fits_the_largest_body() {
-        for (largest, want) in [(0, 256 << 10), (32 << 20, 256 << 10), (1 << 30, 2 << 20)] {
-            let limits = RequestLimits::for_bodies(largest);
-            for from_follower in [false, true] {
-                let memory = &limits.pool(from_follower).memory_kib;
-                assert_eq!(memory.available_permits(), want, "{largest}");
-            }
+        for largest in [1 << 20, 32 << 20, 1 << 30] {
+            let limits = RequestLimits::for_memory(128 << 20, largest);
+            let memory = limits.request_memory("token");
+            assert!(memory.reserve_body(largest).is_ok());
+            assert!(memory.reserve_body_copies(largest * BODY_COPIES).is_ok());
         }
     }
 }

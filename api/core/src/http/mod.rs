@@ -16,6 +16,7 @@
 //! - The server log has neither path nor content of a request: names of secrets are secrets.
 
 mod admit;
+mod body;
 mod certificate;
 mod chroot;
 mod client;
@@ -25,6 +26,7 @@ mod follower_write;
 mod form;
 mod forward;
 mod head;
+mod held_response;
 mod json_limits;
 mod kmip;
 mod limits;
@@ -95,7 +97,7 @@ pub use crate::message::{
 use crate::{
     message::{
         error::{ApiError, HttpErrorMapping as _, Recipient},
-        hsm_outage, in_flight,
+        hsm_outage, in_flight, memory,
         request_state::SharedRequestState,
         response::HttpResponse,
     },
@@ -250,6 +252,7 @@ impl Service {
             rate_limit: OnceLock::new(),
             mount_type: OnceLock::new(),
             is_login: OnceLock::new(),
+            memory: OnceLock::new(),
             has_used_token: false.into(),
             has_forwarding_record: false.into(),
             plugin_call: OnceLock::new(),
@@ -350,7 +353,12 @@ impl Service {
             }
         };
 
-        if must_drain && let Some(body) = unread_body {
+        let is_large_body_refused = unread_body.as_ref().is_some_and(body::may_be_large)
+            && outcome.as_ref().err() == Some(&memory::TOO_MANY_LARGE_REQUESTS);
+        if let Some(memory) = shared.memory.get().filter(|_| is_large_body_refused) {
+            memory.release();
+        }
+        if let Some(body) = unread_body.take().filter(|_| must_drain) {
             let client = shared.client.get().copied().unwrap_or(connection.ip());
             let draining = self.0.drain_body(client.into(), body);
             // The response matters more than keeping the connection.
@@ -359,6 +367,9 @@ impl Service {
                 draining,
             ))
             .await;
+        }
+        if is_large_body_refused {
+            Box::pin(body::delay_refusal(deadline)).await;
         }
         outcome
     }

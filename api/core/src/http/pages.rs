@@ -76,7 +76,7 @@ pub(super) async fn serve_page(
     connection: &ApiConnection,
 ) -> Result<HttpResponse, ApiError> {
     let server = &*service.0;
-    let (mut head, body) = request.into_parts();
+    let (mut head, mut body) = request.into_parts();
     let body = if head.method == Method::POST {
         let forwarded_for = &server.settings.forwarded_for;
         let mut headers = head.headers.clone();
@@ -86,7 +86,7 @@ pub(super) async fn serve_page(
             .limits
             .acquire_unauthenticated(client.ip(), SlotLifetime::UntilDone)?;
         AdmissionPermit::Unauthenticated(slot)
-            .read_body(server, body)
+            .read_body(server, &mut body, None)
             .await?
     } else {
         Bytes::new()

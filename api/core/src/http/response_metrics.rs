@@ -30,7 +30,6 @@ pub(super) struct RequestMetrics {
     node_duration: Histogram,
     pub(super) in_flight: Gauge,
     pub(super) refused_requests: Counter,
-    pub(super) refused_bodies: Counter,
 }
 
 /// See [`RequestMetrics`].
@@ -68,6 +67,8 @@ impl RequestMetrics {
         let time =
             |from: &'static str| histogram!("strongroom.http_request_seconds", "from" => from);
         let refused = |reason: &'static str| counter!("strongroom.refused_total", "why" => reason);
+        // Exported from the start. `message/memory.rs` increments it.
+        let _ = refused("bodies");
         Self {
             from_clients: classes("client"),
             from_nodes: classes("node"),
@@ -76,7 +77,6 @@ impl RequestMetrics {
             node_duration: time("node"),
             in_flight: gauge!("vault.core.in_flight_requests"),
             refused_requests: refused("requests"),
-            refused_bodies: refused("bodies"),
         }
     }
 

@@ -14,6 +14,7 @@ use super::{
     ApiConnection, HttpServer,
     admit::AdmittedRequest,
     head::RequestHead,
+    held_response,
     limits::{SlotLifetime, TOO_MANY_UNAUTHENTICATED},
     read::{vault_index_header, wait_for_consistency},
     request::{self, ReadConsistency},
@@ -26,6 +27,7 @@ use crate::{
         error::{ApiError, is_unauthenticated},
         headers::{CLIENT_CHOSEN_ID, CONSISTENCY, VAULT_INDEX},
         hsm_outage,
+        memory::{self, Refusal, ResponseSize},
         response::{HttpResponse, collect_zeroizing},
     },
     ports::{BodyStream, NodeRole},
@@ -78,14 +80,15 @@ impl HttpServer {
             head.admission_request(endpoint, connection),
             leader_wait_deadline(head.deadline),
         );
-        let mut admitted = match admission.await {
+        let admitted = match admission.await {
             Ok(admitted) => admitted,
             Err(error) => return Box::pin(self.reject(head, endpoint, error)).await,
         };
 
         // 3. Read and decode the body. The permit is held until the response is ready.
+        admitted.permit.count_memory(self, &head);
         let (body, fields) = self
-            .read_body_and_fields(&head, body, &mut admitted, &mut endpoint)
+            .read_body_and_fields(&head, body, &admitted, &mut endpoint)
             .await?;
         let core = admitted.core;
         admitted
@@ -129,10 +132,24 @@ impl HttpServer {
 
         // 7. Execute it as a read if possible, and otherwise as a write.
         let may_add_rate_limit = request.path.starts_with("sys/quotas/rate-limit/");
+        let shared = Arc::clone(&request.shared);
+        let memory = shared.memory.get();
+        let refusal = response_refusal(&request, endpoint);
+        if let Some(memory) =
+            memory.filter(|_| refusal == Refusal::Forbidden && request.token.is_some())
+        {
+            // A follower does not read the stored value, so it cannot decide by its size.
+            let size = if endpoint.read_only || request.path.ends_with("sys/wrapping/unwrap") {
+                ResponseSize::MayBeLarge
+            } else {
+                ResponseSize::LikelySmall
+            };
+            memory.require_room(size)?;
+        }
         let outcome = self
             .try_serve_as_read(core, &mut request, &body, endpoint)
             .await?;
-        let mut response = match outcome {
+        let response = match outcome {
             ReadOutcome::Served(response) => response,
             ReadOutcome::NeedsWrite { maybe_applied } => {
                 // Boxed, or the future of every read would have its size.
@@ -140,6 +157,7 @@ impl HttpServer {
                     .await?
             }
         };
+        let mut response = held_response::hold(response, memory, refusal)?;
 
         if may_add_rate_limit {
             // Step 5 trusts a cached table without rate limits. The next request retries a failure.
@@ -160,21 +178,33 @@ impl HttpServer {
     async fn read_body_and_fields(
         &self,
         head: &RequestHead,
-        body: &mut Option<BodyStream>,
-        admitted: &mut AdmittedRequest<'_>,
+        unread: &mut Option<BodyStream>,
+        admitted: &AdmittedRequest<'_>,
         endpoint: &mut EndpointProperties,
     ) -> Result<(Bytes, Map<String, Value>), ApiError> {
         let has_body = expects_body(head);
-        let body = match body.take_if(|_| has_body) {
+        let permit = &admitted.permit;
+        let body = match unread.take_if(|_| has_body) {
             // It may hold keys. The KMIP listener has already accounted for its memory.
             Some(body) if head.client.is_kmip() => {
                 let body = Limited::new(body, self.settings.max_request_size);
                 let body = Box::pin(collect_zeroizing(body)).await;
                 body.map_err(|_| ApiError::bad_request("failed to read the request body"))?
             }
-            Some(body) => admitted.permit.read_body(self, body).await?,
+            Some(mut body) => {
+                let read = permit.read_body(self, &mut body, head.shared.memory.get());
+                let read = read.await;
+                if read == Err(memory::TOO_MANY_LARGE_REQUESTS) {
+                    // It is drained, so that the client sees the response.
+                    *unread = Some(body);
+                }
+                read?
+            }
             None => Bytes::new(),
         };
+        if let Some(turn) = permit.turn(head, body.len()) {
+            Box::pin(permit.wait_for(turn, self, head)).await?;
+        }
 
         if admitted.has_waited {
             // A disconnect goes unnoticed while the body is unread. Yielding lets the connection be
@@ -188,7 +218,7 @@ impl HttpServer {
         let fields = if endpoint.takes_raw_body {
             Map::new()
         } else if has_body {
-            let parse = || admitted.permit.parse_fields(self, &head.headers, &body);
+            let parse = || permit.parse_fields(self, head, &body);
             offload_if_heavy_throttled(body.len() > LARGE_BODY_BYTES, parse).await?
         } else {
             request::query_fields(&head.query)
@@ -352,6 +382,21 @@ impl HttpServer {
             // token, or a keyring that has changed since this node last decrypted it.
             Err(error) => Err(failover::reroute_on_hsm_error(&*self.node, request, error).await),
         }
+    }
+}
+
+/// A response for which there is no memory may be replaced by an error only if the request has no
+/// effect, not even a use of its token.
+fn response_refusal(request: &ApiRequest, endpoint: EndpointProperties) -> Refusal {
+    let may_use_token = match &request.cached_token {
+        Some(token) => token.entry.num_uses != 0,
+        None => request.token.is_some(),
+    };
+    if endpoint.read_only && endpoint.is_idempotent && !may_use_token && request.wrap_ttl.is_none()
+    {
+        Refusal::Allowed
+    } else {
+        Refusal::Forbidden
     }
 }
 

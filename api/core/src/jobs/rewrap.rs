@@ -7,23 +7,21 @@
 use std::time::{Duration, Instant};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use futures_util::StreamExt as _;
-use futures_util::future::BoxFuture;
+use bytes::Bytes;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use strongroom_kit::time::UnixMillis;
 
 use super::backoff::RetryBackoff;
 use crate::{
-    ports::{KeysInUse, Precondition, StoreError},
+    ports::{KeysInUse, PageLimit, Precondition, StoreError},
     state::rewrap::{PATH, RewrapProgress, begin, last_partial_wrap_index, status, unreadable},
     storage::{Batch, ReencryptOutcome, RequiredSeals, Storage, StorageError},
 };
 
-/// Stored keys that are listed at once.
-const KEYS_PER_SCAN: usize = 256;
 /// Maximum number of values that a command writes.
 const VALUES_PER_COMMAND: usize = 64;
 /// Number of keys after which the scan's position is stored even if no value had to be written.
-const KEYS_PER_CHECKPOINT: u64 = 16 * KEYS_PER_SCAN as u64;
+const KEYS_PER_CHECKPOINT: u64 = 4096;
 /// Number of conflicts with concurrent writes after which each value gets a command of its own.
 const MAX_BATCH_CONFLICTS: u32 = 3;
 /// Maximum number of attempts to write a single value.
@@ -171,8 +169,8 @@ async fn try_step(
     let processed_before = progress.processed;
     let max_bytes = storage.max_batch_bytes();
     // A slow HSM must leave time to commit the step's progress.
-    let started_at = Instant::now();
-    let time_budget = deadline.saturating_duration_since(Instant::now()) / 2;
+    let now = Instant::now();
+    let until = now + deadline.saturating_duration_since(now) / 2;
 
     // A failure of the seals that ends the step after its progress is committed.
     let mut outage = None;
@@ -183,20 +181,29 @@ async fn try_step(
         let after = BASE64.decode(&progress.after);
         let after = after.map_err(|_| StorageError::Malformed("rewrap"))?;
         let after = Some(after.as_slice()).filter(|after| !after.is_empty());
-        let page = storage.keys_after("", after, KEYS_PER_SCAN).await?;
+        // No more than fits in the command, because every value may cost an HSM call.
+        let limit = PageLimit {
+            values: VALUES_PER_COMMAND - values,
+            bytes: max_bytes - bytes,
+        };
+        let page = storage.entries_after("", after, limit).await?;
         if page.is_empty() {
             progress.done = true;
             progress.ended_ms = now_ms;
             break;
         }
 
-        let mut page = storage.read_ahead(page).boxed();
-        while let Some((key, read)) = page.next().await {
+        // Half of the time is left for the values that need a second attempt or their own command.
+        let now = Instant::now();
+        let start_until = now + until.saturating_duration_since(now) / 2;
+        let reencrypt = |key: Bytes, stored| {
+            async move { storage.reencrypt_entry(&key, stored, &keys).await }.boxed()
+        };
+        for (key, mut outcome) in storage.map_through_seal(page, start_until, reencrypt).await {
             if *key == *progress_key {
                 progress.after = BASE64.encode(&key);
                 continue;
             }
-            let mut outcome = storage.reencrypt_prefetched(&key, read, &keys).await;
             // A seal that has just recovered must not leave a failed value behind.
             if outcome.as_ref().is_err_and(unreadable::is_seal_failure)
                 && storage.can_wrap(RequiredSeals::All).await
@@ -234,10 +241,7 @@ async fn try_step(
             }
             progress.after = BASE64.encode(&key);
             progress.processed += 1;
-            if values >= VALUES_PER_COMMAND
-                || bytes > max_bytes
-                || started_at.elapsed() > time_budget
-            {
+            if bytes > max_bytes || Instant::now() > until {
                 break 'step;
             }
         }

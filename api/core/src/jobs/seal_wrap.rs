@@ -21,8 +21,7 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use futures_util::future::join_all;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use strongroom_kit::feature::Feature;
 
 use super::{
@@ -33,7 +32,7 @@ use super::{
 #[allow(deprecated)]
 pub use crate::compat::seal_wrap::*;
 use crate::{
-    ports::{RequestId, StoreError},
+    ports::{PageLimit, RequestId, StoreError},
     state::{
         core::Core,
         mounts::{
@@ -42,18 +41,13 @@ use crate::{
         },
         rewrap::unreadable::RewrapFailure,
     },
-    storage::{
-        ConversionScope, Layer, ReencryptedValue, RequiredSeals, Storage, StorageEntry,
-        StorageError,
-    },
+    storage::{ConversionScope, Layer, RequiredSeals, Storage, StorageError},
 };
 
 /// Maximum number of values that a step checks.
 const VALUES_PER_STEP: usize = 64;
-/// Maximum number of values that are wrapped concurrently.
-const CONCURRENT_WRAPS: usize = 8;
-/// Approximate size that encryption and an envelope add to a value.
-const VALUE_OVERHEAD_BYTES: usize = 512;
+/// More than an envelope and a precondition add to a value's size in a command.
+const VALUE_OVERHEAD_BYTES: usize = 1024;
 
 /// The leader's progress in converting mounts.
 #[derive(Default)]
@@ -87,19 +81,6 @@ struct ScanScope {
     change_count: u64,
     restore_count: u64,
 }
-
-/// What a step has found under a stored key.
-enum ScannedValue<T> {
-    /// Already converted, or deleted.
-    Done,
-    /// A value to be written: first its path and plaintext, then its new stored form.
-    Pending(T),
-    /// Why the value cannot be converted now.
-    Skipped(String),
-}
-
-/// A path and its value.
-type PlainValue = (String, StorageEntry);
 
 /// The state of a mount's conversion after a step.
 #[derive(PartialEq, Eq)]
@@ -279,30 +260,49 @@ impl MountScan {
         mount: &Mount,
         deadline: Instant,
     ) -> Result<ConversionProgress, StorageError> {
-        // Each value with direct seal wrap takes HSM calls: a slow HSM must leave time to commit.
-        let started_at = Instant::now();
-        let time_budget = deadline.saturating_duration_since(started_at) / 4;
-        let scanned = self
-            .read_values(storage, mount, started_at + time_budget)
+        // A command may have twice this size.
+        let bytes = storage.max_batch_bytes();
+        let values = if self.is_next_step_single {
+            1
+        } else {
+            (bytes / VALUE_OVERHEAD_BYTES).clamp(1, VALUES_PER_STEP)
+        };
+        let (folder, after) = (mount.folder(), self.last_key.as_deref());
+        let page = storage
+            .entries_after(&folder, after, PageLimit { values, bytes })
             .await?;
 
-        let layer = mount.data_layer();
-        let mut conversions = Vec::new();
-        for (key, value) in scanned {
-            conversions.push(async move {
-                let converted = convert_value(storage, &key, value, layer).await;
-                converted.map(|converted| (key, converted))
-            });
-        }
-        let finished = run_in_groups(conversions, started_at + 2 * time_budget).await?;
+        let change = mount.seal_wrap_changed.unwrap_or_default();
+        let scope = if change.only_mode_changed {
+            ConversionScope::SealWrapped
+        } else {
+            ConversionScope::All
+        };
+        let convert = |key: Bytes, stored| {
+            async move {
+                storage
+                    .convert(&key, stored, mount.data_layer(), scope)
+                    .await
+            }
+            .boxed()
+        };
+        // A slow HSM must leave time to examine the failures, and to commit.
+        let started_at = Instant::now();
+        let time_budget = deadline.saturating_duration_since(started_at) / 4;
+        let outcomes = storage.map_through_seal(page, started_at + time_budget, convert);
+
         let mut last_key = None;
         let mut values = Vec::new();
         let mut skip_reasons = Vec::new();
-        for (key, converted) in finished {
-            match converted {
-                ScannedValue::Done => {}
-                ScannedValue::Pending(value) => values.push(value),
-                ScannedValue::Skipped(reason) => skip_reasons.push(reason),
+        for (key, outcome) in outcomes.await {
+            match outcome {
+                Ok(converted) => values.extend(converted),
+                Err(_) if last_key.is_some() && started_at.elapsed() > 2 * time_budget => break,
+                // The value is skipped if the error is specific to it.
+                Err(error) => {
+                    let failure = RewrapFailure::diagnose(storage, &key, error, RequiredSeals::Any);
+                    skip_reasons.extend(failure.await?.map(|failure| failure.error));
+                }
             }
             last_key = Some(key);
         }
@@ -338,106 +338,6 @@ impl MountScan {
             ConversionProgress::Scanned
         })
     }
-
-    /// Reads the values for one command: at least one, unless the scan has reached the last key,
-    /// and no more after `until`.
-    async fn read_values(
-        &self,
-        storage: &Storage,
-        mount: &Mount,
-        until: Instant,
-    ) -> Result<Vec<(Bytes, ScannedValue<PlainValue>)>, StorageError> {
-        let limit = if self.is_next_step_single {
-            1
-        } else {
-            VALUES_PER_STEP
-        };
-        let change = mount.seal_wrap_changed.unwrap_or_default();
-        let scope = if change.only_mode_changed {
-            ConversionScope::SealWrapped
-        } else {
-            ConversionScope::All
-        };
-
-        let mut scanned = Vec::new();
-        let mut bytes = 0;
-        for key in storage
-            .keys_after(&mount.folder(), self.last_key.as_deref(), limit)
-            .await?
-        {
-            let value = match storage
-                .read_if_in_other_layer(&key, mount.data_layer(), scope)
-                .await
-            {
-                Ok(None) => ScannedValue::Done,
-                Ok(Some((path, entry))) => {
-                    let is_first = bytes == 0;
-                    bytes += entry.value.len() + 2 * key.len() + VALUE_OVERHEAD_BYTES;
-                    if bytes > storage.max_batch_bytes() && !is_first {
-                        break;
-                    }
-                    ScannedValue::Pending((path, entry))
-                }
-                Err(error) => skip(storage, &key, error).await?,
-            };
-            scanned.push((key, value));
-            if Instant::now() >= until {
-                break;
-            }
-        }
-        Ok(scanned)
-    }
-}
-
-/// Runs `conversions` in order, [`CONCURRENT_WRAPS`] at a time, and starts no further group after
-/// `until`. A group is always finished: its values share a slow seal, so all are nearly done when
-/// the first one is.
-async fn run_in_groups<T, F>(conversions: Vec<F>, until: Instant) -> Result<Vec<T>, StorageError>
-where
-    F: Future<Output = Result<T, StorageError>>,
-{
-    let mut remaining = conversions.into_iter();
-    let mut finished = Vec::new();
-    loop {
-        let group = join_all(remaining.by_ref().take(CONCURRENT_WRAPS));
-        for outcome in group.await {
-            finished.push(outcome?);
-        }
-        if remaining.as_slice().is_empty() || Instant::now() >= until {
-            return Ok(finished);
-        }
-    }
-}
-
-async fn convert_value(
-    storage: &Storage,
-    key: &[u8],
-    value: ScannedValue<PlainValue>,
-    layer: Layer,
-) -> Result<ScannedValue<ReencryptedValue>, StorageError> {
-    match value {
-        ScannedValue::Done => Ok(ScannedValue::Done),
-        ScannedValue::Skipped(reason) => Ok(ScannedValue::Skipped(reason)),
-        ScannedValue::Pending((path, entry)) => {
-            match storage.convert(key, &path, &entry, layer).await {
-                Ok(converted) => Ok(ScannedValue::Pending(converted)),
-                Err(error) => skip(storage, key, error).await,
-            }
-        }
-    }
-}
-
-/// Skips the value under `key`, whose conversion failed with `error`. Fails with `error` if that is
-/// not specific to the value.
-async fn skip<T>(
-    storage: &Storage,
-    key: &[u8],
-    error: StorageError,
-) -> Result<ScannedValue<T>, StorageError> {
-    let failure = RewrapFailure::diagnose(storage, key, error, RequiredSeals::Any).await?;
-    Ok(failure.map_or(ScannedValue::Done, |failure| {
-        ScannedValue::Skipped(failure.error)
-    }))
 }
 
 /// The condition that must be met before no value has direct seal wrap, as a clause for an error
@@ -497,23 +397,4 @@ async fn update_mount_if_unchanged(
         MountError::Storage(error) => error,
         MountError::Refused(reason) => StoreError::Fatal(reason).into(),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use std::{future::ready, time::Duration};
-
-    use futures_util::FutureExt as _;
-
-    use super::*;
-
-    #[test]
-    fn conversions_that_have_started_are_kept_when_the_time_is_up() {
-        for (seconds, count) in [(0, CONCURRENT_WRAPS), (3600, 20)] {
-            let conversions: Vec<_> = (0..20).map(Ok::<usize, StorageError>).map(ready).collect();
-            let until = Instant::now() + Duration::from_secs(seconds);
-            let finished = run_in_groups(conversions, until).now_or_never().unwrap();
-            assert_eq!(finished.unwrap(), (0..count).collect::<Vec<usize>>());
-        }
-    }
 }

@@ -16,7 +16,7 @@
 
 use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, try_join_all};
 use metrics::{counter, describe_counter};
 use strongroom_responses::events::SystemEvent;
 
@@ -277,6 +277,45 @@ async fn candidate_buckets(
     Ok(buckets)
 }
 
+/// What the expiry of one entry of a bucket changes.
+#[derive(Default)]
+struct Expiry {
+    batch: Batch,
+    had_children: bool,
+    /// The full path of an expired token, from which the metric derives the namespace.
+    token_path: Option<String>,
+    lease_ids: Vec<String>,
+}
+
+async fn expire(
+    storage: &Storage,
+    folder: &str,
+    name: &str,
+    now_ms: u64,
+) -> Result<Expiry, ApiError> {
+    let mut expiry = Expiry::default();
+    let (batch, lease_ids) = (&mut expiry.batch, &mut expiry.lease_ids);
+    batch.delete(format!("{folder}/{name}"));
+    if leases::process_expiry_entry(storage, folder, name, now_ms, batch, lease_ids).await? {
+        return Ok(expiry);
+    }
+
+    // The entry is not a lease's, so it is a token's: `h` and the token's ID in storage.
+    let id = name.strip_prefix('h').unwrap_or(name);
+    if let Some(stored_token) = read_token_if_intact(storage, id).await?
+        && stored_token.entry.is_expired(now_ms)
+    {
+        batch.check(
+            &stored_token.path,
+            Precondition::ModIndex(stored_token.mod_index),
+        );
+        expiry.had_children = token::revoke(storage, id, &stored_token.entry, batch).await?;
+        batch.report([SystemEvent::TokenExpired(stored_token.entry.to_name())]);
+        expiry.token_path = Some(stored_token.entry.path);
+    }
+    Ok(expiry)
+}
+
 async fn revoke_expired(
     core: &Core,
     folder: &str,
@@ -286,38 +325,18 @@ async fn revoke_expired(
     let storage = core.storage();
     let mut batch = Batch::default();
     let mut had_children = false;
-    // Full paths, from which the metric derives the namespace.
     let mut expired_paths = Vec::new();
     let mut expired_leases = Vec::new();
 
-    for name in names {
-        batch.delete(format!("{folder}/{name}"));
-        if leases::process_expiry_entry(
-            storage,
-            folder,
-            name,
-            now_ms,
-            &mut batch,
-            &mut expired_leases,
-        )
-        .await?
-        {
-            continue;
-        }
-
-        // The entry is not a lease's, so it is a token's: `h` and the token's ID in storage.
-        let id = name.strip_prefix('h').unwrap_or(name);
-        if let Some(stored_token) = read_token_if_intact(storage, id).await?
-            && stored_token.entry.is_expired(now_ms)
-        {
-            batch.check(
-                &stored_token.path,
-                Precondition::ModIndex(stored_token.mod_index),
-            );
-            had_children |= token::revoke(storage, id, &stored_token.entry, &mut batch).await?;
-            batch.report([SystemEvent::TokenExpired(stored_token.entry.to_name())]);
-            expired_paths.push(stored_token.entry.path);
-        }
+    // Concurrent reads share one wake-up of the thread that reads the disk.
+    let expiries = names
+        .iter()
+        .map(|name| expire(storage, folder, name, now_ms));
+    for expiry in try_join_all(expiries).await? {
+        batch.append(expiry.batch);
+        had_children |= expiry.had_children;
+        expired_paths.extend(expiry.token_path);
+        expired_leases.extend(expiry.lease_ids);
     }
 
     if had_children {

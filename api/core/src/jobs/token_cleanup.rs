@@ -9,6 +9,7 @@
 //! - Positions are only in memory. After an error or a change of leader, the next pass over the
 //!   markers finds all that is left.
 
+use futures_util::future::try_join_all;
 use strongroom_responses::events::SystemEvent;
 
 use super::{
@@ -19,10 +20,11 @@ use crate::{
     message::error::ApiError,
     state::{
         core::Core,
-        leases,
+        leases::{self, BY_TOKEN_FOLDER},
+        mounts::MountTable,
         token::{self, CHILDREN_FOLDER, REVOKED_FOLDER},
     },
-    storage::{Batch, FolderCursor, Layer},
+    storage::{Batch, FolderCursor, Layer, Storage},
 };
 
 /// Maximum number of tokens queued in memory: [`BATCH_SIZE`] for each level of the deepest possible
@@ -43,6 +45,8 @@ pub(super) struct TokenCleanup {
 #[derive(Default)]
 struct RevokedTokenCursor {
     id: String,
+    /// Whether one of its folders was found not to be empty.
+    has_dependents: bool,
     children: FolderCursor,
     leases: FolderCursor,
     cubbyhole: FolderCursor,
@@ -93,16 +97,31 @@ impl TokenCleanup {
             requeued: Vec::new(),
             revoked: Vec::new(),
         };
-        for _ in 0..BATCH_SIZE {
-            let Some(revoked_token) = self.pending.pop_if(|_| step.budget > 0) else {
-                break;
-            };
+        let storage = core.storage();
+        let mounts = core.mounts().current(storage).await?;
+
+        // Most tokens leave nothing. Their reads are concurrent, and so share one wake-up of the
+        // thread that reads the disk.
+        let first = self.pending.len().saturating_sub(BATCH_SIZE);
+        let probes = self.pending.split_off(first).into_iter();
+        let probes = probes.map(|revoked_token| revoked_token.probe(storage, &mounts));
+        for revoked_token in try_join_all(probes).await?.into_iter().flatten() {
+            if revoked_token.has_dependents {
+                self.pending.push(revoked_token);
+            } else {
+                step.batch.delete(revoked_token.marker_path());
+            }
+        }
+
+        while self.pending.len() > first
+            && let Some(revoked_token) = self.pending.pop_if(|_| step.budget > 0)
+        {
             revoked_token
-                .remove_dependents(core, now_ms, &mut step)
+                .remove_dependents(storage, &mounts, now_ms, &mut step)
                 .await?;
         }
         if step.batch.has_changes() {
-            commit_step(core.storage(), step.batch).await?;
+            commit_step(storage, step.batch).await?;
         }
         self.pending.append(&mut step.requeued);
         let budget = MAX_PENDING_TOKENS.saturating_sub(self.pending.len());
@@ -120,18 +139,45 @@ impl RevokedTokenCursor {
         }
     }
 
+    fn marker_path(&self) -> String {
+        format!("{REVOKED_FOLDER}/{}", self.id)
+    }
+
+    /// Sets `has_dependents`. Returns `None` if the token has no marker any more.
+    async fn probe(
+        mut self,
+        storage: &Storage,
+        mounts: &MountTable,
+    ) -> Result<Option<Self>, ApiError> {
+        if self.has_dependents {
+            return Ok(Some(self));
+        }
+        let Some(marker) = storage.get(&self.marker_path(), Layer::Barrier).await? else {
+            return Ok(None);
+        };
+        let indexes =
+            [CHILDREN_FOLDER, BY_TOKEN_FOLDER].map(|index| format!("{index}/{}", self.id));
+        for folder in indexes
+            .into_iter()
+            .chain(cubbyhole_folder(mounts, &marker.value))
+        {
+            self.has_dependents |= !storage.stored_keys(&folder, 1).await?.is_empty();
+        }
+        Ok(Some(self))
+    }
+
     /// Removes as many of the token's children, leases and cubbyhole secrets as the budget of
     /// `step` allows.
     async fn remove_dependents(
         mut self,
-        core: &Core,
+        storage: &Storage,
+        mounts: &MountTable,
         now_ms: u64,
         step: &mut TokenCleanupStep,
     ) -> Result<(), ApiError> {
-        let storage = core.storage();
         let id = &self.id;
-        let marker_path = format!("{REVOKED_FOLDER}/{id}");
-        let Some(owner) = storage.get(&marker_path, Layer::Barrier).await? else {
+        let marker_path = self.marker_path();
+        let Some(marker) = storage.get(&marker_path, Layer::Barrier).await? else {
             return Ok(());
         };
         let is_from_start = self.children.is_at_start()
@@ -160,16 +206,9 @@ impl RevokedTokenCursor {
             leases::revoke_by_token(storage, id, &mut self.leases, now_ms, budget, batch).await?;
         }
 
-        // The marker's value is the namespace's path, followed by the name of the token's cubbyhole
-        // folder.
-        let mounts = core.mounts().current(storage).await?;
-        let owner = String::from_utf8_lossy(&owner.value);
-        let (namespace, owner) = owner.split_at(owner.rfind('/').map_or(0, |offset| offset + 1));
-        let cubbyhole = mounts.mounts.get(&[namespace, "cubbyhole/"].concat());
-        if let Some(cubbyhole) = cubbyhole.filter(|mount| mount.kind == "cubbyhole")
+        if let Some(folder) = cubbyhole_folder(mounts, &marker.value)
             && step.budget > 0
         {
-            let folder = format!("{}/{owner}", cubbyhole.folder());
             for secret in self
                 .cubbyhole
                 .next_keys(storage, &folder, step.budget)
@@ -191,4 +230,13 @@ impl RevokedTokenCursor {
         }
         Ok(())
     }
+}
+
+/// The folder of a revoked token's cubbyhole. The value of its `marker` is the namespace's path,
+/// followed by that folder's name.
+fn cubbyhole_folder(mounts: &MountTable, marker: &[u8]) -> Option<String> {
+    let owner = String::from_utf8_lossy(marker);
+    let (namespace, owner) = owner.split_at(owner.rfind('/').map_or(0, |offset| offset + 1));
+    let mount = mounts.mounts.get(&[namespace, "cubbyhole/"].concat())?;
+    (mount.kind == "cubbyhole").then(|| format!("{}/{owner}", mount.folder()))
 }

@@ -9,13 +9,13 @@ use bytes::Bytes;
 
 use super::backoff::RetryBackoff;
 use crate::{
-    ports::StoreError,
+    ports::{PageLimit, StoreError, StoredEntry},
     state::{
         mounts::{Mount, MountTable},
         response_wrapping,
         rewrap::unreadable::RewrapFailure,
     },
-    storage::{ConversionScope, RequiredSeals, Storage, StorageError},
+    storage::{ConversionScope, FolderCursor, RequiredSeals, Storage, StorageError},
 };
 
 /// Stored keys that are listed at once.
@@ -78,13 +78,12 @@ impl WrappedResponsePass {
         let started_at = Instant::now();
         let time_budget = deadline.saturating_duration_since(started_at) / 4;
         while let Some(uuid) = self.remaining_cubbyholes.last() {
-            let mut keys = Vec::new();
             if let Some(cubbyhole) = table.find_by_uuid(uuid) {
-                let folder = cubbyhole.folder();
-                let after = self.last_key.as_deref();
-                keys = storage.keys_after(&folder, after, KEYS_PER_PAGE).await?;
-                for key in &keys {
-                    match convert_response(storage, table, cubbyhole, key, deadline).await {
+                let (folder, after) = (cubbyhole.folder(), self.last_key.as_deref());
+                let limit = PageLimit::of_values(KEYS_PER_PAGE);
+                let entries = storage.entries_after(&folder, after, limit).await?;
+                for entry @ (key, _) in &entries {
+                    match convert_response(storage, table, cubbyhole, entry, deadline).await {
                         Err(StorageError::Store(StoreError::CheckFailed)) => return Ok(true),
                         Err(error) => {
                             let failure =
@@ -99,9 +98,11 @@ impl WrappedResponsePass {
                         return Ok(true);
                     }
                 }
-            }
-            if keys.len() == KEYS_PER_PAGE {
-                return Ok(true);
+                match entries.len() {
+                    0 => {}
+                    KEYS_PER_PAGE => return Ok(true),
+                    _ => continue,
+                }
             }
             self.remaining_cubbyholes.pop();
             self.last_key = None;
@@ -135,7 +136,7 @@ async fn convert_response(
     storage: &Storage,
     table: &MountTable,
     cubbyhole: &Mount,
-    key: &[u8],
+    (key, stored): &StoredEntry,
     deadline: Instant,
 ) -> Result<(), StorageError> {
     let path = storage.barrier().path(key)?.unwrap_or_default();
@@ -154,11 +155,10 @@ async fn convert_response(
     }
 
     let layer = response_wrapping::response_layer(storage, mount.data_layer());
-    let unconverted = storage.read_if_in_other_layer(key, layer, ConversionScope::All);
-    let Some((path, entry)) = unconverted.await? else {
+    let converted = storage.convert(key, stored.clone(), layer, ConversionScope::All);
+    let Some(converted) = converted.await? else {
         return Ok(());
     };
-    let converted = storage.convert(key, &path, &entry, layer).await?;
     let mut batch = storage.batch_of_converted(vec![converted]);
     table.require_unchanged(&mut batch);
     storage.commit_reencrypted(batch, deadline).await?;
@@ -173,17 +173,18 @@ pub(super) async fn any_has_direct_wrap(
 ) -> Result<bool, StorageError> {
     let folders: Vec<_> = cubbyholes(table).map(Mount::folder).collect();
     for folder in folders {
-        let mut keys = storage.keys_after(&folder, None, KEYS_PER_PAGE).await?;
-        while let Some(last) = keys.last().cloned() {
-            for key in &keys {
-                let stored = storage.stored_value(key).await?;
-                if stored.is_some_and(|stored| storage.layer_of(&stored).is_direct()) {
-                    return Ok(true);
-                }
+        let mut cursor = FolderCursor::default();
+        loop {
+            let entries = cursor.next_entries(storage, &folder, KEYS_PER_PAGE).await?;
+            if entries.is_empty() {
+                break;
             }
-            keys = storage
-                .keys_after(&folder, Some(&*last), KEYS_PER_PAGE)
-                .await?;
+            if entries
+                .iter()
+                .any(|(_, stored)| storage.layer_of(&stored.value).is_direct())
+            {
+                return Ok(true);
+            }
         }
     }
     Ok(false)

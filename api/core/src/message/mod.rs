@@ -7,6 +7,7 @@ pub(crate) mod fields;
 pub(crate) mod headers;
 pub(crate) mod hsm_outage;
 pub(crate) mod in_flight;
+pub(crate) mod memory;
 pub(crate) mod path;
 pub(crate) mod pgp;
 pub(crate) mod rate_limit_decision;

@@ -3,7 +3,10 @@
 use std::{
     any::Any,
     net::IpAddr,
-    sync::{OnceLock, atomic::AtomicBool},
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Instant,
 };
 
@@ -11,7 +14,11 @@ use http::{Method, Uri};
 use tracing::{Span, field};
 use uuid::Uuid;
 
-use super::rate_limit_decision::RateLimitDecision;
+use super::{
+    error::ApiError,
+    memory::{Refusal, RequestMemory},
+    rate_limit_decision::RateLimitDecision,
+};
 
 /// Describes a request for log lines, metrics, forwarding and `sys/in-flight-req`, and records what
 /// its attempts on this node have done.
@@ -28,6 +35,8 @@ pub(crate) struct SharedRequestState {
     pub(crate) mount_type: OnceLock<&'static str>,
     /// Whether the request is a login. Set only if this node executes it.
     pub(crate) is_login: OnceLock<bool>,
+    /// Set once the request is admitted, unless it is for the node's status or from a KMIP listener.
+    pub(crate) memory: OnceLock<RequestMemory>,
     /// A use of the request's token was committed, in any attempt.
     pub(crate) has_used_token: AtomicBool,
     /// This node has written the request record that precedes forwarding.
@@ -37,6 +46,17 @@ pub(crate) struct SharedRequestState {
 }
 
 impl SharedRequestState {
+    /// See [`RequestMemory::reserve_value`]. A request that has used up its token cannot try again.
+    pub(crate) fn reserve_value(&self, bytes: usize) -> Result<(), ApiError> {
+        let refusal = if self.has_used_token.load(Ordering::Relaxed) {
+            Refusal::Forbidden
+        } else {
+            Refusal::Allowed
+        };
+        let memory = self.memory.get();
+        memory.map_or(Ok(()), |memory| memory.reserve_value(bytes, refusal))
+    }
+
     /// The span for log lines about the request. Created on demand, because most requests log
     /// nothing.
     pub(crate) fn span(&self) -> Span {

@@ -49,6 +49,11 @@ pub trait SealWrap: Send + Sync + 'static {
         None
     }
 
+    /// How many values background work may have the seals process at a time.
+    fn background_concurrency(&self) -> usize {
+        2
+    }
+
     /// Decrypts a value in any wrapped form with every seal that has wrapped it, without any cache.
     /// Returns the barrier ciphertext, or why a seal that responds does not decrypt the value.
     async fn verify(

@@ -18,6 +18,18 @@ pub struct VersionedValue {
     pub value: Bytes,
 }
 
+/// A stored key and its value.
+pub type StoredEntry = (Bytes, VersionedValue);
+
+/// The size of a page of [`Store::entries`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PageLimit {
+    /// The maximum number of values.
+    pub values: usize,
+    /// The maximum size of the keys and values together. The first entry may exceed it.
+    pub bytes: usize,
+}
+
 /// The state that a stored key must have for a batch to be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Precondition {
@@ -173,6 +185,36 @@ pub trait Store: Send + Sync + 'static {
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<Bytes>, StoreError>;
+
+    /// Like [`Store::keys`], with the values, which are not cached. Only an empty page is the last
+    /// one.
+    async fn entries(
+        &self,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: PageLimit,
+    ) -> Result<Vec<StoredEntry>, StoreError> {
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        let mut keys = self.keys(prefix, after, limit.values).await?;
+        while let Some(last) = keys.last().cloned() {
+            for key in keys {
+                if let Some(stored) = self.get(&key).await? {
+                    bytes += key.len() + stored.value.len();
+                    if bytes > limit.bytes && !entries.is_empty() {
+                        break;
+                    }
+                    entries.push((key, stored));
+                }
+            }
+            if !entries.is_empty() {
+                break;
+            }
+            // All were deleted after they were listed.
+            keys = self.keys(prefix, Some(&last), limit.values).await?;
+        }
+        Ok(entries)
+    }
 
     /// Calls `visitor` with the keys that start with `prefix`, in byte order and from one
     /// consistent view, on a thread that may block on disk I/O. The walk continues until `visitor`

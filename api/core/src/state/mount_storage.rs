@@ -27,7 +27,7 @@ use strongroom_responses::events::{RotatedObject, SystemEvent};
 
 use super::{leases::EarlyCommit, mounts::Mount, password_policy::read_password_policy};
 use crate::{
-    message::error::ApiError,
+    message::{error::ApiError, request_state::SharedRequestState},
     ports::{BarrierError, Precondition, replication::RotationGuard},
     storage::{Batch, Layer, Storage, StorageEntry, StorageError, StoredKeyMemo},
 };
@@ -49,6 +49,8 @@ pub(crate) struct MountStorage<'a> {
     synchronous: Option<synchronous::SynchronousAccess>,
     rotation_guard: Option<&'a dyn RotationGuard>,
     database_plugins: Option<&'a Arc<dyn DatabasePlugins>>,
+    /// Counts large values and listings for a client's request.
+    request: Option<&'a SharedRequestState>,
     /// The rotations that the next batch commits.
     rotations: Mutex<Vec<SystemEvent>>,
 }
@@ -67,6 +69,7 @@ impl<'a> MountStorage<'a> {
             synchronous: None,
             rotation_guard: None,
             database_plugins: None,
+            request: None,
             rotations: Mutex::default(),
         }
     }
@@ -91,6 +94,16 @@ impl<'a> MountStorage<'a> {
     ) -> Self {
         self.database_plugins = plugins;
         self
+    }
+
+    /// Makes the read of a large value or listing fail if `request` gets no memory for it.
+    pub(crate) fn with_memory_of(mut self, request: &'a SharedRequestState) -> Self {
+        self.request = Some(request);
+        self
+    }
+
+    fn reserve_memory(&self, bytes: usize) -> Result<(), ApiError> {
+        self.request.map_or(Ok(()), |it| it.reserve_value(bytes))
     }
 
     /// Prepares the view for a request that is expected to write; see [`MountStorage::new_batch`].
@@ -235,6 +248,7 @@ impl StorageView for MountStorage<'_> {
         let path = self.full_path(path);
         let key = self.storage.stored_key(&path)?;
         let stored = self.read_entry(&path, &key, seal_wrap).await?;
+        self.reserve_memory(stored.as_ref().map_or(0, |entry| entry.value.len()))?;
         let mod_index = stored.as_ref().map(|entry| entry.mod_index);
         if let Some(previous) = self
             .previous_value((&path, &key), mod_index, seal_wrap)
@@ -289,10 +303,14 @@ impl StorageView for MountStorage<'_> {
         self.require_leader()?;
         let folder = self.full_folder_path(folder);
         let names = self.storage.list(&folder).await?;
+        self.reserve_memory(names.iter().map(String::len).sum::<usize>() + size_of_val(&*names))?;
         self.released_names(&folder, names).await
     }
 
     async fn list_page(&self, folder: &str, page: &Page) -> Result<Vec<String>, ApiError> {
+        if page.is_unbounded() {
+            return self.list(folder).await;
+        }
         self.require_leader()?;
         let full_path = self.full_folder_path(folder);
         let names = self.storage.page(&full_path, page).await?;

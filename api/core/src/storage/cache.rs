@@ -14,7 +14,7 @@ use super::{
 };
 use crate::ports::KeyWatch;
 
-/// The capacity of the cache of unwrapped values, which are still barrier-encrypted.
+/// The smallest capacity of the cache of unwrapped values, which are still barrier-encrypted.
 pub(super) const UNWRAPPED_CACHE_BYTES: u64 = 32 << 20;
 /// The size from which the store (the Raft state) is told to drop a value from its own cache once
 /// it is cached here unwrapped.
@@ -115,6 +115,17 @@ impl Storage {
         }
     }
 
+    /// Sizes the cache of unwrapped values by that of the store, `cache_size`. With 0, it stops
+    /// caching, as [`Storage::disable_value_caches`] does.
+    pub fn set_cache_size(&self, bytes: u64) {
+        if bytes == 0 {
+            self.disable_value_caches();
+        } else {
+            let capacity = UNWRAPPED_CACHE_BYTES.max(bytes / 2);
+            self.caches.unwrapped.set_capacity(capacity);
+        }
+    }
+
     /// Stops caching parsed and unwrapped values: `disable_cache`.
     pub fn disable_value_caches(&self) {
         self.caches.parsed.set_capacity(0);
@@ -161,9 +172,8 @@ impl Storage {
     pub(super) fn evict_store_copy(&self, key: &[u8], len: usize) {
         // If this cache is nearly full, keep the copy in the store's larger cache, so that an
         // eviction here does not cause a disk read.
-        if len >= MIN_STORE_EVICTION_BYTES
-            && self.caches.unwrapped.weight() < UNWRAPPED_CACHE_BYTES / 4 * 3
-        {
+        let cache = &self.caches.unwrapped;
+        if len >= MIN_STORE_EVICTION_BYTES && cache.weight() < cache.capacity() / 4 * 3 {
             self.store.release(key);
         }
     }

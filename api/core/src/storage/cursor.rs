@@ -7,6 +7,7 @@
 use bytes::Bytes;
 
 use super::{Storage, StorageError};
+use crate::ports::{PageLimit, StoredEntry};
 
 /// A position in one folder. Pages are not a consistent view: a key that is written before the
 /// position is not returned.
@@ -34,6 +35,22 @@ impl FolderCursor {
             self.after = Some(last.clone());
         }
         Ok(keys)
+    }
+
+    /// Like [`FolderCursor::next_keys`], with the encrypted values, which are not cached.
+    pub(crate) async fn next_entries(
+        &mut self,
+        storage: &Storage,
+        folder: &str,
+        limit: usize,
+    ) -> Result<Vec<StoredEntry>, StorageError> {
+        let limit = PageLimit::of_values(limit);
+        let entries = storage.entries_after(folder, self.after.as_deref(), limit);
+        let entries = entries.await?;
+        if let Some((last, _)) = entries.last() {
+            self.after = Some(last.clone());
+        }
+        Ok(entries)
     }
 
     /// The next names in a folder that has no subfolders; empty at the end.

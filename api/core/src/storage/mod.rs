@@ -30,6 +30,7 @@ mod local;
 mod pages;
 mod reencrypt;
 mod responses;
+mod scan;
 mod snapshot_store;
 pub mod synchronous;
 mod verify;
@@ -40,9 +41,10 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicU32, Ordering},
     },
-    time::Instant,
+    time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use serde::de::DeserializeOwned;
 use strongroom_responses::events::SystemEvent;
@@ -64,6 +66,7 @@ pub(crate) use self::{
     cursor::FolderCursor,
     layer::{LayerRule, LayerSource, WriteRules},
     reencrypt::{ConversionScope, ReencryptOutcome, ReencryptedValue, RequiredSeals},
+    scan::PathDecoder,
 };
 #[doc(hidden)]
 #[allow(deprecated)]
@@ -111,6 +114,8 @@ pub struct Storage {
     /// Set on a copy for [`Storage::commit_maintenance`].
     is_maintenance: bool,
     event_receiver: Arc<OnceLock<EventReceiver>>,
+    /// See [`Storage::take_seal_wait`].
+    seal_wait: Arc<Mutex<Duration>>,
 }
 
 impl Storage {
@@ -137,6 +142,7 @@ impl Storage {
             is_maintenance: false,
             release_gate: Arc::default(),
             event_receiver: Arc::default(),
+            seal_wait: Arc::default(),
             feature_level: Arc::new(AtomicU32::new(strongroom_kit::feature::MIN_LEVEL)),
         }
     }

@@ -2,22 +2,16 @@
 //! and seal key, and for the conversion of a mount whose seal wrap setting has changed.
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _, future::join_all, stream};
 
 use super::{
-    Layer, LayerRule, Storage, StorageEntry, StorageError,
+    Layer, LayerRule, Storage, StorageError,
     layer::{add_layer, open_layer},
     local::is_cluster_local,
 };
 use crate::ports::{BarrierError, KeysInUse, Precondition, StoreError, VersionedValue};
 
-/// The number of values that are read concurrently.
-const READ_AHEAD: usize = 16;
 /// The path to which the test value of [`Storage::can_wrap`] is bound. Nothing is stored there.
 const TEST_VALUE_PATH: &str = "rewrap-test";
-
-/// The result of reading a stored key.
-pub(crate) type StoredReadResult = Result<Option<VersionedValue>, StoreError>;
 
 /// A stored value, re-encrypted with the current keys.
 pub(crate) struct ReencryptedValue {
@@ -64,7 +58,7 @@ pub(crate) struct StoredValueInfo {
     pub(crate) lacks_seal_key: bool,
 }
 
-/// The values that [`Storage::read_if_in_other_layer`] considers.
+/// The values that [`Storage::convert`] considers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ConversionScope {
     All,
@@ -108,14 +102,26 @@ impl Storage {
         true
     }
 
-    /// Encrypts `entry`, which was read from `path`, in `layer`. Writes nothing.
+    /// Encrypts the value under a stored key in `layer`, unless it has that form already or is
+    /// outside `scope`. Writes nothing.
     pub(crate) async fn convert(
         &self,
         key: &[u8],
-        path: &str,
-        entry: &StorageEntry,
+        stored: VersionedValue,
         layer: Layer,
-    ) -> Result<ReencryptedValue, StorageError> {
+        scope: ConversionScope,
+    ) -> Result<Option<ReencryptedValue>, StorageError> {
+        let stored_layer = self.layer_of(&stored.value);
+        if stored_layer.has_same_stored_form_as(layer)
+            || (scope == ConversionScope::SealWrapped && stored_layer == Layer::Barrier)
+        {
+            return Ok(None);
+        }
+        let decrypted = self.decrypt_entry(key, stored, LayerRule::AnyOfMounts);
+        let Some((path, entry)) = &decrypted.await? else {
+            return Ok(None);
+        };
+
         // The order is that of `commit_response`: a change of keys or role fails the command.
         let seal_key = self.barrier.keys_in_use().seal_key;
         let keyring_precondition = self.barrier.condition();
@@ -126,12 +132,12 @@ impl Storage {
         let ciphertext = self.barrier.encrypt(path, &entry.value)?;
         let value = Bytes::from(add_layer(&*self.seal_wrap, path, &ciphertext, layer).await?);
         self.reject_older_seal_key(&value, seal_key)?;
-        Ok(ReencryptedValue {
+        Ok(Some(ReencryptedValue {
             key: key.to_vec(),
             mod_index: entry.mod_index,
             keyring_precondition,
             value,
-        })
+        }))
     }
 
     /// Re-encrypts the value under a stored key with the current keys, in the same layers, if it is
@@ -146,35 +152,19 @@ impl Storage {
         key: &[u8],
         keys_in_use: &KeysInUse,
     ) -> Result<Option<ReencryptOutcome>, StorageError> {
-        self.reencrypt_prefetched(key, self.store.get(key).await, keys_in_use)
-            .await
-    }
-
-    /// Yields each key with its stored value, in order. Small groups of keys are read concurrently,
-    /// so that a thread for disk reads is woken once per group instead of once per key.
-    pub(crate) fn read_ahead(
-        &self,
-        keys: Vec<Bytes>,
-    ) -> impl Stream<Item = (Bytes, StoredReadResult)> + Send {
-        let read = move |key: Bytes| async move {
-            let read = self.store.get(&key).await;
-            (key, read)
-        };
-        let groups: Vec<_> = keys.chunks(READ_AHEAD).map(<[Bytes]>::to_vec).collect();
-        let groups = stream::iter(groups).then(move |group| join_all(group.into_iter().map(read)));
-        groups.flat_map(stream::iter)
+        match self.store.get(key).await? {
+            Some(stored) => self.reencrypt_entry(key, stored, keys_in_use).await,
+            None => Ok(None),
+        }
     }
 
     /// Like [`Storage::reencrypt`], for a value that was already read.
-    pub(crate) async fn reencrypt_prefetched(
+    pub(crate) async fn reencrypt_entry(
         &self,
         key: &[u8],
-        read: StoredReadResult,
+        stored: VersionedValue,
         keys_in_use: &KeysInUse,
     ) -> Result<Option<ReencryptOutcome>, StorageError> {
-        let Some(stored) = read? else {
-            return Ok(None);
-        };
         let seal_key_version = self.seal_wrap.wrapped_by(&stored.value);
         let up_to_date = ReencryptOutcome {
             seal_key_version,
@@ -244,28 +234,5 @@ impl Storage {
             seal_key_version: self.seal_wrap.wrapped_by(&stored.value),
             lacks_seal_key: self.seal_wrap.lacks_key_for(&stored.value),
         }))
-    }
-
-    /// Returns the path and value under a stored key if the value is not stored in the form of
-    /// `layer`.
-    pub(crate) async fn read_if_in_other_layer(
-        &self,
-        key: &[u8],
-        layer: Layer,
-        scope: ConversionScope,
-    ) -> Result<Option<(String, StorageEntry)>, StorageError> {
-        let stored = self.store.get(key).await?;
-        let stored_layer = stored.map(|stored| self.layer_of(&stored.value));
-        let other_layer = stored_layer.filter(|stored_layer| {
-            !stored_layer.has_same_stored_form_as(layer)
-                && (scope == ConversionScope::All || *stored_layer != Layer::Barrier)
-        });
-        let Some(path) = other_layer.and(self.barrier.path(key)?) else {
-            return Ok(None);
-        };
-        let entry = self
-            .read_with(&path, key, None, layer.may_be_cached())
-            .await?;
-        Ok(entry.map(|entry| (path, entry)))
     }
 }

@@ -136,26 +136,41 @@ impl<'t> PolicyRoutes<'t> {
         if is_intended { Ok(()) } else { Err(cause) }
     }
 
-    /// The namespace's stored policies, regardless of who may read them.
-    pub(crate) async fn load_policies(
+    /// The names of the namespace's stored policies, regardless of who may read them.
+    pub(crate) async fn policy_names(self, storage: &Storage) -> Result<Vec<String>, Failure> {
+        let mount_storage = self.system_storage(storage)?;
+        let store = Transaction::new(&mount_storage);
+        store.tree_page::<StoredPolicy>("", &Page::default()).await
+    }
+
+    /// A stored policy, and the length of its text.
+    pub(crate) async fn load_policy(
         self,
         storage: &Storage,
-    ) -> Result<Vec<ReviewedPolicy>, Failure> {
-        let system_mount = self.table.in_namespace(self.namespace).get("sys/");
-        let mount_storage = MountStorage::new(storage, system_mount.ok_or(Failure::NotFound)?);
-        let store = Transaction::new(&mount_storage);
-        let mut policies = Vec::new();
-        for name in store
-            .tree_page::<StoredPolicy>("", &Page::default())
+        name: &str,
+    ) -> Result<Option<(ReviewedPolicy, usize)>, Failure> {
+        consume_budget().await;
+        let mount_storage = self.system_storage(storage)?;
+        let Some(stored) = Transaction::new(&mount_storage)
+            .get::<StoredPolicy>(name)
             .await?
-        {
-            consume_budget().await;
-            if let Some(stored) = store.get::<StoredPolicy>(&name).await? {
-                let malformed = |_| Failure::Internal("a stored policy is malformed".to_owned());
-                policies.push(stored.parse(&name).map_err(malformed)?.review());
-            }
-        }
-        Ok(policies)
+        else {
+            return Ok(None);
+        };
+        let malformed = |_| Failure::Internal("a stored policy is malformed".to_owned());
+        let policy = stored.parse(name).map_err(malformed)?;
+        Ok(Some((policy.review(), stored.policy.len())))
+    }
+
+    fn system_storage<'s>(self, storage: &'s Storage) -> Result<MountStorage<'s>, Failure>
+    where
+        't: 's,
+    {
+        let system_mount = self.table.in_namespace(self.namespace).get("sys/");
+        Ok(MountStorage::new(
+            storage,
+            system_mount.ok_or(Failure::NotFound)?,
+        ))
     }
 }
 

@@ -155,7 +155,11 @@ impl MountPathChange<'_> {
                 table: &table,
                 namespace,
             };
-            for policy in routes.load_policies(sys.core()?.storage()).await? {
+            let storage = sys.core()?.storage();
+            for name in routes.policy_names(storage).await? {
+                let Some((policy, _)) = routes.load_policy(storage, &name).await? else {
+                    continue;
+                };
                 let policy_path = format!("sys/policies/acl/{}", policy.name);
                 let may_read = caller.has_capabilities(
                     namespace,

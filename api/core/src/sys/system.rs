@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 use super::LocalNode;
 use crate::{
     audit::{AuditControlGroup, AuditKeyHolder},
-    message::{response::HttpResponse, upload::UploadBody},
+    message::{request_state::SharedRequestState, response::HttpResponse, upload::UploadBody},
     ports::{RequestId, replication::DrReplication},
     state::{
         core::Core,
@@ -56,6 +56,7 @@ pub(crate) struct Sys {
     pub(crate) accept: Option<HeaderValue>,
     /// The body of a snapshot restore.
     pub(crate) upload: Option<UploadBody>,
+    pub(crate) shared: Arc<SharedRequestState>,
     pub(crate) effects: Mutex<HandlerEffects>,
 }
 
@@ -104,6 +105,7 @@ impl Sys {
         Self {
             node: Arc::clone(&self.node),
             unsealed_core: self.unsealed_core.clone(),
+            shared: Arc::clone(&self.shared),
             namespace: namespace.clone(),
             original_namespace: namespace.clone(),
             request_id: RequestId::random(),

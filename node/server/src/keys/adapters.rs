@@ -11,8 +11,8 @@ use bytes::Bytes;
 use strongroom_base::errors::format_chain;
 use strongroom_core::ports::{
     Barrier, BarrierError, BarrierKeyStatus, Committed, FolderChild, IdempotencyRecord, KeyChange,
-    KeyVisitor, KeyWatch, KeysInUse, Precondition, SealWrap, Store, StoreError, StoredBatch, Timer,
-    VersionedValue, replication::DrRole,
+    KeyVisitor, KeyWatch, KeysInUse, PageLimit, Precondition, SealWrap, Store, StoreError,
+    StoredBatch, StoredEntry, Timer, VersionedValue, replication::DrRole,
 };
 use strongroom_raft::{
     Applied, ApplyOutcome, Command, Op, ProposeError, Raft, ReadError, StateError,
@@ -146,6 +146,24 @@ impl Store for StorePort {
     ) -> Result<Vec<Bytes>, StoreError> {
         let keys = self.raft.keys_at(self.restores, prefix, after, limit).await;
         keys.map_err(state_error)
+    }
+
+    async fn entries(
+        &self,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        PageLimit { values, bytes }: PageLimit,
+    ) -> Result<Vec<StoredEntry>, StoreError> {
+        let page = self
+            .raft
+            .entries_at(self.restores, prefix, after, values, bytes);
+        let entry = |(key, mod_index, value)| (key, VersionedValue { mod_index, value });
+        Ok(page
+            .await
+            .map_err(state_error)?
+            .into_iter()
+            .map(entry)
+            .collect())
     }
 
     async fn walk(&self, prefix: &[u8], visit: KeyVisitor) -> Result<(), StoreError> {
@@ -530,6 +548,10 @@ impl SealWrap for SealWrapPort {
 
     fn waiting_for_all_seals(&self) -> Option<Arc<dyn SealWrap>> {
         Some(Arc::new(Self(Arc::new(self.0.waiting_for_all_seals()))))
+    }
+
+    fn background_concurrency(&self) -> usize {
+        self.0.background_concurrency()
     }
 
     async fn verify(

@@ -108,7 +108,7 @@ impl NodeKeys {
                 0,
             )),
             barrier: Arc::new(Barrier::new(keyring)),
-            seal_wrapper: Arc::new(SealWrapper::new(hsm.bound_to(&bundle.config))),
+            seal_wrapper: Arc::new(SealWrapper::new(hsm.bound_to(&bundle.config)).with_spare_key()),
             raft,
             in_use: watch::Sender::new(in_use),
             refresh_requested: Notify::new(),

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use serde::Deserialize;
 use strongroom_base::errors::format_chain;
 use strongroom_kit::backoff::Backoff;
-use strongroom_raft::{DialError, Raft};
+use strongroom_raft::{DialError, Raft, next_tick};
 
 use super::joining::configured_targets;
 use crate::{
@@ -42,7 +42,7 @@ struct AddressHint {
 pub(super) async fn run(shared: &SharedNodeState, raft: &Raft) -> ! {
     loop {
         shared.leaderless_warning.store(None);
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        next_tick(CHECK_INTERVAL).await;
         let mut backoff = Backoff::new(CHECK_INTERVAL, MAX_SEARCH_INTERVAL);
         let mut search_error = None;
         while !raft.has_confirmed_leader() {

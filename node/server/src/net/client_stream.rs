@@ -5,13 +5,17 @@ use std::{
     io::{self, IoSlice},
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
 };
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufRead as _, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 
 use super::activity::ConnectionActivity;
+
+/// hyper doubles its buffer, up to 400 KiB, whenever a read fills it, and an idle connection keeps
+/// that buffer. Reads of this size fill none.
+const MAX_READ_BYTES: usize = (8 << 10) - 1;
 
 /// Reports its reads and writes to a [`ConnectionActivity`]. Clones share the same stream.
 pub(super) struct ClientStream<S> {
@@ -80,18 +84,19 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        let len = buffer.remaining().min(MAX_READ_BYTES);
+        let mut part = ReadBuf::new(buffer.initialize_unfilled_to(len));
         let mut stream = self.stream.lock();
         let has_read_ahead = !stream.buffer().is_empty();
-        let read = Pin::new(&mut *stream).poll_read(context, buffer);
-        if has_read_ahead && buffer.remaining() > 0 {
+        ready!(Pin::new(&mut *stream).poll_read(context, &mut part))?;
+        if has_read_ahead && part.remaining() > 0 {
             // Read again, or a body would arrive byte by byte. After a failure here, the next read
             // ends the stream.
-            let _ = Pin::new(&mut *stream).poll_read(context, buffer);
+            let _ = Pin::new(&mut *stream).poll_read(context, &mut part);
         }
-        if read.is_ready() {
-            self.activity.on_read();
-        }
-        read
+        let len = part.filled().len();
+        buffer.advance(len);
+        Poll::Ready(self.activity.on_read(len))
     }
 }
 

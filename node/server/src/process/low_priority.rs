@@ -45,6 +45,13 @@ static WATCHDOG: LazyLock<io::Result<mpsc::Sender<WatchedThread>>> = LazyLock::n
     thread.spawn(move || run_watchdog(&threads)).map(|_| sender)
 });
 
+/// The number of processors, all of which the pool may use because requests have a higher priority.
+/// `None` under a CPU quota: once the pool had used that up, requests would be throttled too.
+pub(crate) fn processors_without_quota() -> Option<usize> {
+    let processors = rustix::thread::sched_getaffinity(None).ok()?.count() as usize;
+    (std::thread::available_parallelism().ok()?.get() >= processors).then_some(processors)
+}
+
 /// Lowers the priority of the calling thread, which must never exit.
 pub(crate) fn lower_thread_priority() {
     if let Err(reason) = try_lower_thread_priority() {

@@ -1,6 +1,8 @@
-//! Determines the size of the cache of stored values.
+//! Determines how much memory the node may use, and the size of the cache of stored values.
 
 use std::path::Path;
+
+use rustix::process::{Resource, getrlimit};
 
 /// Vault's `cache_size` counts entries. At this size per entry, Vault's default comes to 64 MiB.
 const BYTES_PER_ENTRY: u64 = 512;
@@ -8,16 +10,25 @@ const BYTES_PER_ENTRY: u64 = 512;
 const MEMORY_DIVISOR: u64 = 20;
 
 /// Returns the cache size in bytes: from the configured number of `entries`, or else a fraction of
-/// the machine's memory or of the cgroup's limit.
+/// the node's memory.
 pub(crate) fn cache_bytes(entries: Option<u64>) -> u64 {
-    if let Some(entries) = entries {
-        return entries.saturating_mul(BYTES_PER_ENTRY);
-    }
+    entries.map_or_else(
+        || node_bytes() / MEMORY_DIVISOR,
+        |entries| entries.saturating_mul(BYTES_PER_ENTRY),
+    )
+}
+
+/// The machine's memory, or the limit of the cgroup or of the process if that is lower.
+pub(crate) fn node_bytes() -> u64 {
     let system = rustix::system::sysinfo();
     let total_memory = system.totalram.saturating_mul(system.mem_unit.into());
     let groups = std::fs::read_to_string("/proc/self/cgroup").ok();
-    let limit = groups.and_then(|groups| cgroup_limit(Path::new("/sys/fs/cgroup"), &groups));
-    limit.map_or(total_memory, |limit| limit.min(total_memory)) / MEMORY_DIVISOR
+    let limits = [
+        groups.and_then(|groups| cgroup_limit(Path::new("/sys/fs/cgroup"), &groups)),
+        getrlimit(Resource::Data).current,
+        getrlimit(Resource::As).current,
+    ];
+    limits.into_iter().flatten().fold(total_memory, u64::min)
 }
 
 /// Returns the lowest memory limit of the process's cgroups and their ancestors. Source:

@@ -60,7 +60,8 @@ pub(crate) fn node_api_options(config: &ServerConfig) -> NodeApiOptions {
 pub(crate) fn shared_limits(config: &ServerConfig) -> RequestLimits {
     let listeners = config.all_listeners();
     let max_sizes = listeners.map(|listener| listener.max_request_size.unwrap_or(MAX_BODY_BYTES));
-    RequestLimits::for_bodies(max_sizes.max().unwrap_or(0))
+    let node_memory = usize::try_from(super::memory::node_bytes()).unwrap_or(usize::MAX);
+    RequestLimits::for_memory(node_memory, max_sizes.max().unwrap_or(0))
 }
 
 /// The settings for requests forwarded by other nodes: for each limit, the most permissive of the

@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use strongroom_core::ports::replication::{DrConnection, DrStatus};
+use strongroom_raft::next_tick;
 
 use super::{shared::state::Replication, status};
 
@@ -18,7 +19,7 @@ pub(super) async fn run(dr: &Replication) {
     let mut mark = (Instant::now(), 0);
     let mut next_release = Instant::now();
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        next_tick(POLL_INTERVAL).await;
         let Some(active) = dr.serving.active_core() else {
             continue;
         };

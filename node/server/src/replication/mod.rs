@@ -26,7 +26,7 @@ pub(crate) mod status;
 
 use std::{sync::Arc, time::Duration};
 
-use strongroom_raft::{GuestProtocol, PeerStream, Raft};
+use strongroom_raft::{GuestProtocol, PeerStream, Raft, next_tick};
 use tokio::{sync::mpsc, task::JoinSet};
 use tracing::Instrument as _;
 
@@ -116,7 +116,11 @@ async fn supervise(dr: &Arc<Replication>, dr_connections: &mpsc::Sender<PeerStre
     let mut accepted_ca = None;
     loop {
         // Wait for the interval or a change of the replication state, whichever comes first.
-        let _ = tokio::time::timeout(POLL_INTERVAL, dr.links.changed.notified()).await;
+        let _ = tokio::time::timeout_at(
+            next_tick(POLL_INTERVAL).deadline(),
+            dr.links.changed.notified(),
+        )
+        .await;
         let is_leader = dr.cluster.raft.role().is_ready_leader;
         let state = match dr.serving.active_core() {
             Some(active) => active.keys.replication(),
@@ -187,7 +191,7 @@ fn listen(
 async fn observe(dr: &Replication) {
     let mut was_held = false;
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        next_tick(POLL_INTERVAL).await;
         let Some(active) = dr.serving.active_core() else {
             continue;
         };

@@ -59,8 +59,8 @@ use crate::{
 const ROTATION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the leader polls for values that old keys protect, while there are none.
 const REWRAP_IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// After a rewrap step, the task pauses for this multiple of the step's duration, within the bounds
-/// below.
+/// After a rewrap step, the task pauses for this multiple of the time in which the step did not wait
+/// for the seal, within the bounds below.
 const REWRAP_PAUSE_FACTOR: u32 = 4;
 const MIN_REWRAP_PAUSE: Duration = Duration::from_millis(5);
 const MAX_REWRAP_PAUSE: Duration = Duration::from_secs(5);
@@ -299,9 +299,11 @@ pub(crate) async fn run_rewrap(
             fail_point("rewrap-step");
         }
 
+        let seal_wait = active_core.core.storage().take_seal_wait();
+        let worked = started.elapsed().saturating_sub(seal_wait);
         pause = match backlog {
             Ok(RewrapBacklog::MorePending) => {
-                (started.elapsed() * REWRAP_PAUSE_FACTOR).clamp(MIN_REWRAP_PAUSE, MAX_REWRAP_PAUSE)
+                (worked * REWRAP_PAUSE_FACTOR).clamp(MIN_REWRAP_PAUSE, MAX_REWRAP_PAUSE)
             }
             Ok(RewrapBacklog::Drained) => REWRAP_IDLE_INTERVAL,
             Err(_) => MAX_REWRAP_PAUSE,

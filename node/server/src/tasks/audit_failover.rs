@@ -11,7 +11,7 @@ use std::{
 };
 
 use strongroom_base::{clock, errors::format_chain};
-use strongroom_raft::TransferError;
+use strongroom_raft::{TransferError, next_tick};
 
 use super::transfer::{self, Impairment};
 use crate::handles::{NodeClusterHandle, ServingHandle};
@@ -27,7 +27,7 @@ const HEALTH_PATH: &str = "/v1/sys/health?standbyok=true&drsecondarycode=200";
 pub(crate) async fn run(cluster: Arc<NodeClusterHandle>, serving: Arc<ServingHandle>) {
     let mut next_attempt = Instant::now();
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        next_tick(POLL_INTERVAL).await;
         let Some(core) = serving.core().filter(|core| core.audit().is_failing()) else {
             continue;
         };

@@ -10,7 +10,7 @@ use strongroom_core::{
     audit::{AuditPeers, AuditRelayReply, RelayedAuditRecord},
     core::Core,
 };
-use strongroom_raft::RaftId;
+use strongroom_raft::{RaftId, next_tick};
 
 use super::transfer;
 use crate::{
@@ -75,6 +75,6 @@ pub(super) async fn maintain(core: &Core) -> ! {
         } else if let Some(warning) = failure_log.failure_to_report(warning) {
             tracing::warn!("{warning}");
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        next_tick(POLL_INTERVAL).await;
     }
 }

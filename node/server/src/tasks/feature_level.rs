@@ -12,6 +12,7 @@ use std::{path::Path, time::Duration};
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_base::errors::format_chain;
 use strongroom_kit::feature::{MAX_LEVEL, MIN_LEVEL};
+use strongroom_raft::next_tick;
 use strongroom_seal::{
     barrier::core_key,
     config::{SealConfig, SealConfigError},
@@ -116,6 +117,6 @@ pub(crate) async fn record_changes(
                 }
             }
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        next_tick(POLL_INTERVAL).await;
     }
 }

@@ -10,10 +10,10 @@ use std::{
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use strongroom_core::ports::Conditions;
-use strongroom_raft::RaftId;
+use strongroom_raft::{RaftId, next_tick};
 use tokio::{
     sync::{Notify, watch},
-    time::timeout,
+    time::{timeout, timeout_at},
 };
 
 use super::transfer::{self, Impairment};
@@ -74,7 +74,11 @@ pub(crate) async fn run(
         stays_until: Instant::now(),
     };
     loop {
-        let _ = timeout(POLL_INTERVAL, state.requested.notified()).await;
+        let _ = timeout_at(
+            next_tick(POLL_INTERVAL).deadline(),
+            state.requested.notified(),
+        )
+        .await;
         let conditions = conditions();
         let own = Impairment::from_conditions(|kind| conditions.has(kind));
         if own == Impairment::None {

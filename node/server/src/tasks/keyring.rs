@@ -8,7 +8,7 @@ use std::{
 };
 
 use strongroom_base::errors::format_chain;
-use strongroom_raft::{StateError, fail_point};
+use strongroom_raft::{StateError, fail_point, next_tick};
 use tokio::sync::Notify;
 
 use crate::{
@@ -51,7 +51,7 @@ pub(crate) async fn reload_on_change(
     loop {
         tokio::select! {
             () = keys.refresh_requested.notified() => {}
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = next_tick(POLL_INTERVAL) => {}
         }
 
         let Err(error) = load_newer_keys(host, key_store, seal_key_wakeup, keys).await else {

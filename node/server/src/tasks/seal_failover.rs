@@ -21,11 +21,11 @@ use std::{
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use strongroom_base::errors::format_chain;
 use strongroom_core::ports::SealFailover;
-use strongroom_raft::{LogIndex, RaftId};
+use strongroom_raft::{LogIndex, RaftId, next_tick};
 use strongroom_seal::hsm::{HsmError, SealHealth};
 use tokio::{
     sync::{Notify, watch},
-    time::timeout,
+    time::{timeout, timeout_at},
 };
 
 use super::transfer::{self, TRANSFER_TIMEOUT};
@@ -98,9 +98,12 @@ pub(crate) async fn run(
 ) {
     let mut next_attempt = Instant::now() + FAILOVER_DELAY;
     loop {
-        let is_requested = timeout(POLL_INTERVAL, state.requested.notified())
-            .await
-            .is_ok();
+        let is_requested = timeout_at(
+            next_tick(POLL_INTERVAL).deadline(),
+            state.requested.notified(),
+        )
+        .await
+        .is_ok();
         let health = key_store.seal_health();
         let is_lost =
             !matches!(health, SealHealth::Ok | SealHealth::Locked) || has_unusable_keys(&key_store);

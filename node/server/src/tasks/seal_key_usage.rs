@@ -6,11 +6,11 @@ use std::{
 };
 
 use strongroom_base::errors::format_chain;
+use strongroom_raft::next_tick;
 
 use crate::{
     handles::ServingHandle,
     keys::{core_parameters::COMMIT_TIMEOUT, usage::SealKeyUsage},
-    process::jittered,
 };
 
 /// The reserve must cover the encryptions of this interval, and of one commit.
@@ -26,7 +26,7 @@ pub(crate) async fn run(usage: Arc<SealKeyUsage>, serving: Arc<ServingHandle>) {
     let mut synchronized_at = None;
     let mut failures = 0;
     loop {
-        tokio::time::sleep(jittered(POLL_INTERVAL)).await;
+        next_tick(POLL_INTERVAL).await;
         let Some(core) = serving.core() else {
             continue;
         };

@@ -43,7 +43,7 @@ use crate::{
         encryption_counter::EncryptionCounter,
         kms,
     },
-    process::{jittered, options::cluster_identity},
+    process::{jittered, memory, options::cluster_identity},
     replication::{rotation_guard::LeaderRotationGuard, shared::state::Replication},
 };
 
@@ -216,8 +216,8 @@ async fn prune_caches(core: &Core) -> ! {
 /// Resolves when the state has diverged more than `known_mismatches` times and has been replaced.
 /// Until the repair, the state is *withheld*: every read fails.
 async fn wait_for_divergence_repair(raft: &Raft, known_mismatches: u64) {
-    while raft.integrity_stats().digest_mismatches == known_mismatches || raft.state().is_withheld()
-    {
+    raft.wait_for_digest_mismatch(known_mismatches).await;
+    while raft.state().is_withheld() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -361,9 +361,8 @@ fn build_core(
             cluster.raft.clone(),
         )))
     };
-    if host.config.cache_size == Some(0) {
-        core.storage().disable_value_caches();
-    }
+    core.storage()
+        .set_cache_size(memory::cache_bytes(host.config.cache_size));
     let core = core
         .with_lease_limits(host.config.lease_limits)
         .with_lockout(host.config.user_lockout.clone())

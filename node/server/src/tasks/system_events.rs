@@ -11,7 +11,7 @@ use std::{
 };
 
 use strongroom_core::{evidence::SystemEventQueue, ports::replication::DrMode};
-use strongroom_raft::Raft;
+use strongroom_raft::{Raft, next_tick};
 use strongroom_responses::events::{SealKeyName, SystemEvent};
 use strongroom_seal::config::SealConfig;
 
@@ -59,7 +59,9 @@ pub(crate) async fn observe(
             events.report(keys.iter().flat_map(|keys| current.events_since(keys)));
             keys = Some(current);
         }
-        if let Ok(Err(_stopped)) = tokio::time::timeout(POLL_INTERVAL, role.changed()).await {
+        if let Ok(Err(_stopped)) =
+            tokio::time::timeout_at(next_tick(POLL_INTERVAL).deadline(), role.changed()).await
+        {
             return;
         }
     }

@@ -318,11 +318,7 @@ impl RaftState {
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<Bytes>, StateError> {
-        let start = match after {
-            Some(after) if after >= prefix => [after, &[0]].concat(),
-            _ => prefix.to_vec(),
-        };
-
+        let start = first_key(prefix, after);
         self.read_live_family(restores, |StateGeneration { db, .. }, family| {
             // A raw iterator does not copy the values.
             let mut iterator =
@@ -337,6 +333,41 @@ impl RaftState {
             }
             iterator.status().map_err(io::Error::other)?;
             Ok(matching_keys)
+        })
+    }
+
+    /// Like [`RaftState::keys_at`], with each key's `mod_index` and value, and without filling any
+    /// cache. The page has at most `max_bytes`, unless its only entry is larger.
+    pub(crate) fn entries_at(
+        &self,
+        restores: u64,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+        max_bytes: usize,
+    ) -> Result<Vec<(Bytes, u64, Bytes)>, StateError> {
+        self.read_live_family(Some(restores), |StateGeneration { db, .. }, family| {
+            let mut options = rocks::prefix_read_options(prefix);
+            options.fill_cache(false);
+            let mut iterator = db.raw_iterator_cf_opt(cf(db, family)?, options);
+            iterator.seek(first_key(prefix, after));
+            let mut entries = Vec::new();
+            let mut bytes = 0;
+            while let Some((key, stored)) = iterator.item()
+                && key.starts_with(prefix)
+                && entries.len() < limit
+            {
+                let (mod_index, value) = split_value(stored)?;
+                bytes += key.len() + value.len();
+                if bytes > max_bytes && !entries.is_empty() {
+                    break;
+                }
+                let [key, value] = [key, value].map(Bytes::copy_from_slice);
+                entries.push((key, mod_index, value));
+                iterator.next();
+            }
+            iterator.status().map_err(io::Error::other)?;
+            Ok(entries)
         })
     }
 
@@ -563,6 +594,14 @@ impl Drop for RaftState {
             generation.db.cancel_all_background_work(false);
         }
         self.background_threads.join_all();
+    }
+}
+
+/// Where a page of the keys that start with `prefix` and sort after `after` begins.
+fn first_key(prefix: &[u8], after: Option<&[u8]>) -> Vec<u8> {
+    match after {
+        Some(after) if after >= prefix => [after, &[0]].concat(),
+        _ => prefix.to_vec(),
     }
 }
 

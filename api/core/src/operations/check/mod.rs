@@ -13,20 +13,25 @@ mod rule;
 
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use strongroom_kit::{Data, Endpoint, Failure, Operation, Placement, read};
-use strongroom_responses::check::CheckReport;
+use strongroom_responses::check::{CheckReport, CheckSeverity};
+use tokio::{sync::Semaphore, time::timeout_at};
 
 use self::{
     inspector::{Inspector, NotChecked},
+    mounts::PolicyRule,
     rule::{Findings, Rule},
 };
 use crate::sys::{Sys, SysContext};
 
 /// Under a minute, after which clients and load balancers commonly end a request.
 const MAX_DURATION: Duration = Duration::from_secs(45);
+
+/// Bounds the memory that checks take on a node. Further requests wait in order.
+static RUNNING_CHECKS: Semaphore = Semaphore::const_new(1);
 
 #[rustfmt::skip]
 pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
@@ -46,14 +51,18 @@ struct CheckRequest {
     require_dr: bool,
 }
 
-/// The rules about replicated data, which a DR secondary leaves to its primary.
-fn data_rules() -> impl Iterator<Item = &'static Rule> {
-    cluster::DATA_RULES.iter().chain(mounts::RULES)
-}
-
-fn all_rules() -> impl Iterator<Item = &'static Rule> {
-    let site_rules = cluster::SITE_RULES.iter().chain(cluster::REQUIRED_DR_RULES);
-    site_rules.chain(data_rules())
+/// The IDs of all rules, in the order of a report.
+fn rule_ids() -> impl Iterator<Item = &'static str> {
+    let cluster_rules = [
+        cluster::SITE_RULES,
+        cluster::REQUIRED_DR_RULES,
+        cluster::DATA_RULES,
+    ];
+    let cluster_ids = cluster_rules.into_iter().flatten().map(|rule| rule.id);
+    let policy_ids = mounts::POLICY_RULES.iter().map(|rule| rule.id);
+    cluster_ids
+        .chain(policy_ids)
+        .chain(mounts::RULES.iter().map(|rule| rule.id))
 }
 
 fn parse_ignored(list: &str) -> Result<Vec<&str>, Failure> {
@@ -61,7 +70,7 @@ fn parse_ignored(list: &str) -> Result<Vec<&str>, Failure> {
     let entries: Vec<_> = entries.filter(|entry| !entry.is_empty()).collect();
     for entry in &entries {
         let id = entry.split_once(':').map_or(*entry, |(id, _)| id);
-        if !all_rules().any(|rule| rule.id == id) {
+        if !rule_ids().any(|known| known == id) {
             return Err(Failure::BadRequest(format!(
                 "cannot ignore {id:?}: no rule has this ID"
             )));
@@ -80,43 +89,79 @@ pub(super) fn deadline(sys: &Sys) -> Instant {
 async fn run_check(cx: SysContext<'_>, params: CheckRequest) -> Result<Data<CheckReport>, Failure> {
     let ignored = parse_ignored(&params.ignore)?;
     let deadline = deadline(cx.engine);
+    let turn = timeout_at(deadline.into(), RUNNING_CHECKS.acquire()).await;
+    let _permit = turn.map_err(|_| Failure::Overloaded("other checks are running; try again"))?;
     let inspector = Inspector::new(cx, deadline).await?;
 
     let mut rules: Vec<&Rule> = cluster::SITE_RULES.iter().collect();
+    let mut policy_rules: Vec<&PolicyRule> = Vec::new();
     if params.require_dr {
         rules.extend(cluster::REQUIRED_DR_RULES);
     }
+    // A DR secondary leaves the replicated data to its primary.
     if !inspector.is_dr_secondary() {
-        rules.extend(data_rules());
+        rules.extend(cluster::DATA_RULES.iter().chain(mounts::RULES));
+        policy_rules.extend(mounts::POLICY_RULES);
     }
 
-    let mut report = CheckReport::default();
+    let skipped_rules = rules.extract_if(.., |rule| ignored.contains(&rule.id));
+    let skipped_policy_rules = policy_rules.extract_if(.., |rule| ignored.contains(&rule.id));
+    let mut skipped: Vec<_> = skipped_rules.map(|rule| rule.id).collect();
+    skipped.extend(skipped_policy_rules.map(|rule| rule.id));
+
     let mut runs = Vec::new();
     for rule in rules {
-        if ignored.contains(&rule.id) {
-            report.ignored.push(rule.id.to_owned());
-        } else {
-            runs.push(run_rule(rule, &inspector, &ignored, deadline));
-        }
+        runs.push(run_rule(rule, &inspector, &ignored, deadline));
     }
-    for (rule, findings) in join_all(runs).await {
-        findings.add_to_report(rule, &mut report);
+    let policy_run = run_policy_rules(policy_rules, &inspector, &ignored, deadline);
+    let (mut results, policy_results) = join(join_all(runs), policy_run).await;
+    results.extend(policy_results);
+
+    let position = |id: &str| rule_ids().position(|known| known == id);
+    skipped.sort_by_key(|id| position(id));
+    results.sort_by_key(|(id, ..)| position(id));
+    let mut report = CheckReport::default();
+    report
+        .ignored
+        .extend(skipped.into_iter().map(str::to_owned));
+    for (id, severity, findings) in results {
+        findings.add_to_report(id, severity, &mut report);
     }
     report.findings.sort_by_key(|finding| finding.severity);
     Ok(Data(report))
 }
+
+/// A rule's ID and severity, and what it has found.
+type RuleResult = (&'static str, CheckSeverity, Findings);
 
 async fn run_rule(
     rule: &'static Rule,
     inspector: &Inspector<'_>,
     ignored: &[&str],
     deadline: Instant,
-) -> (&'static Rule, Findings) {
-    let mut findings = Findings::ignoring(rule, ignored);
-    let run = (rule.run)(inspector, &mut findings);
-    let outcome = tokio::time::timeout_at(deadline.into(), run).await;
+) -> RuleResult {
+    let mut findings = Findings::ignoring(rule.id, ignored);
+    let outcome = timeout_at(deadline.into(), (rule.run)(inspector, &mut findings)).await;
     findings.checked(outcome.unwrap_or(Err(NotChecked::TimedOut)));
-    (rule, findings)
+    (rule.id, rule.severity, findings)
+}
+
+async fn run_policy_rules(
+    rules: Vec<&'static PolicyRule>,
+    inspector: &Inspector<'_>,
+    ignored: &[&str],
+    deadline: Instant,
+) -> Vec<RuleResult> {
+    let with_findings = |rule: &'static PolicyRule| (rule, Findings::ignoring(rule.id, ignored));
+    let mut rules: Vec<_> = rules.into_iter().map(with_findings).collect();
+    let run = Box::pin(mounts::run_policy_rules(inspector, &mut rules));
+    let outcome = timeout_at(deadline.into(), run).await;
+    let outcome = outcome.unwrap_or(Err(NotChecked::TimedOut));
+    let results = rules.into_iter().map(|(rule, mut findings)| {
+        findings.checked(outcome.clone());
+        (rule.id, rule.severity, findings)
+    });
+    results.collect()
 }
 
 #[cfg(test)]
@@ -130,8 +175,8 @@ mod tests {
             "/../../docs/operations/check.md"
         );
         let manual = std::fs::read_to_string(path).unwrap();
-        for Rule { id, .. } in all_rules() {
-            assert_eq!(all_rules().filter(|rule| rule.id == *id).count(), 1, "{id}");
+        for id in rule_ids() {
+            assert_eq!(rule_ids().filter(|other| *other == id).count(), 1, "{id}");
             assert!(manual.contains(&format!("`{id}`")), "{id}");
         }
     }

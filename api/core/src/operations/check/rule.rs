@@ -69,11 +69,11 @@ pub(super) struct Findings {
 }
 
 impl Findings {
-    /// Hides the subjects that `ignored` has for `rule`, as `ID:SUBJECT`.
-    pub(super) fn ignoring(rule: &Rule, ignored: &[&str]) -> Self {
+    /// Hides the subjects that `ignored` has for the rule `id`, as `ID:SUBJECT`.
+    pub(super) fn ignoring(id: &str, ignored: &[&str]) -> Self {
         let subjects = ignored
             .iter()
-            .filter_map(|entry| entry.strip_prefix(rule.id)?.strip_prefix(':'));
+            .filter_map(|entry| entry.strip_prefix(id)?.strip_prefix(':'));
         Self {
             ignored_subjects: subjects.map(str::to_owned).collect(),
             ..Self::default()
@@ -111,8 +111,12 @@ impl Findings {
             .ok()
     }
 
-    pub(super) fn add_to_report(mut self, rule: &Rule, report: &mut CheckReport) {
-        let Rule { id, severity, .. } = *rule;
+    pub(super) fn add_to_report(
+        mut self,
+        id: &str,
+        severity: CheckSeverity,
+        report: &mut CheckReport,
+    ) {
         if self.is_truncated {
             let reason = format!("only the first {MAX_FINDINGS} findings are listed");
             self.reasons.insert(reason);
@@ -229,18 +233,13 @@ mod tests {
 
     #[test]
     fn ignored_findings_do_not_count_toward_the_limit_and_truncation_is_reported() {
-        let rule = Rule {
-            id: "a",
-            severity: CheckSeverity::Warning,
-            run: |_, _| unreachable!(),
-        };
         for (ignored, reasons) in [("a:0", 0), ("ab:0", 1)] {
-            let mut findings = Findings::ignoring(&rule, &[ignored]);
+            let mut findings = Findings::ignoring("a", &[ignored]);
             for subject in 0..=MAX_FINDINGS {
                 findings.add(subject.to_string(), "a\n\x1bb", quoted("it's; b"));
             }
             let mut report = CheckReport::default();
-            findings.add_to_report(&rule, &mut report);
+            findings.add_to_report("a", CheckSeverity::Warning, &mut report);
             assert_eq!(report.findings.len(), MAX_FINDINGS);
             assert_eq!(report.not_checked.len(), reasons);
             assert_eq!(report.findings[0].risk, "a  b");

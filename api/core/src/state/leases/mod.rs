@@ -44,7 +44,7 @@ use crate::{
 };
 
 /// The index of the leases that are revoked with a token: `<token ID>/<name>`.
-const BY_TOKEN_FOLDER: &str = "sys/token/lease";
+pub(crate) const BY_TOKEN_FOLDER: &str = "sys/token/lease";
 /// The pending revocations: `<mount UUID>/<external system>/<name>`.
 pub(crate) const PENDING_REVOCATIONS_FOLDER: &str = "sys/debt";
 /// Marks the pending revocations that are due now, under the same paths as in

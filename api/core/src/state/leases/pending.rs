@@ -5,7 +5,7 @@
 use super::{DUE_REVOCATIONS_FOLDER, PENDING_REVOCATIONS_FOLDER, PendingRevocation, lease_name};
 use crate::{
     message::error::ApiError,
-    storage::{FolderCursor, Layer, Storage, StorageError},
+    storage::{FolderCursor, Layer, LayerRule, Storage, StorageError},
 };
 
 /// The number of pending revocations that are read in one step.
@@ -92,14 +92,19 @@ impl PendingRevocationScan {
         };
         let folder = format!("{PENDING_REVOCATIONS_FOLDER}/{queue}");
         let mut revocations = Vec::new();
-        let names = self.cursor.next_names(storage, &folder, PAGE_SIZE).await?;
-        for name in &names {
-            let revocation = read(storage, &format!("{queue}/{name}")).await?;
-            revocations.extend(revocation.map(|(revocation, _)| revocation));
-        }
-        if names.len() < PAGE_SIZE {
+        let entries = self
+            .cursor
+            .next_entries(storage, &folder, PAGE_SIZE)
+            .await?;
+        if entries.is_empty() {
             self.queues.pop();
             self.cursor = FolderCursor::default();
+        }
+        for (key, stored) in entries {
+            let rule = LayerRule::Required(Layer::Barrier);
+            if let Some((_, entry)) = storage.decrypt_entry(&key, stored, rule).await? {
+                revocations.push(entry.to_record("debt")?);
+            }
         }
         Ok(Some(revocations))
     }

@@ -41,7 +41,7 @@ use super::{effective_policies, namespaces::Namespace};
 use crate::{
     message::error::ApiError,
     ports::{Barrier, BarrierError, Precondition, RequestId, StoreError},
-    storage::{Batch, FolderCursor, Layer, Storage, StorageError},
+    storage::{Batch, FolderCursor, Layer, LayerRule, MAX_LISTED, Storage, StorageError},
 };
 
 /// Vault's prefix of service tokens; some clients check it together with the length of 28.
@@ -531,6 +531,9 @@ pub(crate) async fn list_accessors(
     page: &strongroom_kit::Page,
 ) -> Result<Vec<String>, StorageError> {
     let folder = namespace.storage_path(ACCESSORS_FOLDER.to_owned());
+    if page.is_unbounded() {
+        return Ok(page.select_unsorted(scan_accessors(storage, &folder).await?));
+    }
     let accessor = |salted_name: String| {
         let path = format!("{folder}/{salted_name}");
         futures_util::FutureExt::boxed(async move {
@@ -546,6 +549,33 @@ pub(crate) async fn list_accessors(
     // The index is keyed by salted accessors, so each name is replaced by its "label", the accessor
     // itself.
     storage.labels_page(&folder, page, &accessor).await
+}
+
+/// The accessors of all tokens in the accessor index `folder`.
+async fn scan_accessors(storage: &Storage, folder: &str) -> Result<Vec<String>, StorageError> {
+    let mut accessors = Vec::new();
+    let mut cursor = FolderCursor::default();
+    while accessors.len() <= MAX_LISTED {
+        let entries = cursor
+            .next_entries(storage, folder, TOKENS_PER_COMMAND)
+            .await?;
+        if entries.is_empty() {
+            return Ok(accessors);
+        }
+        let mut reads = Vec::new();
+        for (key, stored) in entries {
+            reads.push(async move {
+                let rule = LayerRule::Required(Layer::Barrier);
+                match storage.decrypt_entry(&key, stored, rule).await? {
+                    Some((_, id)) => read(storage, &String::from_utf8_lossy(&id.value)).await,
+                    None => Ok(None),
+                }
+            });
+        }
+        let tokens = futures_util::future::try_join_all(reads).await?;
+        accessors.extend(tokens.into_iter().flatten().map(|it| it.entry.accessor));
+    }
+    Err(StorageError::TooManyNames)
 }
 
 /// A token's entry as it was read from storage.

@@ -11,10 +11,11 @@ use std::{
     sync::Arc,
 };
 
+use futures_util::future::try_join_all;
 use strongroom_kit::Page;
 use tokio::task::coop::consume_budget;
 
-use super::ReadLabel;
+use super::{CONCURRENT_LABEL_READS, ReadLabel};
 use crate::{
     ports::{KeyChange, KeyWatch},
     storage::{Storage, StorageError},
@@ -160,15 +161,18 @@ impl FolderIndex {
 
     /// Reads the labels of the records that are new or have changed.
     pub(super) async fn read_labels<E>(&mut self, read_label: &ReadLabel<'_, E>) -> Result<(), E> {
-        while let Some(labels) = &mut self.labels
-            && let Some(name) = labels.unread.first().cloned()
-        {
-            let label = read_label(name.clone()).await?;
-            labels.unread.remove(&name);
-            if let Some(label) = label.map(Arc::<str>::from) {
-                self.bytes += estimated_bytes(&name);
-                labels.by_name.insert(name, Arc::clone(&label));
-                self.insert_sorted(label);
+        while let Some(labels) = self.labels.as_ref().filter(|it| !it.unread.is_empty()) {
+            let names = labels.unread.iter().take(CONCURRENT_LABEL_READS);
+            let names: Vec<_> = names.cloned().collect();
+            let read = try_join_all(names.iter().cloned().map(read_label)).await?;
+            for (name, label) in names.into_iter().zip(read) {
+                let labels = self.labels.get_or_insert_default();
+                labels.unread.remove(&name);
+                if let Some(label) = label.map(Arc::<str>::from) {
+                    self.bytes += estimated_bytes(&name);
+                    labels.by_name.insert(name, Arc::clone(&label));
+                    self.insert_sorted(label);
+                }
             }
             consume_budget().await;
         }

@@ -16,9 +16,9 @@ mod index_cache;
 
 use std::collections::BTreeSet;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, try_join_all};
 use strongroom_kit::Page;
-use tokio::time::Instant;
+use tokio::{task::coop::consume_budget, time::Instant};
 
 pub(super) use self::index_cache::FolderIndexCache;
 use self::{
@@ -35,6 +35,8 @@ pub(crate) type ReadLabel<'a, E> =
 /// The index of a folder with more names is cached from the first page on; that of a smaller folder
 /// only from the second.
 const SMALL_FOLDER_NAMES: usize = 64;
+/// Concurrent reads share one wake-up of the thread that reads the disk.
+const CONCURRENT_LABEL_READS: usize = 16;
 
 impl Storage {
     /// A page of [`Storage::list`].
@@ -74,8 +76,10 @@ impl Storage {
             return Ok(labels);
         }
         let mut labels = Vec::new();
-        for name in self.list(folder).await? {
-            labels.extend(read_label(name).await?);
+        for names in self.list(folder).await?.chunks(CONCURRENT_LABEL_READS) {
+            let reads = try_join_all(names.iter().cloned().map(read_label));
+            labels.extend(reads.await?.into_iter().flatten());
+            consume_budget().await;
         }
         Ok(page.select_unsorted(labels))
     }

@@ -123,6 +123,7 @@ async fn take_wrapped_response(
     let key = storage.stored_key(&path)?;
     let stored = storage.read_uncached(&path, &key, None).await?;
     let stored = stored.ok_or_else(invalid_wrapping_token)?;
+    cx.engine.shared.reserve_value(stored.value.len())?;
     let wrapped: response_wrapping::WrappedResponseRecord =
         strongroom_kit::record::decode(&stored.value).map_err(|_| {
             Failure::Internal("the stored wrapped response is malformed".to_owned())

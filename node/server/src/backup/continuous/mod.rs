@@ -33,7 +33,7 @@ use strongroom_kit::{
     Feature,
     time::{UnixMillis, saturating_millis},
 };
-use strongroom_raft::{AppliedChange, KeyEffect, LogIndex, Raft};
+use strongroom_raft::{AppliedChange, KeyEffect, LogIndex, Raft, next_tick};
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
@@ -171,7 +171,7 @@ pub(crate) async fn run(backup: Arc<ContinuousBackup>) {
         metrics::gauge!("strongroom.backup.enabled").set(f64::from(u8::from(active.is_some())));
         metrics::gauge!("strongroom.backup.failing").set(f64::from(u8::from(failing)));
         metrics::gauge!("strongroom.backup.age_seconds").set(age.as_secs_f64());
-        tokio::time::sleep(POLL_INTERVAL).await;
+        next_tick(POLL_INTERVAL).await;
     }
 }
 

@@ -33,6 +33,7 @@ use strongroom_core::{
     storage::StorageError,
 };
 use strongroom_kit::time::UnixMillis;
+use strongroom_raft::next_tick;
 use tokio::{
     sync::Mutex,
     task::{AbortHandle, JoinSet},
@@ -77,7 +78,7 @@ pub(crate) async fn run(monitor: Arc<ScheduleMonitor>) {
     let mut tasks = JoinSet::new();
     let mut jobs: HashMap<String, LastJob> = HashMap::new();
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        next_tick(POLL_INTERVAL).await;
         while let Some(ended) = tasks.try_join_next() {
             if let Err(Ok(panic)) = ended.map_err(tokio::task::JoinError::try_into_panic) {
                 std::panic::resume_unwind(panic);

@@ -14,7 +14,7 @@ use strongroom_core::{
 };
 use strongroom_dr::{RequiredSecondary, SynchronousRule};
 use strongroom_kit::Feature;
-use strongroom_raft::LogIndex;
+use strongroom_raft::{LogIndex, next_tick};
 
 use crate::{
     handles::ActiveCore,
@@ -53,7 +53,7 @@ pub(crate) async fn run(dr: &Replication) {
         {
             tracing::debug!(%error, "releasing the changes of synchronous mounts was interrupted");
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        next_tick(POLL_INTERVAL).await;
     }
 }
 
@@ -70,7 +70,7 @@ async fn lead(dr: &Replication, active: &ActiveCore) -> Result<(), StorageError>
         tokio::select! {
             () = storage.release_round_requested() => {}
             () = dr.links.acknowledged.notified(), if !is_idle => {}
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = next_tick(POLL_INTERVAL) => {}
         }
     }
 }

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use strongroom_base::clock;
 use strongroom_dr::{Fence, FenceCause, FenceEvent, FormerPrimaryState, Mode, VersionedFence};
+use strongroom_raft::next_tick;
 
 use super::{
     node_fence::{Presence, uptime_ms},
@@ -233,7 +234,7 @@ pub(crate) async fn run(dr: &Replication) {
     let stay_present = async {
         loop {
             record_presence(dr);
-            tokio::time::sleep(POLL_INTERVAL).await;
+            next_tick(POLL_INTERVAL).await;
         }
     };
     tokio::join!(stay_present, lift_when_possible(dr));
@@ -271,6 +272,6 @@ async fn lift_when_possible(dr: &Replication) {
                 tracing::warn!("{cause}");
             }
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        next_tick(POLL_INTERVAL).await;
     }
 }

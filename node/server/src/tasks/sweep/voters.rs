@@ -16,7 +16,7 @@ use jiff::fmt::rfc2822::DateTimeParser;
 use parking_lot::Mutex;
 use strongroom_base::clock;
 use strongroom_kit::time::UnixMillis;
-use strongroom_raft::RaftId;
+use strongroom_raft::{RaftId, next_tick};
 
 use super::steady_clock::{Comparison, SteadyClock, is_ahead};
 use crate::{
@@ -61,7 +61,7 @@ pub(super) async fn check_clock(cluster: &NodeClusterHandle, steady_clock: &Mute
             report(comparison);
             reported = comparison;
         }
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        next_tick(CHECK_INTERVAL).await;
     }
 }
 

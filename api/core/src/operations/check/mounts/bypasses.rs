@@ -6,13 +6,10 @@ use tokio::task::coop::consume_budget;
 
 use super::{
     objects::MountTypes,
-    policies::{NamespacePolicies, all_namespaces},
+    policies::{MAX_PART_MIB, NamespacePolicies},
 };
 use crate::{
-    operations::check::{
-        inspector::{Inspector, NotChecked},
-        rule::Findings,
-    },
+    operations::check::{inspector::Inspector, rule::Findings},
     state::policy::{ReviewedPolicy, ReviewedRule, RuleRestriction},
     sys::{
         MountEndpoints,
@@ -45,25 +42,27 @@ const ENDPOINT_NAMES: &[(&str, &[&str])] = &[
     ("system",   &["leases/revoke-force/", "revoke-force/"]),
 ];
 
-pub(super) async fn unmatched_denials(
-    cluster: &Inspector<'_>,
-    findings: &mut Findings,
-) -> Result<(), NotChecked> {
-    report_rules(cluster, findings, |namespace, policy, rule| {
+pub(super) async fn unmatched_denials(namespace: &NamespacePolicies<'_>, findings: &mut Findings) {
+    report_rules(namespace, findings, |policy, rule| {
         if !rule.blocks_requests() {
             return None;
         }
         let cause = namespace.routes.check_rule(policy, rule).err()?;
         Some(format!("protects nothing: it {cause}"))
     })
-    .await
+    .await;
 }
 
 pub(super) async fn other_endpoint_names(
-    cluster: &Inspector<'_>,
+    namespace: &NamespacePolicies<'_>,
     findings: &mut Findings,
-) -> Result<(), NotChecked> {
-    report_rules(cluster, findings, |namespace, policy, rule| {
+) {
+    if namespace.is_partial {
+        findings.not_checked(&format!(
+            "a namespace has over {MAX_PART_MIB} MiB of policies, so not all were compared with each other"
+        ));
+    }
+    report_rules(namespace, findings, |policy, rule| {
         let mounts = namespace.routes.distinct_mounts(rule.path());
         mounts.flat_map(|reached| EndpointAlias::all(&reached)).find_map(|alias| {
             let granting = alias.granting_policy(&namespace.policies, policy, rule)?;
@@ -73,26 +72,24 @@ pub(super) async fn other_endpoint_names(
             ))
         })
     })
-    .await
+    .await;
 }
 
 pub(super) async fn other_parameter_names(
-    cluster: &Inspector<'_>,
+    namespace: &NamespacePolicies<'_>,
     findings: &mut Findings,
-) -> Result<(), NotChecked> {
-    report_rules(cluster, findings, |namespace, _, rule| {
+) {
+    report_rules(namespace, findings, |_, rule| {
         let (restricted, other) = overlooked_parameter(namespace.routes, rule)?;
         Some(format!(
             "restricts {restricted}, but not {other}, which sets the same value"
         ))
     })
-    .await
+    .await;
 }
 
-pub(super) async fn cluster_role_bindings(
-    cluster: &Inspector<'_>,
-    findings: &mut Findings,
-) -> Result<(), NotChecked> {
+/// See [`NamespacePolicies::cluster_roles`].
+async fn cluster_roles(cluster: &Inspector<'_>, findings: &mut Findings) -> Vec<(String, String)> {
     let mut roles = Vec::new();
     let collect = MountTypes::Engine("kubernetes").visit(cluster, findings, "roles", |role, _| {
         if role.text("kubernetes_role_type") == "ClusterRole"
@@ -105,11 +102,21 @@ pub(super) async fn cluster_role_bindings(
             ));
         }
     });
-    collect.await?;
+    let outcome = collect.await;
+    findings.checked(outcome);
+    roles
+}
+
+pub(super) async fn cluster_role_bindings(
+    namespace: &NamespacePolicies<'_>,
+    findings: &mut Findings,
+) {
+    let reading = cluster_roles(namespace.cluster, findings);
+    let roles = namespace.cluster_roles.get_or_init(|| reading).await;
     if roles.is_empty() {
-        return Ok(());
+        return;
     }
-    report_rules(cluster, findings, |namespace, policy, rule| {
+    report_rules(namespace, findings, |policy, rule| {
         let rule_for = |path: &str| policy.deciding_rule(namespace.routes.namespace.try_local_path(path)?);
         if !rule.permits(Operation::Write) || !rule.overlooks_parameter("cluster_role_binding") {
             return None;
@@ -124,29 +131,22 @@ pub(super) async fn cluster_role_bindings(
              {role:?} in all Kubernetes namespaces"
         ))
     })
-    .await
+    .await;
 }
 
 /// Adds a finding for each rule for which `find_fault` returns the rest of a sentence about it.
 async fn report_rules(
-    cluster: &Inspector<'_>,
+    namespace: &NamespacePolicies<'_>,
     findings: &mut Findings,
-    find_fault: impl Fn(&NamespacePolicies<'_>, &ReviewedPolicy, &ReviewedRule) -> Option<String> + Send,
-) -> Result<(), NotChecked> {
-    for routes in all_namespaces(cluster)? {
-        let namespace = NamespacePolicies::read(cluster, findings, routes).await;
-        for (policy, rule) in namespace.rules() {
-            consume_budget().await;
-            if let Some(fault) = find_fault(&namespace, policy, rule) {
-                namespace.report(
-                    findings,
-                    policy,
-                    format!("The {} {fault}.", policy.describe(rule)),
-                );
-            }
+    find_fault: impl Fn(&ReviewedPolicy, &ReviewedRule) -> Option<String> + Send,
+) {
+    for (policy, rule) in namespace.rules(findings) {
+        consume_budget().await;
+        if let Some(fault) = find_fault(policy, rule) {
+            let risk = format!("The {} {fault}.", policy.describe(rule));
+            namespace.report(findings, policy, risk);
         }
     }
-    Ok(())
 }
 
 /// A path that a rule matches, and another path with the same effect.

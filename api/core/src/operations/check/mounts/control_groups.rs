@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::Deserialize;
 
-use super::policies::{NamespacePolicies, all_namespaces};
+use super::policies::NamespacePolicies;
 use crate::{
     operations::check::{
         inspector::{Inspector, NotChecked},
@@ -13,11 +13,8 @@ use crate::{
     state::{namespaces::Namespace, policy::ControlFactor},
 };
 
-pub(super) async fn unknown_groups(
-    cluster: &Inspector<'_>,
-    findings: &mut Findings,
-) -> Result<(), NotChecked> {
-    report_control_groups(cluster, findings, |factors| {
+pub(super) async fn unknown_groups(namespace: &NamespacePolicies<'_>, findings: &mut Findings) {
+    report_control_groups(namespace, findings, |factors| {
         let path = factors
             .iter()
             .find_map(|approvers| approvers.unknown_groups.first())?;
@@ -29,14 +26,11 @@ pub(super) async fn unknown_groups(
             group_to_write: path.starts_with(BY_NAME).then(|| path.clone()),
         })
     })
-    .await
+    .await;
 }
 
-pub(super) async fn too_few_approvers(
-    cluster: &Inspector<'_>,
-    findings: &mut Findings,
-) -> Result<(), NotChecked> {
-    report_control_groups(cluster, findings, |factors| {
+pub(super) async fn too_few_approvers(namespace: &NamespacePolicies<'_>, findings: &mut Findings) {
+    report_control_groups(namespace, findings, |factors| {
         let Approvers {
             factor, entity_ids, ..
         } = factors.iter().find(|approvers| {
@@ -54,14 +48,11 @@ pub(super) async fn too_few_approvers(
             group_to_write: group_paths(factor).pop(),
         })
     })
-    .await
+    .await;
 }
 
-pub(super) async fn shared_approvers(
-    cluster: &Inspector<'_>,
-    findings: &mut Findings,
-) -> Result<(), NotChecked> {
-    report_control_groups(cluster, findings, |factors| {
+pub(super) async fn shared_approvers(namespace: &NamespacePolicies<'_>, findings: &mut Findings) {
+    report_control_groups(namespace, findings, |factors| {
         let mut pairs = factors.iter().enumerate().flat_map(|(index, first)| {
             factors.iter().skip(index + 1).map(move |second| (first, second))
         });
@@ -79,7 +70,7 @@ pub(super) async fn shared_approvers(
             })
         })
     })
-    .await
+    .await;
 }
 
 struct ApprovalFault {
@@ -90,35 +81,34 @@ struct ApprovalFault {
 }
 
 async fn report_control_groups(
-    cluster: &Inspector<'_>,
+    namespace: &NamespacePolicies<'_>,
     findings: &mut Findings,
     find_fault: fn(&[Approvers<'_>]) -> Option<ApprovalFault>,
-) -> Result<(), NotChecked> {
-    for routes in all_namespaces(cluster)? {
-        let namespace = NamespacePolicies::read(cluster, findings, routes).await;
-        for (policy, rule) in namespace.rules() {
-            let mut factors = Vec::new();
-            for factor in &rule.factors {
-                let approvers = Approvers::read(cluster, routes.namespace, factor).await;
-                factors.extend(findings.checked(approvers));
-            }
-            let Some(fault) = find_fault(&factors) else {
-                continue;
-            };
-            let risk = format!("The {} {}.", policy.describe(rule), fault.description);
-            if let Some(group) = fault.group_to_write {
-                let write = strongroom(routes.namespace, "write");
-                let fix = format!(
-                    "{write} {} member_entity_ids=ALL_APPROVER_IDS",
-                    operand(&group)
-                );
-                findings.add(namespace.subject(policy), risk, fix);
-            } else {
-                namespace.report(findings, policy, risk);
-            }
+) {
+    let NamespacePolicies {
+        cluster, routes, ..
+    } = *namespace;
+    for (policy, rule) in namespace.rules(findings) {
+        let mut factors = Vec::new();
+        for factor in &rule.factors {
+            let approvers = Approvers::read(cluster, routes.namespace, factor).await;
+            factors.extend(findings.checked(approvers));
+        }
+        let Some(fault) = find_fault(&factors) else {
+            continue;
+        };
+        let risk = format!("The {} {}.", policy.describe(rule), fault.description);
+        if let Some(group) = fault.group_to_write {
+            let write = strongroom(routes.namespace, "write");
+            let fix = format!(
+                "{write} {} member_entity_ids=ALL_APPROVER_IDS",
+                operand(&group)
+            );
+            findings.add(namespace.subject(policy), risk, fix);
+        } else {
+            namespace.report(findings, policy, risk);
         }
     }
-    Ok(())
 }
 
 const BY_NAME: &str = "identity/group/name/";

@@ -11,17 +11,32 @@ mod mfa;
 mod objects;
 mod policies;
 
+pub(super) use self::policies::{PolicyRule, run_policy_rules};
 use crate::operations::check::rule::{Rule, rule};
+
+macro_rules! policy_rule {
+    ($id:literal, $severity:ident, $run:path) => {
+        PolicyRule {
+            id: $id,
+            severity: strongroom_responses::check::CheckSeverity::$severity,
+            run: |namespace, findings| Box::pin($run(namespace, findings)),
+        }
+    };
+}
+
+#[rustfmt::skip]
+pub(super) const POLICY_RULES: &[PolicyRule] = &[
+    policy_rule!("deny-unmatched",                 Critical, bypasses::unmatched_denials),
+    policy_rule!("policy-other-endpoint",          Critical, bypasses::other_endpoint_names),
+    policy_rule!("policy-other-parameter",         Critical, bypasses::other_parameter_names),
+    policy_rule!("kubernetes-cluster-binding",     Critical, bypasses::cluster_role_bindings),
+    policy_rule!("control-group-unknown-group",    Warning,  control_groups::unknown_groups),
+    policy_rule!("control-group-few-approvers",    Warning,  control_groups::too_few_approvers),
+    policy_rule!("control-group-shared-approver",  Warning,  control_groups::shared_approvers),
+];
 
 #[rustfmt::skip]
 pub(super) const RULES: &[Rule] = &[
-    rule!("deny-unmatched",                 Critical, bypasses::unmatched_denials),
-    rule!("policy-other-endpoint",          Critical, bypasses::other_endpoint_names),
-    rule!("policy-other-parameter",         Critical, bypasses::other_parameter_names),
-    rule!("kubernetes-cluster-binding",     Critical, bypasses::cluster_role_bindings),
-    rule!("control-group-unknown-group",    Warning,  control_groups::unknown_groups),
-    rule!("control-group-few-approvers",    Warning,  control_groups::too_few_approvers),
-    rule!("control-group-shared-approver",  Warning,  control_groups::shared_approvers),
     rule!("oidc-role-unbound",              Critical, auth_roles::unbound_jwt_roles),
     rule!("kubernetes-role-unbound",        Critical, auth_roles::unbound_kubernetes_roles),
     rule!("aws-role-unbound",               Critical, auth_roles::unbound_aws_roles),

@@ -14,15 +14,15 @@ use super::{
     verification::{EncodedProgress, VerificationProgress},
 };
 use crate::{
-    ports::{OuterEncryption, ValueHeader},
+    ports::{OuterEncryption, PageLimit, ValueHeader, VersionedValue},
     state::{
         mounts::{Mount, MountTable},
         response_wrapping, token,
     },
-    storage::{Layer, Storage, StorageError},
+    storage::{Layer, PathDecoder, Storage, StorageError},
 };
 
-/// The number of stored keys that are in memory at once. Values are read one at a time.
+/// The number of values that are read at once.
 const KEY_PAGE_SIZE: usize = 256;
 
 /// The kind of a stored value, as determined by its path.
@@ -123,43 +123,40 @@ impl SealReportPosition {
 
         let secrets = MountSecretPaths::for_mount(mount);
         let cubbyhole = mount.filter(|mount| mount.kind == "cubbyhole");
+        let mut paths = PathDecoder::default();
         loop {
             let after = Some(self.after.as_slice()).filter(|key| !key.is_empty());
-            let keys = storage.keys_after(&self.folder, after, KEY_PAGE_SIZE);
-            let keys = keys.await?;
-            for key in &keys {
-                if let Some(value) = storage.stored_value(key).await? {
-                    let path = storage.barrier().path(key).ok().flatten();
-                    if let Some(verification) = &mut self.verification {
-                        let failure = match &path {
-                            Some(path) => storage.verification_failure(path, &value).await?,
-                            None => Some("their names are damaged".to_owned()),
-                        };
-                        verification.record(failure);
-                    }
-                    let class = match (path, cubbyhole) {
-                        (None, _) => StoredValueClass::UndecryptableName,
-                        (Some(path), None) => self.classify(&path, secrets),
-                        (Some(path), Some(cubbyhole)) => {
-                            cubbyhole_class(storage, table, cubbyhole, &path, &value).await?
-                        }
+            let limit = PageLimit::of_values(KEY_PAGE_SIZE);
+            let entries = storage.entries_after(&self.folder, after, limit).await?;
+            if entries.is_empty() {
+                return Ok(true);
+            }
+            for (key, VersionedValue { value, .. }) in entries {
+                let path = paths.path(storage.barrier(), &key).ok().flatten();
+                if let Some(verification) = &mut self.verification {
+                    let failure = match &path {
+                        Some(path) => storage.verification_failure(path, &value).await?,
+                        None => Some("their names are damaged".to_owned()),
                     };
-                    *self
-                        .counts
-                        .entry((class, parse_header(&value)))
-                        .or_default() += 1;
+                    verification.record(failure);
                 }
+                let class = match (path, cubbyhole) {
+                    (None, _) => StoredValueClass::UndecryptableName,
+                    (Some(path), None) => self.classify(&path, secrets),
+                    (Some(path), Some(cubbyhole)) => {
+                        cubbyhole_class(storage, table, cubbyhole, &path, &value).await?
+                    }
+                };
+                *self
+                    .counts
+                    .entry((class, parse_header(&value)))
+                    .or_default() += 1;
 
-                self.after.clear();
-                self.after.extend_from_slice(key);
+                self.after = key.into();
                 if !budget.spend() {
                     return Ok(false);
                 }
             }
-            if keys.len() < KEY_PAGE_SIZE {
-                return Ok(true);
-            }
-            tokio::task::yield_now().await;
         }
     }
 
