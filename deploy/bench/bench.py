@@ -1,7 +1,8 @@
 """Measures three-node clusters of Strongroom, Vault and OpenBao; started by deploy/bench/run.
 
 The default run is in headline.py, --isolation in isolation.py, --backup in backup.py, --dr in dr.py, --scale-out in scale_out.py,
---check in check.py, --who-can in who_can.py, --recover-mount in mount_recovery.py, and the other modes are here.
+--check in check.py, --who-can in who_can.py, --recover-mount in mount_recovery.py, --flood in flood.py, --slow-hsm in slow_hsm.py,
+--lone-client in lone_client.py, and the other modes are here.
 
 In: the binaries. Out: a table on standard output and, if asked, JSON. Everything runs on 127.0.0.1 in a temporary
 directory that is removed at the end; every process started is ended by its pid.
@@ -30,10 +31,13 @@ from pathlib import Path
 import backup
 import check
 import dr
+import flood
 import headline
 import isolation
+import lone_client
 import mount_recovery
 import scale_out
+import slow_hsm
 import who_can
 from clients import KEY_EXCHANGES
 from cluster import Cluster, Node, bao_cluster, login_body, median, strongroom_cluster, telling_steal, wait_for, wrk
@@ -453,7 +457,7 @@ def main():
     parser.add_argument("--rounds", type=positive, default=3)
     parser.add_argument("--json", type=Path)
     parser.add_argument("--size", type=int, default=256, help="bytes of a value")
-    parser.add_argument("--keys", type=positive, default=1000, help="keys written before, and read and written again")
+    parser.add_argument("--keys", type=positive, help="keys written before, and read and written again; default: 1,000, or 6,000 with --slow-hsm")
     parser.add_argument("--failovers", action="store_true", help="implies --kv1: also end the leader, in two ways, ten times each")
     parser.add_argument("--layers", action="store_true", help="measure only what policies, versions, audit, engines and logins cost")
     parser.add_argument("--scale", action="store_true", help="measure only what a million tokens and 10,000 mounts cost")
@@ -465,6 +469,11 @@ def main():
     parser.add_argument("--entities", type=positive, default=10_000, metavar="N", help="with --who-can")
     parser.add_argument("--recover-mount", action="store_true", help="measure only `secrets recover`, beside a restore")
     parser.add_argument("--secrets", type=positive, default=100_000, metavar="N", help="with --recover-mount")
+    parser.add_argument("--flood", nargs="*", dest="floods", choices=list(flood.all_floods()), metavar="NAME", help="measure only a node's memory under these floods: %(choices)s; default: all")
+    parser.add_argument("--role", choices=("leader", "follower"), default="leader", help="with --flood: the node that is flooded")
+    parser.add_argument("--no-memory-limit", action="store_true", help="with --flood: do not limit the nodes to 1 GiB")
+    parser.add_argument("--slow-hsm", action="store_true", help="measure only writes, cold reads and a rewrap with an HSM that takes --hsm-delay (default: 5) for each operation")
+    parser.add_argument("--lone-client", action="store_true", help="measure only one client's latency beside the peers, the CLI, idle nodes and token expiry")
     parser.add_argument("--many-keys", type=int, metavar="N", help="measure only what a GET costs among so many keys, beside --keys")
     parser.add_argument("--scrub", action="store_true", help="measure only what a running scrub costs")
     parser.add_argument("--scrub-rate", type=int, metavar="MIB", help="with --scrub: MiB per second, instead of the default scrub_rate")
@@ -473,6 +482,7 @@ def main():
     parser.add_argument("--profile", type=Path, metavar="DIR", help="implies --kv1: also write flame graphs of the leader under load there")
     args = parser.parse_args()
     args.seconds = args.seconds or (20 if args.backup else 10 if args.dr else 8 if args.isolation or args.scale_out else 4)
+    args.keys = args.keys or (6000 if args.slow_hsm else 1000)
     if args.tokens is None:
         args.tokens = 100_000 if args.check else 1_000_000
     without_peer = args.scale or args.many_keys or args.scrub
@@ -492,6 +502,9 @@ def main():
     excluded = (other_mode, args.isolation, args.backup, args.dr, args.scale_out, args.check, args.who_can, args.compare, args.plot, args.key_exchange)
     if args.recover_mount and any(excluded):
         parser.error("--recover-mount cannot be combined with another mode, --compare, --plot or --key-exchange")
+    further_modes = (args.floods is not None, args.slow_hsm, args.lone_client)
+    if any(further_modes) and (sum(further_modes) > 1 or args.recover_mount or any(excluded)):
+        parser.error("--flood, --slow-hsm and --lone-client cannot be combined with another mode, --compare, --plot or --key-exchange")
     if args.only in DR_PARTS and not args.dr:
         parser.error(f"--only {args.only} needs --dr")
     if (args.only in SCALE_OUT_PARTS or args.round_trips) and not args.scale_out:
@@ -521,6 +534,12 @@ def main():
             who_can.run(args)
         elif args.recover_mount:
             mount_recovery.run(args)
+        elif args.floods is not None:
+            flood.run(args)
+        elif args.slow_hsm:
+            slow_hsm.run(args)
+        elif args.lone_client:
+            lone_client.run(args)
         elif args.dr:
             dr.run(args)
         elif args.scale_out:

@@ -1,21 +1,19 @@
 """`--check`: the time of `operator check` on a cluster with many mounts, policies and tokens."""
 
 import argparse
-import contextlib
 import json
 import os
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
 from pathlib import Path
 
 from clients import Request, Target, post, send_all
-from cluster import strongroom_cluster
+from cluster import running_cluster
 from report import number, print_table
 
-TARGET_SECONDS = 5
+TARGET_SECONDS = 3
 ROLES_PER_MOUNT = 5
 # The mounts take turns among these types. Each has a folder of roles or secrets, and the fields of one.
 MOUNT_TYPES: list[tuple[str, str, dict[str, object]]] = [
@@ -53,24 +51,26 @@ def time_check(binary: Path, target: Target) -> float:
     if not result.stdout:
         sys.exit(f"the check failed: {result.stderr}")
     report = json.loads(result.stdout)
-    if report["not_checked"] or [finding["id"] for finding in report["findings"]].count("deny-unmatched") != 1:
+    # Hundreds of auth methods without a quota are more findings than a rule lists.
+    not_checked = [entry for entry in report["not_checked"] if not entry["reason"].startswith("only the first")]
+    if not_checked or [finding["id"] for finding in report["findings"]].count("deny-unmatched") != 1:
         sys.exit(f"the check was incomplete or wrong: {result.stdout}")
     return seconds
 
 
 def run(args: argparse.Namespace) -> None:
-    with contextlib.ExitStack() as stack:
-        work = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="strongroom-bench-")))
-        cluster, _ = strongroom_cluster(args, work)
-        stack.callback(cluster.stop)
-        cluster.wait_ready()
+    with running_cluster(args) as (cluster, _):
         target = Target(cluster.leader().url, cluster.api.ca, cluster.api.token)
         print(f"creating {args.mounts:,} mounts and {args.tokens:,} tokens", file=sys.stderr)
         fill(target, args.mounts, args.tokens)
+        leader = cluster.leader()
+        leader.reset_peak()
+        before = leader.resident_mib()
         times = [time_check(args.binary.resolve(), target) for _ in range(args.rounds)]
-    row = [number(args.mounts), number(args.tokens), number(statistics.median(times), 2), number(max(times), 2)]
-    print_table("operator check", ["Mounts and policies", "Tokens", "Median, s", "Maximum, s"], [row])
+        growth = leader.resident_mib("VmHWM") - before
+    row = [number(args.mounts), number(args.tokens), number(times[0], 2), number(statistics.median(times), 2), number(growth)]
+    print_table("operator check", ["Mounts and policies", "Tokens", "First run, s", "Median, s", "Growth of the leader, MiB"], [row])
     if args.json:
-        args.json.write_text(json.dumps({"mounts": args.mounts, "tokens": args.tokens, "seconds": times}, indent=1))
+        args.json.write_text(json.dumps({"mounts": args.mounts, "tokens": args.tokens, "seconds": times, "growth_mib": growth}, indent=1))
     if max(times) > TARGET_SECONDS:
         sys.exit(f"the check took more than {TARGET_SECONDS} s")

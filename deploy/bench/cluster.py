@@ -8,6 +8,7 @@ import secrets
 import statistics
 import subprocess
 import sys
+import tempfile
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -84,6 +85,18 @@ def strongroom_cluster(
     for node in site.nodes:
         prepare(node)
     return Cluster("strongroom", site.nodes, ["plain", "wrapped"]), home / "tls"
+
+
+@contextlib.contextmanager
+def running_cluster(args: argparse.Namespace, prepare: Callable[[Node], None] = lambda _: None) -> Iterator[tuple[Cluster, Path]]:
+    """A `strongroom_cluster` whose nodes all vote, and its temporary directory."""
+    with tempfile.TemporaryDirectory(prefix="strongroom-bench-") as work:
+        cluster, _ = strongroom_cluster(args, Path(work), prepare=prepare)
+        try:
+            cluster.wait_ready()
+            yield cluster, Path(work)
+        finally:
+            cluster.stop()
 
 
 def peer_cluster(name: str, binary: Path, home: Path, tls: Path, port: int, size: int = 3, **settings: Any) -> Cluster:

@@ -6,7 +6,6 @@ The clusters run at the same time, but only one is under load at any moment. The
 import argparse
 import contextlib
 import json
-import shutil
 import statistics
 import sys
 import tempfile
@@ -16,8 +15,8 @@ from pathlib import Path
 
 from chart import comparison
 from clients import repeat
-from cluster import Node, bao_cluster, login_body, memory_mib, vault_cluster, wrk
-from production import READ, Deployment, deploy, key_value, start_strongrooms
+from cluster import Node, login_body, memory_mib, wrk
+from production import READ, Deployment, deploy, key_value, start_peers, start_strongrooms
 from report import number, print_table
 
 CONNECTIONS = 64
@@ -219,20 +218,9 @@ def plot(args: argparse.Namespace, rows: dict[str, dict[str, Result]], versions:
 def run(args: argparse.Namespace) -> None:
     with contextlib.ExitStack() as stack:
         work = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="strongroom-bench-")))
-        clusters, skipped = start_strongrooms(args, work, stack), {}
-        ca = clusters[0].api.ca
-        assert ca, "the cluster has no CA"
-        for name, binary, start, hint in (
-            ("Vault", args.vault, vault_cluster, "neither --vault nor STRONGROOM_TEST_VAULT is set; deploy/bench/run installs it with micromamba"),
-            ("OpenBao", args.bao, bao_cluster, "--bao is not set"),
-        ):
-            if not binary or not shutil.which(binary):
-                skipped[name] = f"{binary} is not an executable file" if binary else hint
-                continue
-            cluster = start(args, work, ca.parent)
-            stack.callback(cluster.stop)
-            cluster.name = name
-            clusters.append(cluster)
+        clusters = start_strongrooms(args, work, stack)
+        peers, skipped = start_peers(args, clusters[0], work, stack)
+        clusters += peers
         deployments = [deploy(args, cluster, work) for cluster in clusters]
         versions = {cluster.name: cluster.api.call("GET", f"{cluster.leader().url}/v1/sys/health")["version"] for cluster in clusters}
         rows = {load: {name: Result.of(turns) for name, turns in columns.items()} for load, columns in measure(args, deployments).items()}

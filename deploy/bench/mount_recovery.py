@@ -1,18 +1,16 @@
 """`--recover-mount`: the time and memory of `secrets recover`, beside a restore of the same secrets."""
 
 import argparse
-import contextlib
 import json
 import os
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
 from pathlib import Path
 
 from clients import Target, post, send_all
-from cluster import Cluster, strongroom_cluster
+from cluster import Cluster, running_cluster
 from report import number, print_table
 
 TARGET_RATIO = 2
@@ -38,9 +36,7 @@ class Operator:
     def measure(self, title: str, secrets: int, *arguments: str) -> None:
         """Runs a command after which `kv/` has all secrets."""
         leader = self.cluster.leader()
-        # Resets the peak. The server is not dumpable, so that needs root; otherwise the growth includes that of earlier commands.
-        with contextlib.suppress(PermissionError):
-            Path(f"/proc/{leader.pid}/clear_refs").write_text("5")
+        leader.reset_peak()
         before, started = leader.resident_mib(), time.monotonic()
         self.run(*arguments)
         self.run("kv", "get", f"kv/app/{secrets - 1}")
@@ -52,11 +48,7 @@ class Operator:
 
 
 def run(args: argparse.Namespace) -> None:
-    with contextlib.ExitStack() as stack:
-        work = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="strongroom-bench-")))
-        cluster, _ = strongroom_cluster(args, work)
-        stack.callback(cluster.stop)
-        cluster.wait_ready()
+    with running_cluster(args) as (cluster, work):
         operator = Operator(args.binary.resolve(), cluster)
         print(f"writing {args.secrets:,} secrets", file=sys.stderr)
         operator.run("secrets", "enable", "-seal-wrap", "-version=2", "kv")

@@ -3,12 +3,13 @@
 import argparse
 import contextlib
 import os
+import shutil
 import time
 from dataclasses import dataclass
 from pathlib import Path
 
 from clients import Request, Target, post, send_all
-from cluster import STRONGROOM_PORT, Cluster, Node, strongroom_cluster, wait_for
+from cluster import STRONGROOM_PORT, Cluster, Node, bao_cluster, strongroom_cluster, vault_cluster, wait_for
 
 COMPARE_PORT = 18500
 DATA = "secret/data"
@@ -56,6 +57,25 @@ def start_strongrooms(args: argparse.Namespace, work: Path, stack: contextlib.Ex
             cluster.name = name
             clusters.append(cluster)
     return clusters
+
+
+def start_peers(args: argparse.Namespace, strongroom: Cluster, work: Path, stack: contextlib.ExitStack) -> tuple[list[Cluster], dict[str, str]]:
+    """Clusters of Vault and OpenBao with the certificates of `strongroom`, and why one was skipped."""
+    ca = strongroom.api.ca
+    assert ca, "the cluster has no CA"
+    clusters, skipped = [], {}
+    for name, binary, start, hint in (
+        ("Vault", args.vault, vault_cluster, "neither --vault nor STRONGROOM_TEST_VAULT is set; deploy/bench/run installs it with micromamba"),
+        ("OpenBao", args.bao, bao_cluster, "--bao is not set"),
+    ):
+        if not binary or not shutil.which(binary):
+            skipped[name] = f"{binary} is not an executable file" if binary else hint
+            continue
+        cluster = start(args, work, ca.parent)
+        stack.callback(cluster.stop)
+        cluster.name = name
+        clusters.append(cluster)
+    return clusters, skipped
 
 
 def deploy(args: argparse.Namespace, cluster: Cluster, work: Path) -> Deployment:

@@ -1,18 +1,16 @@
 """`--who-can`: the time of `policy who-can` on a cluster with many policies and entities."""
 
 import argparse
-import contextlib
 import json
 import os
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
 from pathlib import Path
 
 from clients import Request, Target, post, send_all
-from cluster import strongroom_cluster
+from cluster import running_cluster
 from report import number, print_table
 
 TARGET_SECONDS = 2
@@ -53,11 +51,7 @@ def time_report(binary: Path, target: Target, path: str, readers: int) -> float:
 
 
 def run(args: argparse.Namespace) -> None:
-    with contextlib.ExitStack() as stack:
-        work = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="strongroom-bench-")))
-        cluster, _ = strongroom_cluster(args, work)
-        stack.callback(cluster.stop)
-        cluster.wait_ready()
+    with running_cluster(args) as (cluster, _):
         target = Target(cluster.leader().url, cluster.api.ca, cluster.api.token)
         print(f"creating {args.policies:,} policies and {args.entities:,} entities", file=sys.stderr)
         readers = fill(target, args.policies, args.entities)
