@@ -3,6 +3,7 @@
 
 use std::{
     io::{self, IoSlice},
+    mem::MaybeUninit,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
@@ -84,8 +85,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let len = buffer.remaining().min(MAX_READ_BYTES);
-        let mut part = ReadBuf::new(buffer.initialize_unfilled_to(len));
+        // Copying what was read is cheaper than initializing a part of `buffer` for every poll.
+        let mut scratch = [MaybeUninit::uninit(); MAX_READ_BYTES];
+        let (scratch, _) = scratch.split_at_mut(buffer.remaining().min(MAX_READ_BYTES));
+        let mut part = ReadBuf::uninit(scratch);
         let mut stream = self.stream.lock();
         let has_read_ahead = !stream.buffer().is_empty();
         ready!(Pin::new(&mut *stream).poll_read(context, &mut part))?;
@@ -94,9 +97,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
             // ends the stream.
             let _ = Pin::new(&mut *stream).poll_read(context, &mut part);
         }
-        let len = part.filled().len();
-        buffer.advance(len);
-        Poll::Ready(self.activity.on_read(len))
+        buffer.put_slice(part.filled());
+        Poll::Ready(self.activity.on_read(part.filled().len()))
     }
 }
 
