@@ -3,7 +3,6 @@
 
 use std::{
     io::{self, IoSlice},
-    mem::MaybeUninit,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
@@ -85,10 +84,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // Copying what was read is cheaper than initializing a part of `buffer` for every poll.
-        let mut scratch = [MaybeUninit::uninit(); MAX_READ_BYTES];
-        let (scratch, _) = scratch.split_at_mut(buffer.remaining().min(MAX_READ_BYTES));
-        let mut part = ReadBuf::uninit(scratch);
+        let len = buffer.remaining().min(MAX_READ_BYTES);
+        let mut part = ReadBuf::new(buffer.initialize_unfilled_to(len));
         let mut stream = self.stream.lock();
         let has_read_ahead = !stream.buffer().is_empty();
         ready!(Pin::new(&mut *stream).poll_read(context, &mut part))?;
@@ -97,8 +94,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
             // ends the stream.
             let _ = Pin::new(&mut *stream).poll_read(context, &mut part);
         }
-        buffer.put_slice(part.filled());
-        Poll::Ready(self.activity.on_read(part.filled().len()))
+        let len = part.filled().len();
+        buffer.advance(len);
+        Poll::Ready(self.activity.on_read(len))
     }
 }
 
