@@ -22,6 +22,7 @@ pub mod http;
 mod initial;
 mod jobs;
 mod message;
+mod opaque;
 mod operations;
 mod state;
 pub mod storage;

@@ -27,7 +27,7 @@ mod tests;
 
 use std::{
     collections::BTreeMap,
-    ops::ControlFlow,
+    ops::{ControlFlow, Deref},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -167,7 +167,10 @@ pub struct RaftResourceUsage {
 
 /// A running Raft node. Clones share it.
 #[derive(Clone)]
-pub struct Raft(Arc<RaftInner>);
+pub struct Raft(
+    // As a trait object, its types are not visited by every proof of `Send`, which slows the build.
+    Arc<dyn Deref<Target = RaftInner> + Send + Sync>,
+);
 
 struct RaftInner {
     cluster: ClusterHandle,

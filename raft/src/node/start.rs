@@ -209,7 +209,7 @@ async fn start(
     }
 
     elect_if_sole_voter(&cluster, raft_id).await;
-    Ok(Raft(node))
+    Ok(Raft(Arc::new(node)))
 }
 
 /// Starts openraft on `stores`. Its tasks that use them are tracked by `store_tasks`.

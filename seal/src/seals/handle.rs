@@ -7,6 +7,7 @@
 use std::{
     collections::BTreeMap,
     fmt,
+    ops::Deref,
     sync::{Arc, RwLock, atomic::AtomicBool},
 };
 
@@ -31,7 +32,8 @@ use crate::{
 /// clone is dropped.
 #[derive(Clone)]
 pub struct Hsm(
-    pub(super) Arc<SealHandleState>,
+    // As a trait object, its types are not visited by every proof of `Send`, which slows the build.
+    pub(super) Arc<dyn Deref<Target = SealHandleState> + Send + Sync>,
     /// The seal configuration whose keys this handle is restricted to; see [`Hsm::bound_to`].
     Option<Arc<SealConfig>>,
     SlowSealPolicy,
@@ -154,7 +156,7 @@ impl Hsm {
             duplicate_labels: std::sync::Mutex::default(),
             snapshot_unseal_key: std::sync::Mutex::default(),
         };
-        Self(Arc::new(state), None, SlowSealPolicy::LeaveOut)
+        Self(Arc::new(Box::new(state)), None, SlowSealPolicy::LeaveOut)
     }
 
     /// Returns a handle for the data that belongs to `config`. It follows rotations, but has no

@@ -23,6 +23,7 @@ use super::{
 use crate::{
     audit::{AuditBroker, AuditRecord, NodeAuditConfig},
     message::error::ApiError,
+    opaque::{Opaque, opaque},
     ports::{Barrier, Kms, KmsError, RequestId, SealWrap, Store, replication::RotationGuard},
     storage::{Storage, StorageError},
 };
@@ -51,11 +52,11 @@ pub(super) struct PluginRuntime {
 
 /// Storage, mount table, tokens and cluster identity of an unsealed node.
 pub struct Core {
-    storage: Storage,
-    mounts: MountTableCache,
-    tokens: TokenCache,
-    policies: PolicyCache,
-    audit: AuditBroker,
+    storage: Opaque<Storage>,
+    mounts: Opaque<MountTableCache>,
+    tokens: Opaque<TokenCache>,
+    policies: Opaque<PolicyCache>,
+    audit: Opaque<AuditBroker>,
     /// Wakes the leader's expiry sweep (`jobs/sweep.rs`), which also starts pending revocations.
     sweep_requested: Notify,
     /// Held by a request while it retries after a write conflict.
@@ -65,16 +66,16 @@ pub struct Core {
     /// By queue path; held during an attempt at that pending revocation.
     revocation_locks: WeakMap<String, Mutex<()>>,
     audit_budget: AuditBudget,
-    attempts: OperatorAttempts,
-    loaded_snapshot: LoadedSnapshotSlot,
-    secret_searches: SecretSearches,
-    mount_recoveries: MountRecoveries,
+    attempts: Opaque<OperatorAttempts>,
+    loaded_snapshot: Opaque<LoadedSnapshotSlot>,
+    secret_searches: Opaque<SecretSearches>,
+    mount_recoveries: Opaque<MountRecoveries>,
     self_initialization: OnceLock<SuppliedCredentials>,
     lockout: NodeLockoutConfig,
     irrevocable_lease_removal: Option<Duration>,
     kms: Option<Arc<dyn Kms>>,
     rotation_guard: OnceLock<Box<dyn RotationGuard>>,
-    plugins: OnceLock<PluginRuntime>,
+    plugins: Opaque<OnceLock<PluginRuntime>>,
     cluster: ClusterIdentity,
 }
 
@@ -87,26 +88,26 @@ impl Core {
         cluster: ClusterIdentity,
     ) -> Self {
         Self {
-            storage: Storage::new(store, barrier, seal_wrap),
-            mounts: MountTableCache::default(),
-            tokens: TokenCache::default(),
-            policies: PolicyCache::default(),
-            audit: AuditBroker::default(),
+            storage: opaque(Storage::new(store, barrier, seal_wrap)),
+            mounts: opaque(MountTableCache::default()),
+            tokens: opaque(TokenCache::default()),
+            policies: opaque(PolicyCache::default()),
+            audit: opaque(AuditBroker::default()),
             sweep_requested: Notify::new(),
             conflict_lock: Mutex::default(),
             token_use_lock: Mutex::default(),
             revocation_locks: WeakMap::empty(),
             audit_budget: AuditBudget::default(),
-            attempts: OperatorAttempts::default(),
-            loaded_snapshot: LoadedSnapshotSlot::default(),
-            secret_searches: SecretSearches::default(),
-            mount_recoveries: MountRecoveries::default(),
+            attempts: opaque(OperatorAttempts::default()),
+            loaded_snapshot: opaque(LoadedSnapshotSlot::default()),
+            secret_searches: opaque(SecretSearches::default()),
+            mount_recoveries: opaque(MountRecoveries::default()),
             self_initialization: OnceLock::new(),
             lockout: NodeLockoutConfig::default(),
             irrevocable_lease_removal: None,
             kms: None,
             rotation_guard: OnceLock::new(),
-            plugins: OnceLock::new(),
+            plugins: opaque(OnceLock::new()),
             cluster,
         }
     }
@@ -114,7 +115,7 @@ impl Core {
     /// Sets the system-wide default and maximum lease TTLs.
     #[must_use]
     pub fn with_lease_limits(mut self, limits: LeaseLimits) -> Self {
-        self.mounts = MountTableCache::new(limits);
+        self.mounts = opaque(MountTableCache::new(limits));
         self
     }
 

@@ -71,7 +71,10 @@ pub(crate) use self::{
 #[doc(hidden)]
 #[allow(deprecated)]
 pub use crate::compat::storage::*;
-use crate::ports::{Barrier, BarrierError, SealWrap, Store, Timer};
+use crate::{
+    opaque::{Opaque, opaque},
+    ports::{Barrier, BarrierError, SealWrap, Store, Timer},
+};
 
 static GET_TIMER: Timer = Timer::new(
     "vault.barrier.get",
@@ -105,7 +108,7 @@ pub struct Storage {
     store: Arc<dyn Store>,
     barrier: Arc<dyn Barrier>,
     seal_wrap: Arc<dyn SealWrap>,
-    caches: Arc<StorageCaches>,
+    caches: Opaque<StorageCaches>,
     /// Set on a copy for a request that this node executes without being the leader; see
     /// [`Storage::guarded`].
     read_set_guard: Option<Arc<ReadSetGuard>>,
@@ -125,7 +128,7 @@ impl Storage {
         barrier: Arc<dyn Barrier>,
         seal_wrap: Arc<dyn SealWrap>,
     ) -> Self {
-        let caches = Arc::new(StorageCaches {
+        let caches = opaque(StorageCaches {
             unwrapped: new_cache(UNWRAPPED_CACHE_BYTES),
             parsed: new_cache(PARSED_CACHE_BYTES),
             stored_keys: Cache::new(STORED_KEY_CACHE_ENTRIES),
