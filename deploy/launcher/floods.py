@@ -8,6 +8,7 @@ import multiprocessing
 import resource
 import socket
 import ssl
+import struct
 import threading
 import time
 from collections.abc import Iterator
@@ -21,6 +22,11 @@ from launcher import Cluster, Node
 MEMORY_LIMIT_BYTES = 1 << 30
 POLICY = 'path "flood/*" { capabilities = ["create", "update", "read"] }\npath "sys/tools/hash" { capabilities = ["update"] }'
 
+# HTTP/2's types of frames and flags. Source: RFC 9113, section 6.
+DATA, HEADERS, RST_STREAM, SETTINGS = 0, 1, 3, 4
+END_STREAM, ACK, END_HEADERS = 1, 1, 4
+MAX_FRAME_BYTES = 1 << 14
+
 
 def limit_memory(node: Node) -> None:
     """Has the kernel refuse the node's allocations beyond the limit. This needs no cgroup, and is stricter: it also counts unused stack."""
@@ -31,21 +37,67 @@ def secret(size: int) -> bytes:
     return json.dumps({"data": {"value": "x" * size}}).encode()
 
 
+def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
+    return len(payload).to_bytes(3) + struct.pack("!BBI", kind, flags, stream) + payload
+
+
+def await_frames(connection: socket.socket, kinds: set[int], count: int) -> None:
+    """Reads until `count` HTTP/2 frames of these kinds have arrived."""
+    with connection.makefile("rb", buffering=9) as reader:
+        while count:
+            if len(head := reader.read(9)) < 9:
+                raise ConnectionResetError
+            reader.read(int.from_bytes(head[:3]))
+            count -= head[3] in kinds
+
+
+def unfinished_client_hello() -> bytes:
+    """TLS records with all but the end of a ClientHello of 64,000 bytes."""
+    message = b"\x01" + (64_000).to_bytes(3) + bytes(63_000)
+    return b"".join(b"\x16\x03\x01" + len(part).to_bytes(2) + part for part in split(message))
+
+
+def split(data: bytes) -> list[bytes]:
+    return [data[start : start + MAX_FRAME_BYTES] for start in range(0, len(data), MAX_FRAME_BYTES)]
+
+
 @dataclass(frozen=True)
 class Flood:
     title: str
     connections: int
-    # The method, and the path below /v1/. `{n}` stands for the number of the connection.
+    # The method, and the path, which is below /v1/ unless it starts with a slash. `{n}` stands for the number of the connection.
+    # Without a request, the client stalls in the TLS handshake.
     request: str
     body: bytes = b""
     # Each connection repeats the request; or sends it once and stays open, after the response, without reading it, or within the headers.
     client: Literal["repeats", "idles", "does not read", "stalls"] = "repeats"
     has_token: bool = True
     header_bytes: int = 0
+    # If set, the client does not read, and sends the request this many times on each connection, with HTTP/2.
+    streams: int = 0
+
+    def target(self, number: int) -> tuple[str, str]:
+        method, path = self.request.replace("{n}", str(number)).split()
+        return method, path if path.startswith("/") else f"/v1/{path}"
+
+    def send_streams(self, connection: socket.socket, token: str, number: int) -> None:
+        """Sets the flow control window to zero, so that the server must keep the bodies of its responses."""
+        method, path = self.target(number)
+        fields = {":method": method, ":scheme": "https", ":authority": "localhost", ":path": path} | ({"x-vault-token": token} if self.has_token else {})
+        block = b"".join(bytes([0, len(name)]) + name.encode() + bytes([len(value)]) + value.encode() for name, value in fields.items())
+        connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(SETTINGS, 0, 0, struct.pack("!HI", 4, 0)))
+        await_frames(connection, {SETTINGS}, 2)
+        frames = [frame(SETTINGS, ACK, 0)]
+        for stream in range(1, 2 * self.streams, 2):
+            frames.append(frame(HEADERS, END_HEADERS | (0 if self.body else END_STREAM), stream, block))
+            frames += [frame(DATA, 0, stream, part) for part in split(self.body)]
+        connection.sendall(b"".join(frames))
+        # A body does not end, and so gets no response.
+        await_frames(connection, {HEADERS, RST_STREAM}, 0 if self.body else self.streams)
 
     def head(self, token: str, number: int) -> bytes:
-        method, path = self.request.replace("{n}", str(number)).split()
-        lines = [f"{method} /v1/{path} HTTP/1.1", "Host: localhost", f"Content-Length: {len(self.body)}", "X-Padding: " + "x" * self.header_bytes]
+        method, path = self.target(number)
+        lines = [f"{method} {path} HTTP/1.1", "Host: localhost", f"Content-Length: {len(self.body)}", "X-Padding: " + "x" * self.header_bytes]
         lines += [f"X-Vault-Token: {token}"] if self.has_token else []
         return "\r\n".join(lines if self.client == "stalls" else [*lines, "", ""]).encode()
 
@@ -61,6 +113,10 @@ def all_floods() -> dict[str, Flood]:
         "logins": Flood("Logins of 250 KB", 1280, "POST auth/flood/login", json.dumps({"role_id": "x" * 250_000}).encode(), has_token=False),
         "headers": Flood("Headers of 380 KB that do not end", 3000, "GET sys/health", client="stalls", has_token=False, header_bytes=380_000),
         "idle": Flood("Idle connections that have sent 500 KB", 8000, "POST sys/tools/hash", json.dumps({"input": "x" * 500_000}).encode(), "idles"),
+        "handshakes": Flood("TLS handshakes that do not end", 8000, "", client="stalls"),
+        "streams": Flood("HTTP/2: 256 responses of 7 KB that are not read", 600, "GET flood/data/small", client="does not read", streams=256),
+        "pages": Flood("HTTP/2: 256 console pages that are not read", 1000, "GET /ui/login", client="does not read", has_token=False, streams=256),
+        "uploads": Flood("HTTP/2: bodies of 1 MB that do not end", 2000, "POST flood/data/{n}", bytes(1_000_000), "stalls", streams=1),
     }
 
 
@@ -83,17 +139,22 @@ class Flooder:
         cluster.call("POST", "sys/auth/flood", {"type": "approle"})
         cluster.call("POST", "sys/policies/acl/flood", {"policy": POLICY})
         cluster.call("POST", "flood/data/large", json.loads(secret(900_000)))
+        cluster.call("POST", "flood/data/small", json.loads(secret(7000)))
         self.token, self.bystander_token = (cluster.call("POST", "auth/token/create", {"policies": ["flood"]})["auth"]["client_token"] for _ in range(2))
 
-    def connect(self, node: Node) -> ssl.SSLSocket:
-        return self.tls.wrap_socket(socket.create_connection(("127.0.0.1", node.port), timeout=120), server_hostname="localhost")
+    def connect(self, node: Node, has_tls: bool = True) -> socket.socket:
+        connection = socket.create_connection(("127.0.0.1", node.port), timeout=120)
+        return self.tls.wrap_socket(connection, server_hostname="localhost") if has_tls else connection
 
     @staticmethod
-    def exchange(connection: ssl.SSLSocket, flood: Flood, token: str, number: int) -> int | None:
+    def exchange(connection: socket.socket, flood: Flood, token: str, number: int) -> int | None:
         """Returns the status, if the client reads a response."""
         try:
-            connection.sendall(flood.head(token, number))
-            connection.sendall(flood.body)
+            if flood.streams:
+                flood.send_streams(connection, token, number)
+            else:
+                connection.sendall(flood.head(token, number) if flood.request else unfinished_client_hello())
+                connection.sendall(flood.body)
             if flood.client in ("does not read", "stalls"):
                 return None
             with http.client.HTTPResponse(connection) as response:
@@ -140,7 +201,7 @@ class Flooder:
         start = threading.Barrier(flood.connections if repeats else 1)
 
         def work(number: int) -> list[int | None]:
-            connection = opened[number] if opened else stack.enter_context(self.connect(node))
+            connection = opened[number] if opened else stack.enter_context(self.connect(node, has_tls=bool(flood.request)))
             start.wait()
             return [self.exchange(connection, flood, self.token, number) for _ in range(rounds if repeats else 1)]
 

@@ -20,7 +20,7 @@ QUICK_FLOODS = ("writes", "unread")
 @pytest.fixture
 def cluster():
     with TemporaryDirectory() as home:
-        nodes = ThreeNodes(Path(home))
+        nodes = ThreeNodes(Path(home), ui=True)
         try:
             for node in nodes.nodes:
                 floods.limit_memory(node)

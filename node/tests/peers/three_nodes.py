@@ -27,13 +27,13 @@ def eventually(attempt, seconds=180):
 class ThreeNodes(Vault):
     """After `heal`, its requests go to a follower."""
 
-    def __init__(self, home):
+    def __init__(self, home, **settings):
         make_certificates(home)
         super().__init__("", ca=f"{home}/ca.pem")
         seal = {"static": {"current_key_id": "tests", "current_key": os.urandom(32).hex()}}
         self.nodes, self.leader = [], None
         for number in range(3):
-            self.nodes.append(Server(home / f"node-{number}", home, {"performance_multiplier": 3}, peers=self.nodes, seal=seal))
+            self.nodes.append(Server(home / f"node-{number}", home, {"performance_multiplier": 3}, peers=self.nodes, seal=seal, **settings))
             self.nodes[-1].env = {"AWS_EC2_METADATA_DISABLED": "true"}
 
     def start(self):

@@ -3,33 +3,14 @@
 //! hyper has one timeout for both the wait between requests and the request headers, and none for
 //! HTTP/2 or for a response that is not read.
 
-use std::{
-    io,
-    sync::{Arc, LazyLock},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use strongroom_config::HttpTimeouts;
-use tokio::{
-    sync::{Semaphore, SemaphorePermit},
-    time::Instant,
-};
-
-use crate::process::memory;
+use tokio::time::Instant;
 
 /// Time that an HTTP/2 client without requests gets to close its connection after GOAWAY.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The headers of an HTTP/1 request need [`LARGE_HEADERS`] beyond this size, which fits the largest
-/// tokens.
-const MAX_SMALL_HEADER_BYTES: usize = 16 << 10;
-
-/// One permit for each byte of the large headers of all connections. A buffer takes up to twice
-/// their size, so they get about a sixteenth of the node's memory.
-static LARGE_HEADERS: LazyLock<Semaphore> = LazyLock::new(|| {
-    Semaphore::new(usize::try_from(memory::node_bytes() / 32).unwrap_or(Semaphore::MAX_PERMITS))
-});
 
 /// The version of HTTP on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,10 +46,6 @@ struct ActivityState {
     /// When the client stopped accepting the pending bytes.
     blocked_since: Option<Instant>,
     is_closing: bool,
-    /// The bytes that were read since the last request ended.
-    header_bytes: usize,
-    /// For the largest headers so far, because the connection keeps their buffer.
-    large_headers: Option<SemaphorePermit<'static>>,
 }
 
 /// Counts a request as in flight until the guard is dropped with its response.
@@ -83,8 +60,6 @@ impl ConnectionActivity {
             since: Instant::now(),
             blocked_since: None,
             is_closing: false,
-            header_bytes: 0,
-            large_headers: None,
         };
         Arc::new(Self {
             protocol,
@@ -98,18 +73,15 @@ impl ConnectionActivity {
         ActiveRequestGuard(Arc::clone(self))
     }
 
-    /// `len` bytes were read from the client. Fails if they belong to large headers for which the
-    /// node has no memory.
-    pub(super) fn on_read(&self, len: usize) -> io::Result<()> {
+    /// Bytes were read from the client.
+    pub(super) fn on_read(&self) {
         let mut state = self.state.lock();
-        if self.protocol != HttpProtocol::Http1 || state.requests_in_flight > 0 {
-            return Ok(());
-        }
-        if state.phase == ConnectionPhase::Idle {
+        if self.protocol == HttpProtocol::Http1
+            && state.requests_in_flight == 0
+            && state.phase == ConnectionPhase::Idle
+        {
             state.enter(ConnectionPhase::Headers);
         }
-        state.header_bytes += len;
-        state.reserve_headers()
     }
 
     /// Bytes were written to the client.
@@ -188,29 +160,6 @@ impl ConnectionActivity {
 }
 
 impl ActivityState {
-    fn reserve_headers(&mut self) -> io::Result<()> {
-        let reserved = self
-            .large_headers
-            .as_ref()
-            .map_or(0, SemaphorePermit::num_permits);
-        let needed = self
-            .header_bytes
-            .saturating_sub(MAX_SMALL_HEADER_BYTES + reserved);
-        if needed == 0 {
-            return Ok(());
-        }
-        let needed = u32::try_from(needed).unwrap_or(u32::MAX);
-        let Ok(permit) = LARGE_HEADERS.try_acquire_many(needed) else {
-            metrics::counter!("strongroom.refused_total", "why" => "headers").increment(1);
-            return Err(io::ErrorKind::OutOfMemory.into());
-        };
-        match &mut self.large_headers {
-            Some(held) => held.merge(permit),
-            none => *none = Some(permit),
-        }
-        Ok(())
-    }
-
     fn enter(&mut self, phase: ConnectionPhase) {
         self.phase = phase;
         self.since = Instant::now();
@@ -221,7 +170,6 @@ impl Drop for ActiveRequestGuard {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         state.requests_in_flight -= 1;
-        state.header_bytes = 0;
         state.enter(match self.0.protocol {
             HttpProtocol::Http1 => ConnectionPhase::Sending,
             HttpProtocol::Http2 => ConnectionPhase::Idle,
@@ -247,42 +195,16 @@ mod tests {
         (phase, began.elapsed().as_secs())
     }
 
-    #[tokio::test]
-    async fn only_large_headers_need_shared_memory_and_the_connection_keeps_it() {
-        let activity = ConnectionActivity::new(HttpProtocol::Http1, TIMEOUTS);
-        let reserved = || {
-            let state = activity.state.lock();
-            state
-                .large_headers
-                .as_ref()
-                .map(SemaphorePermit::num_permits)
-        };
-        for (header_bytes, expected) in [(0, None), (0, None), (7, Some(7)), (3, Some(7))] {
-            activity
-                .on_read(MAX_SMALL_HEADER_BYTES + header_bytes)
-                .unwrap();
-            let _request = activity.begin_request();
-            // The body.
-            activity.on_read(1 << 20).unwrap();
-            assert_eq!(reserved(), expected);
-        }
-        assert!(
-            activity
-                .on_read(LARGE_HEADERS.available_permits() + (1 << 20))
-                .is_err()
-        );
-    }
-
     #[tokio::test(start_paused = true)]
     async fn each_phase_has_its_timeout() {
         let activity = ConnectionActivity::new(HttpProtocol::Http1, TIMEOUTS);
-        activity.on_read(1).unwrap();
+        activity.on_read();
         assert_eq!(
             outcome(&activity, false).await,
             (ConnectionPhase::Headers, 10)
         );
         // Further bytes do not extend the header timeout.
-        activity.on_read(1).unwrap();
+        activity.on_read();
         assert_eq!(
             outcome(&activity, false).await,
             (ConnectionPhase::Headers, 0)
@@ -327,7 +249,7 @@ mod tests {
     async fn pings_do_not_keep_an_http2_connection_open() {
         let activity = ConnectionActivity::new(HttpProtocol::Http2, TIMEOUTS);
         tokio::time::advance(Duration::from_secs(100)).await;
-        activity.on_read(1).unwrap();
+        activity.on_read();
         activity.on_write();
         activity.on_flush();
         assert_eq!(

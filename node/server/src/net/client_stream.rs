@@ -11,17 +11,19 @@ use std::{
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufRead as _, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 
-use super::activity::ConnectionActivity;
+use super::{activity::ConnectionActivity, connection_memory::ConnectionMemory};
 
 /// hyper doubles its buffer, up to 400 KiB, whenever a read fills it, and an idle connection keeps
 /// that buffer. Reads of this size fill none.
 const MAX_READ_BYTES: usize = (8 << 10) - 1;
 
-/// Reports its reads and writes to a [`ConnectionActivity`]. Clones share the same stream.
+/// Reports its reads and writes to a [`ConnectionActivity`] and a [`ConnectionMemory`]. Clones share
+/// the same stream.
 pub(super) struct ClientStream<S> {
     /// The buffer holds the one byte that [`ClientStream::poll_end`] may read ahead.
     stream: Arc<Mutex<BufReader<S>>>,
     activity: Arc<ConnectionActivity>,
+    memory: Arc<ConnectionMemory>,
 }
 
 /// How a client has stopped sending.
@@ -39,6 +41,7 @@ impl<S> Clone for ClientStream<S> {
         Self {
             stream: Arc::clone(&self.stream),
             activity: Arc::clone(&self.activity),
+            memory: Arc::clone(&self.memory),
         }
     }
 }
@@ -49,16 +52,22 @@ impl<S> ClientStream<S> {
             self.activity.on_write();
         } else {
             self.activity.on_blocked();
+            self.memory.set_blocked(true);
         }
         written
     }
 }
 
 impl<S: AsyncRead + Unpin> ClientStream<S> {
-    pub(super) fn new(stream: S, activity: Arc<ConnectionActivity>) -> Self {
+    pub(super) fn new(
+        stream: S,
+        activity: Arc<ConnectionActivity>,
+        memory: Arc<ConnectionMemory>,
+    ) -> Self {
         Self {
             stream: Arc::new(Mutex::new(BufReader::with_capacity(1, stream))),
             activity,
+            memory,
         }
     }
 
@@ -96,7 +105,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
         }
         let len = part.filled().len();
         buffer.advance(len);
-        Poll::Ready(self.activity.on_read(len))
+        self.activity.on_read();
+        self.memory.on_decrypted(len);
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -130,6 +141,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
         } else {
             self.activity.on_blocked();
         }
+        self.memory.set_blocked(flushed.is_pending());
         flushed
     }
 

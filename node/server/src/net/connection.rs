@@ -14,6 +14,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use http::{HeaderValue, Request, Response, header::CONNECTION};
 use hyper::{
     body::{Body, Frame, Incoming, SizeHint},
@@ -35,12 +36,18 @@ use tokio_util::sync::CancellationToken;
 use super::{
     activity::{ActiveRequestGuard, ConnectionActivity, ConnectionPhase, HttpProtocol},
     client_stream::{ClientStream, StreamEnd},
+    connection_memory::{Charge, ConnectionMemory, MAX_HTTP2_STREAMS},
 };
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Header fields of an HTTP/1.1 request. hyper allocates 64 bytes for each, for every request.
 const MAX_HEADERS: usize = 256;
+/// Estimates of the memory of a request without its body, and of each of its parsed header fields.
+const REQUEST_BYTES: usize = 16 << 10;
+const HEADER_BYTES: usize = 128;
+/// The most that is buffered of a streamed response.
+const MAX_STREAMED_BYTES: u64 = 1 << 20;
 
 /// State shared by the connections of one listener.
 pub(super) struct ListenerContext {
@@ -57,6 +64,7 @@ pub(super) struct ListenerContext {
 /// An accepted connection.
 pub(super) struct AcceptedConnection {
     pub(super) client: ApiConnection,
+    pub(super) memory: Arc<ConnectionMemory>,
     pub(super) shutdown: watch::Receiver<()>,
 }
 
@@ -92,7 +100,10 @@ pub(super) async fn serve<S>(
     let builder = auto::Builder::new(TokioExecutor::new());
     let mut builder = match protocol {
         HttpProtocol::Http1 => builder.http1_only(),
-        HttpProtocol::Http2 => builder.http2_only(),
+        HttpProtocol::Http2 => {
+            accepted.memory.on_http2();
+            builder.http2_only()
+        }
     };
     // `ConnectionActivity` enforces the header timeout, and `RequestMonitor` handles a half-closed
     // connection.
@@ -105,10 +116,11 @@ pub(super) async fn serve<S>(
         .http2()
         .timer(TokioTimer::new())
         .keep_alive_interval(Some(Duration::from_secs(60)))
-        .max_concurrent_streams(256);
+        .max_concurrent_streams(MAX_HTTP2_STREAMS);
 
     let activity = ConnectionActivity::new(protocol, listener_context.timeouts);
-    let stream = ClientStream::new(stream, Arc::clone(&activity));
+    let memory = accepted.memory;
+    let stream = ClientStream::new(stream, Arc::clone(&activity), Arc::clone(&memory));
     let mut shutdown = accepted.shutdown;
     let connection_context = Arc::new(ConnectionContext {
         listener: Arc::clone(&listener_context),
@@ -134,8 +146,14 @@ pub(super) async fn serve<S>(
             write_timer: timer(timeouts.write),
         };
         let timer = timer(timeouts.read);
-        let request = request.map(|body| TimedRequestBody { body, timer });
-        respond(Arc::clone(&connection_context), request, monitor)
+        let charge = memory.begin_request(head_bytes(&request));
+        let memory = Arc::clone(&memory);
+        let request = request.map(|body| TimedRequestBody {
+            body,
+            timer,
+            memory,
+        });
+        respond(Arc::clone(&connection_context), request, monitor, charge)
     });
 
     let connection = builder.serve_connection(TokioIo::new(stream), service);
@@ -174,6 +192,7 @@ async fn respond<S: AsyncRead + Unpin>(
     connection_context: Arc<ConnectionContext>,
     request: Request<TimedRequestBody>,
     mut monitor: RequestMonitor<S>,
+    mut charge: Charge,
 ) -> Result<Response<MonitoredResponseBody<S>>, RequestAbortedError> {
     let ConnectionContext { listener, client } = &*connection_context;
     let handling = listener.service.handle(request, client);
@@ -189,11 +208,35 @@ async fn respond<S: AsyncRead + Unpin>(
             .headers_mut()
             .insert(CONNECTION, HeaderValue::from_static("close"));
     }
+    charge.on_response(buffered_bytes(response.body()));
     // Many requests finish together, because they wait for the same ReadIndex or commit. Yielding
     // lets the whole group build its responses before any is sent: the code for building, and then
     // for sending, stays in the CPU caches, and a client on this machine is woken less often.
     tokio::task::yield_now().await;
-    Ok(response.map(|body| MonitoredResponseBody { body, monitor }))
+    let charge = Arc::new(charge);
+    Ok(response.map(|body| MonitoredResponseBody {
+        body,
+        monitor,
+        charge,
+    }))
+}
+
+/// The memory of `request` without its body. HTTP/2 compresses headers, so the bytes that were read
+/// do not show it.
+fn head_bytes<B>(request: &Request<B>) -> usize {
+    let headers = request.headers().values();
+    REQUEST_BYTES + headers.map(|it| HEADER_BYTES + it.len()).sum::<usize>()
+}
+
+/// The most that `body` holds while its client reads nothing. Streams of unknown length, such as
+/// snapshots and the log, have their own limits.
+fn buffered_bytes(body: &HttpResponseBody) -> usize {
+    let len = body.size_hint().upper().unwrap_or(0);
+    let buffered = match body {
+        HttpResponseBody::Whole(_) => len,
+        HttpResponseBody::Stream(_) => len.min(MAX_STREAMED_BYTES),
+    };
+    usize::try_from(buffered).unwrap_or(usize::MAX)
 }
 
 /// Whether `path` transfers a snapshot or streams the server's log output. These requests are
@@ -265,10 +308,11 @@ fn poll_timer(timer: &mut Option<Pin<Box<Sleep>>>, context: &mut Context<'_>) ->
 struct TimedRequestBody {
     body: Incoming,
     timer: Option<Pin<Box<Sleep>>>,
+    memory: Arc<ConnectionMemory>,
 }
 
 impl Body for TimedRequestBody {
-    type Data = bytes::Bytes;
+    type Data = Bytes;
     type Error = RequestAbortedError;
 
     fn poll_frame(
@@ -279,6 +323,10 @@ impl Body for TimedRequestBody {
             Poll::Pending => poll_timer(&mut self.timer, context)
                 .map(|()| Some(Err(RequestAbortedError::ReadTimeout))),
             Poll::Ready(frame) => {
+                if let Some(Ok(frame)) = &frame {
+                    self.memory
+                        .on_body_read(frame.data_ref().map_or(0, Bytes::len));
+                }
                 Poll::Ready(frame.map(|frame| frame.map_err(RequestAbortedError::Body)))
             }
         }
@@ -298,10 +346,23 @@ impl Body for TimedRequestBody {
 struct MonitoredResponseBody<S> {
     body: HttpResponseBody,
     monitor: RequestMonitor<S>,
+    charge: Arc<Charge>,
+}
+
+/// hyper drops a body when it has queued the last frame, but the bytes only when it has sent them.
+struct ChargedBytes {
+    bytes: Bytes,
+    _charge: Arc<Charge>,
+}
+
+impl AsRef<[u8]> for ChargedBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
 }
 
 impl<S: AsyncRead + Unpin> Body for MonitoredResponseBody<S> {
-    type Data = bytes::Bytes;
+    type Data = Bytes;
     type Error = BoxError;
 
     fn poll_frame(
@@ -313,7 +374,11 @@ impl<S: AsyncRead + Unpin> Body for MonitoredResponseBody<S> {
                 let aborted = self.monitor.poll_aborted(context);
                 aborted.map(|aborted| Some(Err(aborted.into())))
             }
-            Poll::Ready(frame) => Poll::Ready(frame),
+            ready @ Poll::Ready(_) => ready.map_ok(|frame| {
+                self.charge.on_progress();
+                let _charge = Arc::clone(&self.charge);
+                frame.map_data(|bytes| Bytes::from_owner(ChargedBytes { bytes, _charge }))
+            }),
         }
     }
 

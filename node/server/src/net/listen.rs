@@ -4,6 +4,7 @@
 //! Invariants
 //! - Connections are bounded. Beyond [`MAX_CONNECTIONS`], the client with the most unauthenticated
 //!   connections (those that have sent no valid token) has one of them closed (*evicted*).
+//! - So is [their memory](super::connection_memory).
 //! - A peer that stalls in the handshake or in the request head is disconnected.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
@@ -15,12 +16,13 @@ use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::watch,
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::{io::InspectReader, sync::CancellationToken};
 
 use super::{
     accept::{ClientListener, ConnectionGate, accept_until},
     activity::HttpProtocol,
     connection::{self, AcceptedConnection, ListenerContext},
+    connection_memory::NODE_BUDGET,
     handshake::{OpeningProtocol, accept_tls},
     handshake_failures::HandshakeError,
     listener_tls::ReloadableTls,
@@ -102,8 +104,14 @@ impl ClientAcceptor {
         let Some((stream, client_ip, client)) = self.gate.admit(stream, peer).await else {
             return;
         };
+        let memory = NODE_BUDGET.admit();
+        let reader_memory = Arc::clone(&memory);
+        let stream = InspectReader::new(stream, move |bytes: &[u8]| {
+            reader_memory.on_received(bytes.len())
+        });
         let accepted = AcceptedConnection {
             client: client.clone(),
+            memory: Arc::clone(&memory),
             shutdown,
         };
         let serving = Box::pin(async {
@@ -112,7 +120,12 @@ impl ClientAcceptor {
                 None => self.serve_http(stream, accepted).await,
             }
         });
-        match client.run_until_evicted(serving).await {
+        let served = tokio::select! {
+            biased;
+            () = memory.evicted() => return tracing::debug!("closed a connection to free its memory"),
+            served = client.run_until_evicted(serving) => served,
+        };
+        match served {
             Ok(Ok(())) => {}
             Ok(Err(error)) => self.gate.failures.record(client_ip, &error),
             Err(_) => tracing::debug!("closed an unauthenticated connection to admit a new one"),

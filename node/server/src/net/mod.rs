@@ -6,6 +6,7 @@ mod client_stream;
 pub(crate) mod cluster_ciphers;
 pub(crate) mod cluster_tls;
 mod connection;
+mod connection_memory;
 pub(crate) mod forward;
 pub(crate) mod forwarded;
 mod handshake;

@@ -1,0 +1,380 @@
+//! Bounds the memory of client connections: their TLS and HTTP buffers, their HTTP/2 streams, and
+//! the responses that their clients have not read. The libraries do not report it, so it is
+//! estimated from what each connection does.
+//!
+//! Invariants
+//! - When the estimates exceed the budget, connections are closed (*evicted*): first those that
+//!   hold the most, and have waited the longest for their clients.
+//! - Nothing waits or is refused here, so a flood cannot keep new connections out.
+
+use std::{
+    cmp::Reverse,
+    collections::HashMap,
+    sync::{
+        Arc, LazyLock, Weak,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio::{sync::Notify, time::Instant};
+
+use crate::process::memory::node_bytes;
+
+/// An idle connection with TLS and HTTP/1.1.
+const CONNECTION_BYTES: usize = 32 << 10;
+/// The frame buffers and header tables of HTTP/2.
+const HTTP2_BYTES: usize = 48 << 10;
+/// rustls's send buffer, which is full while the client accepts nothing.
+const BLOCKED_BYTES: usize = 64 << 10;
+/// rustls's largest receive buffer, and the bytes that are read ahead of it.
+const MAX_ENCRYPTED_BYTES: usize = 96 << 10;
+/// The input that fits in the buffers of an idle connection.
+const SMALL_INPUT_BYTES: usize = 8 << 10;
+/// HTTP/2's flow control window, which is also above the largest headers of HTTP/1.1. The estimate
+/// needs this limit because it includes the framing, until the connection is idle.
+const MAX_INPUT_BYTES: usize = 1 << 20;
+/// The state of an HTTP/2 stream. The connection keeps it for later streams.
+const STREAM_BYTES: usize = 2 << 10;
+pub(super) const MAX_HTTP2_STREAMS: u32 = 256;
+/// Estimates are rounded down to this, so that most requests do not change the shared total.
+const STEP_BYTES: usize = 8 << 10;
+
+/// Shorter waits are those of an ordinary network, and count the same.
+const SHORT_WAIT: Duration = Duration::from_secs(1);
+/// Longer waits count the same, so that idle connections are not all closed before a large one.
+const LONG_WAIT: Duration = Duration::from_secs(10);
+
+/// The budget of all listeners. It fits one listener's idle connections in 1 GiB.
+pub(super) static NODE_BUDGET: LazyLock<Arc<ConnectionBudget>> = LazyLock::new(|| {
+    ConnectionBudget::new(usize::try_from(node_bytes() / 3).unwrap_or(usize::MAX))
+});
+
+/// The memory that connections share.
+pub(super) struct ConnectionBudget {
+    capacity: usize,
+    total: AtomicUsize,
+    next_id: AtomicU64,
+    connections: Mutex<HashMap<u64, Weak<ConnectionMemory>>>,
+}
+
+impl ConnectionBudget {
+    pub(super) fn new(capacity: usize) -> Arc<Self> {
+        Arc::new(Self {
+            capacity,
+            total: AtomicUsize::new(0),
+            next_id: AtomicU64::new(0),
+            connections: Mutex::default(),
+        })
+    }
+
+    /// Starts counting a new connection.
+    pub(super) fn admit(self: &Arc<Self>) -> Arc<ConnectionMemory> {
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let memory = Arc::new(ConnectionMemory {
+            budget: Arc::clone(self),
+            id,
+            usage: Mutex::default(),
+            evicted: Notify::new(),
+        });
+        self.connections.lock().insert(id, Arc::downgrade(&memory));
+        memory.update(Usage::on_progress);
+        memory
+    }
+
+    /// Frees a sixteenth of the budget, so that a flood does not cause a sort for each request.
+    fn evict(&self) {
+        let connections = self.connections.lock();
+        let mut open: Vec<_> = connections.values().filter_map(Weak::upgrade).collect();
+        drop(connections);
+        let now = Instant::now();
+        open.sort_by_cached_key(|it| (Reverse(it.usage.lock().eviction_rank(now)), it.id));
+        for connection in open {
+            if self.total.load(Ordering::Relaxed) <= self.capacity / 16 * 15 {
+                break;
+            }
+            let mut usage = connection.usage.lock();
+            if !std::mem::replace(&mut usage.is_evicted, true) {
+                let counted = std::mem::take(&mut usage.counted_bytes);
+                self.total.fetch_sub(counted, Ordering::Relaxed);
+                connection.evicted.notify_one();
+                metrics::counter!("strongroom.refused_total", "why" => "connection_memory")
+                    .increment(1);
+            }
+        }
+    }
+}
+
+/// What one connection holds.
+#[derive(Default)]
+struct Usage {
+    is_http2: bool,
+    is_blocked: bool,
+    /// Read from the socket, and not yet decrypted.
+    encrypted_bytes: usize,
+    /// Decrypted, and not yet read by a request.
+    input_bytes: usize,
+    peak_input_bytes: usize,
+    /// The number of [`Charge`]s, and their sum.
+    charges: usize,
+    peak_charges: usize,
+    charged_bytes: usize,
+    /// The requests that have no response yet.
+    executing: usize,
+    progress_at: Option<Instant>,
+    /// The part of [`ConnectionBudget::total`].
+    counted_bytes: usize,
+    is_evicted: bool,
+}
+
+impl Usage {
+    fn estimate(&self) -> usize {
+        let streams = if self.is_blocked {
+            // Their responses may be queued without a body, and so without a charge.
+            MAX_HTTP2_STREAMS as usize
+        } else {
+            self.peak_charges
+        };
+        CONNECTION_BYTES
+            + usize::from(self.is_http2) * (HTTP2_BYTES + streams * STREAM_BYTES)
+            + usize::from(self.is_blocked) * BLOCKED_BYTES
+            + self.encrypted_bytes
+            // A buffer grows by doubling, and the connection keeps it.
+            + 2 * self.peak_input_bytes.saturating_sub(SMALL_INPUT_BYTES)
+            + self.charged_bytes
+    }
+
+    fn eviction_rank(&self, now: Instant) -> u128 {
+        let waits_for_client = self.executing == 0 || self.is_blocked;
+        let since = self.progress_at.filter(|_| waits_for_client);
+        let waited = since.map_or(Duration::ZERO, |since| now.duration_since(since));
+        self.counted_bytes as u128 * waited.clamp(SHORT_WAIT, LONG_WAIT).as_millis()
+    }
+
+    fn on_progress(&mut self) {
+        self.progress_at = Some(Instant::now());
+    }
+}
+
+/// One connection's part of a [`ConnectionBudget`], which is released on drop.
+pub(super) struct ConnectionMemory {
+    budget: Arc<ConnectionBudget>,
+    id: u64,
+    usage: Mutex<Usage>,
+    evicted: Notify,
+}
+
+impl ConnectionMemory {
+    /// Resolves when the connection must be closed.
+    pub(super) async fn evicted(&self) {
+        self.evicted.notified().await;
+    }
+
+    pub(super) fn on_http2(&self) {
+        self.update(|usage| usage.is_http2 = true);
+    }
+
+    /// Whether the client accepts no bytes for now.
+    pub(super) fn set_blocked(&self, is_blocked: bool) {
+        self.update(|usage| usage.is_blocked = is_blocked);
+    }
+
+    /// `len` bytes were read from the socket.
+    pub(super) fn on_received(&self, len: usize) {
+        self.update(|usage| {
+            usage.encrypted_bytes = (usage.encrypted_bytes + len).min(MAX_ENCRYPTED_BYTES);
+        });
+    }
+
+    /// `len` bytes were passed to the HTTP server.
+    pub(super) fn on_decrypted(&self, len: usize) {
+        self.update(|usage| {
+            // More than their records took, or the difference would add up.
+            usage.encrypted_bytes = usage.encrypted_bytes.saturating_sub(len + len / 8 + 256);
+            usage.input_bytes = (usage.input_bytes + len).min(MAX_INPUT_BYTES);
+            usage.peak_input_bytes = usage.peak_input_bytes.max(usage.input_bytes);
+        });
+    }
+
+    /// A request has read `len` bytes of its body.
+    pub(super) fn on_body_read(&self, len: usize) {
+        self.update(|usage| {
+            // HTTP/1.1 reads from the client only when the request asks for more.
+            let len = if usage.is_http2 { len } else { usize::MAX };
+            usage.input_bytes = usage.input_bytes.saturating_sub(len);
+            usage.on_progress();
+        });
+    }
+
+    /// Counts `bytes` for a request that is being executed.
+    pub(super) fn begin_request(self: &Arc<Self>, bytes: usize) -> Charge {
+        self.update(|usage| {
+            usage.charges += 1;
+            usage.peak_charges = usage.peak_charges.max(usage.charges);
+            usage.charged_bytes += bytes;
+            usage.executing += 1;
+        });
+        Charge {
+            connection: Arc::clone(self),
+            bytes,
+            is_executing: true,
+        }
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Usage)) {
+        let mut usage = self.usage.lock();
+        change(&mut usage);
+        let bytes = usage.estimate() / STEP_BYTES * STEP_BYTES;
+        if usage.is_evicted || bytes == usage.counted_bytes {
+            return;
+        }
+        let before = std::mem::replace(&mut usage.counted_bytes, bytes);
+        let total = &self.budget.total;
+        if bytes < before {
+            total.fetch_sub(before - bytes, Ordering::Relaxed);
+            return;
+        }
+        let added = bytes - before;
+        let is_exceeded = total.fetch_add(added, Ordering::Relaxed) + added > self.budget.capacity;
+        drop(usage);
+        if is_exceeded {
+            self.budget.evict();
+        }
+    }
+}
+
+impl Drop for ConnectionMemory {
+    fn drop(&mut self) {
+        self.budget.connections.lock().remove(&self.id);
+        let counted = self.usage.get_mut().counted_bytes;
+        self.budget.total.fetch_sub(counted, Ordering::Relaxed);
+    }
+}
+
+/// The memory of a request and then of its response, which is released on drop.
+pub(super) struct Charge {
+    connection: Arc<ConnectionMemory>,
+    bytes: usize,
+    is_executing: bool,
+}
+
+impl Charge {
+    /// The client is ready for a further part of the response.
+    pub(super) fn on_progress(&self) {
+        self.connection.usage.lock().on_progress();
+    }
+
+    /// Counts a response of `bytes` in place of the request.
+    pub(super) fn on_response(&mut self, bytes: usize) {
+        // The requests' budget counts a large response, which must not evict other connections.
+        let bytes = bytes.min(self.connection.budget.capacity / 16);
+        let before = std::mem::replace(&mut self.bytes, bytes);
+        let was_executing = std::mem::take(&mut self.is_executing);
+        self.connection.update(|usage| {
+            usage.charged_bytes = usage.charged_bytes - before + bytes;
+            usage.executing -= usize::from(was_executing);
+            usage.on_progress();
+        });
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.connection.update(|usage| {
+            usage.charges -= 1;
+            usage.charged_bytes -= self.bytes;
+            usage.executing -= usize::from(self.is_executing);
+            if usage.charges == 0 {
+                usage.input_bytes = 0;
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    fn is_evicted(connection: &ConnectionMemory) -> bool {
+        connection.usage.lock().is_evicted
+    }
+
+    /// Opens 2,000 connections that each do `stall`, while another client sends requests.
+    async fn assert_flood_is_bounded(stall: impl Fn(&Arc<ConnectionMemory>) -> Vec<Charge>) {
+        let budget = ConnectionBudget::new(128 * MIB);
+        let bystander = budget.admit();
+        let mut flood = Vec::new();
+        for _ in 0..2000 {
+            let connection = budget.admit();
+            flood.push((stall(&connection), connection));
+            bystander.begin_request(16 << 10).on_response(1000);
+            assert!(budget.total.load(Ordering::Relaxed) <= 128 * MIB);
+            tokio::time::advance(Duration::from_millis(1)).await;
+        }
+        assert!(flood[0].1.evicted().now_or_never().is_some());
+        assert!(!is_evicted(&bystander) && !is_evicted(&budget.admit()));
+        drop((flood, bystander));
+        assert_eq!(budget.total.load(Ordering::Relaxed), 0);
+        assert!(budget.connections.lock().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_connections_are_evicted_and_others_are_not() {
+        let stalls: [fn(&ConnectionMemory); 4] = [
+            |handshake| handshake.on_received(64 << 10),
+            |headers| headers.on_decrypted(380_000),
+            |unread| unread.set_blocked(true),
+            ConnectionMemory::on_http2,
+        ];
+        for stall in stalls {
+            assert_flood_is_bounded(|connection| {
+                stall(connection);
+                Vec::new()
+            })
+            .await;
+        }
+        assert_flood_is_bounded(|connection| {
+            let mut responses: Vec<_> = (0..32).map(|_| connection.begin_request(0)).collect();
+            responses.iter_mut().for_each(|it| it.on_response(8000));
+            responses
+        })
+        .await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_request_is_evicted_after_smaller_connections_that_stall() {
+        let budget = ConnectionBudget::new(MIB);
+        let restore = budget.admit();
+        let _request = restore.begin_request(100 << 10);
+        let idle: Vec<_> = (0..25).map(|_| budget.admit()).collect();
+        tokio::time::advance(Duration::from_secs(600)).await;
+        let new: Vec<_> = (0..20).map(|_| budget.admit()).collect();
+        assert!(is_evicted(&idle[0]));
+        assert!(!is_evicted(&restore) && !new.iter().any(|it| is_evicted(it)));
+    }
+
+    #[tokio::test]
+    async fn requests_and_uploads_leave_nothing_behind() {
+        let budget = ConnectionBudget::new(MIB);
+        let connection = budget.admit();
+        let receive = |len: usize| {
+            connection.on_received(len + 22);
+            connection.on_decrypted(len);
+        };
+        for _ in 0..1000 {
+            receive(300);
+            let mut request = connection.begin_request(16 << 10);
+            for _ in 0..100 {
+                receive(7000);
+                connection.on_body_read(6990);
+            }
+            request.on_response(100 * MIB);
+        }
+        assert_eq!(budget.total.load(Ordering::Relaxed), CONNECTION_BYTES);
+    }
+}
