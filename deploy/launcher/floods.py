@@ -9,6 +9,8 @@ import resource
 import socket
 import ssl
 import struct
+import subprocess
+import tempfile
 import threading
 import time
 from collections.abc import Iterator
@@ -57,6 +59,17 @@ def unfinished_client_hello() -> bytes:
     return b"".join(b"\x16\x03\x01" + len(part).to_bytes(2) + part for part in split(message))
 
 
+def with_client_certificate(size: int) -> ssl.SSLContext:
+    """A client that presents a self-signed certificate of about this size."""
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    with tempfile.NamedTemporaryFile() as file:
+        command = ["openssl", "req", "-x509", "-newkey", "ed25519", "-noenc", "-subj", "/CN=flood", "-addext", "1.2.3.4=DER:" + "00" * size, "-keyout", "-"]
+        file.write(subprocess.run(command, capture_output=True, check=True).stdout)
+        file.flush()
+        tls.load_cert_chain(file.name)
+    return tls
+
+
 def split(data: bytes) -> list[bytes]:
     return [data[start : start + MAX_FRAME_BYTES] for start in range(0, len(data), MAX_FRAME_BYTES)]
 
@@ -75,6 +88,7 @@ class Flood:
     header_bytes: int = 0
     # If set, the client does not read, and sends the request this many times on each connection, with HTTP/2.
     streams: int = 0
+    certificate_bytes: int = 0
 
     def target(self, number: int) -> tuple[str, str]:
         method, path = self.request.replace("{n}", str(number)).split()
@@ -114,6 +128,7 @@ def all_floods() -> dict[str, Flood]:
         "headers": Flood("Headers of 380 KB that do not end", 3000, "GET sys/health", client="stalls", has_token=False, header_bytes=380_000),
         "idle": Flood("Idle connections that have sent 500 KB", 8000, "POST sys/tools/hash", json.dumps({"input": "x" * 500_000}).encode(), "idles"),
         "handshakes": Flood("TLS handshakes that do not end", 8000, "", client="stalls"),
+        "certificates": Flood("Idle connections with certificates of 60 KB", 5000, "GET sys/health", b"", "idles", has_token=False, certificate_bytes=60_000),
         "streams": Flood("HTTP/2: 256 responses of 7 KB that are not read", 600, "GET flood/data/small", client="does not read", streams=256),
         "pages": Flood("HTTP/2: 256 console pages that are not read", 1000, "GET /ui/login", client="does not read", has_token=False, streams=256),
         "uploads": Flood("HTTP/2: bodies of 1 MB that do not end", 2000, "POST flood/data/{n}", bytes(1_000_000), "stalls", streams=1),
@@ -142,9 +157,18 @@ class Flooder:
         cluster.call("POST", "flood/data/small", json.loads(secret(7000)))
         self.token, self.bystander_token = (cluster.call("POST", "auth/token/create", {"policies": ["flood"]})["auth"]["client_token"] for _ in range(2))
 
-    def connect(self, node: Node, has_tls: bool = True) -> socket.socket:
+    def client_tls(self, flood: Flood) -> ssl.SSLContext | None:
+        if not flood.certificate_bytes:
+            return self.tls if flood.request else None
+        tls = with_client_certificate(flood.certificate_bytes)
+        tls.load_verify_locations(cadata=b"".join(self.tls.get_ca_certs(binary_form=True)))
+        return tls
+
+    @staticmethod
+    def connect(node: Node, tls: ssl.SSLContext | None) -> socket.socket:
         connection = socket.create_connection(("127.0.0.1", node.port), timeout=120)
-        return self.tls.wrap_socket(connection, server_hostname="localhost") if has_tls else connection
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        return tls.wrap_socket(connection, server_hostname="localhost") if tls else connection
 
     @staticmethod
     def exchange(connection: socket.socket, flood: Flood, token: str, number: int) -> int | None:
@@ -173,7 +197,7 @@ class Flooder:
 
         def work() -> None:
             results, is_last_round = [], False
-            with self.connect(node) as connection:
+            with self.connect(node, self.tls) as connection:
                 sender.send("connected")
                 while not is_last_round:
                     is_last_round = stop.wait(0.05)
@@ -197,16 +221,16 @@ class Flooder:
 
     def run(self, node: Node, flood: Flood, rounds: int) -> Outcome:
         """All connections stay open until the bystander's last request. Those that repeat start together."""
-        outcome, repeats = Outcome(), flood.client == "repeats"
+        outcome, repeats, tls = Outcome(), flood.client == "repeats", self.client_tls(flood)
         start = threading.Barrier(flood.connections if repeats else 1)
 
         def work(number: int) -> list[int | None]:
-            connection = opened[number] if opened else stack.enter_context(self.connect(node, has_tls=bool(flood.request)))
+            connection = opened[number] if opened else stack.enter_context(self.connect(node, tls))
             start.wait()
             return [self.exchange(connection, flood, self.token, number) for _ in range(rounds if repeats else 1)]
 
         with contextlib.ExitStack() as stack:
-            opened = [stack.enter_context(self.connect(node)) for _ in range(flood.connections if repeats else 0)]
+            opened = [stack.enter_context(self.connect(node, tls)) for _ in range(flood.connections if repeats else 0)]
             with self.bystander(node, outcome), ThreadPoolExecutor(flood.connections if repeats else 8) as pool:
                 for statuses in pool.map(work, range(flood.connections)):
                     outcome.flood.update(status for status in statuses if status is not None)

@@ -15,7 +15,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{HeaderValue, Request, Response, header::CONNECTION};
+use http::{HeaderMap, HeaderValue, Request, Response, header::CONNECTION};
 use hyper::{
     body::{Body, Frame, Incoming, SizeHint},
     service::service_fn,
@@ -146,7 +146,10 @@ pub(super) async fn serve<S>(
             write_timer: timer(timeouts.write),
         };
         let timer = timer(timeouts.read);
-        let charge = memory.begin_request(head_bytes(&request));
+        let charge = memory.begin_request(
+            REQUEST_BYTES + header_bytes(request.headers()),
+            request.body().size_hint().upper(),
+        );
         let memory = Arc::clone(&memory);
         let request = request.map(|body| TimedRequestBody {
             body,
@@ -208,7 +211,10 @@ async fn respond<S: AsyncRead + Unpin>(
             .headers_mut()
             .insert(CONNECTION, HeaderValue::from_static("close"));
     }
-    charge.on_response(buffered_bytes(response.body()));
+    charge.on_response(
+        header_bytes(response.headers()),
+        buffered_bytes(response.body()),
+    );
     // Many requests finish together, because they wait for the same ReadIndex or commit. Yielding
     // lets the whole group build its responses before any is sent: the code for building, and then
     // for sending, stays in the CPU caches, and a client on this machine is woken less often.
@@ -221,11 +227,9 @@ async fn respond<S: AsyncRead + Unpin>(
     }))
 }
 
-/// The memory of `request` without its body. HTTP/2 compresses headers, so the bytes that were read
-/// do not show it.
-fn head_bytes<B>(request: &Request<B>) -> usize {
-    let headers = request.headers().values();
-    REQUEST_BYTES + headers.map(|it| HEADER_BYTES + it.len()).sum::<usize>()
+/// The memory of `headers`. HTTP/2 compresses them, so the bytes on the wire do not show it.
+fn header_bytes(headers: &HeaderMap) -> usize {
+    headers.values().map(|it| HEADER_BYTES + it.len()).sum()
 }
 
 /// The most that `body` holds while its client reads nothing. Streams of unknown length, such as

@@ -4,7 +4,7 @@
 //!
 //! Invariants
 //! - When the estimates exceed the budget, connections are closed (*evicted*): first those that
-//!   hold the most, and have waited the longest for their clients.
+//!   hold the most for each request, and have waited the longest for their clients.
 //! - Nothing waits or is refused here, so a flood cannot keep new connections out.
 
 use std::{
@@ -17,6 +17,7 @@ use std::{
     time::Duration,
 };
 
+use metrics::{Counter, counter};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
@@ -32,9 +33,12 @@ const BLOCKED_BYTES: usize = 64 << 10;
 const MAX_ENCRYPTED_BYTES: usize = 96 << 10;
 /// The input that fits in the buffers of an idle connection.
 const SMALL_INPUT_BYTES: usize = 8 << 10;
-/// HTTP/2's flow control window, which is also above the largest headers of HTTP/1.1. The estimate
-/// needs this limit because it includes the framing, until the connection is idle.
+/// HTTP/2's flow control window, which is also above the largest headers of HTTP/1.1.
 const MAX_INPUT_BYTES: usize = 1 << 20;
+/// The input of HTTP/2 that belongs to no body: an incomplete frame and incomplete headers.
+const MAX_FRAMING_BYTES: usize = 32 << 10;
+/// The copies of a client's certificates: those of rustls, the listener and the API.
+const CERTIFICATE_COPIES: usize = 4;
 /// The state of an HTTP/2 stream. The connection keeps it for later streams.
 const STREAM_BYTES: usize = 2 << 10;
 pub(super) const MAX_HTTP2_STREAMS: u32 = 256;
@@ -54,6 +58,7 @@ pub(super) static NODE_BUDGET: LazyLock<Arc<ConnectionBudget>> = LazyLock::new(|
 /// The memory that connections share.
 pub(super) struct ConnectionBudget {
     capacity: usize,
+    evictions: Counter,
     total: AtomicUsize,
     next_id: AtomicU64,
     connections: Mutex<HashMap<u64, Weak<ConnectionMemory>>>,
@@ -63,6 +68,7 @@ impl ConnectionBudget {
     pub(super) fn new(capacity: usize) -> Arc<Self> {
         Arc::new(Self {
             capacity,
+            evictions: counter!("strongroom.refused_total", "why" => "connection_memory"),
             total: AtomicUsize::new(0),
             next_id: AtomicU64::new(0),
             connections: Mutex::default(),
@@ -99,8 +105,7 @@ impl ConnectionBudget {
                 let counted = std::mem::take(&mut usage.counted_bytes);
                 self.total.fetch_sub(counted, Ordering::Relaxed);
                 connection.evicted.notify_one();
-                metrics::counter!("strongroom.refused_total", "why" => "connection_memory")
-                    .increment(1);
+                self.evictions.increment(1);
             }
         }
     }
@@ -111,17 +116,23 @@ impl ConnectionBudget {
 struct Usage {
     is_http2: bool,
     is_blocked: bool,
+    certificate_bytes: usize,
     /// Read from the socket, and not yet decrypted.
     encrypted_bytes: usize,
-    /// Decrypted, and not yet read by a request.
+    /// Decrypted, and not yet read by a request. With HTTP/2 this includes all framing since the
+    /// connection was last idle.
     input_bytes: usize,
     peak_input_bytes: usize,
     /// The number of [`Charge`]s, and their sum.
     charges: usize,
     peak_charges: usize,
     charged_bytes: usize,
-    /// The requests that have no response yet.
+    /// The requests that have no response yet, and the largest sizes of their bodies.
     executing: usize,
+    expected_body_bytes: usize,
+    /// The number of responses so far, and the size of the largest headers among them.
+    responses: usize,
+    peak_header_bytes: usize,
     progress_at: Option<Instant>,
     /// The part of [`ConnectionBudget::total`].
     counted_bytes: usize,
@@ -130,26 +141,49 @@ struct Usage {
 
 impl Usage {
     fn estimate(&self) -> usize {
-        let streams = if self.is_blocked {
-            // Their responses may be queued without a body, and so without a charge.
-            MAX_HTTP2_STREAMS as usize
+        let protocol_bytes = if self.is_http2 {
+            self.http2_bytes()
         } else {
-            self.peak_charges
+            // The buffer grows by doubling, and the connection keeps it.
+            2 * self.peak_input_bytes.saturating_sub(SMALL_INPUT_BYTES)
         };
         CONNECTION_BYTES
-            + usize::from(self.is_http2) * (HTTP2_BYTES + streams * STREAM_BYTES)
+            + protocol_bytes
+            + CERTIFICATE_COPIES * self.certificate_bytes
             + usize::from(self.is_blocked) * BLOCKED_BYTES
             + self.encrypted_bytes
-            // A buffer grows by doubling, and the connection keeps it.
-            + 2 * self.peak_input_bytes.saturating_sub(SMALL_INPUT_BYTES)
             + self.charged_bytes
     }
 
+    fn http2_bytes(&self) -> usize {
+        // The headers of a response stay queued after its charge has ended.
+        let queued = usize::from(self.is_blocked) * self.responses.min(MAX_HTTP2_STREAMS as usize);
+        HTTP2_BYTES
+            + self.peak_charges.max(queued) * STREAM_BYTES
+            + queued * self.peak_header_bytes
+            + self
+                .input_bytes
+                .min(self.expected_body_bytes + MAX_FRAMING_BYTES)
+    }
+
+    /// A load balancer's connection carries many requests, so it ranks by their average. That does
+    /// not put it behind a new connection.
     fn eviction_rank(&self, now: Instant) -> u128 {
         let waits_for_client = self.executing == 0 || self.is_blocked;
         let since = self.progress_at.filter(|_| waits_for_client);
         let waited = since.map_or(Duration::ZERO, |since| now.duration_since(since));
-        self.counted_bytes as u128 * waited.clamp(SHORT_WAIT, LONG_WAIT).as_millis()
+        let bytes = match self.counted_bytes.checked_div(self.executing) {
+            Some(average) => average.max(CONNECTION_BYTES + STEP_BYTES),
+            None => self.counted_bytes,
+        };
+        bytes as u128 * waited.clamp(SHORT_WAIT, LONG_WAIT).as_millis()
+    }
+
+    fn end_execution(&mut self, expected_body_bytes: Option<usize>) {
+        if let Some(bytes) = expected_body_bytes {
+            self.executing -= 1;
+            self.expected_body_bytes -= bytes;
+        }
     }
 
     fn on_progress(&mut self) {
@@ -169,6 +203,11 @@ impl ConnectionMemory {
     /// Resolves when the connection must be closed.
     pub(super) async fn evicted(&self) {
         self.evicted.notified().await;
+    }
+
+    /// The client has presented certificates of `len` bytes in all.
+    pub(super) fn on_certificates(&self, len: usize) {
+        self.update(|usage| usage.certificate_bytes = len);
     }
 
     pub(super) fn on_http2(&self) {
@@ -207,18 +246,21 @@ impl ConnectionMemory {
         });
     }
 
-    /// Counts `bytes` for a request that is being executed.
-    pub(super) fn begin_request(self: &Arc<Self>, bytes: usize) -> Charge {
+    /// Counts `bytes` for a request that is being executed. `body_len` is its declared length.
+    pub(super) fn begin_request(self: &Arc<Self>, bytes: usize, body_len: Option<u64>) -> Charge {
+        let body_len = body_len.and_then(|len| usize::try_from(len).ok());
+        let body_bytes = body_len.map_or(MAX_INPUT_BYTES, |len| len.min(MAX_INPUT_BYTES));
         self.update(|usage| {
             usage.charges += 1;
             usage.peak_charges = usage.peak_charges.max(usage.charges);
             usage.charged_bytes += bytes;
             usage.executing += 1;
+            usage.expected_body_bytes += body_bytes;
         });
         Charge {
             connection: Arc::clone(self),
             bytes,
-            is_executing: true,
+            expected_body_bytes: Some(body_bytes),
         }
     }
 
@@ -256,7 +298,8 @@ impl Drop for ConnectionMemory {
 pub(super) struct Charge {
     connection: Arc<ConnectionMemory>,
     bytes: usize,
-    is_executing: bool,
+    /// `Some` until the response.
+    expected_body_bytes: Option<usize>,
 }
 
 impl Charge {
@@ -265,15 +308,17 @@ impl Charge {
         self.connection.usage.lock().on_progress();
     }
 
-    /// Counts a response of `bytes` in place of the request.
-    pub(super) fn on_response(&mut self, bytes: usize) {
-        // The requests' budget counts a large response, which must not evict other connections.
-        let bytes = bytes.min(self.connection.budget.capacity / 16);
+    /// Counts a response in place of the request.
+    pub(super) fn on_response(&mut self, header_bytes: usize, body_bytes: usize) {
+        // The requests' budget counts a large body, which must not evict other connections.
+        let bytes = header_bytes + body_bytes.min(self.connection.budget.capacity / 16);
         let before = std::mem::replace(&mut self.bytes, bytes);
-        let was_executing = std::mem::take(&mut self.is_executing);
+        let expected_body_bytes = self.expected_body_bytes.take();
         self.connection.update(|usage| {
             usage.charged_bytes = usage.charged_bytes - before + bytes;
-            usage.executing -= usize::from(was_executing);
+            usage.end_execution(expected_body_bytes);
+            usage.responses = usage.responses.saturating_add(1);
+            usage.peak_header_bytes = usage.peak_header_bytes.max(header_bytes);
             usage.on_progress();
         });
     }
@@ -284,7 +329,7 @@ impl Drop for Charge {
         self.connection.update(|usage| {
             usage.charges -= 1;
             usage.charged_bytes -= self.bytes;
-            usage.executing -= usize::from(self.is_executing);
+            usage.end_execution(self.expected_body_bytes);
             if usage.charges == 0 {
                 usage.input_bytes = 0;
             }
@@ -308,25 +353,33 @@ mod tests {
     async fn assert_flood_is_bounded(stall: impl Fn(&Arc<ConnectionMemory>) -> Vec<Charge>) {
         let budget = ConnectionBudget::new(128 * MIB);
         let bystander = budget.admit();
+        let balancer = budget.admit();
+        balancer.on_http2();
+        let requests: Vec<_> = (0..256)
+            .map(|_| balancer.begin_request(16 << 10, Some(0)))
+            .collect();
         let mut flood = Vec::new();
         for _ in 0..2000 {
             let connection = budget.admit();
             flood.push((stall(&connection), connection));
-            bystander.begin_request(16 << 10).on_response(1000);
+            bystander
+                .begin_request(16 << 10, Some(0))
+                .on_response(500, 1000);
             assert!(budget.total.load(Ordering::Relaxed) <= 128 * MIB);
             tokio::time::advance(Duration::from_millis(1)).await;
         }
         assert!(flood[0].1.evicted().now_or_never().is_some());
-        assert!(!is_evicted(&bystander) && !is_evicted(&budget.admit()));
-        drop((flood, bystander));
+        assert!(!is_evicted(&bystander) && !is_evicted(&balancer) && !is_evicted(&budget.admit()));
+        drop((flood, bystander, balancer, requests));
         assert_eq!(budget.total.load(Ordering::Relaxed), 0);
         assert!(budget.connections.lock().is_empty());
     }
 
     #[tokio::test(start_paused = true)]
     async fn stalled_connections_are_evicted_and_others_are_not() {
-        let stalls: [fn(&ConnectionMemory); 4] = [
+        let stalls: [fn(&ConnectionMemory); 5] = [
             |handshake| handshake.on_received(64 << 10),
+            |certificates| certificates.on_certificates(60_000),
             |headers| headers.on_decrypted(380_000),
             |unread| unread.set_blocked(true),
             ConnectionMemory::on_http2,
@@ -339,8 +392,11 @@ mod tests {
             .await;
         }
         assert_flood_is_bounded(|connection| {
-            let mut responses: Vec<_> = (0..32).map(|_| connection.begin_request(0)).collect();
-            responses.iter_mut().for_each(|it| it.on_response(8000));
+            let mut responses: Vec<_> =
+                (0..32).map(|_| connection.begin_request(0, None)).collect();
+            responses
+                .iter_mut()
+                .for_each(|it| it.on_response(500, 8000));
             responses
         })
         .await;
@@ -350,7 +406,7 @@ mod tests {
     async fn a_long_request_is_evicted_after_smaller_connections_that_stall() {
         let budget = ConnectionBudget::new(MIB);
         let restore = budget.admit();
-        let _request = restore.begin_request(100 << 10);
+        let _request = restore.begin_request(100 << 10, None);
         let idle: Vec<_> = (0..25).map(|_| budget.admit()).collect();
         tokio::time::advance(Duration::from_secs(600)).await;
         let new: Vec<_> = (0..20).map(|_| budget.admit()).collect();
@@ -368,13 +424,49 @@ mod tests {
         };
         for _ in 0..1000 {
             receive(300);
-            let mut request = connection.begin_request(16 << 10);
+            let mut request = connection.begin_request(16 << 10, None);
             for _ in 0..100 {
                 receive(7000);
                 connection.on_body_read(6990);
             }
-            request.on_response(100 * MIB);
+            request.on_response(500, 100 * MIB);
         }
         assert_eq!(budget.total.load(Ordering::Relaxed), CONNECTION_BYTES);
+    }
+
+    #[tokio::test]
+    async fn http2_counts_a_body_only_until_it_is_read() {
+        let budget = ConnectionBudget::new(128 * MIB);
+        let total = || budget.total.load(Ordering::Relaxed);
+        let connection = budget.admit();
+        connection.on_http2();
+        // Such as `sys/monitor`, which keeps the connection from becoming idle.
+        let mut stream = connection.begin_request(0, Some(0));
+        stream.on_response(0, 0);
+        for _ in 0..100 {
+            let _request = connection.begin_request(0, Some(900_000));
+            connection.on_decrypted(910_000);
+            assert!(total() > 900_000);
+            connection.on_body_read(900_000);
+        }
+        assert_eq!(total(), CONNECTION_BYTES + HTTP2_BYTES + MAX_FRAMING_BYTES);
+        drop(stream);
+        assert_eq!(total(), CONNECTION_BYTES + HTTP2_BYTES);
+    }
+
+    #[tokio::test]
+    async fn http2_counts_the_headers_of_responses_while_they_may_be_queued() {
+        let budget = ConnectionBudget::new(128 * MIB);
+        let connection = budget.admit();
+        connection.on_http2();
+        for _ in 0..1000 {
+            connection
+                .begin_request(0, Some(0))
+                .on_response(16 << 10, 0);
+        }
+        for (is_blocked, mebibytes) in [(true, 4), (false, 0)] {
+            connection.set_blocked(is_blocked);
+            assert_eq!(budget.total.load(Ordering::Relaxed) / MIB, mebibytes);
+        }
     }
 }

@@ -32,6 +32,8 @@ use super::{
 /// Open connections per listener. Each holds a slot of a [`FairSlotPool`], which divides them among
 /// client addresses.
 const MAX_CONNECTIONS: usize = 8192;
+/// The memory of a certificate besides its bytes. A chain may have thousands of tiny ones.
+const CERTIFICATE_OVERHEAD_BYTES: usize = 32;
 
 /// What a listener needs to take a connection as far as its first request.
 struct ClientAcceptor {
@@ -83,7 +85,7 @@ pub(crate) async fn serve(
     context.shutdown_sender.closed().await;
 }
 
-/// Half of the connections that a listener can have. An authenticated connection is never evicted,
+/// Half of the connections that a listener can have. An authenticated connection keeps its slot,
 /// so beyond this number idle ones must not keep their slots and descriptors for
 /// `http_idle_timeout`.
 fn idle_close_threshold() -> usize {
@@ -149,6 +151,12 @@ impl ClientAcceptor {
         };
         let (_, session) = stream.get_ref();
         let chain = session.peer_certificates().unwrap_or_default().to_vec();
+        accepted.memory.on_certificates(
+            chain
+                .iter()
+                .map(|certificate| certificate.len() + CERTIFICATE_OVERHEAD_BYTES)
+                .sum(),
+        );
         let certificates = chain.iter().map(|certificate| certificate.to_vec());
         accepted.client = accepted.client.with_certificates(certificates.collect());
         tokio::select! {
