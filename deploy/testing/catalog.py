@@ -43,8 +43,8 @@ STAGES = (
     Stage("baseline", FAULTS, "builds the previous release, once; needs the git history", tier="full", alone=True, compiles=True),
     Stage("baseline-full", FAULTS, "builds the older releases, once; needs the git history", tier="full", alone=True, compiles=True),
     Stage("build", RUST, "the server, the test programs and the Rust tests", alone=True, compiles=True, required=True),
-    Stage("simulation-short", FAULTS, "a few schedules of the deterministic simulation of Raft", tier="integration"),
-    # These two start no cluster, and use the core that is idle while the simulation compiles.
+    # It compiles for most of its time, and then runs in virtual time, which no installation can disturb.
+    Stage("simulation-short", FAULTS, "a few schedules of the deterministic simulation of Raft", tier="integration", compiles=True),
     Stage("hvac", CLIENTS, "the integration tests of the Python client", BUILD, tier="integration"),
     Stage("acme", CLIENTS, "certificates by http-01, dns-01 and tls-alpn-01; needs root", BUILD, tier="integration"),
     Stage("runner", LINTS, "tests of deploy/test itself"),
@@ -63,7 +63,6 @@ STAGES = (
     Stage("rustdoc", LINTS, "rustdoc without warnings", tier="full", alone=True),
     Stage("public-paths", LINTS, "callers of the previous release's libraries still compile; needs the git history", tier="full", alone=True),
     Stage("quick-tests", RUST, "Rust tests that start no cluster, and one cluster test for each area", BUILD, alone=True, required=True),
-    Stage("root-tests", RUST, "Rust tests that cut networks and mount disks; needs root", BUILD, tier="integration", alone=True),
     # Not alone: its tests wait for their servers for about a third of the time.
     Stage("cluster-tests", RUST, "the other Rust tests, all with real clusters", BUILD, tier="integration", required=True),
     # Longest first, so that the last two stages end at about the same time.
@@ -74,6 +73,7 @@ STAGES = (
     Stage("pykmip", CLIENTS, "the integration tests of PyKMIP's client", BUILD, tier="integration"),
     Stage("kmip-oasis", CLIENTS, "the KMIP test cases of OASIS; needs their directory in STRONGROOM_TEST_OASIS_CASES", BUILD, tier="integration"),
     Stage("operator", FAULTS, "one short random sequence of operator procedures, kills and bit flips", BUILD, tier="integration"),
+    Stage("root-tests", RUST, "Rust tests that cut networks and mount disks; needs root", BUILD, tier="integration", alone=True),
     # Alone, because it adds network interfaces, and Chromium then aborts its requests (ERR_NETWORK_CHANGED).
     Stage("faults", FAULTS, "every workload under kills, pauses, partitions and power loss", BUILD, tier="integration", alone=True),
     Stage("dr", FAULTS, "switchovers, promotions and point-in-time restores under faults; needs root", BUILD, tier="integration", alone=True),
