@@ -130,7 +130,7 @@ def all_floods() -> dict[str, Flood]:
         "handshakes": Flood("TLS handshakes that do not end", 8000, "", client="stalls"),
         "certificates": Flood("Idle connections with certificates of 60 KB", 5000, "GET sys/health", b"", "idles", has_token=False, certificate_bytes=60_000),
         "streams": Flood("HTTP/2: 256 responses of 7 KB that are not read", 600, "GET flood/data/small", client="does not read", streams=256),
-        "pages": Flood("HTTP/2: 256 console pages that are not read", 1000, "GET /ui/login", client="does not read", has_token=False, streams=256),
+        "pages": Flood("HTTP/2: 256 console pages that are not read", 400, "GET /ui/login", client="does not read", has_token=False, streams=256),
         "uploads": Flood("HTTP/2: bodies of 1 MB that do not end", 2000, "POST flood/data/{n}", bytes(1_000_000), "stalls", streams=1),
     }
 

@@ -43,11 +43,11 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Header fields of an HTTP/1.1 request. hyper allocates 64 bytes for each, for every request.
 const MAX_HEADERS: usize = 256;
-/// Estimates of the memory of a request without its body, and of each of its parsed header fields.
+/// Estimates of the memory of a request and a response without their bodies, and of each parsed
+/// header field.
 const REQUEST_BYTES: usize = 16 << 10;
+const RESPONSE_BYTES: usize = 4 << 10;
 const HEADER_BYTES: usize = 128;
-/// The most that is buffered of a streamed response.
-const MAX_STREAMED_BYTES: u64 = 1 << 20;
 
 /// State shared by the connections of one listener.
 pub(super) struct ListenerContext {
@@ -198,6 +198,7 @@ async fn respond<S: AsyncRead + Unpin>(
     mut charge: Charge,
 ) -> Result<Response<MonitoredResponseBody<S>>, RequestAbortedError> {
     let ConnectionContext { listener, client } = &*connection_context;
+    let is_streamed = is_streamed_path(request.uri().path());
     let handling = listener.service.handle(request, client);
     let mut response = tokio::select! {
         biased;
@@ -211,10 +212,12 @@ async fn respond<S: AsyncRead + Unpin>(
             .headers_mut()
             .insert(CONNECTION, HeaderValue::from_static("close"));
     }
-    charge.on_response(
-        header_bytes(response.headers()),
-        buffered_bytes(response.body()),
-    );
+    let body_bytes = if is_streamed {
+        0
+    } else {
+        buffered_bytes(response.body())
+    };
+    charge.on_response(header_bytes(response.headers()), body_bytes);
     // Many requests finish together, because they wait for the same ReadIndex or commit. Yielding
     // lets the whole group build its responses before any is sent: the code for building, and then
     // for sending, stays in the CPU caches, and a client on this machine is woken less often.
@@ -232,15 +235,16 @@ fn header_bytes(headers: &HeaderMap) -> usize {
     headers.values().map(|it| HEADER_BYTES + it.len()).sum()
 }
 
-/// The most that `body` holds while its client reads nothing. Streams of unknown length, such as
-/// snapshots and the log, have their own limits.
+/// The memory of a body that is buffered whole. Its buffer has grown by doubling. Streams of unknown
+/// length have their own limits.
 fn buffered_bytes(body: &HttpResponseBody) -> usize {
     let len = body.size_hint().upper().unwrap_or(0);
-    let buffered = match body {
-        HttpResponseBody::Whole(_) => len,
-        HttpResponseBody::Stream(_) => len.min(MAX_STREAMED_BYTES),
-    };
-    usize::try_from(buffered).unwrap_or(usize::MAX)
+    let capacity = usize::try_from(len)
+        .ok()
+        .and_then(usize::checked_next_power_of_two);
+    capacity
+        .unwrap_or(usize::MAX)
+        .saturating_add(RESPONSE_BYTES)
 }
 
 /// Whether `path` transfers a snapshot or streams the server's log output. These requests are
