@@ -83,9 +83,16 @@ REDUNDANT_TESTS=(
   # The stage `autoscaler`, and Raft's `leadership` tests.
   autopilot::nodes_of_a_new_version_take_over
   feature_level::replacing_nodes_by_a_newer_version_keeps_quorum
+  members::leave_on_shutdown_keeps_three_voters_and_the_node_founds_no_cluster
   members::members_come_and_go
-  # The stage `dr`, which rotates keys under load.
+  replace::a_sticky_address_and_nodes_that_remove_themselves_need_no_flag
+  stopping::a_cluster_that_stops_in_turn_starts_again_at_new_addresses
+  # The stage `dr`, which switches over, promotes, restores to a point in time and rotates keys under load.
   namespaces::a_namespace_lives_through_new_keys_a_deletion_and_a_restore
+  point_in_time::a_restore_equals_a_prefix_of_the_history_or_is_refused
+  replication::promotion::tokens_and_mounts_survive_the_loss_of_the_primary
+  replication::storage::a_secondary_keeps_seal_wrapping_and_its_settings_through_a_key_retirement
+  replication::switchover::clusters_of_three_nodes_switch_over_but_not_through_a_load_balancer
   rotation::the_barrier_key_is_replaced_under_load_and_old_ones_are_forgotten
   # The other `integrity` tests, and Raft's `disk::tests::damage`.
   at_rest::a_changed_byte_is_noticed
@@ -96,11 +103,59 @@ REDUNDANT_TESTS=(
   walkthrough::both_clients_on_every_node
   # `data_of_every_fixture_opens`, and the restore of each release's snapshot, which checks every record.
   upgrade::every_record_of_the_older_releases_works_before_and_after_finalizing
+  # The stage `operator`, which restores and changes keys under kills, and the other `snapshot`, `restore_proof` and `seal_keys` tests.
+  restore_proof::every_member_proves_the_hsm_keys_that_the_rows_need
+  rotation::vaults_procedure_deletes_the_old_key_only_when_nothing_needs_it
+  snapshot::a_leader_killed_in_the_middle_leaves_everything_as_it_was
+  snapshot::a_restore_finds_one_node_catching_up_and_one_without_its_hsm
+  # The `mount_search` and `loaded_snapshot` tests, and the API's tests of recoveries.
+  replication::mount_recovery::disabled_mounts_return_on_both_sites_although_the_leader_is_killed
+  secret_search::the_last_value_is_found_however_it_was_removed
   # The other tests of modules with the same name.
   cli_wait::a_rotation_is_awaited_a_wrong_label_reported_and_the_last_node_sealed
+  cloud_seals::azure_faults_pass
+  cloud_seals::google_faults_pass
+  conditions::a_follower_reports_the_backup_directories_that_it_could_not_write
+  conditions::a_follower_without_its_hsm
+  conditions::a_large_disk_reserve_and_absent_nodes
   direct_wrap::mounts_with_data_change_their_mode_under_writes
   failover::behind_nginx
+  format0::data_of_43801c4_is_converted
+  format0::data_of_520d299_is_converted
+  format0::data_of_e93d372_is_converted
+  forwarding::writes_do_not_queue_for_a_leader_that_hangs
+  hsm::an_hsm_away_at_start_is_waited_for
+  hsm_failover::a_database_user_is_created_once
+  hsm_failover::no_request_fails_while_nodes_lose_their_hsm_in_turn
+  init::the_command_line_makes_the_key_and_others_join_with_it
+  multiseal::a_second_hsm_is_added_fails_and_outlives_the_first
+  plugins::a_node_that_lacks_a_plugin_says_so_and_is_the_last_choice_as_leader
+  recovery::all_addresses_change_while_the_logs_differ
+  replication::fence::a_primary_that_wakes_neither_serves_nor_rotates_before_its_secondary_has_called
+  replication::fence::only_a_start_of_the_whole_cluster_fences_it
+  replication::incidents::a_former_primary_at_a_later_epoch_stays_unconfirmed_while_it_serves
+  replication::lossless::a_primary_resumes_if_its_last_write_stalls_the_secondary
+  replication::lossless::a_primary_without_a_leader_is_not_taken_for_lost
+  replication::mistakes::operators_are_warned_of_what_a_secondary_has_missed
+  replication::promotable::both_sites_report_an_audit_device_that_fails_only_on_the_secondary
+  replication::rejoin::a_new_site_follows_only_after_the_checks_and_a_confirmation
+  replication::seals::a_secondary_follows_and_is_promoted_while_one_of_its_seals_is_away
+  replication::switchover::failed_checks_are_reported_together_and_change_nothing
+  replication::switchover::the_checks_test_managed_keys_and_the_reverse_link
+  restore_effects::a_restore_reports_what_it_undoes_and_crl_numbers_increase
+  restore_foreign::a_snapshot_in_flight_is_not_sealed_by_a_key_that_it_lacks
+  restore_proof::the_active_key_needs_no_proof_of_an_unreachable_member_and_a_ca_rotation_is_kept
+  retention::a_chain_that_lost_its_last_file_is_replaced_before_the_periodic_pass
+  retention::a_chain_with_a_future_name_is_reported_and_no_time_is_guessed
+  retention::a_restore_is_undone_with_an_idle_time_before_it
   retention::a_restore_waits_for_the_replacement_of_a_chain_with_an_empty_base
+  retention::a_schedule_keeps_the_files_from_before_a_restore_until_it_is_told_to_delete_them
+  retention::at_level_1_a_restore_suspends_retention
+  seal_keys::a_dr_secondary_returns_to_a_retired_key_only_on_request
+  seal_keys::an_old_image_does_not_bring_back_a_static_key_a_key_id_or_a_removed_seal
+  seal_keys::background_work_fits_a_low_entry_size_and_passes_unreadable_values
+  seals::new_unseal_keys_take_the_place_of_the_old_ones
+  seals::three_nodes_change_their_seal_one_by_one
   snapshots::a_node_alone_takes_snapshots_and_starts_again_on_a_purged_log
   snapshots::files_that_the_receiver_has_are_not_sent_again
   snapshots::who_is_behind_the_purged_log_catches_up_by_snapshot

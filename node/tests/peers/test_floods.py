@@ -14,7 +14,7 @@ import floods  # isort: skip
 
 FLOODS = floods.all_floods()
 # A debug build takes too long for the others in every run.
-QUICK_FLOODS = ("writes", "unread")
+QUICK_FLOODS = ("writes",)
 
 
 @pytest.fixture
@@ -52,8 +52,9 @@ def test_a_flood_through_a_follower(cluster):
     assert set(outcome.flood) <= {200, 503}
 
 
-@pytest.mark.parametrize("policies", [pytest.param(6), pytest.param(40, marks=pytest.mark.full_tier)])
-def test_concurrent_checks_of_a_tenants_large_policies(cluster, policies):
+@pytest.mark.full_tier
+def test_concurrent_checks_of_a_tenants_large_policies(cluster):
+    policies = 40
     cluster.call("POST", "sys/namespaces/tenant", {})
     text = "\n".join(f'path "sys/mounts/m{number}" {{ policy = "read" }}' for number in range(14_000))
     for number in range(policies):

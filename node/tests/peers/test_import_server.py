@@ -107,6 +107,7 @@ def test_a_rate_limit_only_delays_the_import(target):
         assert_filled(load(target, source))
 
 
+@pytest.mark.full_tier
 def test_a_rehearsal_of_a_busy_source_needs_a_flag_and_is_not_activated(source, target):
     numbers = count()
 
@@ -155,6 +156,7 @@ def test_the_capitals_of_a_policy_name_are_no_difference(target):
 
 
 @pytest.mark.parametrize("product", EITHER_PRODUCT)
+@pytest.mark.full_tier
 def test_a_standby_and_a_failover(product, target, tmp_path):
     """Vault's standbys forward requests. OpenBao's serve reads themselves, and are refused."""
     tls, ca = tmp_path / "tls", f"{tmp_path}/tls/ca.pem"

@@ -109,6 +109,7 @@ def is_migrated(vault, seal):
     return rewrap["fully_wrapped"] and [key["type"] for key in rewrap["seal_keys"] if key["state"] == "active"] == [seal]
 
 
+@pytest.mark.full_tier
 def test_a_node_waits_for_the_server_and_changes_its_key(kms, tmp_path):
     first, second, third = (kms.keys[name] for name in ["first", "second", "third"])
     server = Server(tmp_path / "one", seal=kms.seal(first))

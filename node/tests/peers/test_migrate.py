@@ -190,6 +190,7 @@ def test_clients_log_in_as_before_and_the_rest_is_reported(source, target):
     assert (auth["policies"], auth["lease_duration"]) == (["app", "default"], 1200)
 
 
+@pytest.mark.full_tier
 def test_methods_that_openbao_has_not_move_between_strongrooms(target):
     settings = {
         "aws/config/client": {"iam_server_id_header_value": "bank"},
@@ -358,6 +359,7 @@ def one_of_each(source: Vault, accessor: str) -> None:
 
 
 @only_vault
+@pytest.mark.full_tier
 def test_without_a_journal_what_differs_is_kept_and_reported(source: Vault, target: Vault, accessor: str) -> None:
     one_of_each(source, accessor)
     admin = administrator(target)

@@ -164,6 +164,7 @@ def test_a_large_snapshot_is_uploaded_in_parts_and_restores(large, bucket, proxy
         assert [path for path, value in large.values.items() if large.read(path)["value"] != value] == []
 
 
+@pytest.mark.full_tier
 def test_retention_reads_every_page_and_deletes_only_its_own_snapshots(vault, bucket, proxy):
     # These share the prefix of the snapshots, sort before them and fill the first page.
     foreign = [f"site/a/vault-snapshot-0-report-{number}" for number in range(1001)]
