@@ -75,17 +75,21 @@ SLOW_TESTS=(
 REDUNDANT_TESTS=(
   # The stages `faults`, `simulation-short` and `operator`, and the other crash tests.
   crash::kill_9_of_each_node_and_of_all_under_load
+  crash::the_process_dies_while_a_snapshot_is_built
   crash::the_process_dies_while_a_snapshot_is_installed
   crash::the_process_dies_while_the_log_is_purged
   five::two_of_five_may_die
   init::kill_9_in_the_middle
   partitions::a_leader_whose_process_is_gone_is_followed_at_once
+  starting::a_node_killed_and_started_at_once_costs_nobody_a_request
   # The stage `autoscaler`, and Raft's `leadership` tests.
   autopilot::nodes_of_a_new_version_take_over
   feature_level::replacing_nodes_by_a_newer_version_keeps_quorum
   members::leave_on_shutdown_keeps_three_voters_and_the_node_founds_no_cluster
   members::members_come_and_go
+  members::who_is_ineligible_does_not_lead
   replace::a_sticky_address_and_nodes_that_remove_themselves_need_no_flag
+  replace::no_node_is_stopped_before_the_checks_pass
   stopping::a_cluster_that_stops_in_turn_starts_again_at_new_addresses
   # The stage `dr`, which switches over, promotes, restores to a point in time and rotates keys under load.
   namespaces::a_namespace_lives_through_new_keys_a_deletion_and_a_restore
@@ -98,8 +102,11 @@ REDUNDANT_TESTS=(
   at_rest::a_changed_byte_is_noticed
   integrity::a_flipped_bit_on_the_leader_does_not_survive_an_immutable_upgrade
   integrity::a_follower_catches_up_past_a_damaged_entry_of_the_leader
-  # The stage `hvac`, `tutorial` and the other test of `shared_cluster`.
+  integrity::a_node_whose_state_does_not_open_unseals_and_repairs_itself
+  # The stage `hvac`, the quick `tutorial` test and the `rekey` test.
+  shared_cluster::cli_output_and_stored_responses
   shared_cluster::values_hvac_and_bad_input
+  tutorial::recovery_shares_replace_a_lost_root_token
   walkthrough::both_clients_on_every_node
   # `data_of_every_fixture_opens`, and the restore of each release's snapshot, which checks every record.
   upgrade::every_record_of_the_older_releases_works_before_and_after_finalizing
@@ -118,7 +125,10 @@ REDUNDANT_TESTS=(
   conditions::a_follower_reports_the_backup_directories_that_it_could_not_write
   conditions::a_follower_without_its_hsm
   conditions::a_large_disk_reserve_and_absent_nodes
+  direct_wrap::either_of_two_hsms_opens_direct_values
+  direct_wrap::leaving_direct_mode_needs_sudo_and_a_migration_waits_for_it
   direct_wrap::mounts_with_data_change_their_mode_under_writes
+  disk::a_disk_that_hangs
   failover::behind_nginx
   format0::data_of_43801c4_is_converted
   format0::data_of_520d299_is_converted
@@ -128,7 +138,9 @@ REDUNDANT_TESTS=(
   hsm_failover::a_database_user_is_created_once
   hsm_failover::no_request_fails_while_nodes_lose_their_hsm_in_turn
   init::the_command_line_makes_the_key_and_others_join_with_it
+  interrupted::a_migration_to_unseal_keys
   multiseal::a_second_hsm_is_added_fails_and_outlives_the_first
+  multiseal::of_three_seals_each_is_enough_to_join_and_to_start
   plugins::a_node_that_lacks_a_plugin_says_so_and_is_the_last_choice_as_leader
   recovery::all_addresses_change_while_the_logs_differ
   replication::fence::a_primary_that_wakes_neither_serves_nor_rotates_before_its_secondary_has_called
@@ -140,10 +152,12 @@ REDUNDANT_TESTS=(
   replication::promotable::both_sites_report_an_audit_device_that_fails_only_on_the_secondary
   replication::rejoin::a_new_site_follows_only_after_the_checks_and_a_confirmation
   replication::seals::a_secondary_follows_and_is_promoted_while_one_of_its_seals_is_away
+  replication::switchover::a_second_run_finishes_an_interrupted_switchover
   replication::switchover::failed_checks_are_reported_together_and_change_nothing
   replication::switchover::the_checks_test_managed_keys_and_the_reverse_link
   restore_effects::a_restore_reports_what_it_undoes_and_crl_numbers_increase
   restore_foreign::a_snapshot_in_flight_is_not_sealed_by_a_key_that_it_lacks
+  restore_keep::the_printed_command_keeps_keys_and_safeguards_across_key_rotations
   restore_proof::the_active_key_needs_no_proof_of_an_unreachable_member_and_a_ca_rotation_is_kept
   retention::a_chain_that_lost_its_last_file_is_replaced_before_the_periodic_pass
   retention::a_chain_with_a_future_name_is_reported_and_no_time_is_guessed
@@ -154,12 +168,16 @@ REDUNDANT_TESTS=(
   seal_keys::a_dr_secondary_returns_to_a_retired_key_only_on_request
   seal_keys::an_old_image_does_not_bring_back_a_static_key_a_key_id_or_a_removed_seal
   seal_keys::background_work_fits_a_low_entry_size_and_passes_unreadable_values
+  seal_report::the_report_shows_each_seal_and_a_value_that_one_has_not_wrapped
   seals::new_unseal_keys_take_the_place_of_the_old_ones
   seals::three_nodes_change_their_seal_one_by_one
+  self_init::after_a_missing_source_the_nodes_share_one_key
+  snapshot::invalid_files_and_schedules
   snapshots::a_node_alone_takes_snapshots_and_starts_again_on_a_purged_log
   snapshots::files_that_the_receiver_has_are_not_sent_again
   snapshots::who_is_behind_the_purged_log_catches_up_by_snapshot
   starting::nobody_waits_for_long_for_a_node_that_cannot_say_when_it_will_serve
+  stopping::members_that_have_left_block_nothing_and_return_or_learn_of_their_removal
 )
 ORACLE_TESTS='oracle::.*::live'
 # Ignored functions that are not tests: child processes of other tests, and a measurement.
