@@ -89,7 +89,6 @@ REDUNDANT_TESTS=(
   members::members_come_and_go
   members::who_is_ineligible_does_not_lead
   replace::a_sticky_address_and_nodes_that_remove_themselves_need_no_flag
-  replace::no_node_is_stopped_before_the_checks_pass
   stopping::a_cluster_that_stops_in_turn_starts_again_at_new_addresses
   # The stage `dr`, which switches over, promotes, restores to a point in time and rotates keys under load.
   namespaces::a_namespace_lives_through_new_keys_a_deletion_and_a_restore
