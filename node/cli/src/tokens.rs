@@ -284,7 +284,7 @@ enum TokenRevokeMode {
 #[derive(Args)]
 pub struct TokenRevokeCommand {
     /// Treat the argument as a token accessor.
-    #[arg(long, conflicts_with = "mode")]
+    #[arg(long)]
     accessor: bool,
     /// Revocation mode [default: revoke the token and its children].
     #[arg(long, value_enum)]
@@ -314,6 +314,14 @@ impl RunCommand for TokenRevokeCommand {
                 return Err(CliError::Local("-mount requires -user or -role".to_owned()));
             }
             (None, _) => ("auth/token/revoke-self".to_owned(), None),
+            (Some(_), Some(TokenRevokeMode::Path)) if self.accessor => {
+                let problem = "-accessor cannot be used with -mode=path";
+                return Err(CliError::Local(problem.to_owned()));
+            }
+            (Some(accessor), Some(TokenRevokeMode::Orphan)) if self.accessor => {
+                let path = "auth/token/revoke-orphan-accessor".to_owned();
+                (path, Some(json!({ "accessor": accessor })))
+            }
             (Some(prefix), Some(TokenRevokeMode::Path)) => {
                 let path = format!("sys/leases/revoke-prefix/{}", sanitize_path(&prefix));
                 (path, None)

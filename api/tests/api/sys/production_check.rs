@@ -77,6 +77,38 @@ async fn the_documented_policy_sees_findings_until_they_are_fixed() {
 }
 
 #[tokio::test]
+async fn the_advised_revocation_of_a_root_token_keeps_its_children() {
+    let lab = Lab::new(2).await;
+    let fix = async || {
+        let found = report(&lab, &lab.root, "").await;
+        let mut findings = found["findings"].as_array().unwrap().iter();
+        let finding = findings.find(|it| it["id"] == "root-token").unwrap();
+        finding["fix"].as_str().unwrap().to_owned()
+    };
+    assert!(!fix().await.contains("orphan"));
+    let child = lab.token(json!({ "policies": ["default"] })).await;
+    let fix = fix().await;
+    let rest = fix.strip_prefix("strongroom token revoke -mode=orphan -accessor ");
+    let body = json!({ "accessor": rest.unwrap().split(' ').next() });
+    let revoke = "POST auth/token/revoke-orphan-accessor";
+
+    // A policy that was written for Vault grants it only together with both of Vault's paths.
+    for denied in ["revoke-orphan", "revoke-accessor"] {
+        let policy = format!(
+            r#"path "auth/token/*" {{ capabilities = ["update", "sudo"] }}
+               path "auth/token/{denied}" {{ capabilities = ["deny"] }}"#
+        );
+        let token = lab.token_with("", &policy).await;
+        assert_eq!(lab.call(0, revoke, &token, body.clone()).await.code(), 403);
+    }
+
+    assert_eq!(lab.call(1, revoke, &lab.root, body).await.code(), 204);
+    let lookup = "GET auth/token/lookup-self";
+    assert_eq!(lab.codes(lookup, &lab.root).await, [403, 403]);
+    assert_eq!(lab.codes(lookup, &child).await, [200, 200]);
+}
+
+#[tokio::test]
 async fn the_advised_quotas_limit_all_logins_and_nothing_else() {
     for (kind, scopes) in [
         ("userpass", &["login/*"][..]),

@@ -202,6 +202,16 @@ wrapped_accessor:                a
             "Success! Revoked token (if it existed)\n",
         ),
         (
+            "token revoke -mode=orphan -accessor a",
+            vec![(
+                "PUT /v1/auth/token/revoke-orphan-accessor",
+                r#"{"accessor":"a"}"#,
+                OK,
+            )],
+            0,
+            "Success! Revoked token (if it existed)\n",
+        ),
+        (
             "token revoke -mode=path auth/userpass/",
             vec![("PUT /v1/sys/leases/revoke-prefix/auth/userpass", "", OK)],
             0,

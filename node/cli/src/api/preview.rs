@@ -14,6 +14,7 @@ use super::{CliClient, CliRequestError};
 const SUDO_PATHS: &[&str] = &[
     "auth/token/accessors",
     "auth/token/revoke-orphan",
+    "auth/token/revoke-orphan-accessor",
     "identity/entity/merge",
     "pki/issuer/*/sign-self-issued",
     "pki/root",

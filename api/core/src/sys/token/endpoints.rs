@@ -5,14 +5,13 @@
 //!
 //! `atomic` on a row means that the handler has no effect outside the request's transaction.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
 use schemars::JsonSchema;
 use serde::Deserialize;
 use strongroom_kit::{
-    Cx, Data, Endpoints, Failure, KeyList, Placement, Response, Seconds, Secret, TtlCalculation,
-    addresses, delete, delete_record, encoding, exists, list, list_records, read, time::UnixMillis,
-    write,
+    Cx, Data, Endpoints, Failure, KeyList, Response, Seconds, Secret, TtlCalculation, addresses,
+    delete, delete_record, encoding, exists, list, list_records, read, time::UnixMillis, write,
 };
 use strongroom_responses::{
     access::TokenLookupResponse,
@@ -40,7 +39,7 @@ use crate::{
 /// The table of `auth/token`.
 #[rustfmt::skip]
 pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
-    use Placement::Leader;
+    use strongroom_kit::{Operation::Write, Placement::Leader};
     Endpoints::new("token", "Token auth method: creates, looks up, renews and revokes tokens", [
         list  ("accessors",          list_token_accessors,       "Lists the accessors of all service tokens").sudo(),
         write ("create",             create_token,               "Creates a child token of the calling token").runs_on(Leader).atomic(),
@@ -57,6 +56,8 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         write ("revoke",             revoke_named_token,               "Revokes a token and all its child tokens").runs_on(Leader).atomic(),
         write ("revoke-accessor",    revoke_accessor,            "Revokes the token with an accessor and all its child tokens").runs_on(Leader).atomic(),
         write ("revoke-orphan",      revoke_orphan,              "Revokes a token and turns its child tokens into orphans").runs_on(Leader).sudo(),
+        write ("revoke-orphan-accessor", revoke_orphan_accessor, "Revokes the token with an accessor and turns its child tokens into orphans").runs_on(Leader).sudo()
+            .vault_equivalents("revoke-orphan", &[(Write, "revoke-orphan"), (Write, "revoke-accessor")]),
         write ("revoke-self",        revoke_self,                "Revokes the calling token and all its child tokens").runs_on(Leader).atomic(),
         list  ("roles",              list_records::<TokenRole>,  "Lists the token roles"),
         read  ("roles/{name}",       roles::read_role,           "Reads a token role"),
@@ -438,7 +439,6 @@ async fn revoke_accessor(
     }
 }
 
-/// Orphans the children in batches, and then revokes the token.
 async fn revoke_orphan(
     cx: Cx<'_, Sys>,
     TokenOperationRequest { token, .. }: TokenOperationRequest,
@@ -447,31 +447,44 @@ async fn revoke_orphan(
         return Err(Failure::bad_request("missing token ID"));
     }
 
+    let parent = cx.engine.token(token.reveal()).await?;
+    let parent = parent.ok_or_else(orphan::not_found)?;
+    revoke_parent(cx, &parent.id, &parent.entry).await
+}
+
+async fn revoke_orphan_accessor(
+    cx: Cx<'_, Sys>,
+    params: AccessorOperationRequest,
+) -> Result<Response, Failure> {
+    let parent = find_by_accessor(cx, &params.accessor).await?;
+    let (id, StoredToken { entry, .. }) = parent.ok_or_else(orphan::not_found)?;
+    revoke_parent(cx, &id, &entry).await
+}
+
+/// Orphans the children in batches, and then revokes the token.
+async fn revoke_parent(cx: Cx<'_, Sys>, id: &str, entry: &TokenEntry) -> Result<Response, Failure> {
     let sys = cx.engine;
     let core = sys.core()?;
     let storage = core.storage();
-    let parent = sys.token(token.reveal()).await?;
-    let parent = parent.ok_or_else(orphan::not_found)?;
     // A token that has expired during a cut-over is about to be extended, so it must be revocable.
     let valid_at_ms = match core.mount_table().await?.import_state().outage_start_ms {
-        Some(start_ms) if parent.entry.issued_ms <= start_ms => start_ms,
+        Some(start_ms) if entry.issued_ms <= start_ms => start_ms,
         Some(_) | None => cx.request.now_ms,
     };
     // The children of an expired or revoked token are invalid, and would be valid again as orphans.
-    if !is_live(storage, &parent.entry, valid_at_ms).await? {
+    if !is_live(storage, entry, valid_at_ms).await? {
         return Err(orphan::not_found());
     }
 
-    let id = Arc::clone(&parent.id);
     let clock = RevocationClock::new(valid_at_ms, None);
-    if orphan::has_many_children(storage, &id).await? {
-        bulk::revoke(sys, BulkRevocation::ParentOnly(id.to_string()), clock).await?;
+    if orphan::has_many_children(storage, id).await? {
+        bulk::revoke(sys, BulkRevocation::ParentOnly(id.to_owned()), clock).await?;
         return Ok(Response::default());
     }
 
-    let orphaning = orphan::orphan_children(storage, &id, &sys.request_id, clock);
+    let orphaning = orphan::orphan_children(storage, id, &sys.request_id, clock);
     Box::pin(orphaning).await?;
-    revoke_token(cx, &parent.id, &parent.entry).await
+    revoke_token(cx, id, entry).await
 }
 
 async fn tidy(cx: Cx<'_, Sys>, (): ()) -> Result<Response, Failure> {

@@ -40,10 +40,21 @@ pub(super) async fn root_tokens(
         let is_live = token::is_live(storage, &entry, cluster.now_ms()).await;
         if is_live.map_err(Failure::from)? && !entry.is_invalidated_by(import) {
             let (issued, accessor) = (time::rfc3339(entry.issued_ms), operand(&entry.accessor));
+            // Applications may use the children, above all those of an imported root token.
+            let children = format!("{}/{id}", token::CHILDREN_FOLDER);
+            let children = storage.list_up_to(&children, 1).await;
+            let fix = if children.map_err(Failure::from)?.is_empty() {
+                format!("-accessor {accessor}  # once administrators can log in")
+            } else {
+                format!(
+                    "-mode=orphan -accessor {accessor}  # once administrators can log in; without \
+                     -mode=orphan, it also revokes the service tokens that this one has created"
+                )
+            };
             findings.add(
                 &entry.accessor,
                 format!("A root token from {issued} is valid, and no policy limits its holder."),
-                format!("strongroom token revoke -accessor {accessor}  # once administrators can log in; also revokes its children"),
+                format!("strongroom token revoke {fix}"),
             );
         }
     }
