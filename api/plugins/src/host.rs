@@ -4,7 +4,7 @@
 //! mount or database connection. A process lasts as long as it has an instance.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     path::Path,
     sync::{Arc, Weak},
     time::{Duration, Instant},
@@ -57,6 +57,8 @@ struct MountSlot {
     requests: RequestGate,
     /// Failures to set the instance up.
     faults: Faults,
+    /// The plugin's label and the cause, if the last attempt to start the instance has failed.
+    start_failure: Mutex<Option<(String, String)>>,
 }
 
 impl PluginHost {
@@ -195,6 +197,7 @@ impl PluginHost {
             newest: NewestInstance::default(),
             requests: RequestGate::default(),
             faults: Faults::default(),
+            start_failure: Mutex::default(),
         });
         mounts.insert(uuid.to_owned(), Arc::clone(&slot));
         slot
@@ -217,9 +220,26 @@ impl PluginHost {
             return Ok(Ok(Arc::clone(backend)));
         }
         *current = None;
-        let started = Box::pin(self.start_backend(&slot, setup.await?)).await;
+        let setup = setup.await?;
+        let label = setup.entry.label();
+        let started = Box::pin(self.start_backend(&slot, setup)).await;
+        // Nothing is attempted during a pause, which also follows the crash of a working plugin.
+        if !matches!(started, Err(PluginError::Paused { .. })) {
+            let cause = started.as_ref().err().map(PluginError::to_log_text);
+            *slot.start_failure.lock() = cause.map(|cause| (label, cause));
+        }
         *current = started.clone().ok();
         Ok(started)
+    }
+
+    /// The cause for each plugin that has failed its last start for a mount, by the plugin's label.
+    #[must_use]
+    pub fn start_failures(&self) -> BTreeMap<String, String> {
+        let mounts = self.mounts.lock();
+        let slots = mounts.values();
+        slots
+            .filter_map(|slot| slot.start_failure.lock().clone())
+            .collect()
     }
 
     async fn start_backend(

@@ -5,7 +5,7 @@ import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from hosts import host, install_text, is_running
+from hosts import host, install, install_text, is_running
 from servers import Refused
 from three_nodes import eventually
 
@@ -77,6 +77,26 @@ def test_a_program_that_is_no_plugin_is_not_mounted(strongroom, others_work, scr
         strongroom.write("sys/mounts/garbage", type="garbage")
     assert "garbage/" not in strongroom.read("sys/mounts")
     others_work()
+
+
+def test_the_check_reports_a_plugin_that_does_not_start(tmp_path):
+    library = tmp_path / "library"
+    library.touch()
+    with host(read_paths=[tmp_path]) as server:
+        install(server.plugins, "secrets_plugin", "inner")
+        entry = install_text(server.plugins, "needy", f"#!/bin/sh\n[ -e {library} ] || exit 7\nexec {server.plugins}/inner\n")
+        server.write("sys/plugins/catalog/secret/needy", **entry)
+        server.write("sys/mounts/needy", type="needy")
+
+        def findings():
+            return str([one for one in server.read("sys/check")["findings"] if one["id"] == "plugin-unavailable"])
+
+        assert "needy" not in findings()
+        library.unlink()
+        os.kill(server.read("needy/process")["pid"], signal.SIGKILL)
+        eventually(lambda: "secret/needy: its process exited before the handshake" in findings())
+        library.touch()
+        eventually(lambda: "needy" not in findings())
 
 
 def test_leases_wait_for_a_missing_binary(strongroom, others_work):

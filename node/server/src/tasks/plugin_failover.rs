@@ -7,6 +7,7 @@
 //! Invariants
 //! - The successor has just shown that it can run every plugin that this node can, and another one.
 //!   So leadership stays where it is if no node has a plugin, or if nodes lack different ones.
+//! - A failed start is only reported. Followers start no plugin, so none is known to do better.
 //! - The successor has no fault for which it would transfer leadership back.
 //! - Without `plugin_directory` and with an empty catalog, only a write wakes the task.
 
@@ -61,10 +62,14 @@ impl PluginAvailability {
         }
     }
 
-    /// Each plugin that was unavailable when it was last examined, with the cause.
+    /// Each plugin that was unavailable when it was last examined, or that fails to start, with the
+    /// cause.
     pub(crate) fn problems(&self) -> Vec<String> {
-        let unavailable = self.unavailable.load();
-        let problems = unavailable.iter();
+        let core = self.serving.core();
+        let host = core.as_ref().and_then(|core| core.plugin_host());
+        let mut causes = host.map(|host| host.start_failures()).unwrap_or_default();
+        causes.extend(Causes::clone(&self.unavailable.load()));
+        let problems = causes.iter();
         problems
             .map(|(label, cause)| format!("{label}: {cause}"))
             .collect()

@@ -150,7 +150,8 @@ pub(super) fn plugin_unavailable(nodes: &[ReportingNode<'_>], findings: &mut Fin
             format!("A plugin's mounts fail while this node is the leader: {cause}."),
             format!(
                 "install -m 0755 PROGRAM PLUGIN_DIRECTORY  # on {name}; or correct the catalog with \
-                 `strongroom plugin register` or `deregister`"
+                 `strongroom plugin register` or `deregister`. If the program is in place, \
+                 `strongroom plugin reload -type=TYPE -plugin=NAME` shows why it does not start"
             ),
         );
     }

@@ -121,7 +121,7 @@ pub(super) fn paused(state: &ImportState, findings: &mut Findings) {
                 "No credential is revoked or rotated, because {}.",
                 state.pause_reason()
             ),
-            "strongroom operator import -activate  # after you stop the source; never in a drill",
+            "strongroom operator import -activate  # with a root token, after you stop the source; never in a drill",
         );
     }
 }
