@@ -145,6 +145,29 @@ impl NodeAuditConfig {
         declared.any(|declared| is_same_output(stored, declared))
     }
 
+    /// The paths of the declared devices whose salt changes if an import replaces the stored devices
+    /// `before` with `after`, and leaves `imported_salts`.
+    pub(crate) fn devices_with_new_salts(
+        self: &Arc<Self>,
+        before: &AuditTable,
+        after: &AuditTable,
+        imported_salts: &BTreeMap<String, Secret>,
+    ) -> Vec<String> {
+        let devices = |stored: &AuditTable, imported_salts| {
+            let sources = AuditDeviceSources {
+                stored: stored.clone(),
+                stored_version: 0,
+                config: Arc::clone(self),
+                imported_salts,
+            };
+            sources.declared_devices()
+        };
+        let old = devices(before, BTreeMap::new());
+        let mut new = devices(after, imported_salts.clone());
+        new.retain(|path, device| old.get(path) != Some(&*device));
+        new.into_keys().collect()
+    }
+
     /// Checks that a request may enable `device`.
     pub(crate) fn check_api_creation(
         &self,

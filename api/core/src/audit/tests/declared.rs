@@ -50,6 +50,11 @@ async fn a_declared_device_has_an_imported_salt_until_the_import_is_discarded() 
     let salt = || audit.devices.load().all[0].stored.salt.clone();
     let derived = salt();
     let imported = BTreeMap::from([("main".to_owned(), Secret::from("old".to_owned()))]);
+    let (config, none) = (audit.config(), AuditTable::default());
+    let changed = |salts| config.devices_with_new_salts(&none, &none, salts);
+    assert_eq!(changed(&imported), ["main"]);
+    let other = BTreeMap::from([("other".to_owned(), Secret::from("old".to_owned()))]);
+    assert_eq!(changed(&other), [""; 0]);
     audit.apply_imported_salts(5, &imported);
     assert_eq!(salt().reveal(), "old");
     audit.apply_imported_salts(6, &BTreeMap::new());

@@ -92,6 +92,13 @@ pub(crate) async fn finish(
     add_headers(progress.headers, &mut audit, import);
     let config = core.audit().config();
     add_devices(progress.devices, peer_results, &config, &mut audit, import).await;
+    for path in config.devices_with_new_salts(table.audit_table(), &audit, &import.unused_salts) {
+        import.warnings.push(format!(
+            "the declared audit device \"{path}/\" now uses the HMAC key of the source's device, \
+             so a search for a value works in the source's logs, but not in this cluster's \
+             records from before the import"
+        ));
+    }
 
     let mut batch = Batch::default();
     if audit != *table.audit_table() {
@@ -155,9 +162,13 @@ async fn add_devices(
                 import.enabled_devices.insert(path, pending.salt);
             }
             Err(reason) => {
+                let heir = if config.devices().contains_key(&path) {
+                    ""
+                } else {
+                    "; the next device that is enabled at this path gets its salt"
+                };
                 import.warnings.push(format!(
-                    "the audit device \"{path}/\" was not enabled: {reason}; \
-                     the next device that is enabled at this path gets its salt"
+                    "the audit device \"{path}/\" was not enabled: {reason}{heir}"
                 ));
                 import.unused_salts.insert(path, pending.salt);
             }
