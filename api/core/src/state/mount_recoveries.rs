@@ -34,6 +34,8 @@ pub(crate) struct RecoveryRequest {
 pub(crate) struct RecoveryProgress {
     pub(crate) report: MountRecoveryResponse,
     pub(crate) warnings: Vec<String>,
+    /// Whether the copied state is the one just before the mount was disabled.
+    pub(crate) is_final_state: bool,
     pub(crate) failure: Option<Failure>,
 }
 

@@ -168,6 +168,9 @@ fn disabled_mounts_return_on_both_sites_although_the_leader_is_killed() {
             let warnings = String::from_utf8_lossy(&output.stderr);
             assert!(output.status.success(), "{warnings}");
             assert!(!warnings.contains("do not show this mount"), "{warnings}");
+            // A new leader does not know that the copy is complete.
+            let is_unknown = warnings.contains("are no longer known");
+            assert_eq!(warnings.contains("lacks every"), is_unknown, "{warnings}");
         }
         bystander.join().unwrap()
     });

@@ -214,6 +214,7 @@ async fn poll(
     let RecoveryProgress {
         mut report,
         mut warnings,
+        is_final_state,
         failure,
     } = known.unwrap_or_default();
     report.recovery_id = id.to_string();
@@ -250,7 +251,7 @@ async fn poll(
     } else if report.values == 0 {
         warnings.push(report::EMPTY.to_owned());
     }
-    warnings.extend(report::warnings(mount, &request.source));
+    warnings.extend(report::warnings(mount, &request.source, is_final_state));
     if mount.path != request.source {
         let change = MountPathChange::MovedFrom(&request.source);
         warnings.extend(change.warnings(cx.engine, mount).await);

@@ -49,11 +49,15 @@ pub(super) fn check_engine(mount: &Mount) -> Result<(), Failure> {
 }
 
 /// What the recovered `mount` cannot know, and what changes if `source`, its former path, differs.
-pub(super) fn warnings(mount: &Mount, source: &str) -> Vec<String> {
-    let mut warnings = vec![format!(
-        "the copy lacks every change after the time of its data. {}",
-        later_changes(&mount.kind)
-    )];
+pub(super) fn warnings(mount: &Mount, source: &str, is_final_state: bool) -> Vec<String> {
+    let mut warnings = Vec::from_iter(if is_final_state {
+        effects_of_disabling(&mount.kind).map(str::to_owned)
+    } else {
+        Some(format!(
+            "the copy lacks every change after the time of its data. {}",
+            later_changes(&mount.kind)
+        ))
+    });
     if !mount.config.allowed_managed_keys.is_empty() {
         warnings.push(
             "managed keys stay in their HSM and are not copied: the mount can use them only in \
@@ -83,6 +87,18 @@ pub(super) fn warnings(mount: &Mount, source: &str) -> Vec<String> {
         _ => {}
     }
     warnings
+}
+
+/// What a copy of the mount's final state lacks.
+fn effects_of_disabling(kind: &str) -> Option<&'static str> {
+    match kind {
+        "pki" => Some(
+            "certificates that disabling the mount has revoked through their leases are not on \
+             the CRL: repeat those revocations. No leases are copied",
+        ),
+        "ssh" => Some("one-time passwords and leases are not copied"),
+        _ => None,
+    }
 }
 
 fn later_changes(kind: &str) -> &'static str {

@@ -83,7 +83,9 @@ async fn search(task: &RecoveryTask, states: &mut dyn BackupStates) -> Result<Fo
             }
             Ok(Some(found)) if until.is_some() => break Some(found),
             Ok(Some(found)) if live_path(task, &found.mount).await?.is_none() => {
-                if disabled != Some((found.mount.uuid.clone(), found.state.opened.index + 1)) {
+                if disabled == Some((found.mount.uuid.clone(), found.state.opened.index + 1)) {
+                    task.progress.send_modify(|it| it.is_final_state = true);
+                } else {
                     task.warn(report::DISABLING_NOT_IN_BACKUP.to_owned());
                 }
                 break Some(found);
