@@ -59,7 +59,7 @@ pub enum OpenError {
     #[error(
         "the data directory `{0}` has format 0, which this version must convert first; nothing was \
          changed. Stop all nodes of the cluster and run `strongroom operator convert \
-         -config=CONFIG -from={0} -to=NEW-DIRECTORY`; see docs/operations/upgrades.md",
+         -config=CONFIG -from={0} -to=NEW-DIRECTORY`; see docs/operations/earlier-versions.md",
         path.display()
     )]
     Format0 {

@@ -361,7 +361,7 @@ fn each_mistake_has_its_own_message() {
         let open = token.dir.join("open.so");
         fs::copy(token.chaos(), &open).unwrap();
         fs::set_permissions(&open, fs::Permissions::from_mode(0o777)).unwrap();
-        let libc = "/lib/x86_64-linux-gnu/libm.so.6";
+        let libc = &format!("/lib/{}-linux-gnu/libm.so.6", std::env::consts::ARCH);
         let lib = |path: &str| HsmConfig {
             lib: path.into(),
             ..token.config()
