@@ -27,7 +27,11 @@ def test_a_declared_device_keeps_the_hashes_of_the_source(tmp_path, allows_api):
         done = run_import(target, snapshot, source.shares)
         assert done.returncode in (0, 3), done.stdout + done.stderr
         assert ("unsafe_allow_api_audit_creation" in str(target.read("sys/import")["warnings"])) == (allows_api == "false")
+        assert 'device "trail/" now uses the HMAC key' in " ".join(target.read("sys/import")["warnings"])
         target.write("sys/import/activate")
+        if allows_api == "true":
+            # This disables the imported device, from which the declared one has its key.
+            target.ask("DELETE", "sys/audit/trail")
         assert target.cli("write", "-field=hash", "sys/audit-hash/trail", "input=text").stdout.strip() == old
         assert old in log.read_text()
         assert target.cli("audit", "verify", str(log)).returncode == 0

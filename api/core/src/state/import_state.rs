@@ -51,8 +51,8 @@ pub(crate) struct ImportState {
     pub(crate) root_tokens: BTreeSet<String>,
     /// The salts of the audit devices that the import has enabled, by path.
     pub(crate) enabled_devices: BTreeMap<String, Secret>,
-    /// The salts of the devices that the import could not enable. The next device enabled at that
-    /// path gets the salt.
+    /// The salts of the devices that the import could not enable, or that were disabled while a
+    /// declared device had their salt. The next device enabled or declared at that path gets it.
     pub(crate) unused_salts: BTreeMap<String, Secret>,
     /// The audited headers that the import has added.
     pub(crate) added_headers: BTreeSet<String>,

@@ -99,9 +99,10 @@ impl MountTable {
 
     /// Brings the running audit devices up to date with this table.
     pub(crate) fn configure_audit(&self, broker: &audit::AuditBroker) {
+        // First, so that a declared device never lacks the salt of one that has been disabled.
+        broker.apply_imported_salts(self.version, &self.import.value.unused_salts);
         broker.apply_table(self.audit.mod_index, &self.audit.value);
         broker.apply_auditing(self.auditing.mod_index, self.auditing());
-        broker.apply_imported_salts(self.version, &self.import.value.unused_salts);
     }
 
     pub(crate) fn quotas(&self) -> &Quotas {

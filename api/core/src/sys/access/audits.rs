@@ -18,7 +18,7 @@ use crate::{
     audit::{
         AuditBroker, AuditDeviceRecord, AuditTable, AuditedHeader, ClusterAuditing, MAX_HEADERS,
     },
-    state::import_state::ImportState,
+    state::import_state::{ImportPhase, ImportState},
     sys::Sys,
 };
 
@@ -195,7 +195,7 @@ async fn disable_device(
 ) -> Result<Response, Failure> {
     let mut table = load_audit_table(cx).await?;
     let path = path.trim_matches('/');
-    if table.devices.remove(path).is_some() {
+    if let Some(device) = table.devices.remove(path) {
         let auditing: ClusterAuditing = cx.store.get("").await?.unwrap_or_default();
         if auditing.required
             && table.devices.is_empty()
@@ -206,6 +206,7 @@ async fn disable_device(
                  first, or run `strongroom delete sys/config/auditing/cluster`",
             ));
         }
+        pass_on_imported_salt(cx, &device).await?;
         cx.store.put("", &table)?;
     } else if cx.engine.audit()?.config().devices().contains_key(path) {
         return Err(Failure::bad_request(
@@ -214,6 +215,23 @@ async fn disable_device(
         ));
     }
     Ok(warn_if_all_filtered(cx.engine.audit()?, &table))
+}
+
+/// After an import, a declared device keeps the salt that it has taken from the disabled `device`,
+/// so that the source's logs and the records since the import stay searchable.
+async fn pass_on_imported_salt(
+    cx: Cx<'_, impl AuditContext>,
+    device: &AuditDeviceRecord,
+) -> Result<(), Failure> {
+    let mut heirs = cx.engine.audit()?.declared_devices();
+    heirs.retain(|_, declared| declared.salt == device.salt);
+    let mut import: ImportState = cx.store.get("").await?.unwrap_or_default();
+    if !heirs.is_empty() && import.phase != ImportPhase::None {
+        let salts = heirs.into_iter().map(|(path, heir)| (path, heir.salt));
+        import.unused_salts.extend(salts);
+        cx.store.put("", &import)?;
+    }
+    Ok(())
 }
 
 fn warn_if_all_filtered(audit: &AuditBroker, stored: &AuditTable) -> Response {
