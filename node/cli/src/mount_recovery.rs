@@ -218,8 +218,13 @@ fn print_result(
         return response::print(cx, response);
     }
     if !report.snapshot_time.is_empty() {
+        let noun = if report.values == 1 {
+            "value"
+        } else {
+            "values"
+        };
         cx.print_stderr(&format!(
-            "Copied {} values from the data of {}, log index {}.",
+            "Copied {} {noun} from the data of {}, log index {}.",
             report.values, report.snapshot_time, report.snapshot_index
         ));
     }

@@ -95,6 +95,7 @@ def test_the_check_reports_a_plugin_that_does_not_start(tmp_path):
         library.unlink()
         os.kill(server.read("needy/process")["pid"], signal.SIGKILL)
         eventually(lambda: "secret/needy: its process exited before the handshake" in findings())
+        assert "plugin reload -type=secret -plugin=needy " in findings()
         library.touch()
         eventually(lambda: "needy" not in findings())
 

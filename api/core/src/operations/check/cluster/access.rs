@@ -43,18 +43,15 @@ pub(super) async fn root_tokens(
             // Applications may use the children, above all those of an imported root token.
             let children = format!("{}/{id}", token::CHILDREN_FOLDER);
             let children = storage.list_up_to(&children, 1).await;
-            let fix = if children.map_err(Failure::from)?.is_empty() {
-                format!("-accessor {accessor}  # once administrators can log in")
+            let mode = if children.map_err(Failure::from)?.is_empty() {
+                ""
             } else {
-                format!(
-                    "-mode=orphan -accessor {accessor}  # once administrators can log in; without \
-                     -mode=orphan, it also revokes the service tokens that this one has created"
-                )
+                "-mode=orphan "
             };
             findings.add(
                 &entry.accessor,
                 format!("A root token from {issued} is valid, and no policy limits its holder."),
-                format!("strongroom token revoke {fix}"),
+                format!("strongroom token revoke {mode}-accessor {accessor}  # once administrators can log in; also revokes its leases and batch tokens"),
             );
         }
     }

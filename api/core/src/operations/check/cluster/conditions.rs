@@ -10,7 +10,7 @@ use crate::{
         check::{
             inspector::{Inspector, NotChecked},
             node_facts::NoFacts,
-            rule::Findings,
+            rule::{Findings, operand},
         },
         members::nodes::NodeQueryError,
     },
@@ -145,13 +145,17 @@ pub(super) fn plugin_unavailable(nodes: &[ReportingNode<'_>], findings: &mut Fin
     for (&ReportingNode { name, .. }, condition) in select(nodes, |kind| kind == PluginUnavailable)
     {
         let cause = condition.detail.unwrap_or_default();
+        // It begins with the plugin's label, `TYPE/NAME VERSION`.
+        let plugin = cause.split([' ', ':']).next().unwrap_or_default();
+        let (kind, plugin) = plugin.split_once('/').unwrap_or(("TYPE", "NAME"));
+        let (kind, plugin) = (operand(kind), operand(plugin));
         findings.add(
             name,
             format!("A plugin's mounts fail while this node is the leader: {cause}."),
             format!(
-                "install -m 0755 PROGRAM PLUGIN_DIRECTORY  # on {name}; or correct the catalog with \
-                 `strongroom plugin register` or `deregister`. If the program is in place, \
-                 `strongroom plugin reload -type=TYPE -plugin=NAME` shows why it does not start"
+                "strongroom plugin reload -type={kind} -plugin={plugin}  # shows why it does not \
+                 start; first install the registered program on {name} if that lacks it, or \
+                 correct the catalog with `strongroom plugin register` or `deregister`"
             ),
         );
     }
