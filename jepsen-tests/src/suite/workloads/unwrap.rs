@@ -49,7 +49,7 @@ impl Workload for Unwrap {
             [] => history
                 .iter()
                 .copied()
-                .filter(|event| event.outcome == Outcome::Unknown)
+                .filter(|event| event.outcome == Outcome::Unknown || may_be_resent(event))
                 .collect(),
             [winner] if winner.output == [winner.key] => winners,
             [_] => return Err(Anomaly::Phantom.shown_by("this is another secret", &winners)),
@@ -68,5 +68,41 @@ impl Workload for Unwrap {
             );
         }
         Ok(())
+    }
+}
+
+/// HAProxy sends a request again if its node dies. The server never returns the response of an
+/// unwrap twice, so such a request is refused although its first attempt has taken the secret.
+fn may_be_resent(event: &Event) -> bool {
+    event.node == 0 && event.is_ok("unwrap")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_request_through_the_load_balancer_explains_its_own_refusal() {
+        let refused = |(node, start)| Event {
+            node,
+            f: "unwrap",
+            key: 1,
+            input: 0,
+            output: Vec::new(),
+            start,
+            end: start + 2,
+            outcome: Outcome::Ok,
+            error: String::new(),
+        };
+        for (requests, is_valid) in [
+            ([(0, 0), (1, 5)], true),
+            ([(1, 0), (0, 1)], true),
+            ([(1, 0), (0, 5)], false),
+            ([(1, 0), (2, 1)], false),
+        ] {
+            let events = requests.map(refused);
+            let verdict = Unwrap::default().check(&events.each_ref());
+            assert_eq!(verdict.is_ok(), is_valid, "{requests:?}");
+        }
     }
 }
