@@ -80,9 +80,11 @@ async fn the_documented_policy_sees_findings_until_they_are_fixed() {
 
 #[tokio::test]
 async fn the_advised_revocation_of_a_root_token_keeps_its_children() {
-    let lab = Lab::new(1).await;
-    let core = lab.nodes[0].core().unwrap();
-    core.storage().raise_feature_level(MAX_LEVEL);
+    let lab = Lab::new(2).await;
+    for node in &lab.nodes {
+        let core = node.core().unwrap();
+        core.storage().raise_feature_level(MAX_LEVEL);
+    }
     let fix = async || {
         let found = report(&lab, &lab.root, "").await;
         let mut findings = found["findings"].as_array().unwrap().iter();
@@ -108,8 +110,8 @@ async fn the_advised_revocation_of_a_root_token_keeps_its_children() {
 
     assert_eq!(lab.call(0, revoke, &lab.root, body).await.code(), 204);
     let lookup = "GET auth/token/lookup-self";
-    assert_eq!(lab.codes(lookup, &lab.root).await, [403]);
-    assert_eq!(lab.codes(lookup, &child).await, [200]);
+    assert_eq!(lab.codes(lookup, &lab.root).await, [403, 403]);
+    assert_eq!(lab.codes(lookup, &child).await, [200, 200]);
 }
 
 #[tokio::test]
