@@ -1,5 +1,5 @@
 //! Reads and parses a request's body, within the limits of its [permit](AdmissionPermit) and the
-//! node's [memory](crate::message::memory).
+//! node's [memory].
 
 use std::{
     ops::Range,

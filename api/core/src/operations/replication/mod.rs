@@ -1,6 +1,6 @@
 //! `sys/replication/…`: disaster recovery (DR) replication.
 //!
-//! The handlers call the node's [`DrReplication`], which checks the cluster's DR mode (disabled,
+//! The handlers call the node's `DrReplication`, which checks the cluster's DR mode (disabled,
 //! primary or secondary) and the input, and commits each change itself. What a secondary serves,
 //! and to whom, is decided in `dispatch/secondary.rs`. Operation tokens are generated in
 //! `seal/shares/generate_root.rs`.
