@@ -1,12 +1,15 @@
 """The production check."""
 
+import re
+
 import pytest
 
 
 @pytest.mark.scripts
 def test_findings_have_a_severity_and_a_fix(admin):
     page = admin.finds("/ui/cluster/check", "Critical: root-token")
-    assert any("strongroom token revoke -accessor" in finding for finding in page.texts("#findings .alert"))
+    # The flag appears once another test has created a child of the root token.
+    assert any(re.search("strongroom token revoke (-mode=orphan )?-accessor ", finding) for finding in page.texts("#findings .alert"))
     assert "cannot-unseal" in page.texts("#passed")[0]
     page.inspect("check")
 
