@@ -21,6 +21,7 @@ const ROUNDS: usize = 3;
 pub(crate) async fn run(cluster: Cluster) {
     cluster.form(if choose(0..4) == 0 { 5 } else { 3 }).await;
     let clients = Clients::start(&cluster);
+    let mut crashed = Vec::new();
     for _ in 0..ROUNDS {
         let version = ["0.0.9", "0.1.0", "0.2.0"][choose(0..3) as usize];
         for _ in 0..choose(1..10 - running(&cluster).len() as u64) {
@@ -45,11 +46,13 @@ pub(crate) async fn run(cluster: Cluster) {
             node.unless_killed(stop(node)).await;
             node.crash();
         });
-        join(join_all(stops), disturb(&cluster, &batch)).await;
+        let (_, lost) = join(join_all(stops), disturb(&cluster, &batch)).await;
+        crashed.extend(lost);
 
         wait_until_all_serve(&cluster).await;
         let recovers = async {
             while !tolerates_a_failure(&cluster) {
+                remove_second_crashed_voter(&cluster, &crashed).await;
                 delay(100..200).await;
             }
         };
@@ -78,6 +81,22 @@ fn tolerates_a_failure(cluster: &Cluster) -> bool {
         .into_iter()
         .filter(|node| voters.contains(&node.identity.raft_id));
     running_voters.count() > voters.len() / 2 + 1
+}
+
+/// Autopilot never shrinks an odd number of voters, so five of which two have crashed for good need
+/// an operator. Nodes that have stopped gracefully get no such help.
+async fn remove_second_crashed_voter(cluster: &Cluster, crashed: &[u64]) {
+    let Some(leader) = cluster.leader() else {
+        return;
+    };
+    let members = leader.raft.status().members;
+    let mut lost = members
+        .iter()
+        .filter(|member| member.voter && crashed.contains(&member.raft_id));
+    if let Some(member) = lost.nth(1) {
+        let removal = leader.raft.remove_node(&member.info.name).await;
+        tracing::info!(node = member.raft_id, ?removal);
+    }
 }
 
 async fn wait_until_all_serve(cluster: &Cluster) {
@@ -118,8 +137,9 @@ async fn stop(node: &Node) {
     }
 }
 
-/// At most one fault, at about the time of the first vote transfer.
-async fn disturb(cluster: &Cluster, batch: &[Node]) {
+/// At most one fault, at about the time of the first vote transfer. Returns the Raft ID of a node
+/// that has crashed and will not return.
+async fn disturb(cluster: &Cluster, batch: &[Node]) -> Option<u64> {
     delay(0..80).await;
     let mut nodes = running(cluster);
     let any = nodes.swap_remove(choose(0..nodes.len() as u64) as usize);
@@ -136,10 +156,12 @@ async fn disturb(cluster: &Cluster, batch: &[Node]) {
         _ => {
             tracing::info!(node = node.identity.raft_id, "crash");
             node.crash();
-            if !batch.iter().any(is_target) {
-                delay(0..3000).await;
-                cluster.restart(&node).await;
+            if batch.iter().any(is_target) {
+                return Some(node.identity.raft_id);
             }
+            delay(0..3000).await;
+            cluster.restart(&node).await;
         }
     }
+    None
 }
