@@ -83,8 +83,8 @@ fn tolerates_a_failure(cluster: &Cluster) -> bool {
     running_voters.count() > voters.len() / 2 + 1
 }
 
-/// Autopilot never shrinks an odd number of voters, so five of which two have crashed for good need
-/// an operator. Nodes that have stopped gracefully get no such help.
+/// Autopilot never shrinks an odd number of voters. If two of five have crashed and do not return,
+/// an operator must remove one. A node that has stopped gracefully must lose its vote without that.
 async fn remove_second_crashed_voter(cluster: &Cluster, crashed: &[u64]) {
     let Some(leader) = cluster.leader() else {
         return;
