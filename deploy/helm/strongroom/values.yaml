@@ -58,7 +58,7 @@ trustedProxies: []
 
 # How long a stopping pod keeps serving after its health check fails. The default covers a kube-proxy that updates its rules every 10 seconds.
 # A load balancer or ingress may need longer: see docs/operations/load-balancing.md. The pod's grace period is 90 seconds longer.
-# 0 omits the setting, so the server's 1.5 seconds apply. Use 0 while any pod runs version 0.3.0 or earlier, which refuses it.
+# 0 omits the setting, so the server's 5 seconds apply. Use 0 while any pod runs version 0.3.0 or earlier, which refuses it.
 shutdownDelaySeconds: 15
 
 storage:

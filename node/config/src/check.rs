@@ -71,7 +71,7 @@ settings! {
     REMOVE_IRREVOCABLE_LEASE_AFTER = Setting::with_default_text("remove_irrevocable_lease_after", "never");
     /// How long a stopping node keeps serving after its health check fails, so that the
     /// [load balancer](../operations/load-balancing.md) can remove it; at most `1h`
-    SHUTDOWN_DELAY = Setting::with_default_text("shutdown_delay", "`1.5s`, or none on a cluster's only node");
+    SHUTDOWN_DELAY = Setting::with_default_text("shutdown_delay", "`5s`, or none on a cluster's only node");
     /// File to write the process ID to at startup
     PID_FILE = Setting::with_default_text("pid_file", "none");
     /// Serve the [web console](../operations/console.md) at `/ui`

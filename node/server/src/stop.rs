@@ -16,9 +16,9 @@ use crate::{
 
 /// Closing the stores takes longer than this only on a hung disk.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long requests are still accepted after the health check starts to fail: two checks of a load
-/// balancer that polls every half second, plus a margin.
-const DEFAULT_SHUTDOWN_DELAY: Duration = Duration::from_millis(1500);
+/// How long requests are still accepted after the health check starts to fail. The HAProxy samples
+/// need six failed checks, which can take several seconds on an overloaded host.
+const DEFAULT_SHUTDOWN_DELAY: Duration = Duration::from_secs(5);
 /// How long a stopping node waits for the transfer of its vote. This allows for an election.
 const VOTE_TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long it waits again after the shutdown delay.
