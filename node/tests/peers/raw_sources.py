@@ -2,6 +2,7 @@
 
 import base64
 import json
+import re
 from contextlib import contextmanager
 from urllib.parse import quote, unquote, urlsplit
 
@@ -11,6 +12,7 @@ from servers import stand_in
 
 RAW = "raw_storage_endpoint = true\n"
 NOT_FOUND = (404, {"errors": []})
+COMPRESSED = re.compile(r"core/(local-)?(mounts|auth)/|/packer/")
 
 
 def import_server(target, source, *flags, address=None, token=None, **env):
@@ -50,13 +52,20 @@ def proxy(source, intercept):
 
 
 def read_records(source, folder=""):
-    """The decompressed values below `folder`, by path, without those that the source refuses."""
+    """The values below `folder`, by path, without the protected ones. Mount tables and identity buckets are decompressed."""
     records = {}
     for name in source.ask("LIST", f"sys/raw/{quote(folder)}")["data"]["keys"]:
+        path = folder + name
         if name.endswith("/"):
-            records |= read_records(source, folder + name)
-        elif (response := source.http("GET", f"/v1/sys/raw/{quote(folder + name)}?encoding=base64", headers={"X-Vault-Token": source.token})).ok:
-            records[folder + name] = base64.b64decode(response.json()["data"]["value"] or "")
+            records |= read_records(source, path)
+            continue
+        # The source takes a first byte such as "4" for a compression marker, so it would fail to decompress one salt in sixteen.
+        compressed = json.dumps(bool(COMPRESSED.search(path)))
+        response = source.http("GET", f"/v1/sys/raw/{quote(path)}?encoding=base64&compressed={compressed}", headers={"X-Vault-Token": source.token})
+        if response.ok:
+            records[path] = base64.b64decode(response.json()["data"]["value"] or "")
+        else:
+            assert path.startswith("core/"), f"{path}: {response.text}"
     return records
 
 
