@@ -25,6 +25,7 @@ from launcher import (
     listens,
     make_certificates,
     run,
+    stop_together,
     wait_for,
 )
 from traffic import CLIENTS, Traffic
@@ -332,8 +333,8 @@ def upgrade() -> None:
 def stop(keep: bool) -> None:
     if not MARKER.exists():
         return note(f"nothing to stop in {HOME}")
-    for process in B.processes + A.processes:
-        process.stop()
+    for site in (B, A):
+        stop_together(site.processes)
     if not keep:
         run(["rm", "-rf", HOME])
     note(f"stopped; the data is still in {HOME}" if keep else f"stopped; {HOME} is deleted")

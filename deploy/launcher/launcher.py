@@ -204,17 +204,7 @@ class Process:
         wait_for(f"127.0.0.1:{self.port} to {what}", 90, lambda: self.pid and condition(), pause)
 
     def stop(self, first: signal.Signals = signal.SIGTERM) -> None:
-        """Kills the process if it has not exited after 30 seconds."""
-        for number in (first, signal.SIGKILL):
-            if pid := self.live_pid():
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(pid, number)
-                poll(lambda: not self.live_pid(), 30, 0.005)
-        if pid := self.live_pid():
-            raise Error(f"process {pid} did not exit after SIGKILL")
-        self.process = None
-        if self.pid_file:
-            self.pid_file.unlink(missing_ok=True)
+        stop_together([self], first)
 
     def kill(self) -> None:
         self.stop(signal.SIGKILL)
@@ -237,6 +227,22 @@ class Process:
     def resident_mib(self, field: str = "VmRSS") -> float:
         """`VmHWM` is the peak."""
         return int(Path(f"/proc/{self.pid}/status").read_text().partition(f"{field}:")[2].split()[0]) / 1024
+
+
+def stop_together(processes: Sequence[Process], first: signal.Signals = signal.SIGTERM) -> None:
+    """Signals all at once, so that the shutdown delays of nodes overlap. Kills those that have not exited after 30 seconds."""
+    for number in (first, signal.SIGKILL):
+        for process in processes:
+            if pid := process.live_pid():
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, number)
+        poll(lambda: not any(process.live_pid() for process in processes), 30, 0.005)
+    for process in processes:
+        if pid := process.live_pid():
+            raise Error(f"process {pid} did not exit after SIGKILL")
+        process.process = None
+        if process.pid_file:
+            process.pid_file.unlink(missing_ok=True)
 
 
 def hcl_lines(settings: Settings) -> Iterator[str]:
@@ -407,8 +413,7 @@ class Cluster:
         return self.api.call(method, f"{self.leader().url}/v1/{path}", body, timeout=60)
 
     def stop(self) -> None:
-        for node in self.nodes:
-            node.stop()
+        stop_together(self.nodes)
 
 
 class Site(Cluster):
