@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{
     CliError, CommandContext,
-    api::CliRequestError,
+    api::{CliClient, CliRequestError},
     options::{RunCommand, WithFormat, WithServer},
     output::{OutputFormat, display_value, render_key_values, render_table},
     response,
@@ -16,6 +16,7 @@ use super::{
 };
 
 const FEATURE_LEVEL_PATH: &str = "sys/storage/raft/feature-level";
+const DR_STATUS_PATH: &str = "sys/replication/dr/status";
 
 /// `operator upgrade …`.
 #[derive(Subcommand)]
@@ -29,6 +30,8 @@ pub enum OperatorUpgradeCommand {
     ///
     /// This cannot be undone: afterwards older versions cannot start or join. Save a snapshot
     /// first. Every node, non-voters included, must be running and support the new level.
+    ///
+    /// Finalize DR secondaries before their primary, or replication stops until you do.
     #[command(after_help = "Example:\n  $ strongroom operator upgrade finalize")]
     Finalize(WithServer<WithFormat<UpgradeFinalizeCommand>>),
 }
@@ -55,7 +58,13 @@ impl RunCommand for UpgradeStatusCommand {
         let response = self
             .wait
             .get(cx, &mut api, FEATURE_LEVEL_PATH, nodes_upgraded);
-        print_upgrade_status(cx, response, "Error reading the upgrade status")
+        let can_finalize = matches!(&response, Ok(Some(response))
+            if response.pointer("/data/can_finalize") == Some(&Value::Bool(true)));
+        print_upgrade_status(cx, response, "Error reading the upgrade status")?;
+        if can_finalize {
+            warn_of_secondaries(cx, &mut api);
+        }
+        Ok(())
     }
 }
 
@@ -70,12 +79,32 @@ pub struct UpgradeFinalizeCommand {
 impl RunCommand for UpgradeFinalizeCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let body = json!({ "level": self.level });
-        let response = cx.api()?.call(Method::PUT, FEATURE_LEVEL_PATH, Some(&body));
+        let mut api = cx.api()?;
+        let response = api.call(Method::PUT, FEATURE_LEVEL_PATH, Some(&body));
         print_upgrade_status(cx, response, "Error finalizing the upgrade")?;
+        warn_of_secondaries(cx, &mut api);
         if cx.format == OutputFormat::Table {
             cx.print("\nSuccess! The upgrade is finalized.\n")?;
         }
         Ok(())
+    }
+}
+
+/// A primary does not know the feature levels of its secondaries, so it cannot refuse to finalize
+/// before them. A listener may disable the DR status, so a failure to read it is ignored.
+fn warn_of_secondaries(cx: &mut CommandContext<'_>, api: &mut CliClient) {
+    if cx.format != OutputFormat::Table {
+        return;
+    }
+    let Ok(Some(status)) = api.call(Method::GET, DR_STATUS_PATH, None) else {
+        return;
+    };
+    let is_primary = status.pointer("/data/mode").and_then(Value::as_str) == Some("primary");
+    if is_primary && status.pointer("/data/known_secondaries/0").is_some() {
+        cx.print_stderr(
+            "\nWARNING! This cluster is a DR primary. Replication to a secondary stops while that \
+             has a lower feature level, so make sure that every secondary is finalized.",
+        );
     }
 }
 

@@ -34,6 +34,7 @@ mod support;
 mod text_files;
 mod token_helper;
 mod tokens;
+mod upgrade;
 mod vault_help;
 mod wait;
 mod who_can;
