@@ -1,7 +1,7 @@
 //! The `token` commands: create, look up, renew and revoke tokens, and check their capabilities.
 
 use clap::{Args, Subcommand};
-use http::Method;
+use http::{Method, StatusCode};
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
@@ -16,6 +16,8 @@ use super::{
     wait::WaitArgs,
 };
 use crate::flag_values::{parse_duration, parse_key_value, validate_duration};
+
+const REVOKE_ORPHAN_ACCESSOR_PATH: &str = "auth/token/revoke-orphan-accessor";
 
 /// `token …`.
 #[derive(Subcommand)]
@@ -319,7 +321,7 @@ impl RunCommand for TokenRevokeCommand {
                 return Err(CliError::Local(problem.to_owned()));
             }
             (Some(accessor), Some(TokenRevokeMode::Orphan)) if self.accessor => {
-                let path = "auth/token/revoke-orphan-accessor".to_owned();
+                let path = REVOKE_ORPHAN_ACCESSOR_PATH.to_owned();
                 (path, Some(json!({ "accessor": accessor })))
             }
             (Some(prefix), Some(TokenRevokeMode::Path)) => {
@@ -352,6 +354,15 @@ impl RunCommand for TokenRevokeCommand {
                     && error.known_error() == Some(KnownServerError::NothingToOrphan) =>
             {
                 cx.print_stderr("WARNING! The token does not exist, or was already revoked.");
+            }
+            Err(error)
+                if path == REVOKE_ORPHAN_ACCESSOR_PATH
+                    && error.status() == Some(StatusCode::NOT_FOUND) =>
+            {
+                return Err(error.with_context(
+                    "Error revoking token (-mode=orphan with -accessor needs a leader of version \
+                     0.5.0 or later; without -mode=orphan, the token's children are revoked too)",
+                ));
             }
             Err(error) => return Err(error.with_context("Error revoking token")),
         }

@@ -200,3 +200,15 @@ fn revoking_an_unknown_accessor_prints_the_warning() {
     assert_eq!(outcome.out, "Success! Revoked token (if it existed)\n");
     assert!(outcome.err.contains("No token"));
 }
+
+#[test]
+fn a_server_that_cannot_orphan_by_accessor_is_named_as_the_cause() {
+    let request = "PUT /v1/auth/token/revoke-orphan-accessor";
+    let exchange = Exchange {
+        status: 404,
+        ..put(request, "", r#"{"errors":["unsupported path"]}"#)
+    };
+    let outcome = against("token revoke -mode=orphan -accessor a", vec![exchange]);
+    assert_eq!((outcome.code, outcome.out.as_str()), (2, ""));
+    assert!(outcome.err.contains("0.5.0 or later"), "{}", outcome.err);
+}

@@ -116,7 +116,9 @@ pub(super) fn print_next_steps(cx: &mut CommandContext<'_>, report: &Value) {
     for accessor in listed_names(root_tokens, "/names") {
         cx.print_stderr(&format!(
             "A root token is valid again. If you keep this restore, make sure that an \
-             administrator can log in. Then revoke that token, with its children:\n\n  \
+             administrator can log in. Then revoke that token. This command also revokes the \
+             tokens that it has created; if applications use those, and the root token has not \
+             leaked, add -mode=orphan:\n\n  \
              strongroom token revoke -accessor {}\n",
             shell::operand(accessor)
         ));
@@ -247,5 +249,6 @@ mod tests {
         assert!(
             before.contains("undo this restore") && before.contains("administrator can log in")
         );
+        assert!(before.contains("add -mode=orphan"));
     }
 }
