@@ -127,7 +127,7 @@ def check_shutdown_delay() -> None:
     for values, settings, grace_period in [
         ({}, ['"15s"'], 105),
         ({"shutdownDelaySeconds": 30}, ['"30s"'], 120),
-        ({"shutdownDelaySeconds": 0}, [], 92),
+        ({"shutdownDelaySeconds": 0}, [], 95),
         ({"extraConfig": 'shutdown_delay = "5s"'}, ['"5s"'], 105),
         ({"image": {"tag": "0.3.0"}}, [], 105),
         ({"image": {"tag": "0.30.0"}}, ['"15s"'], 105),

@@ -33,7 +33,7 @@ spec:
       serviceAccountName: {{ $name }}
       automountServiceAccountToken: true
       # The shutdown delay, and time to transfer the vote and leadership, finish requests in flight and flush.
-      terminationGracePeriodSeconds: {{ add (.Values.shutdownDelaySeconds | default 2) 90 }}
+      terminationGracePeriodSeconds: {{ add (.Values.shutdownDelaySeconds | default 5) 90 }}
       {{- include "strongroom.podSettings" . | trim | nindent 6 }}
       affinity:
         podAntiAffinity:
