@@ -52,6 +52,15 @@ wait_for strongroom operator raft snapshot restore early.snap
 wait_for grep -q data-replaced /run/host-1/var/log/strongroom/audit.log
 voters 3
 
+install -d -m 0700 -o strongroom /var/backups/strongroom
+strongroom write sys/storage/raft/backup/config storage_type=local path_prefix=/var/backups/strongroom
+strongroom read -wait sys/storage/raft/backup/status
+strongroom kv put secret/shop/db password=example
+strongroom auth enable userpass
+strongroom write auth/userpass/users/alice password=example token_policies=shop
+VAULT_TOKEN=$(strongroom token create -policy=default -field=token) fails 'strongroom read secret/data/shop/db' 'permission denied'
+VAULT_TOKEN=$(strongroom login -token-only -method=userpass username=alice password=example) strongroom kv get secret/shop/db
+
 before verify-key
 take verify-key
 VAULT_TOKEN=$ROOT fails "$COMMAND" 'not' <<<"AAAA${KEYS[0]:4}"
@@ -79,5 +88,8 @@ gzip <intact >"$LOG.1.gz"
 rm "$LOG"
 succeeds "$VERIFY"
 
-# This cluster has a root token and a software token, and no backup.
+refused -verify-only 'permission denied'
+VAULT_TOKEN=$ROOT despite 'Code: 503' again
+
+# This cluster has a root token and a software token.
 refused 'operator check' 'root-token'
