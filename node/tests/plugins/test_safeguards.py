@@ -142,3 +142,24 @@ def test_an_enforcement_can_name_a_plugin_that_only_a_child_namespace_mounts(str
     method = strongroom.write("identity/mfa/method/totp", issuer="tests")["data"]["method_id"]
     strongroom.write("identity/mfa/login-enforcement/below", mfa_method_ids=[method], auth_method_types=["below"])
     assert strongroom.log_in("below/auth/below/login/u", password="p")["mfa_requirement"]
+
+
+@pytest.mark.parametrize("path", ["*", "kv/a", "creds/+"])
+def test_a_rule_for_a_plugins_mount_is_not_reported_as_unmatched(strongroom, path):
+    mount = f"ruled-{len(path)}"
+    strongroom.mount(mount)
+
+    def warnings(endpoint, **body):
+        response = strongroom.http("POST", f"/v1/{endpoint}", headers={"X-Vault-Token": strongroom.token}, json=body)
+        assert response.ok, response.text
+        return response.headers.get("X-Strongroom-Warning") or (response.content and response.json()["warnings"])
+
+    def denying(prefix):
+        return f'path "{prefix}/{path}" {{ capabilities = ["deny"] }}'
+
+    def is_reported():
+        findings = strongroom.read("sys/check")["findings"]
+        return any(finding["id"] == "deny-unmatched" and mount in str(finding) for finding in findings)
+
+    assert warnings(f"sys/policies/acl/{mount}", policy=denying("absent")) and is_reported()
+    assert not warnings(f"sys/policies/acl/{mount}", policy=denying(mount)) and not is_reported()

@@ -81,15 +81,18 @@ impl<'t> PolicyRoutes<'t> {
         self.reached_mounts(path).filter(move |reached| {
             let mount = reached.mount;
             let variant = (mount.is_auth(), mount.is_kv_v2(), mount.namespace.is_root());
-            seen.insert((mount.kind.as_str(), variant, reached.rest))
+            let is_plugin = mount.plugin().is_some();
+            seen.insert((mount.kind.as_str(), is_plugin, variant, reached.rest))
         })
     }
 
-    /// Succeeds if `path` matches an endpoint, or a mount whose endpoints this version does not know.
+    /// Succeeds if `path` matches an endpoint, or a mount whose endpoints this version does not know,
+    /// such as that of an external plugin.
     pub(crate) fn check_path(self, path: RulePath<'t>) -> Result<(), UnmatchedPath> {
         let mut cause = UnmatchedPath::NoMount;
         for reached in self.distinct_mounts(path) {
-            let endpoints = MountEndpoints::for_mount(reached.mount);
+            let is_built_in = reached.mount.plugin().is_none();
+            let endpoints = MountEndpoints::for_mount(reached.mount).filter(|_| is_built_in);
             if endpoints.is_none_or(|table| table.rows().any(|row| reached.rest.reaches(row))) {
                 return Ok(());
             }
