@@ -10,7 +10,7 @@ crash 1 2 3
 wipe 1 2 3
 on 1
 enter VAULT_ADDR http://127.0.0.1:8210 "$VAULT_ADDR"
-wait_for api 1 sys/init
+VAULT_TOKEN='' enter sys/init; prints false
 VAULT_TOKEN='' enter -paused; prints paused
 has_secret before
 succeeds 'strongroom operator import -status'; prints paused

@@ -25,7 +25,6 @@ has_started_once() { [ "$(ssh "$1" journalctl -t systemd -u strongroom | grep -c
 has_the_images_configuration() { cmp "/run/disks/"{template/upper,"$1"/root}/etc/strongroom/strongroom.hcl; }
 health() { curl -s -o /dev/null -w '%{http_code}' --cacert ca.pem "https://$1.example.com:8200/v1/sys/health?standbyok=true"; }
 is_waiting_to_join() { [[ $(strongroom status -ca-cert=ca.pem "-address=https://$1.example.com:8200") == *'without a healthy node'* ]]; }
-listens_on_loopback() { ssh "$1" ': </dev/tcp/127.0.0.1/8210'; }
 has_health() { [ "$(health "$1")" = "$2" ]; }
 
 boot template
@@ -127,8 +126,7 @@ turn_to operations/restore-effects
 rm -r /run/disks/strongroom-2
 boot strongroom-2 template
 on strongroom-2
-enter VAULT_ADDR
-wait_for listens_on_loopback strongroom-2
+enter sys/init; prints false
 enter -paused
 NEXT=${#COMMANDS[@]}
 succeeds "strongroom login -method=userpass username=admin password=$PASSWORD"
