@@ -91,8 +91,10 @@ impl<'t> PolicyRoutes<'t> {
     pub(crate) fn check_path(self, path: RulePath<'t>) -> Result<(), UnmatchedPath> {
         let mut cause = UnmatchedPath::NoMount;
         for reached in self.distinct_mounts(path) {
-            let is_built_in = reached.mount.plugin().is_none();
-            let endpoints = MountEndpoints::for_mount(reached.mount).filter(|_| is_built_in);
+            if reached.mount.plugin().is_some() {
+                return Ok(());
+            }
+            let endpoints = MountEndpoints::for_mount(reached.mount);
             if endpoints.is_none_or(|table| table.rows().any(|row| reached.rest.reaches(row))) {
                 return Ok(());
             }
